@@ -253,13 +253,18 @@ class WritePath(RunPath):
             kept: list[Run] = []
             dropped: list[Run] = []
             for run in proposal.runs:
-                is_logged = proposal.refusal is None and (run.logged or run.change is not None)
+                is_logged = proposal.refusal is None and (
+                    run.logged_count > 0 or run.change is not None
+                )
                 if is_logged or run.owner in held:
                     kept.append(run)
                     held.add(run.owner)
                 else:
                     dropped.append(run)
             proposal.runs = kept
+            if proposal.batch is None and not kept:
+                # The write before it may wait for as long as this node is cut off.
+                self._in_flight.remove(proposal)
             self._reject(dropped, proposal.refusal or error_reply(ErrorCode.SRV_037))
         self._release_reads()
 
@@ -344,7 +349,9 @@ class WritePath(RunPath):
             if time_ms is None:
                 proposal.refusal = error_reply(ErrorCode.SRV_037)
             else:
-                proposal.is_confirmed, proposal.timestamp_ms = True, time_ms
+                # Not later than its own time, since the batches behind it are stamped from there.
+                proposal.timestamp_ms = min(proposal.timestamp_ms, time_ms)
+                proposal.is_confirmed = True
             self._release_reads()
 
         self._in_flight.append(proposal)
@@ -367,13 +374,16 @@ class WritePath(RunPath):
         """Return the proposal that has become this batch, None if no client here waits for it."""
         in_flight = self._in_flight
         own = next((proposal for proposal in in_flight if proposal.batch is not None), None)
-        if own is None or own.batch is None or own.batch.first_index > batch.first_index:
+        if own is None or own.batch is None:
             return None
-        if own.batch.term != batch.term:
-            # Another leader has replaced it, and with it everything behind it.
-            while in_flight:
+        term = own.batch.term
+        if own.batch.first_index > batch.first_index and term >= batch.term:
+            return None
+        if term != batch.term:
+            # Another leader has replaced it, and the rest of its term. This node may lead again.
+            while in_flight and ((first := in_flight[0].batch) is None or first.term == term):
                 self._reject(in_flight.popleft().runs, error_reply(ErrorCode.SRV_037))
-            return None
+            return self._take_committed(batch)
         while in_flight[0] is not own:
             # A batch that came later is committed, so these reads are confirmed.
             self._apply(in_flight.popleft())

@@ -1,0 +1,544 @@
+"""The driver of the server in a simulated cluster: disks, network and clocks obey a seed.
+
+Each node has its log on a simulated disk, its state machine and its write path, as in a server;
+only sockets and sessions are missing. Time is that of the event loop, which jumps to the next
+event.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import selectors
+from contextlib import closing, suppress
+from pathlib import Path
+from types import SimpleNamespace
+from unittest import mock
+
+from vaylix_protocol import ErrorReply, Set
+from vaylix_protocol.testing import ConnectedPair
+from vaylix_replication import Join, Leave, decode_message, encode_message
+from vaylix_replication.errors import RefusedError
+from vaylix_replication.testing.simulation.linearizability import Interval, is_linearizable
+from vaylix_server.cluster.clock import GroupClock, Times
+from vaylix_server.cluster.driver import Driver
+from vaylix_server.cluster.group import Group, GroupMember
+from vaylix_server.cluster.log import ReplicationLog
+from vaylix_server.cluster.transfers import Transfers
+from vaylix_server.commands.translate import is_write
+from vaylix_server.interfaces import AckMode
+from vaylix_server.metrics import Metrics
+from vaylix_server.plain_requests import take_plain
+from vaylix_server.state.machine import describe_batch
+from vaylix_server.state.recovery import restore
+from vaylix_server.state.sections import StateSnapshot
+from vaylix_server.write import run as run_module
+from vaylix_server.write.run import LoneOwner, Run
+from vaylix_server.write.write_path import WritePath
+from vaylix_storage import BatchKind, Engine, EngineOptions, RetentionPolicy
+from vaylix_storage import commands as log
+from vaylix_storage.backend import wal_storage
+from vaylix_storage.errors import StorageError
+from vaylix_storage.testing import MemoryVfs, SimulatedCrash, Survival, counting_random_bytes
+
+DATA = Path("/data")
+KEYS = (b"a", b"b", b"c")
+YEAR_MS = 365 * 24 * 3600 * 1000
+# In doubt, and never written.
+BROKEN_DISK = ("ENG-002", "SRV-005")
+TIMES = Times(heartbeat_ms=300, election_min_ms=1500, election_max_ms=3000)
+
+
+class Leaping(selectors.SelectSelector):
+    """Waits for nothing: the time it was to wait has passed when it returns."""
+
+    now = 0.0
+
+    def select(self, timeout=None):
+        assert timeout is not None, "everything waits, and nothing is due"
+        self.now += timeout
+        return []
+
+
+class Loop(asyncio.SelectorEventLoop):
+    """An event loop whose time is made of what it would have waited."""
+
+    def __init__(self) -> None:
+        self.leaping = Leaping()
+        super().__init__(self.leaping)
+
+    def time(self):
+        return self.leaping.now
+
+
+class Disk:
+    """Does work after a while, unless the machine crashes before."""
+
+    def __init__(self, world) -> None:
+        self._world = world
+        self._waiting = []
+        self._is_lost = False
+
+    def submit(self, work, done) -> None:
+        self._waiting.append((work, done))
+        if len(self._waiting) == 1:
+            self._schedule()
+
+    def write(self, work, done, _size_bytes) -> None:
+        self.submit(work, done)
+
+    def _schedule(self) -> None:
+        asyncio.get_running_loop().call_later(self._world.chance.expovariate(500), self._do)
+
+    def _do(self) -> None:
+        if self._is_lost:
+            return
+        work, done = self._waiting[0]
+        try:
+            outcome = work()
+        except (OSError, StorageError) as error:
+            outcome = error
+        self._waiting.pop(0)
+        if self._waiting:
+            self._schedule()
+        done(outcome)
+
+    def crash(self, vfs) -> None:
+        """Lose what waits, but perhaps the beginning of the first piece of work."""
+        self._is_lost = True
+        if self._waiting and self._world.chance.random() < 0.7:
+            vfs.crash_at(vfs.call_count + self._world.chance.randint(1, 6))
+            with suppress(SimulatedCrash):
+                self._waiting[0][0]()
+
+    def close(self) -> None:
+        """Nothing is to be stopped."""
+
+
+class Node:
+    """A server without sockets, which can crash and start again."""
+
+    def __init__(self, world, name: str, clock_offset_ms: int) -> None:
+        self._world = world
+        self.name = name
+        self.clock_offset_ms = clock_offset_ms
+        self.vfs = MemoryVfs()
+        self.fails_until = 0.0
+        self.driver = None
+        self.start()
+
+    def wall_ms(self) -> int:
+        now_ms = int(asyncio.get_running_loop().time() * 1000)
+        return 1_700_000_000_000 + now_ms + self.clock_offset_ms
+
+    def start(self) -> None:
+        world = self._world
+        engine = Engine.open(
+            DATA,
+            vfs=self.vfs,
+            options=EngineOptions(
+                segment_bytes_max=4096,
+                # What a node lacks that was down for long is gone: it gets a snapshot.
+                retention=RetentionPolicy(
+                    segments_max=1, snapshots_max=1, follower_bytes_max=20_000
+                ),
+            ),
+            now_ms=self.wall_ms(),
+            random_bytes=counting_random_bytes(world.chance.getrandbits(30)),
+        )
+        self.storage = wal_storage(engine)
+        self.storage.keep_log_from(1)
+        self.machine = restore(self.storage)
+        advance = self.machine.advance
+        self.machine.advance = lambda batch: (world.note(batch), advance(batch))
+        replace_with = self.machine.replace_with
+        self.machine.replace_with = lambda state: (world.note_snapshot(), replace_with(state))
+        self.disk = Disk(world)
+        loop = asyncio.get_running_loop()
+        clock = GroupClock(wall_ms=self.wall_ms, elapsed_ms=lambda: int(loop.time() * 1000))
+        for other in world.names:
+            if other != self.name:
+                offset = world.offsets[other] - self.clock_offset_ms
+                clock.note(other, self.wall_ms() + offset)
+        transfers = Transfers(self.storage, lambda line: world.fail(AssertionError(line)))
+        self.driver = Driver(
+            log=ReplicationLog(self.storage.group_log, install=transfers.install),
+            transfers=transfers,
+            disk=self.disk,
+            clock=clock,
+            times=TIMES,
+            draw=world.chance.randint,
+            patience_seconds=world.patience_seconds,
+            now=loop.time,
+        )
+        self.path = WritePath(
+            machine=self.machine,
+            clock=clock,
+            persister=self.driver,
+            ack_mode=AckMode(name="majority", acknowledged=lambda progress: progress.commit),
+            metrics=Metrics(),
+            on_failure=self._on_failure,
+        )
+        driver = self.driver
+        group = world.group(self.name)
+        driver.join(
+            group,
+            self.machine.restored_entry,
+            lambda messages: world.send(self, driver, messages),
+            lambda: None,
+        )
+        self.machine.describe_entry = driver.describe_entry
+
+    def ask(self, command) -> asyncio.Future:
+        """Submit a command as a session does: a plain SET by the native module, if it is built."""
+        owner = LoneOwner()
+        run = Run(owner, "")
+        if take_plain is not None and isinstance(command, log.Set) and command.options is None:
+            frame = ConnectedPair().client.send_request(bytes(16), Set(command.key, command.value))
+            take_plain(frame, len(frame), 0, taken := [])
+            run.add_native(taken[0])
+        elif is_write(command):
+            run.add_write(bytes(16), command, 10)
+        else:
+            run.add_read(bytes(16), command)
+        self.path.submit(run)
+        return owner.outcome
+
+    def _on_failure(self, reason: str) -> None:
+        """Restart a node whose disk has failed, as an operator does; nothing else may fail."""
+        if self.fails_until <= asyncio.get_running_loop().time():
+            self._world.fail(AssertionError(f"{self.name}: {reason}"))
+        self._world.failed_disks += 1
+        asyncio.get_running_loop().call_later(1.0, self._restart, self.driver)
+
+    def _restart(self, driver) -> None:
+        if driver is self.driver:
+            self.crash()
+            self.start()
+
+    def fail_disk(self) -> None:
+        """Let one of the next calls of the disk fail."""
+        self.fails_until = asyncio.get_running_loop().time() + 10
+        self.vfs.fail_at(self.vfs.call_count + self._world.chance.randint(1, 4))
+
+    def crash(self) -> None:
+        self.driver.stop()
+        self.driver = None
+        self.disk.crash(self.vfs)
+        chance = self._world.chance
+        self.vfs.power_cut(chance.choice(list(Survival)), chance.choice(list(Survival)))
+
+    async def take_snapshot(self) -> None:
+        """Take one of the present state, as a server does now and then."""
+        driver = self.driver
+        snapshot = StateSnapshot(self.machine, created_at_ms=self.wall_ms())
+        current = self.storage.snapshots.current
+        if snapshot.meta.index <= (0 if current is None else current.index):
+            snapshot.close()
+            return
+        sink = self.storage.snapshots.create(snapshot.meta)
+        name = None
+        while (piece := snapshot.next_piece()) is not None:
+            section, plain, count = piece
+            if section != name:
+                sink.begin_section(name := section)
+            if plain:
+                sink.add(plain, count)
+        sink.finish()
+        snapshot.close()
+        if driver is self.driver:
+            self.storage.keep_log_from(max(1, self._world.find_shared_index()))
+            snapshots = self.storage.snapshots
+            await driver.between_batches(lambda: snapshots.commit(self.wall_ms()))
+            driver.forget_before(self.storage.group_snapshots.removes_before)
+            await driver.between_batches(snapshots.prune)
+            self._world.shortened_logs += self.storage.log.first_index > 1
+
+
+class World:
+    """Nodes, the network between them, and all operations of clients."""
+
+    def __init__(self, seed: int, count: int, patience_seconds: float) -> None:
+        self.patience_seconds = patience_seconds
+        self.chance = random.Random(seed)
+        self.names = [f"n{number}" for number in range(count)]
+        self.founders = tuple(self.names)
+        self.changes = 0
+        # One clock is a year ahead or behind, all others differ by seconds.
+        self.offsets = {name: self.chance.randint(-3000, 3000) for name in self.names}
+        self.offsets[self.chance.choice(self.names)] += self.chance.choice((-YEAR_MS, YEAR_MS))
+        self.cut: set[tuple[str, str]] = set()
+        self.loss = 0.02
+        # Whether a message for a node is lost, besides.
+        self.drops = lambda _name, _message: False
+        self.history: list[SimpleNamespace] = []
+        # By value: where each write that was committed stands in the log.
+        self.places: dict[bytes, int] = {}
+        self.is_over = False
+        self.failed_disks = 0
+        self.shared_index = 0
+        self.shortened_logs = 0
+        self.installed_snapshots = 0
+        self.led: dict[int, str] = {}
+        self.failure = asyncio.get_running_loop().create_future()
+        self.nodes = {}
+        for name in self.founders:
+            self.nodes[name] = Node(self, name, self.offsets[name])
+
+    def fail(self, error: BaseException) -> None:
+        """End the simulation with the first thing that went wrong."""
+        if not self.failure.done():
+            self.failure.set_exception(error)
+
+    def find_shared_index(self) -> int:
+        """Return what leaders have told so far."""
+        for node in self.nodes.values():
+            if node.driver is not None:
+                self.shared_index = max(self.shared_index, node.driver.shared_index)
+        return self.shared_index
+
+    def note(self, batch) -> None:
+        """Note where each write stands; all nodes must agree on that."""
+        if batch.kind == BatchKind.KEYSPACE:
+            for offset, command in enumerate(describe_batch(batch)):
+                place = 2 * (batch.first_index + offset)
+                if isinstance(command, log.Set):
+                    assert self.places.setdefault(command.value, place) == place, "logs have parted"
+
+    def note_snapshot(self) -> None:
+        self.installed_snapshots += 1
+
+    def group(self, name: str) -> Group:
+        founders = tuple(GroupMember(each, f"{each}:1", f"dir-{each}") for each in self.founders)
+        return Group(
+            group_name="sim",
+            group_id="sim",
+            secret=bytes(32),
+            node_id=name,
+            members=founders,
+            # The log of a node that comes later begins without members.
+            founders=None if name in self.founders else (),
+        )
+
+    def send(self, source, driver, messages) -> None:
+        loop, chance = asyncio.get_running_loop(), self.chance
+        if source.driver is not driver:
+            return
+        for name, message in messages:
+            if (source.name, name) not in self.cut and chance.random() >= self.loss:
+                delay = chance.uniform(0.0002, 0.003) * (30 if chance.random() < 0.01 else 1)
+                loop.call_later(delay, self._deliver, name, encode_message(message))
+
+    def _deliver(self, name, data) -> None:
+        driver = self.nodes[name].driver
+        message = decode_message(data)
+        if driver is not None and not self.drops(name, message):
+            driver.receive(message)
+            status = driver.status
+            if status.role.name == "LEADER":
+                assert self.led.setdefault(status.term, name) == name, "two leaders in a term"
+
+    async def client(self, number: int) -> None:
+        """Write and read one key after the other, and follow the leader."""
+        chance, loop, sequence = self.chance, asyncio.get_running_loop(), 0
+        target = chance.choice(self.names)
+        while not self.is_over:
+            await asyncio.sleep(chance.expovariate(30))
+            node = self.nodes[target]
+            if node.driver is None:
+                target = chance.choice(self.names)
+                continue
+            sequence += 1
+            key = chance.choice(KEYS)
+            value = b"%d:%d" % (number, sequence) if chance.random() < 0.5 else None
+            operation = SimpleNamespace(key=key, written=value, read=None, begin=loop.time())
+            operation.end = None
+            try:
+                async with asyncio.timeout(2):
+                    outcome = await node.ask(log.Get(key) if value is None else log.Set(key, value))
+            except TimeoutError:
+                outcome = None
+            if isinstance(outcome, ErrorReply):
+                assert outcome.code in {"SRV-035", "SRV-037", *BROKEN_DISK}, outcome
+                leader = node.driver.leader if node.driver else None
+                target = leader[0] if leader else chance.choice(self.names)
+            if outcome is None:
+                target = chance.choice(self.names)
+            elif not isinstance(outcome, ErrorReply):
+                operation.end = loop.time()
+                operation.read = outcome[0] if isinstance(outcome[0], bytes) else None
+            elif outcome.code == "SRV-037":
+                # It has certainly not happened; the end of the run checks that.
+                operation.never = True
+            self.history.append(operation)
+
+    async def trouble(self) -> None:
+        """Let nodes crash, links be cut and snapshots be taken."""
+        chance = self.chance
+        if chance.random() < 0.5:
+            # The others must be able to begin the log without one.
+            node = self.nodes[chance.choice(self.names)]
+            node.crash()
+            asyncio.get_running_loop().call_later(10, self.revive, node)
+        while not self.is_over:
+            await asyncio.sleep(chance.uniform(0.1, 4))
+            node = self.nodes[chance.choice(self.names)]
+            if self.is_over:
+                return
+            if node.driver is None:
+                node.start()
+                continue
+            kinds = (
+                self.fail_disk,
+                self.crash,
+                self.cut_links,
+                self.mend,
+                self.save,
+                self.hand_over,
+                self.add_member,
+                self.remove_member,
+            )
+            (trouble,) = chance.choices(kinds, weights=(1, 3, 2, 2, 6, 1, 3, 2))
+            await trouble(node)
+
+    async def fail_disk(self, node) -> None:
+        node.fail_disk()
+
+    async def crash(self, node) -> None:
+        node.crash()
+        asyncio.get_running_loop().call_later(self.chance.uniform(0.1, 6), self.revive, node)
+
+    async def cut_links(self, node) -> None:
+        others = [name for name in self.names if name != node.name]
+        ways = [(node.name, other) for other in others]
+        back = [(other, node.name) for other in others]
+        self.cut = set(self.chance.choice((ways, back, ways + back)))
+
+    async def mend(self, _node) -> None:
+        self.cut = set()
+
+    async def save(self, node) -> None:
+        with suppress(StorageError, OSError):
+            await node.take_snapshot()
+
+    async def hand_over(self, node) -> None:
+        leader = node.driver.leader
+        if leader and leader[0] == node.name and node.driver.is_answering:
+            others = [name for name in self.names if name != node.name]
+            node.driver.transfer_to(self.chance.choice(others))
+
+    async def add_member(self, _node) -> None:
+        """Let an empty node join, at once or when the leader is ready."""
+        name = f"n{len(self.names)}"
+        self.offsets[name] = self.chance.randint(-3000, 3000)
+        self.nodes[name] = Node(self, name, self.offsets[name])
+        self.names.append(name)
+        await self.change(Join(name, f"{name}:1", f"dir-{name}"))
+
+    async def remove_member(self, _node) -> None:
+        voters = self.find_members()
+        if len(voters) > 3:
+            await self.change(Leave(self.chance.choice(voters)))
+
+    async def change(self, change) -> None:
+        for _ in range(50):
+            for node in self.nodes.values():
+                if node.driver is not None and node.driver.is_answering:
+                    with suppress(RefusedError):
+                        node.driver.change_members(change)
+                        self.changes += 1
+                        return
+            await asyncio.sleep(0.1)
+
+    def find_members(self) -> list[str]:
+        """Return the voters that the newest leader knows."""
+        statuses = [node.driver.status for node in self.nodes.values() if node.driver is not None]
+        leading = [status for status in statuses if status.role.name == "LEADER"]
+        if not leading:
+            return []
+        return list(max(leading, key=lambda status: status.term).configuration.voters)
+
+    def revive(self, node) -> None:
+        if node.driver is None:
+            node.start()
+
+    async def heal(self) -> None:
+        """End all trouble, and wait until all nodes have applied the same."""
+        self.is_over, self.cut, self.loss = True, set(), 0.0
+        for node in self.nodes.values():
+            self.revive(node)
+        async with asyncio.timeout(60):
+            while True:
+                await asyncio.sleep(0.2)
+                members = [self.nodes[name] for name in self.find_members()]
+                applied = {node.machine.last_applied for node in members}
+                ends = {node.driver.status.last_index for node in members}
+                if len(applied | ends) == 1 and any(node.driver.is_answering for node in members):
+                    self.members = members
+                    return
+
+    def check(self) -> None:
+        """Check that histories are linearizable, and that nothing acknowledged is missing."""
+        places = self.places
+        for key in KEYS:
+            intervals = [
+                interval_of(operation, places)
+                for operation in self.history
+                if operation.key == key and is_relevant(operation, places)
+            ]
+            assert is_linearizable(intervals), f"the history of {key} has no order"
+        states = {contents(node) for node in self.members}
+        assert len(states) == 1, "nodes have parted"
+        end_ms = max(node.machine.last_timestamp_ms for node in self.members)
+        usual_ms = 1_700_000_000_000 + asyncio.get_running_loop().time() * 1000
+        assert abs(end_ms - usual_ms) < 70_000, "a clock has carried its time into the group"
+
+
+def is_relevant(operation, places) -> bool:
+    if operation.written is None:
+        return operation.end is not None
+    is_there = operation.written in places
+    assert not (is_there and hasattr(operation, "never")), "what never happened has happened"
+    assert is_there or operation.end is None, "an acknowledged write is missing"
+    return is_there
+
+
+def interval_of(operation, places) -> Interval:
+    """Return an operation on a register that holds the place in the log of its newest write."""
+    end = int(1e9) if operation.end is None else int(operation.end * 1e6)
+    if operation.written is not None:
+        place = places[operation.written]
+        return Interval(int(operation.begin * 1e6), end, lambda _: place, place)
+    place = 0 if operation.read is None else places[operation.read]
+    # None says that the read does not fit here.
+    return Interval(
+        int(operation.begin * 1e6), end, lambda state: state if state == place else None, place + 1
+    )
+
+
+def contents(node) -> bytes:
+    now_ms = node.machine.last_timestamp_ms
+    return repr([node.machine.keyspace.get(key, now_ms) for key in KEYS]).encode()
+
+
+def simulate(scenario, *, seed: int = 0, count: int = 3, patience_seconds: float = 5.0) -> World:
+    """Run `scenario(world)` to its end, or to the first error anywhere in the world."""
+
+    async def watch() -> World:
+        world = World(seed, count, patience_seconds)
+        loop.set_exception_handler(
+            lambda _, context: world.fail(context.get("exception") or AssertionError(context))
+        )
+        run = asyncio.ensure_future(asyncio.wait_for(scenario(world), 3600))
+        await asyncio.wait({run, world.failure}, return_when=asyncio.FIRST_COMPLETED)
+        if world.failure.done():
+            run.cancel()
+            await world.failure
+        await run
+        return world
+
+    with (
+        closing(Loop()) as loop,
+        mock.patch.object(run_module, "time", SimpleNamespace(monotonic=loop.time)),
+    ):
+        return loop.run_until_complete(watch())
