@@ -52,7 +52,10 @@ class Housekeeping:
             self._handle = None
 
     def _mark_time(self) -> None:
-        """Have the leader of a cluster log the time, once a second while keys have expired."""
+        """Have the leader of a cluster log the time, once a second while keys have expired.
+
+        Also during a restore: one whose leader has failed is given up by the time of the log.
+        """
         services = self._services
         if services.cluster is None or services.loop.time() < self._next_mark_at:
             return
@@ -60,7 +63,10 @@ class Housekeeping:
         services.cluster.look()
         keyspace, marked_ms = services.keyspace, services.write_path.sweep_time_ms()
         services.cluster.driver.mark_time(
-            lambda now_ms: keyspace.key_count(now_ms) != keyspace.key_count(marked_ms)
+            lambda now_ms: (
+                keyspace.is_being_restored
+                or keyspace.key_count(now_ms) != keyspace.key_count(marked_ms)
+            )
         )
 
     def _remove_expired_keys(self) -> bool:

@@ -27,7 +27,7 @@ class GroupClock:
     def __init__(self, *, wall_ms: Callable[[], int], elapsed_ms: Callable[[], int]) -> None:
         self._wall_ms = wall_ms
         self._elapsed_ms = elapsed_ms
-        # How far the clocks of others are ahead of this one.
+        # The clocks of others minus the elapsed time: the wall clock here may be set meanwhile.
         self._offsets_ms: dict[str, int] = {}
         # What the leader has told, or a batch was stamped with: the time of reads here.
         self.time_ms = 0
@@ -52,7 +52,7 @@ class GroupClock:
 
     def note(self, node_id: str, wall_ms: int) -> None:
         """Take note of what the clock of another node says now."""
-        self._offsets_ms[node_id] = wall_ms - self._wall_ms()
+        self._offsets_ms[node_id] = wall_ms - self._elapsed_ms()
 
     @property
     def correction_ms(self) -> int:
@@ -60,8 +60,9 @@ class GroupClock:
 
         Of two in the middle the earlier one counts: time that has run ahead cannot be taken back.
         """
-        offsets = sorted([0, *self._offsets_ms.values()])
-        middle = offsets[(len(offsets) - 1) // 2]
+        own = self._wall_ms() - self._elapsed_ms()
+        offsets = sorted([own, *self._offsets_ms.values()])
+        middle = offsets[(len(offsets) - 1) // 2] - own
         return middle if abs(middle) > OFFSET_MS_MAX else 0
 
     def lead(self, start_ms: int) -> TimeKeeper:

@@ -116,6 +116,7 @@ class StateMachine:
 
     def __init__(self, keyspace: Keyspace) -> None:
         self.keyspace = keyspace
+        keyspace.reclaim_ms_max = 0
         self.access = AccessState()
         self.semantics_version = 0
         self.last_applied = 0
@@ -150,6 +151,7 @@ class StateMachine:
 
     def replay(self, batch: Batch) -> None:
         """Apply a batch from the log; raises `StartupError` on rules of a later version."""
+        self.keyspace.reclaim_ms_max = batch.timestamp_ms
         if batch.kind == BatchKind.KEYSPACE:
             self._replay_keyspace(batch)
         elif batch.kind == BatchKind.ACCESS:

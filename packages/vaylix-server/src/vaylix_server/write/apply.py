@@ -56,6 +56,8 @@ class Applier:
     def apply(self, proposal: Proposal) -> None:
         """Apply a batch and keep the results for those who wait for them."""
         machine, runs = self._machine, proposal.runs
+        if proposal.batch is not None:
+            machine.keyspace.reclaim_ms_max = proposal.timestamp_ms
         if runs[0].change is not None:
             outcome = machine.apply_access(runs[0].change)
             answered: _Answered = [(runs[0], [outcome])]

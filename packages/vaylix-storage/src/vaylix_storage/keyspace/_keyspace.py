@@ -56,14 +56,18 @@ class Keyspace:
 
     Not thread-safe: one thread at a time. All times are Unix time in ms. `list_bytes_max` bounds
     the reply of a LIST inside EXEC, counted as `list_all` does.
+
+    Commands free what is dead at their time, but not beyond `reclaim_ms_max` if that is set. A
+    replica sets it to the time of each batch: its reads may be later than batches still to come.
     """
 
-    __slots__ = ("_table", "list_bytes_left", "list_bytes_max", "restore")
+    __slots__ = ("_table", "list_bytes_left", "list_bytes_max", "reclaim_ms_max", "restore")
 
     def __init__(self, *, list_bytes_max: int = LIST_BYTES_MAX_DEFAULT) -> None:
         self._table = Table()
         self.list_bytes_max = list_bytes_max
         self.list_bytes_left = list_bytes_max
+        self.reclaim_ms_max: int | None = None
         # What a restore has built so far; for the handlers of this module.
         self.restore: Restore | None = None
 
@@ -113,6 +117,8 @@ class Keyspace:
 
     def reclaim_for(self, command_count: int, now_ms: int) -> None:
         """Free what is no longer needed before commands are carried out."""
+        if self.reclaim_ms_max is not None:
+            now_ms = min(now_ms, self.reclaim_ms_max)
         if self.restore is not None and self.restore.is_given_up(now_ms):
             self.drop_restore()
         self._table.reclaim(now_ms, _RECLAIM_PER_APPLY + _RECLAIM_PER_COMMAND * command_count)
