@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import time
 from contextlib import closing
 from pathlib import Path
@@ -137,3 +138,54 @@ def test_new_rules_count_once_every_node_knows_them(
         SEMANTICS_VERSION + 1,
     ]
     assert versions[1].first_index > written[-1]
+
+
+def test_a_member_that_missed_a_join_follows_the_new_node(tmp_path: Path) -> None:
+    """It has to hear of that node from the node itself, and to vote for it."""
+    with ClusterProcesses(tmp_path, *TIMES) as cluster:
+        cluster.wait_for_leader()
+        wait_until(lambda: cluster.health("n3")["ready"] == "true")
+        cluster.nodes.pop("n3").stop()
+        with cluster.admin(cluster.wait_for_leader()) as client:
+            join(cluster, client, "n4")
+        with cluster.admin("n4") as client:
+            wait_until(lambda: client.ask(vtp.PromoteFollower()) == vtp.Ok())
+            assert client.ask(vtp.ClusterRemove("n1")) == vtp.Ok()
+            wait_until(lambda: "removed from the cluster" in str(cluster.nodes["n1"].lines))
+            cluster.nodes.pop("n2").kill()
+            wait_until(lambda: cluster.health("n4")["role"] != "leader")
+            cluster.start("n3")
+            assert cluster.wait_for_leader() == "n4"
+            assert client.ask(vtp.Set(b"k", b"1")) == vtp.Ok()
+
+
+def test_a_node_that_has_lost_its_directory_is_removed_and_joins_anew(tmp_path: Path) -> None:
+    """It keeps name and flags, as a pod of a StatefulSet does."""
+    with ClusterProcesses(tmp_path, *TIMES) as cluster:
+        cluster.wait_for_leader()
+        wait_until(lambda: all(cluster.health(name)["ready"] == "true" for name in cluster.nodes))
+        # The second time its predecessor is in the log that it receives.
+        for count in (1, 2):
+            cluster.nodes["n1"].kill()
+            shutil.rmtree(tmp_path / "n1")
+            cluster.start("n1").wait_until_listening()
+            address = f"127.0.0.1:{cluster.nodes['n1'].address[1]}"
+            with cluster.admin(cluster.wait_for_leader(but="n1")) as client:
+                assert client.ask(vtp.ClusterRemove("n1")) == vtp.Ok()
+                assert client.ask(vtp.ClusterJoin("n1", address)) == vtp.Ok()
+                wait_until(lambda client=client: members(client)["n1"] == "true")
+            with cluster.admin("n1") as client:
+                wait_until(lambda client=client: client.ask(vtp.PromoteFollower()) == vtp.Ok())
+                assert client.ask(vtp.Incr(b"k")) == vtp.Integer(count)
+
+
+def test_a_removal_that_would_lose_the_quorum_is_refused(tmp_path: Path) -> None:
+    with ClusterProcesses(tmp_path, *TIMES) as cluster:
+        leader = cluster.wait_for_leader()
+        dead, alive = (name for name in cluster.nodes if name != leader)
+        cluster.wait_until_current(alive)
+        cluster.nodes[dead].kill()
+        with cluster.admin(leader) as client:
+            # At once: the silence of the dead node has not lasted an election timeout yet.
+            assert f"{dead} cannot be reached" in client.ask(vtp.ClusterRemove(alive)).message
+            assert client.ask(vtp.ClusterRemove(dead)) == vtp.Ok()

@@ -134,10 +134,10 @@ def replace_node(recipe: Recipe) -> None:
             assert machines.client(1).ask(vtp.PromoteFollower()) == vtp.Ok()
         machines.lose(2)
         waiting = recipe.server_lines("Grow a server into a cluster")[1]
-        machines.start(4, waiting.replace("--node-id b", "--node-id d"))
+        machines.start(4, waiting)
         client = machines.client(machines.leader())
         assert machines.type(client) == [vtp.Ok(), vtp.Ok()]
-        until(lambda: members(client) == {"a": "true", "c": "true", "d": "true"})
+        until(lambda: members(client) == {"a": "true", "b": "true", "c": "true"})
 
 
 def recover(recipe: Recipe) -> None:

@@ -315,7 +315,9 @@ class World:
             group_id="sim",
             secret=bytes(32),
             node_id=name,
-            members=founders,
+            members=founders
+            if name in self.founders
+            else (*founders, GroupMember(name, f"{name}:1", f"dir-{name}")),
             # The log of a node that comes later begins without members.
             founders=None if name in self.founders else (),
         )

@@ -427,3 +427,15 @@ def test_learners_are_not_asked_for_votes() -> None:
     node.time_out()
     node.grant_pre_votes("b")
     assert {to for to, m in node.sent if isinstance(m, PreVote | Vote)} == {"b"}
+
+
+@pytest.mark.parametrize(("identity", "stands"), [("old disk", True), ("new disk", False)])
+def test_a_node_does_not_stand_for_a_predecessor_of_its_name(identity: str, stands: bool) -> None:
+    alone = Configuration((Member("a", "", identity="old disk"),))
+    entry = Batch.create(
+        first_index=1, term=1, kind=BatchKind.CONFIGURATION, payload=alone.encode()
+    )
+    node = SoloNode(voters="", batches=[entry], identity=identity)
+    for _ in range(node.settings.election_ticks_max):
+        node.raft.tick()
+    assert (node.raft.role is not Role.FOLLOWER) is stands

@@ -44,7 +44,7 @@ class Owner:
     def proven(self, _hello, **_how):
         return None
 
-    def receive(self, message):
+    def receive(self, _hello, message):
         self.received.append(message)
 
 

@@ -21,6 +21,7 @@ A voter refuses, without adopting the newer term:
 
 from __future__ import annotations
 
+from vaylix_replication._configuration import Configuration, MemberKind
 from vaylix_replication._leading import become_leader
 from vaylix_replication._quorum import majority_size
 from vaylix_replication._state import NodeState, Role
@@ -71,13 +72,23 @@ def may_stand(state: NodeState) -> bool:
     It may be the only one with the entry of its removal, and then no other node can be elected: of
     two voters, the remaining one lacks the entry and needs the vote of the leaving one, whose log
     is longer (dissertation 4.2.2).
+
+    A node that has joined under the name of a removed one finds that voter in the log while it
+    catches up. It has none of that voter's votes and acknowledgements, so it does not stand for it.
     """
     if state.semantics_barrier is not None:
         return False
-    if state.node_id in state.voters:
+    if _votes_in(state, state.configuration):
         return True
     settled = state.configurations.at(state.commit)
-    return state.configurations.latest_index > state.commit and state.node_id in settled.voters
+    return state.configurations.latest_index > state.commit and _votes_in(state, settled)
+
+
+def _votes_in(state: NodeState, configuration: Configuration) -> bool:
+    own = configuration.find(state.node_id)
+    if own is None or own.kind is not MemberKind.VOTER:
+        return False
+    return state.settings.identity in ("", own.identity)
 
 
 def is_sticky(state: NodeState) -> bool:

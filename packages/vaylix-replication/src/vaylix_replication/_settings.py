@@ -30,6 +30,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     `chunk_bytes_max`: the size of one piece of a snapshot, at most 16 MiB.
     `reads_waiting_max`: how many reads may wait for the confirmation of leadership.
     `semantics_version_max`: the newest version of the state machine that this node supports.
+    `identity`: see `Member`. A member of this name with another identity is a predecessor.
     """
 
     cluster_id: str
@@ -45,6 +46,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     chunk_bytes_max: int = 1024 * 1024
     reads_waiting_max: int = 65_536
     semantics_version_max: int = 1
+    identity: str = ""
 
     def validate(self) -> None:
         """Raise `SettingsError` for invalid settings."""

@@ -7,7 +7,7 @@ by one, and whatever the node answers is looked at. Its disk is instant unless `
 from __future__ import annotations
 
 import random
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 from vaylix_replication import (
     Batch,
@@ -69,7 +69,7 @@ class SoloNode:
         applied: int = 0,
         semantics_version: int = 1,
         seed: int = 1,
-        **settings: int,
+        **settings: Any,  # noqa: ANN401 - the fields of `Settings`
     ) -> None:
         self.log = MemoryLog()
         self.snapshots = MemorySnapshots()

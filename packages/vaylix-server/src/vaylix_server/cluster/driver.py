@@ -14,7 +14,6 @@ from what is committed and perhaps old.
 from __future__ import annotations
 
 import asyncio
-from collections import deque
 from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Final, TypeVar, cast
@@ -26,6 +25,7 @@ from vaylix_protocol import ErrorCode, ErrorReply, error_reply
 from vaylix_replication import BatchKind, RaftNode, Restored, Role, Settings, SnapshotMeta
 from vaylix_replication.errors import CorruptionError, RefusedError
 from vaylix_replication.messages import InstallSnapshot
+from vaylix_server.cluster.backlog import Backlog
 from vaylix_server.cluster.log import to_replication, to_storage
 from vaylix_server.cluster.questions import Questions
 from vaylix_server.cluster.transfers import PIECE_BYTES, PIECES_MAX
@@ -61,9 +61,6 @@ __all__ = ["Driver"]
 
 _T = TypeVar("_T")
 
-# What a leader has on its way to its commit; more would only wait longer.
-BATCHES_MAX: Final = 16
-BATCHES_BYTES_MAX: Final = 8 * 1024 * 1024
 # The core refuses more than this, which is never reached: the last batch may have 16 MiB.
 _UNCOMMITTED_BYTES_MAX: Final = 64 * 1024 * 1024
 # How long other callbacks may wait, such as while a restarted node applies its log.
@@ -122,11 +119,8 @@ class Driver:
         self._led_term = 0
         self._lead_clock: TimeKeeper | None = None
         self._has_begun = False
-        # Own batches without a commit: (last index, bytes, when they began).
-        self._begun: deque[tuple[int, int, float]] = deque()
-        self._begun_bytes = 0
-        self._committed_count = 0
-        self._latency_seconds = 0.0
+        self.backlog = Backlog()
+        self.tick_count = 0
         self._writes = WriteQueue(
             log,
             disk,
@@ -163,6 +157,7 @@ class Driver:
         settings = Settings(
             cluster_id=group.group_id,
             node_id=group.node_id,
+            identity=group.directory_id,
             heartbeat_ticks=times.heartbeat_ticks,
             election_ticks_min=times.election_ticks_min,
             election_ticks_max=times.election_ticks_max,
@@ -219,12 +214,7 @@ class Driver:
         return (
             node is not None
             and self._led_term != 0
-            and (
-                not self._has_begun
-                or node.is_transferring
-                or len(self._begun) >= BATCHES_MAX
-                or self._begun_bytes >= BATCHES_BYTES_MAX
-            )
+            and (not self._has_begun or node.is_transferring or self.backlog.is_full)
         )
 
     @property
@@ -270,8 +260,7 @@ class Driver:
         del may_hold_loop, may_call_back
         assert self._node is not None
         self._node.propose(to_replication(batch))
-        self._begun.append((batch.last_index, len(batch.payload), self._now()))
-        self._begun_bytes += len(batch.payload)
+        self.backlog.add(batch.last_index, len(batch.payload), self._now())
         self._wake()
 
     def progress(self) -> Progress:
@@ -349,9 +338,12 @@ class Driver:
         return self._times.tick_seconds * 1000
 
     @property
-    def latency_ms(self) -> int:
-        """How long batches of this node took to their commit, on average."""
-        return round(1000 * self._latency_seconds / max(1, self._committed_count))
+    def log_end(self) -> tuple[int, int]:
+        """Term and index of the last entry; the greater of two pairs is that of the newer log."""
+        if self._node is None:
+            return 0, 0
+        index = self._node.next_index - 1
+        return self._node.term_at(index) or 0, index
 
     @property
     def shared_index(self) -> int:
@@ -378,7 +370,7 @@ class Driver:
 
     def mark_time(self, is_due: Callable[[int], bool]) -> None:
         """Log the time of an idle leader, if something is due by it: all nodes go by the log."""
-        if self.is_answering and not self._begun and not self.is_busy:
+        if self.is_answering and not self.backlog and not self.is_busy:
             assert self._node is not None
             here = self.position()
             if is_due(here.timestamp_ms):
@@ -435,6 +427,7 @@ class Driver:
         if self._has_stopped:
             return
         self._ticker = self._loop.call_later(self._times.tick_seconds, self._tick)
+        self.tick_count += 1
         node.tick(time_ms=0 if self._lead_clock is None else self._lead_clock.now())
         if self._led_term:
             self._begin_leading(node)
@@ -496,12 +489,8 @@ class Driver:
 
     def _apply(self, node: RaftNode, ready: Ready) -> None:
         assert self._pipeline is not None
+        self.backlog.commit(ready.committed[-1].last_index, self._now())
         for batch in ready.committed:
-            while self._begun and self._begun[0][0] <= batch.last_index:
-                _, size, began = self._begun.popleft()
-                self._begun_bytes -= size
-                self._committed_count += 1
-                self._latency_seconds += self._now() - began
             self._pipeline.committed(to_storage(batch))
         node.applied(ready.committed[-1].last_index)
 
@@ -564,8 +553,7 @@ class Driver:
         self._led_term = 0
         self._lead_clock = None
         self._has_begun = False
-        self._begun.clear()
-        self._begun_bytes = 0
+        self.backlog.clear()
         assert self._pipeline is not None
         self._pipeline.read_gate.open()
         self._pipeline.drop_reads()

@@ -13,6 +13,10 @@ refused until it is removed from the group and joined anew.
 
 Later the log says who is a member. Whom it adds is named there with the id of its directory, and
 gets the group from a member that calls it; its log begins without members.
+
+A member that was away may not know the present leader. So it lets in a *guest*: any node that knows
+the secret and has a newer log. A guest may lead it and ask for its vote, but the answers of a guest
+never count: under a known name it may be a successor that lacks what that member has confirmed.
 """
 
 from __future__ import annotations
@@ -22,7 +26,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from vaylix_replication import Configuration, MemberKind
+from vaylix_replication import Configuration, Member, MemberKind
 from vaylix_server.cluster.wire import Founding, Hello, StreamError
 from vaylix_server.state.machine import SEMANTICS_VERSION
 
@@ -51,6 +55,10 @@ class GroupMember(msgspec.Struct, frozen=True):
     advertise_addr: str
     directory_id: str
     voter: bool = True
+
+    def as_voter(self) -> Member:
+        """Return the member as the log names it."""
+        return Member(self.node_id, self.advertise_addr, identity=self.directory_id)
 
 
 class Group(msgspec.Struct, frozen=True, kw_only=True):
@@ -83,7 +91,7 @@ class Group(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def configuration(self) -> Configuration:
         """The members with which the log begins."""
-        return Configuration.of_voters({m.node_id: m.advertise_addr for m in self._first_members})
+        return Configuration(tuple(member.as_voter() for member in self._first_members))
 
     @property
     def _first_members(self) -> tuple[GroupMember, ...]:
@@ -107,14 +115,15 @@ class Group(msgspec.Struct, frozen=True, kw_only=True):
 
         While this node catches up it may meet a time when it was no member: that changes nothing.
         """
-        if configuration.find(self.node_id) is None:
+        own = configuration.find(self.node_id)
+        if own is None or own.identity != self.directory_id:
             return self
         known = {member.node_id: member.directory_id for member in self.members}
         members = tuple(
             GroupMember(
                 member.node_id,
                 member.address,
-                member.identity or known.get(member.node_id, ""),
+                member.identity,
                 member.kind is MemberKind.VOTER,
             )
             for member in configuration.members
@@ -124,7 +133,7 @@ class Group(msgspec.Struct, frozen=True, kw_only=True):
         awaited = tuple(
             member.node_id
             for member in members
-            if member.node_id in self.awaited or member.node_id not in known
+            if member.node_id in self.awaited or known.get(member.node_id) != member.directory_id
         )
         return msgspec.structs.replace(
             self, members=members, founders=self._first_members, awaited=awaited
@@ -133,6 +142,11 @@ class Group(msgspec.Struct, frozen=True, kw_only=True):
     def find(self, node_id: str) -> GroupMember | None:
         """Return a member by its name."""
         return next((member for member in self.members if member.node_id == node_id), None)
+
+    def has(self, hello: Hello) -> bool:
+        """Return whether a node is a member, by its name and its directory."""
+        member = self.find(hello.node_id)
+        return member is not None and member.directory_id == hello.directory_id
 
     def without_awaited(self, node_id: str) -> Group:
         """Return the group once a member has shown that it has stored it."""
@@ -221,18 +235,21 @@ class Applicant:
         return group
 
 
-def judge(own: Applicant | Group, hello: Hello, *, dialed: str | None) -> Key:
+def judge(
+    own: Applicant | Group, hello: Hello, *, dialed: str | None, is_ahead: bool = False
+) -> Key:
     """Return by which key another node has to prove itself; raises `StreamError` to refuse it.
 
     `dialed` is the name of the node that was to be reached, "" where any member of a group will do,
-    None for one that has called.
+    None for one that has called. `is_ahead` says that its log is newer than that of this node.
     """
     if dialed and hello.node_id != dialed:
         raise StreamError(f"{hello.node_id} answers at the address of {dialed}")
     if hello.node_id == own.node_id:
         raise StreamError(f"{hello.node_id} is the name of both nodes")
     if isinstance(own, Group):
-        return _judge_as_member(own, hello, dialed)
+        is_guest = is_ahead and hello.group_id == own.group_id
+        return Key.SECRET if is_guest else _judge_as_member(own, hello, dialed)
     if hello.group_name != own.group_name:
         raise StreamError(
             f"--replication-group-id is {own.group_name!r} on {own.node_id} and "
@@ -261,16 +278,15 @@ def judge_invited(group: Group, hello: Hello, name: str) -> None:
     if hello.node_id != name:
         raise StreamError(f"{hello.node_id} answers there, not {name}")
     if hello.group_id == group.group_id:
-        raise StreamError(
-            f"{name} was a member before; give it an empty directory and a name of its own"
-        )
+        raise StreamError(f"{name} was a member before; give it an empty directory")
     if hello.group_id:
         raise StreamError(f"{name} belongs to another cluster")
     if hello.group_name != group.group_name:
         raise StreamError(
             f"--replication-group-id is {hello.group_name!r} there and {group.group_name!r} here"
         )
-    if hello.founders:
+    # A founder that has lost its directory comes back with the flags of its first start.
+    if hello.founders and not any(map(group.find, hello.founders)):
         raise StreamError(f"{name} waits for {', '.join(hello.founders)} to form another cluster")
 
 
@@ -286,7 +302,7 @@ def _judge_as_member(group: Group, hello: Hello, dialed: str | None) -> Key:
     if member.directory_id != hello.directory_id:
         raise StreamError(
             f"{hello.node_id} is known with another data directory; a node that has lost its own "
-            f"must be removed from the group and joined under a new name"
+            f"must be removed from the group and joined anew"
         )
     if hello.group_id:
         return Key.SECRET

@@ -30,7 +30,6 @@ if TYPE_CHECKING:
 
 __all__ = ["Membership"]
 
-_COMPONENT: Final = "server.cluster"
 # How often what could not be done yet is tried again.
 RETRY_SECONDS: Final = 0.1
 # A client waits 30 seconds for an answer, unless told otherwise.
@@ -58,10 +57,12 @@ class Membership:
     def __init__(self, node: ClusterNode, *, silence_ms_max: int) -> None:
         self._node = node
         self._loop = asyncio.get_running_loop()
-        # Who was not heard for longer does not count as being there.
+        # How long a removal waits to hear the voters that remain.
         self._silence_ms_max = silence_ms_max
         self._pending: _Pending | None = None
         self._is_member = True
+        # Nodes whose log was newer when they greeted: they know better where they are reached.
+        self._ahead: dict[str, Hello] = {}
 
     # What operators ask for
 
@@ -79,10 +80,21 @@ class Membership:
 
     def remove(self, name: str, answer: Callable[[Reply], None]) -> None:
         """Remove a node, unless too few would be left; answer once the log says so."""
-        if not self._begin(name, None, answer):
+        if self._begin(name, None, answer):
+            self._remove_when_safe(self._pending, self._node.driver.tick_count)
+
+    def _remove_when_safe(self, pending: _Pending | None, asked_tick: int) -> None:
+        """Wait for new answers of the other voters: one may have failed a moment ago."""
+        if pending is None or pending is not self._pending:
             return
-        danger = self._danger_without(name)
-        if danger is not None:
+        driver, name = self._node.driver, pending.name
+        waited_ticks = driver.tick_count - asked_tick
+        danger = self._danger_without(name, waited_ticks)
+        if (refusal := driver.refusal()) is not None:
+            self._end(refusal)
+        elif danger is not None and waited_ticks * driver.tick_ms <= self._silence_ms_max:
+            self._loop.call_later(RETRY_SECONDS, self._remove_when_safe, pending, asked_tick)
+        elif danger is not None:
             self._end(_refuse(danger))
         elif name == self._node.node_id:
             self.hand_over()
@@ -119,7 +131,7 @@ class Membership:
         self._node.record("replication_pause", {"paused": str(is_paused).lower()})
         return Ok()
 
-    def _danger_without(self, name: str) -> str | None:
+    def _danger_without(self, name: str, waited_ticks: int) -> str | None:
         """Return why the group could not go on without a member, None if it could."""
         driver = self._node.driver
         status = driver.status
@@ -129,11 +141,8 @@ class Membership:
             return None
         if not voters:
             return f"{name} is the last one with a vote"
-        there = {
-            peer.node_id
-            for peer in status.peers
-            if peer.contact_ticks * driver.tick_ms <= self._silence_ms_max
-        }
+        # An answer of the first tick may have been on its way before.
+        there = {peer.node_id for peer in status.peers if peer.contact_ticks < waited_ticks - 1}
         missing = [voter for voter in voters if voter not in there | {self._node.node_id}]
         quorum = len(voters) // 2 + 1
         if len(voters) - len(missing) >= quorum:
@@ -217,6 +226,12 @@ class Membership:
         if pending is not None and pending.address is not None and pending.name == hello.node_id:
             self._propose(Join(pending.name, pending.address, hello.directory_id))
 
+    def welcome(self, hello: Hello) -> None:
+        """Call a node of the group back, if this one has missed its join or its new address."""
+        if hello.log_end > self._node.driver.log_end:
+            self._ahead[hello.node_id] = hello
+            self.keep_links(and_former=True)
+
     def let_go(self, name: str) -> None:
         """Remove a member that has led until now, and asks for it."""
         driver = self._node.driver
@@ -278,6 +293,9 @@ class Membership:
             return
         addresses = peers.addresses if and_former else {}
         addresses |= {member.node_id: member.advertise_addr for member in group.members}
+        end = self._node.driver.log_end
+        self._ahead = {name: hello for name, hello in self._ahead.items() if hello.log_end > end}
+        addresses |= {name: hello.address for name, hello in self._ahead.items()}
         pending = self._pending
         if pending is not None and pending.address is not None:
             addresses.setdefault(pending.name, pending.address)
@@ -285,7 +303,8 @@ class Membership:
         peers.set_members(addresses)
 
     def _is_invited(self, name: str) -> bool:
-        return self._pending is not None and self._pending.name == name
+        pending = self._pending
+        return pending is not None and pending.name == name and pending.address is not None
 
     def _find(self, name: str) -> Member | None:
         status = self._node.driver.status

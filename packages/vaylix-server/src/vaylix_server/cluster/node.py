@@ -19,6 +19,7 @@ import msgspec
 from vaylix_protocol import ErrorCode, Ok, Reply, error_reply
 from vaylix_replication import Role
 from vaylix_replication.errors import RefusedError
+from vaylix_replication.messages import Append, Heartbeat, InstallSnapshot, PreVote, Vote
 from vaylix_server.access import ReconcileAdmin
 from vaylix_server.cluster.group import SECRET_BYTES, Applicant, Group, Key, judge
 from vaylix_server.cluster.membership import Membership
@@ -57,6 +58,7 @@ __all__ = ["STATE_NAME", "ClusterNode", "choose_group", "read_group"]
 
 STATE_NAME: Final = "cluster-state.json"
 _COMPONENT: Final = "server.cluster"
+_OF_GUESTS: Final = (Append, Heartbeat, InstallSnapshot, PreVote, Vote)
 _PROGRAM: Final = version("vaylix-server")
 
 
@@ -211,7 +213,7 @@ class ClusterNode:
     def greet(self) -> Hello:
         """Return the hello of this node."""
         own = self._own
-        is_member = isinstance(own, Group)
+        member = own.find(own.node_id) if isinstance(own, Group) else None
         return Hello(
             program=_PROGRAM,
             semantics_version=SEMANTICS_VERSION,
@@ -219,15 +221,21 @@ class ClusterNode:
             directory_id=own.directory_id,
             group_name=own.group_name,
             group_id=own.group_id if isinstance(own, Group) else "",
-            founders=() if is_member else tuple(getattr(own, "founders", ())),
+            founders=() if isinstance(own, Group) else tuple(own.founders),
             wall_ms=self.clock.own_ms(),
             nonce=secrets.token_bytes(NONCE_BYTES),
+            address="" if member is None else member.advertise_addr,
+            log_end=self.driver.log_end,
         )
 
     def judge(self, hello: Hello, *, dialed: str | None) -> bytes:
         """Return the key that another node must know; raises `StreamError` to refuse it."""
         is_invited = dialed is not None and self.membership.judge(hello, dialed)
-        if not is_invited and judge(self._own, hello, dialed=dialed) is Key.SECRET:
+        is_ahead = hello.log_end > self.driver.log_end
+        if (
+            not is_invited
+            and judge(self._own, hello, dialed=dialed, is_ahead=is_ahead) is Key.SECRET
+        ):
             assert isinstance(self._own, Group)
             return self._own.secret
         if not self._credentials_key:
@@ -251,7 +259,8 @@ class ClusterNode:
                 return None
             if not hello.group_id:
                 return own.founding_for(hello.node_id) if dialed else None
-            if hello.node_id in own.awaited:
+            self.membership.welcome(hello)
+            if hello.node_id in own.awaited and own.has(hello):
                 self.store(own.without_awaited(hello.node_id))
             return None
         if hello.group_id and dialed:
@@ -268,15 +277,26 @@ class ClusterNode:
             raise StreamError(f"{self._own.node_id} is in a group already")
         self._join(self._own.join(founding))
 
-    def receive(self, message: Message) -> None:
-        """Take a message of a member."""
-        self.driver.receive(message)
+    def receive(self, hello: Hello, message: Message | MemberRequest) -> None:
+        """Take what a member or a guest sends; raises `StreamError` for any other node."""
+        own = self._own
+        if not isinstance(own, Group):
+            return
+        if not own.has(hello):
+            if hello.log_end <= self.driver.log_end:
+                raise StreamError(f"{hello.node_id} is no member of the group any more")
+            if isinstance(message, _OF_GUESTS):
+                self.driver.receive(message)
+        elif isinstance(message, MemberRequest):
+            self._take_request(hello.node_id, message)
+        else:
+            self.driver.receive(message)
 
     def take_in(self, hello: Hello, request: TakeIn) -> str:
         """Let a node that belongs to no group read along; return what comes of it."""
         return self.membership.take_in(TakeIn(hello.node_id, request.address, hello.directory_id))
 
-    def take_request(self, name: str, request: MemberRequest) -> None:
+    def _take_request(self, name: str, request: MemberRequest) -> None:
         """Take what a member asks of the leader, or tells as the leader."""
         if isinstance(request, Shared):
             self._note_shared(request.index)

@@ -67,14 +67,11 @@ class Owner(Protocol):
     def found(self, founding: Founding) -> None:
         """Store the group that this node belongs to from now on; raises `StreamError`."""
 
-    def receive(self, message: Message) -> None:
-        """Take a message of a member."""
+    def receive(self, hello: Hello, message: Message | MemberRequest) -> None:
+        """Take what a node of the group sends; raises `StreamError` when it has no say any more."""
 
     def take_in(self, hello: Hello, request: TakeIn) -> str:
         """Let a node that belongs to no group read along; return what comes of it."""
-
-    def take_request(self, name: str, request: MemberRequest) -> None:
-        """Take what a member asks of the leader, or tells as the leader."""
 
 
 class Peers:
@@ -107,7 +104,9 @@ class Peers:
         for name, address in addresses.items():
             if name in self._links:
                 for link in self._links[name]:
-                    link.address = address
+                    if link.address != address:
+                        link.address = address
+                        link.restart()
             else:
                 # One of them is enough to say why a node cannot be reached.
                 self._links[name] = (
@@ -465,12 +464,10 @@ class _Receiver:
         if isinstance(message, Founding):
             self._owner.found(message)
             return
-        if isinstance(message, MemberRequest):
-            self._owner.take_request(self._stream.peer.node_id, message)
-            return
-        if message.sender != self._stream.peer.node_id:
-            raise StreamError(f"{self._stream.peer.node_id} speaks for {message.sender}")
-        self._owner.receive(message)
+        peer = self._stream.peer
+        if not isinstance(message, MemberRequest) and message.sender != peer.node_id:
+            raise StreamError(f"{peer.node_id} speaks for {message.sender}")
+        self._owner.receive(peer, message)
 
     def _refuse(self, error: StreamError) -> None:
         """Close, later where the other node has proven nothing: it may be guessing."""

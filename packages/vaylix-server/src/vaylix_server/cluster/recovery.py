@@ -56,7 +56,7 @@ def recover(
     try:
         own = group.find(group.node_id)
         assert own is not None
-        alone = Configuration.of_voters({own.node_id: own.advertise_addr})
+        alone = Configuration((own.as_voter(),))
         group = msgspec.structs.replace(
             group.follow(alone),
             group_id=f"{group.group_name[:200]}-{secrets.token_hex(8)}",

@@ -162,7 +162,9 @@ class ClusterReport:
             "replication.client.reconnect.count": peers.reconnect_count if peers else 0,
             "replication.client.append.failure.count": peers.dropped_bulk if peers else 0,
             "replication.client.heartbeat.failure.count": peers.dropped_control if peers else 0,
-            "replication.client.append.latency.avg.ms": node.driver.latency_ms if node else 0,
+            "replication.client.append.latency.avg.ms": node.driver.backlog.latency_ms
+            if node
+            else 0,
         }
 
     @property

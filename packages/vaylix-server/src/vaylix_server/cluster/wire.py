@@ -91,7 +91,8 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag=1, kw_only=True):
     command rules that the node speaks.
     `directory_id` is that of the data directory: a name with another directory is another node.
     `founders` are the nodes that a node without a group was told to form one with. `wall_ms` is the
-    wall clock: the group goes by none that is far away from all others.
+    wall clock: the group goes by none that is far away from all others. A member also says where it
+    is reached, and with which term and index its log ends.
     """
 
     version: int = STREAM_VERSION
@@ -104,6 +105,8 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag=1, kw_only=True):
     founders: Annotated[tuple[_Name, ...], msgspec.Meta(max_length=255)] = ()
     wall_ms: int
     nonce: _Nonce
+    address: _Address = ""
+    log_end: tuple[int, int] = (0, 0)
 
 
 class Proof(msgspec.Struct, frozen=True, array_like=True, tag=2):

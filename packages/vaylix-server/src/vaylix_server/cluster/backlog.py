@@ -1,0 +1,54 @@
+"""The batches of a leader that are on their way to their commit."""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import Final
+
+__all__ = ["BATCHES_BYTES_MAX", "BATCHES_MAX", "Backlog"]
+
+# More would only wait longer.
+BATCHES_MAX: Final = 16
+BATCHES_BYTES_MAX: Final = 8 * 1024 * 1024
+
+
+class Backlog:
+    """Counts them, and how long they take. Times are in seconds."""
+
+    def __init__(self) -> None:
+        # (last index, bytes, when it began), oldest first.
+        self._batches: deque[tuple[int, int, float]] = deque()
+        self._bytes = 0
+        self._committed_count = 0
+        self._seconds = 0.0
+
+    def __len__(self) -> int:
+        return len(self._batches)
+
+    @property
+    def is_full(self) -> bool:
+        """Whether no further batch may begin."""
+        return len(self._batches) >= BATCHES_MAX or self._bytes >= BATCHES_BYTES_MAX
+
+    @property
+    def latency_ms(self) -> int:
+        """How long batches took to their commit, on average."""
+        return round(1000 * self._seconds / max(1, self._committed_count))
+
+    def add(self, last_index: int, size_bytes: int, now: float) -> None:
+        """Note a batch that begins."""
+        self._batches.append((last_index, size_bytes, now))
+        self._bytes += size_bytes
+
+    def commit(self, index: int, now: float) -> None:
+        """Note that everything up to an entry is committed."""
+        while self._batches and self._batches[0][0] <= index:
+            _, size_bytes, began = self._batches.popleft()
+            self._bytes -= size_bytes
+            self._committed_count += 1
+            self._seconds += now - began
+
+    def clear(self) -> None:
+        """Forget all: this node does not lead any more."""
+        self._batches.clear()
+        self._bytes = 0
