@@ -189,3 +189,17 @@ def test_a_removal_that_would_lose_the_quorum_is_refused(tmp_path: Path) -> None
             # At once: the silence of the dead node has not lasted an election timeout yet.
             assert f"{dead} cannot be reached" in client.ask(vtp.ClusterRemove(alive)).message
             assert client.ask(vtp.ClusterRemove(dead)) == vtp.Ok()
+
+
+def test_a_restarted_member_serves_nothing_older_than_what_it_knew_as_committed(tmp_path) -> None:
+    with ClusterProcesses(tmp_path, *TIMES, count=1) as cluster:
+        with cluster.admin(cluster.wait_for_leader()) as client:
+            for _ in range(300):
+                client.ask_all([vtp.Incr(b"k")] * 1000)
+            # With this entry the log notes that those before it are committed.
+            assert client.ask(vtp.Set(b"last", b"1")) == vtp.Ok()
+        cluster.nodes["n1"].kill()
+        node = cluster.start("n1", "--disable-auth")
+        node.wait_until_listening()
+        with node.client() as client:
+            assert client.ask(vtp.Get(b"k")) == vtp.Value(b"300000")

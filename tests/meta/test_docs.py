@@ -129,7 +129,7 @@ def test_every_mistake_of_0_9_has_tests_that_keep_it_out():
     table = Path(__file__).with_name("weaknesses.md").read_text(encoding="utf-8")
     rows = re.findall(r"^\| ([\d, ]+) \|(.*)", table, re.MULTILINE)
     assert sorted(int(number) for numbers, _ in rows for number in numbers.split(",")) == [
-        *range(1, 39)
+        *range(1, 54)
     ]
     for numbers, row in rows:
         tests = re.findall(r"`(\w+\.py)::(test_\w+)`", row)

@@ -165,6 +165,29 @@ def recover(recipe: Recipe) -> None:
         machines.start(2, line.replace("--node-id a", "--node-id b"))
         old = machines.servers[2]
         until(lambda: any("belongs to another group" in text for text in old.lines))
+        machines.lose(2)
+        machines.start(2, line.replace("--node-id a", "--node-id b"))
+        client = machines.client(1)
+        assert client.ask(vtp.ClusterJoin("b", machines.local("10.0.0.2:9173"))) == vtp.Ok()
+        until(lambda: members(client) == {"a": "true", "b": "true"})
+
+
+def stand_alone(recipe: Recipe) -> None:
+    with ExitStack() as stack:
+        machines = Machines(recipe, stack)
+        if machines.form() != 1:
+            assert machines.client(1).ask(vtp.PromoteFollower()) == vtp.Ok()
+        assert machines.type(machines.client(1)) == [vtp.Ok(), vtp.Ok()]
+        machines.servers[1].stop()
+        machines.directory(1).rename(recipe.path("/var/lib/vaylix"))
+        assert "nothing is lost" in recipe.sh().stderr
+        # The start has to log this, in the term that the cluster ended with.
+        recipe.path("/etc/vaylix/password").write_text("another secret")
+        machines.start(1, data=recipe.path("/var/lib/vaylix"))
+        with machines.servers[1].client() as client:
+            client.login(password="another secret")
+            assert fields(client)["role"] == "standalone"
+            assert client.ask(vtp.GetDel(b"k")) == vtp.Value(b"v")
 
 
 def begin_from_copy(recipe: Recipe) -> None:
@@ -208,6 +231,7 @@ CLUSTER_SCENARIOS: Mapping[str, Callable[[Recipe], None]] = {
     "Grow a server into a cluster": grow,
     "Replace a node that is lost": replace_node,
     "When most nodes are lost": recover,
+    "Back to a single server": stand_alone,
     "A cluster from a copy": begin_from_copy,
     "A node for reading": read_along,
 }

@@ -30,7 +30,7 @@ from vaylix_server.interfaces import AckMode
 from vaylix_server.metrics import Metrics
 from vaylix_server.plain_requests import take_plain
 from vaylix_server.state.machine import describe_batch
-from vaylix_server.state.recovery import restore
+from vaylix_server.state.recovery import replay, restore
 from vaylix_server.state.sections import StateSnapshot
 from vaylix_server.write import run as run_module
 from vaylix_server.write.run import LoneOwner, Run
@@ -151,6 +151,7 @@ class Node:
         self.machine = restore(self.storage)
         advance = self.machine.advance
         self.machine.advance = lambda batch: (world.note(batch), advance(batch))
+        replay(self.storage, self.machine, self.storage.group_log.hard_state.commit)
         replace_with = self.machine.replace_with
         self.machine.replace_with = lambda state: (world.note_snapshot(), replace_with(state))
         self.disk = Disk(world)

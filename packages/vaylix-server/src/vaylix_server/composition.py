@@ -29,7 +29,7 @@ from vaylix_server.plain_requests import take_plain
 from vaylix_server.snapshots.backups import SlowCommands
 from vaylix_server.snapshots.snapshotter import Snapshotter
 from vaylix_server.snapshots.walk_lock import WalkGuard
-from vaylix_server.state.recovery import bootstrap, rebuild, restore
+from vaylix_server.state.recovery import bootstrap, rebuild, replay, restore
 from vaylix_server.status.info import Diagnostics, StartFacts
 from vaylix_server.write.engine import Engine
 from vaylix_server.write.persist import LocalPersister
@@ -152,12 +152,15 @@ class Foundation:
     def _open_member(self, group: Group | None, storage: Storage, started: float) -> Composition:
         """Do the same for a node of a cluster, which learns from the others what is committed."""
         node = assemble(group, self.settings, storage, self.certificates, self.log)
+        assert storage.group_log is not None
         try:
             machine = restore(storage)
+            node.restored_entry = machine.restored_entry or describe_state(machine)
+            # Before clients come: the snapshot may have old passwords and rights.
+            replay(storage, machine, storage.group_log.hard_state.commit)
         except (StorageError, OSError) as error:
             raise refusal(error) from error
         settings = self.settings
-        node.restored_entry = machine.restored_entry or describe_state(machine)
         machine.describe_entry = node.driver.describe_entry
         start = self._start_facts(started)
         services = self._wire(storage, machine, node.clock, node.driver, start, node)

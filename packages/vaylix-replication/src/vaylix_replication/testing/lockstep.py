@@ -9,7 +9,7 @@ from __future__ import annotations
 import random
 import zlib
 from collections import deque
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from vaylix_replication import (
     Batch,
@@ -94,7 +94,7 @@ class LockstepGroup:
     """
 
     def __init__(self, node_ids: Iterable[str], *, seed: int = 0, **settings: int) -> None:
-        self._settings = settings
+        self._settings: dict[str, Any] = settings
         self._seed = seed
         self.nodes: dict[str, LockstepNode] = {}
         self.cut: set[str] = set()

@@ -30,8 +30,10 @@ def describe_price(group: Group, found: Verification) -> list[str]:
     """Return what a recovery would do and may cost, for people."""
     newest, committed = found.report.newest_sequence or 0, found.commit_index or 0
     others = [member.node_id for member in group.members if member.node_id != group.node_id]
+    if not others:
+        return [f"{group.node_id} is the only member, so nothing is lost"]
     lines = [
-        f"{group.node_id} begins a new cluster, with the log that it has: up to entry {newest}",
+        f"{group.node_id} goes on alone, with the log that it has: up to entry {newest}",
         "acknowledged writes that only other nodes have are lost",
         "recover the node that has the most: compare newest_sequence of `vaylix storage verify`",
     ]
@@ -40,11 +42,10 @@ def describe_price(group: Group, found: Verification) -> list[str]:
             f"entries {committed + 1} to {newest} count from now on, also those whose clients were "
             "told that the outcome is not known"
         )
-    if others:
-        lines.append(
-            f"{', '.join(others)} cannot come back with their data: give them empty directories "
-            "and let them join"
-        )
+    lines.append(
+        f"{', '.join(others)} cannot come back with their data: give them empty directories "
+        "and let them join"
+    )
     return lines
 
 

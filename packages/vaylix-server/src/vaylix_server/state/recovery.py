@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from vaylix_server.settings import Settings
     from vaylix_storage.backend import Storage
 
-__all__ = ["bootstrap", "rebuild", "restore", "restore_beside"]
+__all__ = ["bootstrap", "rebuild", "replay", "restore", "restore_beside"]
 
 # What entries let expire or clear must not pile up before the first housekeeping.
 _RECLAIMED_A_BATCH = 500
@@ -32,7 +32,16 @@ def rebuild(storage: Storage) -> StateMachine:
     Raises `StartupError` for content that is not ours, StorageError for what cannot be read.
     """
     machine = restore(storage)
+    replay(storage, machine, storage.log.last_index)
+    assert machine.last_applied == storage.log.last_index
+    return machine
+
+
+def replay(storage: Storage, machine: StateMachine, last_index: int) -> None:
+    """Apply the log up to an entry; raises as `rebuild` does."""
     for batch in storage.log.read(machine.last_applied + 1):
+        if batch.last_index > last_index:
+            return
         try:
             machine.replay(batch)
         except (msgspec.MsgspecError, AssertionError) as error:
@@ -43,8 +52,6 @@ def rebuild(storage: Storage) -> StateMachine:
                 "the directory belongs to another program; choose another one with --data-dir",
             ) from error
         storage.keyspace.expire_step(batch.timestamp_ms, _RECLAIMED_A_BATCH)
-    assert machine.last_applied == storage.log.last_index
-    return machine
 
 
 def restore(storage: Storage) -> StateMachine:
@@ -127,7 +134,7 @@ def _append(
     batch = Batch.create(
         first_index=storage.log.last_index + 1,
         count=1,
-        term=0,
+        term=machine.last_term,
         kind=kind,
         timestamp_ms=clock.now(),
         payload=payload,

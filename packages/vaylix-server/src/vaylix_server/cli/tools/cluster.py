@@ -37,8 +37,11 @@ def cluster() -> None:
 @cluster.command("recover")
 @data_dir_option
 @key_options
+@click.option("--standalone", is_flag=True, help="Make a single server of it, not a cluster.")
 @click.option("--yes", is_flag=True, help="Do it; without this, only the price is shown.")
-def recover_command(data_dir: Path, key_provider: str, key_file: Path | None, *, yes: bool) -> None:
+def recover_command(
+    data_dir: Path, key_provider: str, key_file: Path | None, *, standalone: bool, yes: bool
+) -> None:
     """Begin a new cluster with the data of one node, after showing what is lost."""
     vfs, provider = RealVfs(), provider_of(key_provider, key_file, data_dir)
     try:
@@ -62,4 +65,10 @@ def recover_command(data_dir: Path, key_provider: str, key_file: Path | None, *,
         recovered = recover(
             data_dir, data_dir / STATE_NAME, group, provider=provider, vfs=vfs, now_ms=now_ms()
         )
-    emit(f"{recovered.node_id} is a cluster of one now; start it, and let others join")
+        if standalone:
+            vfs.unlink(data_dir / STATE_NAME)
+            vfs.sync_directory(data_dir)
+    if standalone:
+        emit(f"{recovered.node_id} is a single server now; start it without the flags of a cluster")
+    else:
+        emit(f"{recovered.node_id} is a cluster of one now; start it, and let others join")
