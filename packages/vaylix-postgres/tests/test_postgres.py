@@ -201,3 +201,11 @@ def test_no_secret_is_shown(tmp_path: Path) -> None:
     with pytest.raises(ValueError, match="expected postgresql://") as caught:
         PostgresStore("host=h pa55word")
     assert "pa55word" not in str(caught.value)
+
+
+@pytest.mark.parametrize("password", ["pa@55word", "55word/pa"])
+def test_a_password_that_would_be_shown_as_host_or_port_is_refused(password: str) -> None:
+    with pytest.raises(ValueError, match="%40") as caught:
+        PostgresStore(f"postgresql://u:{password}@127.0.0.1:5432/d")
+    assert "55word" not in str(caught.value)
+    PostgresStore("postgresql://u:pa%4055word@127.0.0.1:5432,[::1]/d")

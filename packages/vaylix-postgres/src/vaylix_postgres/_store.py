@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import re
 import select
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Final, TypeVar
@@ -104,10 +105,14 @@ class PostgresStore:
     def __init__(self, url: str) -> None:
         """Take a URL or the keywords of libpq; ValueError for anything else."""
         try:
-            conninfo_to_dict(url)
+            given = conninfo_to_dict(url)
         except psycopg.Error:
             # Its message repeats parts of the text, which can be the password.
             raise ValueError("expected postgresql://USER:PASSWORD@HOST:PORT/DATABASE") from None
+        # Errors name host and port, and libpq takes a part of such a password for them.
+        host, port = str(given.get("host", "")), str(given.get("port", ""))
+        if re.match("[^/]*[^/,]@", host) or re.search("[^0-9, ]", port):
+            raise ValueError("no valid host and port; in a password write @ as %40 and / as %2F")
         self._url = url
         self._idle: list[_Connection] = []
 
