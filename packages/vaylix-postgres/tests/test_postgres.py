@@ -11,7 +11,7 @@ import psycopg
 import pytest
 
 import vaylix_protocol as vtp
-from vaylix_postgres import PostgresStore, vaylix_data_engines
+from vaylix_postgres import PostgresStore, _store, vaylix_data_engines
 from vaylix_server.settings import Settings
 from vaylix_server.testing import (
     ENGINE_CHECKS,
@@ -209,3 +209,15 @@ def test_a_password_that_would_be_shown_as_host_or_port_is_refused(password: str
         PostgresStore(f"postgresql://u:{password}@127.0.0.1:5432/d")
     assert "55word" not in str(caught.value)
     PostgresStore("postgresql://u:pa%4055word@127.0.0.1:5432,[::1]/d")
+
+
+async def test_the_sweep_reads_no_key_that_is_still_alive(postgres: Postgres) -> None:
+    url = postgres.new_database()
+    store = PostgresStore(url)
+    keys = [b"%d" % number for number in range(2000)]
+    await store.transact(keys, lambda _: dict.fromkeys(keys, Entry(b"v", 1, 2**60)))
+    await store.close()
+    with psycopg.connect(url) as connection:
+        connection.execute(_store._SESSION)
+        plan = connection.execute(f"EXPLAIN ANALYZE {_store._SWEEP}").fetchall()
+    assert "Rows Removed" not in str(plan)

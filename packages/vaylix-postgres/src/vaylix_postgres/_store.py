@@ -91,10 +91,11 @@ WHERE position >= %s ORDER BY position, key LIMIT %s"""  # noqa: S608
 _TEND: Final = f"""
 INSERT INTO vaylix_care VALUES (1, {_NOW})
 ON CONFLICT (id) DO UPDATE SET tended_at_ms = excluded.tended_at_ms"""  # noqa: S608
+# The subquery reads the clock once; a time that changes with each row is no bound for an index.
 _SWEEP: Final = f"""
 DELETE FROM vaylix_entries WHERE (position, key) IN
     (SELECT position, key FROM vaylix_entries
-     WHERE expires_at_ms > 0 AND expires_at_ms <= {_NOW} LIMIT 1000)"""  # noqa: S608
+     WHERE expires_at_ms > 0 AND expires_at_ms <= (SELECT {_NOW}) LIMIT 1000)"""  # noqa: S608
 
 _T = TypeVar("_T")
 
