@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import signal
+import socket
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -221,3 +222,32 @@ async def test_the_sweep_reads_no_key_that_is_still_alive(postgres: Postgres) ->
         connection.execute(_store._SESSION)
         plan = connection.execute(f"EXPLAIN ANALYZE {_store._SWEEP}").fetchall()
     assert "Rows Removed" not in str(plan)
+
+
+async def test_a_host_that_is_silent_is_passed_over(postgres: Postgres, tmp_path: Path) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        hosts = f"port={silent.getsockname()[1]},5432&host=127.0.0.1,"
+        url = postgres.new_database().replace("host=", hosts)
+        async with serve_in_memory(tmp_path, settings_for(url, timeout_ms=10_000)) as server:
+            assert await (await server.login()).ask(vtp.Set(b"a", b"1")) == vtp.Ok()
+
+
+async def test_a_server_that_stops_in_a_transaction_loses_its_locks(
+    postgres: Postgres, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    url = postgres.new_database()
+    stopped, other = PostgresStore(url), PostgresStore(url)
+    has_written = asyncio.Event()
+
+    async def stop(_connection: object) -> None:
+        has_written.set()
+        await asyncio.Event().wait()
+
+    with monkeypatch.context() as patch:
+        patch.setattr(_store, "_commit", stop)
+        call = asyncio.create_task(stopped.transact([b"a"], lambda _: {b"a": Entry(b"1", 1, 0)}))
+        await has_written.wait()
+    async with asyncio.timeout(30):
+        await other.transact([b"a"], lambda _: {b"a": Entry(b"2", 1, 0)})
+    call.cancel()
+    await other.close()

@@ -17,7 +17,7 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import psycopg
-from psycopg.conninfo import conninfo_to_dict
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from psycopg.pq import TransactionStatus
 
 from vaylix_postgres._arrays import Numbers, Texts, register
@@ -44,13 +44,15 @@ _PAUSE_SECONDS: Final = 0.002
 _PAUSE_SECONDS_MAX: Final = 0.1
 
 # The planner knows nothing about a new table and would read all of it, which is a conflict with
-# every write. YugabyteDB divides tables by a hash unless it is told otherwise.
+# every write. YugabyteDB divides tables by a hash unless it is told otherwise. A server that
+# vanishes in a transaction would keep its locks until TCP gives up.
 _SESSION: Final = """
 SET default_transaction_isolation = 'serializable';
 SET enable_seqscan = off;
 SET enable_hashjoin = off;
 SET enable_mergejoin = off;
 SET jit = off;
+SET idle_in_transaction_session_timeout = '5s';
 SELECT set_config(name, 'off', false) FROM pg_settings
     WHERE name = 'yb_use_hash_splitting_by_default'
 """
@@ -114,7 +116,8 @@ class PostgresStore:
         host, port = str(given.get("host", "")), str(given.get("port", ""))
         if re.match("[^/]*[^/,]@", host) or re.search("[^0-9, ]", port):
             raise ValueError("no valid host and port; in a password write @ as %40 and / as %2F")
-        self._url = url
+        # A silent host must leave time for the next one. libpq takes no less than two seconds.
+        self._url = make_conninfo(url, connect_timeout=given.get("connect_timeout", 2))
         self._idle: list[_Connection] = []
 
     async def read(self, keys: Sequence[bytes]) -> EngineView:
