@@ -382,3 +382,29 @@ async def test_keys_of_the_directory_are_kept_and_named(tmp_path: Path) -> None:
         assert "1 keys in" in server.output.getvalue()
     async with serve_in_memory(tmp_path) as server:
         assert await (await server.login()).ask(vtp.Get(b"old")) == vtp.Value(b"1")
+
+
+class Stubborn(Gate):
+    """Waits on when it is cancelled once, as a driver does that asks the database to stop."""
+
+    async def meet(self, step: str) -> None:
+        try:
+            await super().meet(step)
+        except asyncio.CancelledError:
+            await super().meet(step)
+
+
+async def test_the_time_limit_holds_for_an_engine_that_is_slow_to_give_up(tmp_path: Path) -> None:
+    engine = Stubborn()
+    engine.stops = dict.fromkeys(("scan", "tend"), asyncio.Event())
+    engine.stops["begin"] = begin = asyncio.Event()
+    settings = replace(WITH_ENGINE, replication_ack_timeout_ms=100)
+    async with serve_in_memory(tmp_path, settings, extra_plugins=[engine]) as server:
+        client = await server.login()
+        assert b"no answer in 0.1 seconds" in (await health(client))[b"reason"]
+        for command in (vtp.Scan(0), vtp.Set(b"a", b"1")):
+            assert "0.1 seconds; nothing was changed" in str(await client.ask(command))
+        begin.set()
+        engine.stops.clear()
+        await until_healthy(client)
+    assert engine.entries == {}

@@ -94,16 +94,18 @@ class Engine:
         applied = asyncio.Event()
         self.path.when_applied(applied.set)
         await applied.wait()
-        fetched, page = 0, None
         try:
-            async with asyncio.timeout(self._patience_seconds):
-                while page is None:
-                    fetched = fetch_count(command, fetched)
-                    view = await self._store.scan(scan_position(command), fetched)
-                    page = self.path.scan_page(command, view, fetched)
+            return await self.path.in_time(self._fetch_page(command))
         except _EXPECTED as error:
             self._report(error)
             return self.path.unavailable(error)
+
+    async def _fetch_page(self, command: Scan) -> ScanPage:
+        fetched, page = 0, None
+        while page is None:
+            fetched = fetch_count(command, fetched)
+            view = await self._store.scan(scan_position(command), fetched)
+            page = self.path.scan_page(command, view, fetched)
         return page
 
     async def _tend_for_ever(self, pause_seconds: float) -> None:
@@ -117,8 +119,7 @@ class Engine:
         """Tend the engine once; return how long it can be left alone."""
         self._trouble.clear()
         try:
-            async with asyncio.timeout(self._patience_seconds):
-                removed = await self._store.tend()
+            removed = await self.path.in_time(self._store.tend())
         except Exception as error:  # noqa: BLE001  # A plugin may fail in any way.
             self._report(error)
             self._trouble.clear()

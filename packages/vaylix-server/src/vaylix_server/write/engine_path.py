@@ -17,7 +17,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from vaylix_protocol import ErrorCode, ErrorReply
 from vaylix_server.access import may_apply
@@ -28,7 +28,7 @@ from vaylix_storage import Excerpt, keys_of
 from vaylix_storage.commands import Command, Ping
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping, Sequence
+    from collections.abc import Callable, Coroutine, Mapping, Sequence
 
     from vaylix_server.access import AccessState
     from vaylix_server.interfaces import EngineStore
@@ -48,6 +48,9 @@ _READ_BYTES_MAX: Final = 64 * 1024 * 1024
 # Runs that may wait: some for each of the connections that a server has by default.
 WAITING_RUNS_MAX = 16_384
 _PAUSE_SECONDS: Final = 1.0
+_CANCEL_AGAIN_SECONDS: Final = 0.1
+
+_T = TypeVar("_T")
 
 
 class _Submitted:
@@ -127,7 +130,7 @@ class EnginePath(RunPath):
         self._submitted_count = 0
         self._turn_scheduled = False
         # Given up or not, until they have ended.
-        self._calls: set[asyncio.Task[None]] = set()
+        self._calls: set[asyncio.Task[object]] = set()
         self._room_waiters: list[Callable[[], None]] = []
         self._applied_waiters: deque[tuple[int, Callable[[], None]]] = deque()
 
@@ -179,12 +182,23 @@ class EnginePath(RunPath):
             self.when_applied(partial(answered.set_result, None))
             await answered
 
+    async def in_time(self, work: Coroutine[None, None, _T]) -> _T:
+        """Await a call of the engine; TimeoutError at the limit, however long it takes to end."""
+        call = self._call(work)
+        try:
+            await asyncio.wait((call,), timeout=self._patience_seconds)
+        finally:
+            call.cancel()
+        if not call.done():
+            raise self._too_late()
+        return call.result()
+
     async def close(self) -> None:
         """Return when no call of the engine is running any more."""
         while self._calls:
             for call in self._calls:
                 call.cancel()
-            await asyncio.wait(self._calls)
+            await asyncio.wait(self._calls, timeout=_CANCEL_AGAIN_SECONDS)
 
     def resume(self) -> None:
         """Try again at once: the engine works."""
@@ -259,16 +273,33 @@ class EnginePath(RunPath):
             work = self._store.transact(batch.keys, partial(self._change, batch))
         else:
             work = self._read(batch)
-        call = self._loop.create_task(work)
-        self._calls.add(call)
+        call = self._call(work)
         timer = self._loop.call_later(self._patience_seconds, self._give_up, lane, batch, call)
         call.add_done_callback(partial(self._ended, lane, batch, timer))
+
+    def _call(self, work: Coroutine[None, None, _T]) -> asyncio.Task[_T]:
+        call = self._loop.create_task(work)
+        self._calls.add(call)
+        call.add_done_callback(self._forget)
+        return call
+
+    def _forget(self, call: asyncio.Task[object]) -> None:
+        self._calls.discard(call)
+        if not call.cancelled():
+            # Nobody else asks one that was given up, and asyncio would log its error.
+            call.exception()
+
+    def _too_late(self) -> TimeoutError:
+        return TimeoutError(f"no answer in {self._patience_seconds:g} seconds")
 
     async def _read(self, batch: _Batch) -> None:
         self._change(batch, await self._store.read(batch.keys))
 
     def _change(self, batch: _Batch, view: EngineView) -> Mapping[bytes, Entry | None]:
         """Apply the commands of a batch to what the engine holds; return what has changed."""
+        if batch is not self._writes.batch and batch is not self._reads.batch:
+            # Its clients may have been told that nothing was changed.
+            raise self._too_late()
         commands: list[Command] = []
         refusals: list[tuple[int, ErrorReply]] = []
         for submitted in batch.runs:
@@ -302,7 +333,6 @@ class EnginePath(RunPath):
         self, lane: _Lane, batch: _Batch, timer: asyncio.TimerHandle, call: asyncio.Task[None]
     ) -> None:
         timer.cancel()
-        self._calls.discard(call)
         error = asyncio.CancelledError() if call.cancelled() else call.exception()
         # Another batch is there when this one was given up.
         if lane.batch is batch:
@@ -311,7 +341,7 @@ class EnginePath(RunPath):
     def _give_up(self, lane: _Lane, batch: _Batch, call: asyncio.Task[None]) -> None:
         """Answer clients now, however long the engine takes to notice."""
         call.cancel()
-        self._finish(lane, batch, TimeoutError(f"no answer in {self._patience_seconds:g} seconds"))
+        self._finish(lane, batch, self._too_late())
 
     def _finish(self, lane: _Lane, batch: _Batch, error: BaseException | None) -> None:
         lane.batch = None
