@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import signal
 import socket
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -251,3 +252,15 @@ async def test_a_server_that_stops_in_a_transaction_loses_its_locks(
         await other.transact([b"a"], lambda _: {b"a": Entry(b"2", 1, 0)})
     call.cancel()
     await other.close()
+
+
+async def test_many_scans_at_once_take_few_connections(postgres: Postgres, tmp_path: Path) -> None:
+    url = postgres.new_database()
+    settings = replace(settings_for(url), disable_auth=True)
+    async with serve_in_memory(tmp_path, settings) as server:
+        clients = [await server.greet() for _ in range(20)]
+        pages = await asyncio.gather(*(client.ask(vtp.Scan(0)) for client in clients))
+        assert pages == [vtp.ScanPage(0, ())] * 20
+        with psycopg.connect(url) as connection:
+            query = "SELECT 1 FROM pg_stat_activity WHERE datname = current_database()"
+            assert connection.execute(query).rowcount <= 7

@@ -32,6 +32,8 @@ __all__ = ["Engine"]
 _PROBLEM: Final = "data_engine"
 TEND_SECONDS: Final = 5.0
 RETRY_SECONDS: Final = 1.0
+# At once: each may take a connection, of which a database has fewer than a server has clients.
+_SCANS_MAX: Final = 4
 _EXPECTED: Final = (EngineUnavailableError, OutcomeUnknownError, TimeoutError)
 
 
@@ -71,6 +73,7 @@ class Engine:
             patience_seconds=self._patience_seconds,
             on_trouble=self._report,
         )
+        self._scans = asyncio.Semaphore(_SCANS_MAX)
         self._trouble = asyncio.Event()
         self._tending: asyncio.Task[None] | None = None
 
@@ -104,7 +107,8 @@ class Engine:
         fetched, page = 0, None
         while page is None:
             fetched = fetch_count(command, fetched)
-            view = await self._store.scan(scan_position(command), fetched)
+            async with self._scans:
+                view = await self._store.scan(scan_position(command), fetched)
             page = self.path.scan_page(command, view, fetched)
         return page
 
