@@ -408,3 +408,17 @@ async def test_the_time_limit_holds_for_an_engine_that_is_slow_to_give_up(tmp_pa
         engine.stops.clear()
         await until_healthy(client)
     assert engine.entries == {}
+
+
+async def test_health_names_failing_writes_although_tending_succeeds(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("vaylix_server.write.engine.RETRY_SECONDS", 60.0)
+    engine = Gate()
+    engine.stops["commit"] = EngineUnavailableError("no space left")
+    async with serve_in_memory(tmp_path, WITH_ENGINE, extra_plugins=[engine]) as server:
+        client = await server.login()
+        while engine.steps.count("commit") < 3:
+            assert code_of(await client.ask(vtp.Set(b"a", b"1"))) == "SRV-003"
+        assert b"no space left" in (await health(client))[b"reason"]
+        assert "this problem is over" not in server.output.getvalue()

@@ -121,6 +121,7 @@ class Engine:
 
     async def _tend(self) -> float:
         """Tend the engine once; return how long it can be left alone."""
+        had_trouble = self._trouble.is_set()
         self._trouble.clear()
         try:
             removed = await self.path.in_time(self._store.tend())
@@ -128,8 +129,11 @@ class Engine:
             self._report(error)
             self._trouble.clear()
             return RETRY_SECONDS
-        self._problems.resolve(_PROBLEM)
         self.path.resume()
+        if had_trouble or self._trouble.is_set():
+            # A full disk may have room for this small write, and none for those of clients.
+            return RETRY_SECONDS
+        self._problems.resolve(_PROBLEM)
         return 0.0 if removed else TEND_SECONDS
 
     def _report(self, error: BaseException) -> None:
