@@ -268,3 +268,21 @@ async def test_backups_on_the_server_are_listed(tmp_path):
         assert shown["cut.json"].endswith("manifest=differs")
         assert "entries=1 manifest=fits" in shown["monday.json"]
         assert shown["old/sunday.json"].endswith("manifest=missing")
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+async def test_a_log_that_is_taken_away_degrades_health_and_costs_no_event(tmp_path, is_replaced):
+    path = tmp_path / "data" / "audit.log"
+    async with serve_in_memory(tmp_path, QUIET) as server:
+        await server.login()
+        while not events(tmp_path):
+            await asyncio.sleep(0.01)
+        moved = path.rename(tmp_path / "moved")
+        if is_replaced:
+            path.touch()
+        await server.login()
+        while "audit_failed" not in str(server.server.services.problems.reason):
+            assert moved.read_text().count("\n") == 1
+            await asyncio.sleep(0.01)
+        moved.rename(path)
+    assert len(events(tmp_path)) == 2

@@ -129,6 +129,9 @@ class AuditTrail:
             self._reopen()
         log = self._log
         while self._waiting:
+            # An open file takes writes even when it has lost its name.
+            if log.path.stat().st_size != log.head.size_bytes:
+                raise OSError(f"another program has changed or replaced {log.path}")
             count = min(len(self._waiting), EVENTS_A_WRITE)
             log.append(self._waiting[:count])
             self._is_dirty = True
