@@ -11,6 +11,7 @@ import pytest
 from click.testing import CliRunner
 
 import vaylix_protocol as vtp
+from vaylix_audit import AuditLog
 from vaylix_protocol import ErrorReply, Ok
 from vaylix_server.cli.command import root_command
 from vaylix_server.errors import StartupError
@@ -286,3 +287,18 @@ async def test_a_log_that_is_taken_away_degrades_health_and_costs_no_event(tmp_p
             await asyncio.sleep(0.01)
         moved.rename(path)
     assert len(events(tmp_path)) == 2
+
+
+async def test_checkpoints_are_written_while_events_never_pause(tmp_path, monkeypatch):
+    monkeypatch.setattr("vaylix_server.audit.trail.SYNC_SECONDS", 0.0)
+    monkeypatch.setattr("vaylix_server.audit.trail.EVENTS_A_WRITE", 1)
+    append, unprotected = AuditLog.append, []
+
+    def watched(log, batch):
+        unprotected.append(log.head.sequence - log.last_checkpoint.head.sequence)
+        return append(log, batch)
+
+    monkeypatch.setattr(AuditLog, "append", watched)
+    async with serve_in_memory(tmp_path, replace(QUIET, audit_commands=True)) as server:
+        await (await server.login()).ask_all([vtp.Ping()] * 5)
+    assert set(unprotected) == {0}

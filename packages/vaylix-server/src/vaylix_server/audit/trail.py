@@ -138,9 +138,13 @@ class AuditTrail:
             del self._waiting[:count]
             if log.head.size_bytes >= self._retention.file_bytes_max:
                 self._rotate()
+            self._sync_if_due()
+        self._sync_if_due()
+
+    def _sync_if_due(self) -> None:
         if self._is_dirty and self._loop.time() - self._synced_at >= SYNC_SECONDS:
             # Records without a checkpoint could be cut off unnoticed.
-            log.checkpoint()
+            self._log.checkpoint()
             self._is_dirty, self._synced_at = False, self._loop.time()
 
     def _reopen(self) -> None:
