@@ -302,3 +302,11 @@ async def test_checkpoints_are_written_while_events_never_pause(tmp_path, monkey
     async with serve_in_memory(tmp_path, replace(QUIET, audit_commands=True)) as server:
         await (await server.login()).ask_all([vtp.Ping()] * 5)
     assert set(unprotected) == {0}
+
+
+async def test_a_byte_that_is_no_text_counts_as_a_change(tmp_path):
+    async with serve_in_memory(tmp_path, QUIET) as server:
+        await server.login()
+    path = tmp_path / "data" / "audit.log"
+    path.write_bytes(path.read_bytes().replace(b"AUTH", b"\xc1UTH"))
+    assert audit_tool("verify", tmp_path).exit_code == 8

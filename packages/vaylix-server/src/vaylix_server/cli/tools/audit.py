@@ -19,7 +19,7 @@ from vaylix_audit import (
     read_records,
     verify_file,
 )
-from vaylix_audit.errors import AuditError, BrokenChainError, InvalidLineError
+from vaylix_audit.errors import AuditError, BrokenChainError, InvalidLineError, InvalidTextError
 from vaylix_server.audit.key import KEY_NAME, signing_key
 from vaylix_server.cli.tools._common import (
     EXIT_CORRUPT,
@@ -65,7 +65,7 @@ def verify_command(data_dir: Path, audit_log_path: Path | None) -> None:
             base = ChainHead(report.head.sequence, report.head.event_hash, 0)
         check = check_log(path, signer=HmacSigner(signing_key(data_dir / KEY_NAME, create=False)))
     except (AuditError, OSError, StartupError) as error:
-        is_broken = isinstance(error, BrokenChainError)
+        is_broken = isinstance(error, BrokenChainError | InvalidTextError)
         click.echo(str(error), err=True)
         sys.exit(EXIT_CORRUPT if is_broken else EXIT_FAILURE)
     emit(f"records={count}")
