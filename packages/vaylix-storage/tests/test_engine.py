@@ -319,10 +319,8 @@ def test_a_current_snapshot_that_is_lost_or_damaged_is_found() -> None:
     flipped = bytearray(content)
     flipped[300] ^= 1
     vfs.overwrite(path, bytes(flipped))
-    engine = open_engine(vfs)
     with pytest.raises(CorruptionError):
-        state_of(engine)
-    engine.abandon()
+        open_engine(vfs)
     vfs.remove(path)
     with pytest.raises(CorruptionError, match="missing") as caught:
         open_engine(vfs)

@@ -111,6 +111,21 @@ def test_a_start_on_a_full_disk_makes_room_in_the_same_way(is_clean: bool) -> No
     write_with_snapshots(engine, 100)
 
 
+def test_a_start_on_a_full_disk_keeps_the_log_that_can_replace_a_damaged_snapshot() -> None:
+    vfs = MemoryVfs(reserves_space=True)
+    engine = open_engine(vfs, OPTIONS)
+    snapshot = engine.snapshot_path(write_with_snapshots(engine, 30).last_index)
+    engine.close()
+    content = bytearray(vfs.content(snapshot))
+    content[len(content) // 2] ^= 1
+    vfs.overwrite(snapshot, bytes(content))
+    vfs.capacity_bytes = vfs_size(vfs)
+    segments = vfs.list_directory(PATH / "wal")
+    with pytest.raises(CorruptionError):
+        state_of(open_engine(vfs, OPTIONS))
+    assert vfs.list_directory(PATH / "wal") == segments
+
+
 def vfs_size(vfs: MemoryVfs) -> int:
     space = vfs.disk_space(PATH)
     return space.total - space.free
@@ -189,15 +204,16 @@ def test_a_directory_that_is_taken_away_poisons_the_log(tmp_path: Path, deed: st
     engine.abandon()
 
 
-def test_a_refused_start_changes_no_file(tmp_path: Path) -> None:
+@pytest.mark.parametrize("pattern", ["wal/closed-*", "snapshots/*"])
+def test_a_refused_start_changes_no_file(tmp_path: Path, pattern: str) -> None:
     engine = open_real(tmp_path)
     write_with_snapshots(engine, 10)
     write(engine, 1)
     engine.close()
-    (segment,) = (tmp_path / "wal").glob("closed-*")
-    content = bytearray(segment.read_bytes())
+    (damaged,) = tmp_path.glob(pattern)
+    content = bytearray(damaged.read_bytes())
     content[len(content) // 2] ^= 1
-    segment.write_bytes(content)
+    damaged.write_bytes(content)
 
     def look() -> dict[Path, tuple[int, int]]:
         found = [path for path in tmp_path.rglob("*") if path.is_file()]

@@ -19,7 +19,7 @@ Files that the manifest does not name do not count; a start removes them.
 from __future__ import annotations
 
 import os
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -145,9 +145,9 @@ class Engine:
     ) -> Engine:
         """Lock and recover a directory, or make a new one.
 
-        Without a provider the wrapping key is kept in `storage.key` inside. Of the snapshot only
-        the size is checked: `open_snapshot` reads it. What the files say is changed only after the
-        manifest and the log have been checked. Raises subclasses of StorageError.
+        Without a provider the wrapping key is kept in `storage.key` inside. What the files say is
+        changed only after the manifest, the current snapshot and the log have been checked. Raises
+        subclasses of StorageError.
         """
         vfs = RealVfs() if vfs is None else vfs
         options = EngineOptions() if options is None else options
@@ -163,7 +163,7 @@ class Engine:
             manifest = load_manifest(
                 path / MANIFEST_NAME, vfs=vfs, keyring=keyring, timeline=directory.timeline
             )
-            _check_files(path, manifest, vfs)
+            _check_snapshot(directory, keyring, manifest, vfs)
             archiver = Archiver(options.archive_directory, vfs=vfs, timeline=directory.timeline)
             log = _open_log(directory, keyring, manifest, vfs, options, random_bytes, archiver)
         except BaseException:
@@ -415,12 +415,14 @@ def _known_paths(provider: KeyProvider, options: EngineOptions) -> list[Path]:
     return paths if options.archive_directory is None else [*paths, options.archive_directory]
 
 
-def _check_files(path: Path, manifest: Manifest, vfs: Vfs) -> None:
-    """Check that the current snapshot is there and as long as it should be."""
+def _check_snapshot(
+    directory: DataDirectory, keyring: Keyring, manifest: Manifest, vfs: Vfs
+) -> None:
+    """Check all of the current snapshot: on a full disk, a start removes the log that it covers."""
     current = manifest.current
     if current is None:
         return
-    file_path = path / SNAPSHOTS_NAME / snapshot_name(current.meta.index)
+    file_path = directory.path / SNAPSHOTS_NAME / snapshot_name(current.meta.index)
     try:
         file = vfs.open(file_path)
         try:
@@ -435,6 +437,12 @@ def _check_files(path: Path, manifest: Manifest, vfs: Vfs) -> None:
         offset = min(size_bytes, current.size_bytes)
         reason = f"the snapshot has {size_bytes} bytes, not {current.size_bytes}"
         raise _damaged(file_path, offset, reason)
+    reader = SnapshotReader.open(
+        file_path, vfs=vfs, keyring=keyring, timeline=directory.timeline, end_tag=current.end_tag
+    )
+    with closing(reader):
+        for _ in reader.chunks():
+            pass
 
 
 def _damaged(path: Path, offset: int, reason: str) -> CorruptionError:
