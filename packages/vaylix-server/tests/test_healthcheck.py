@@ -77,6 +77,13 @@ async def test_the_local_socket_needs_no_password_even_where_clients_need_certif
         assert (result.exit_code, result.output) == (0, "")
 
 
+@pytest.mark.parametrize("flag", ["--host=[127.0.0.1]", f"--timeout-ms={2**64 - 1}"])
+async def test_an_address_in_brackets_and_the_longest_timeout_are_accepted(flag: str) -> None:
+    async with serve() as server:
+        result = await check(f"--port={port_of(server)}", flag)
+        assert (result.exit_code, result.output) == (0, "")
+
+
 def certificates(directory: Path) -> dict[str, Path]:
     """Write an authority, and a certificate that serves both ends."""
     authority, files = trustme.CA(), {name: directory / name for name in ("ca", "cert", "key")}

@@ -41,6 +41,8 @@ DEFAULT_HOST = "127.0.0.1"
 DEFAULT_PORT = 9173
 PORT_MAX = 65_535
 _READ_BYTES = 65_536
+# The longest wait that poll(2) takes.
+_WAIT_MS_MAX = 2**31 - 1
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -72,7 +74,7 @@ class _Options:
         if self.host is None and self.port is None and not self.ssl and local.is_socket():
             return local
         port = _server_port(os.environ) if self.port is None else self.port
-        return self.host or DEFAULT_HOST, port
+        return (self.host or DEFAULT_HOST).strip("[]"), port
 
     @property
     def login(self) -> tuple[str, str] | None:
@@ -90,7 +92,7 @@ class _Options:
 
     def connect(self, address: Path | tuple[str, int]) -> socket.socket:
         """Return a connection whose reads and writes have the time limit."""
-        timeout_seconds = self.timeout_ms / 1000
+        timeout_seconds = min(self.timeout_ms, _WAIT_MS_MAX) / 1000
         if isinstance(address, Path):
             local = socket.socket(socket.AF_UNIX)
             local.settimeout(timeout_seconds)
