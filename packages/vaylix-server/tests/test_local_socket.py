@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 import io
 import os
 import socket
@@ -134,6 +135,18 @@ async def test_a_socket_that_a_killed_server_has_left_is_replaced(data: Path) ->
         abandoned.bind("left.sock")
     async with serve(Settings(data_dir=data, local_socket="left.sock")):
         assert codes(await ask(Path("left.sock"), Ping())) == ["OK"]
+
+
+async def test_a_socket_that_root_has_left_in_the_data_directory_is_replaced(
+    data: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with serve(Settings(data_dir=data)):
+        pass
+    with socket.socket(socket.AF_UNIX) as abandoned:
+        abandoned.bind(str(data / "server.sock"))
+    monkeypatch.setattr(socket.socket, "connect_ex", lambda *_: errno.EACCES)
+    async with serve(Settings(data_dir=data)):
+        assert codes(await ask(data / "server.sock", Ping())) == ["OK"]
 
 
 @pytest.fixture

@@ -57,6 +57,9 @@ async def open_local_socket(
         return cast("asyncio.Protocol", Session(caller, registry))
 
     try:
+        if settings.local_socket is None and path.is_socket():  # noqa: ASYNC240 - once
+            # The directory is locked, so it is abandoned. One that root has left cannot be probed.
+            path.unlink()  # noqa: ASYNC240
         local = await LocalSocket.open(path, make_session)
     except OSError as error:
         services.log.warning(
