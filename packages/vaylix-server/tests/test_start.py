@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import errno
 import io
+import os
 import socket
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -302,6 +303,18 @@ async def test_the_backup_directory_is_made_at_the_start(tmp_path: Path) -> None
         settings = Settings(port=0, data_dir=tmp_path / "data", backup_dir=backup_dir)
         async with quiet(settings):
             assert settings.backup_directory.stat().st_mode & 0o777 == 0o700
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
+async def test_what_a_start_by_root_makes_belongs_to_the_owner_of_the_directory(
+    tmp_path: Path,
+) -> None:
+    home = tmp_path / "home"
+    home.mkdir()
+    os.chown(home, 4242, 4242)
+    async with quiet(Settings(port=0, data_dir=home / "data", audit_log_path=home / "logs/audit")):
+        pass
+    assert {path.name for path in home.rglob("*") if path.stat().st_uid != 4242} <= {"audit.key"}
 
 
 async def test_a_backup_directory_that_cannot_be_used_is_a_refusal(tmp_path: Path) -> None:

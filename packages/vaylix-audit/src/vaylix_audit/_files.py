@@ -122,6 +122,17 @@ def _exists(path: Path) -> bool:
     return True
 
 
+def _open_for_owner(path: Path, flags: int) -> int:
+    """Open something new; if this process is root, give it to the owner of its directory."""
+    descriptor = os.open(path, flags, _FILE_MODE)
+    if os.geteuid() == 0:
+        # A root without this right, as in some containers, keeps what it makes.
+        with suppress(OSError):
+            parent = path.parent.stat()
+            os.fchown(descriptor, parent.st_uid, parent.st_gid)
+    return descriptor
+
+
 class RealFileSystem:
     """The file system of the machine (Linux)."""
 
@@ -136,7 +147,13 @@ class RealFileSystem:
 
     def open_locked(self, path: Path) -> File:
         """Open a file for reading and writing, creating it if need be, and lock it."""
-        file = _RealFile(os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, _FILE_MODE))
+        flags = os.O_RDWR | os.O_CREAT | os.O_CLOEXEC
+        try:
+            # Only a new file is handed over, never one that a link leads to.
+            descriptor = _open_for_owner(path, flags | os.O_EXCL)
+        except FileExistsError:
+            descriptor = os.open(path, flags, _FILE_MODE)
+        file = _RealFile(descriptor)
         try:
             file.lock()
         except OSError:
@@ -149,6 +166,7 @@ class RealFileSystem:
         missing = [parent for parent in (path, *path.parents) if not _exists(parent)]
         for directory in reversed(missing):
             directory.mkdir(mode=_DIRECTORY_MODE, exist_ok=True)
+            os.close(_open_for_owner(directory, os.O_DIRECTORY | os.O_NOFOLLOW))
             self.sync_directory(directory.parent)
         if not missing:
             # A killed process may have made it without syncing its name. Without the permission to

@@ -313,7 +313,7 @@ class Foundation:
 def _make_backup_directory(path: Path) -> None:
     """Make the directory if it is missing; raises `StartupError` when no file can be made in it."""
     try:
-        path.mkdir(mode=0o700, parents=True, exist_ok=True)
+        RealVfs().make_directory(path)
         with tempfile.TemporaryFile(dir=path):
             pass
     except OSError as error:
