@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from vaylix_replication import Batch, Message, RaftNode
     from vaylix_replication.testing.simulation.disk import Disk, Entry
 
-__all__ = ["Checks", "Driver", "TimeCheck", "TimeFloor", "ViolationError", "confirmed_entry"]
+__all__ = ["Checks", "Driver", "TimeCheck", "TimeFloor", "ViolationError", "vouched_entry"]
 
 # A lease lasts 0.8 of ten ticks of ten milliseconds, by a clock that may be slow.
 _CONFIRMED_US_MAX = 100 * MILLISECOND
@@ -149,7 +149,7 @@ class Checks:
     def leaves(self, driver: Driver, recipient: str, message: Message, entry: Entry | None) -> None:
         """Check that everything that a message confirms is on the disk of its sender.
 
-        `entry` is the `confirmed_entry` from when the core handed the message out.
+        `entry` is the `vouched_entry` from when the core handed the message out.
         """
         kind = type(message)
         disk, sender = driver.disk, driver.node_id
@@ -172,7 +172,7 @@ class Checks:
             raise ViolationError("fsync before message", f"{sender}: {message}")
 
 
-def confirmed_entry(raft: RaftNode, message: Message) -> Entry | None:
+def vouched_entry(raft: RaftNode, message: Message) -> Entry | None:
     """Return the last entry that a message confirms as durable, None if it confirms none."""
     if isinstance(message, Vote):
         return message.last_index, message.last_term

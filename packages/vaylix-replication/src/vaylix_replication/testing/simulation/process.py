@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Protocol
 from vaylix_replication import Batch, BatchKind, Configuration, RaftNode, Role, Settings
 from vaylix_replication.errors import RefusedError
 from vaylix_replication.messages import TimeoutNow
-from vaylix_replication.testing.simulation.checks import confirmed_entry
+from vaylix_replication.testing.simulation.checks import vouched_entry
 from vaylix_replication.testing.simulation.disk import Disk, Entry, PendingWrite, Waiting
 from vaylix_replication.testing.simulation.happenings import Happening
 from vaylix_replication.testing.simulation.history import Operation, OperationKind
@@ -278,7 +278,7 @@ class Process:
             self.send(*waiting)
 
     def _outgoing(self, messages: list[tuple[str, Message]]) -> list[Waiting]:
-        return [(name, message, confirmed_entry(self.raft, message)) for name, message in messages]
+        return [(name, message, vouched_entry(self.raft, message)) for name, message in messages]
 
     def send(self, recipient: str, message: Message, entry: Entry | None) -> None:
         """Send a message."""
