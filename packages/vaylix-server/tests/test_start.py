@@ -314,7 +314,7 @@ async def test_what_a_start_by_root_makes_belongs_to_the_owner_of_the_directory(
     os.chown(home, 4242, 4242)
     async with quiet(Settings(port=0, data_dir=home / "data", audit_log_path=home / "logs/audit")):
         pass
-    assert {path.name for path in home.rglob("*") if path.stat().st_uid != 4242} <= {"audit.key"}
+    assert {path.name for path in home.rglob("*") if path.stat().st_uid != 4242} == set()
 
 
 async def test_a_backup_directory_that_cannot_be_used_is_a_refusal(tmp_path: Path) -> None:

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import os
 import secrets
 from typing import TYPE_CHECKING, Final
 
 from vaylix_audit import KEY_BYTES
 from vaylix_protocol.text_files import TextFileError, decode_text
 from vaylix_server.errors import StartupError
+from vaylix_storage import RealVfs, replace_file_durably
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -16,8 +16,6 @@ if TYPE_CHECKING:
 __all__ = ["KEY_NAME", "signing_key"]
 
 KEY_NAME: Final = "audit.key"
-
-_MODE: Final = 0o600
 
 
 def signing_key(path: Path, *, create: bool = True) -> bytes:
@@ -51,17 +49,5 @@ def signing_key(path: Path, *, create: bool = True) -> bytes:
 def _create(path: Path) -> bytes:
     """Make the key, durably: a checkpoint must never outlive it."""
     key = secrets.token_bytes(KEY_BYTES)
-    staging = path.with_name(f"{path.name}.tmp")
-    descriptor = os.open(staging, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, _MODE)
-    try:
-        os.write(descriptor, key.hex().encode() + b"\n")
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
-    staging.rename(path)
-    directory = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        os.fsync(directory)
-    finally:
-        os.close(directory)
+    replace_file_durably(RealVfs(), path, key.hex().encode() + b"\n")
     return key
