@@ -70,8 +70,11 @@ _NEEDS = {
 PACKAGES = tuple(TopologicalSorter(_NEEDS).static_order())
 # Those with hot modules, which run quicker when mypyc has compiled them.
 COMPILED = ("vaylix-protocol", "vaylix-storage", "vaylix-server")
-# Tests of modules that are never compiled, and the longest ones of what stands on the log.
-NEVER_COMPILED = "format3 or migration or offline or pitr or crash_everything or store_crash"
+# Tests that run no server and nothing compiled, and the longest ones of the storage alone.
+NEVER_COMPILED = (
+    "vaylix-replication or vaylix-audit or test_tidy or (vaylix-storage and "
+    "(long or format3 or migration or offline or pitr or crash_everything or store_crash))"
+)
 _HAS_NATIVE = "from vaylix_server.plain_requests import take_plain; assert take_plain"
 SOURCES = ("conftest.py", "noxfile.py", "examples", "packages", "scripts", "tests")
 
@@ -331,7 +334,7 @@ def newest(session: nox.Session) -> None:
 
 @nox.session(default=False)
 def compiled(session: nox.Session) -> None:
-    """Run the tests of the packages with the hot modules compiled, as far as they use them."""
+    """Run the tests, also the long ones, with the native module and the hot modules compiled."""
     if not _can_compile():
         session.skip("there is no C compiler, or no header of this Python: apt-get install -y gcc")
     _sync(session, "test")
@@ -340,8 +343,7 @@ def compiled(session: nox.Session) -> None:
         module = package.replace("-", "_")
         session.run("python", "-c", f"import {module}; assert {module}.IS_COMPILED")
     session.run("python", "-c", _HAS_NATIVE)
-    places = (f"packages/{package}/tests" for package in COMPILED)
-    _test(session, "-m", "not long", "-k", f"not ({NEVER_COMPILED})", *places)
+    _test(session, "-k", f"not ({NEVER_COMPILED})")
 
 
 @nox.session(default=False)
