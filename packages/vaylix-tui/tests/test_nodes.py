@@ -5,7 +5,10 @@ from __future__ import annotations
 import asyncio
 from contextlib import asynccontextmanager
 
+import pytest
+
 import vaylix_protocol as vtp
+from vaylix_client.errors import ClientError
 from vaylix_client.testing import Fault, ToyServer
 from vaylix_protocol import ErrorCode, error_reply
 from vaylix_tui.facts.verdict import judge
@@ -145,3 +148,19 @@ async def test_actions_have_a_connection_of_their_own_and_are_not_repeated():
             missing = await runner.run(address, vtp.PromoteFollower())
             assert isinstance(missing, vtp.ErrorReply)
             await runner.close()
+
+
+async def test_a_screen_that_asks_again_and_again_does_not_repeat_a_refused_login():
+    async with ToyServer(user="ada", password="ada") as server:
+        access = Access(login=Login("ada", "ada"))
+        runner, address = Runner(lambda: access), f"127.0.0.1:{server.port}"
+        await runner.run(address, vtp.DbSize())
+        server.credentials = ("ada", "new")
+        server.received.clear()
+        server.disconnect()
+        for _ in range(6):
+            with pytest.raises(ClientError):
+                await runner.run(address, vtp.DbSize())
+        # The read that finds the connection lost is repeated once by the client.
+        assert len(logins(server)) <= 2
+        await runner.close()

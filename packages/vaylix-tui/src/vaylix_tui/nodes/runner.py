@@ -66,7 +66,8 @@ class Runner:
     async def _client(self, address: str) -> AsyncIterator[Client]:
         async with self._turns[address]:
             client = self._clients.get(address)
-            if client is None:
+            # A client would log in again by itself, also with a password that was refused.
+            if client is None or not client.is_connected:
                 client = await self._access().connect(address, call_timeout_seconds=None)
                 self._clients[address] = client
         if address in self._ends:
