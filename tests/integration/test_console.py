@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 import vaylix_protocol as vtp
+from vaylix_client import connect
 from vaylix_client.testing import toy_server_thread
 from vaylix_server.testing import ClusterProcesses, ServerProcess
 from vaylix_tui.settings import ConsoleSettings
@@ -106,6 +107,25 @@ async def look_through(server: ServerProcess) -> None:
         await hands.see("CREATE_USER")
         await hands.press("6")
         await hands.see("persistence.wal_sync_policy")
+
+
+def test_a_user_who_may_read_some_keys_reads_them(tmp_path: Path) -> None:
+    async def read(address: str, password: str) -> None:
+        async with await connect(f"vaylix://{address}") as client:
+            await client.set("app:1", "hello")
+            await client.create_user("tim", password)
+            await client.create_role("support")
+            await client.grant_permission("read", "support", pattern="app:*")
+            await client.grant_role("support", "tim")
+        settings = ConsoleSettings(name="here", addresses=(address,), user="tim", password=password)
+        async with open_console(settings) as hands:
+            await hands.see("One node, ready")
+            await hands.press("2", "slash", *"app:*", "enter")
+            await hands.see("app:1 · 5 bytes")
+            assert "Delete" not in hands.screen
+
+    with ServerProcess(tmp_path) as server:
+        asyncio.run(read(f"127.0.0.1:{server.address[1]}", "Meadow-42-long!"))
 
 
 class Terminal:

@@ -84,6 +84,7 @@ def test_rights_offer_what_the_user_may_do():
     rights = Rights.of({"permissions": "read,metrics"}, is_read_only=False)
     assert rights.allow("read")
     assert not rights.allow("admin")
+    assert Rights.of({"permissions": "admin"}, is_read_only=False).allow("backup")
     assert Rights.of(None, is_read_only=False).allow("admin", changes=True)
     assert not Rights.of(None, is_read_only=True).allow("admin", changes=True)
 

@@ -2,32 +2,39 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
 __all__ = ["Rights"]
 
+# WHOAMI names only what is held on all keys; these two are of use on some keys, too.
+_ON_SOME_KEYS: Final = re.compile(r"role=.+? (read|write) on ")
+
 
 @dataclass(frozen=True, slots=True)
 class Rights:
-    """The permissions of WHOAMI. `None` if they are not known: then the server decides."""
+    """The permissions of a user. `None` if they are not known: then the server decides."""
 
     permissions: frozenset[str] | None = None
     is_read_only: bool = False
 
     @classmethod
     def of(cls, whoami: Mapping[str, str] | None, *, is_read_only: bool) -> Rights:
-        """Return the rights that a reply of WHOAMI names."""
+        """Return the rights that the pairs of WHOAMI and SHOW GRANTS name."""
         if whoami is None or "permissions" not in whoami:
             return cls(None, is_read_only)
         names = frozenset(name.strip() for name in whoami["permissions"].split(","))
+        names |= {found[1] for text in whoami.values() if (found := _ON_SOME_KEYS.match(text))}
         return cls(names - {"", "none"}, is_read_only)
 
     def allow(self, permission: str | None, *, changes: bool = False) -> bool:
         """Whether something that needs this permission is worth offering."""
         if changes and self.is_read_only:
             return False
-        return permission is None or self.permissions is None or permission in self.permissions
+        if permission is None or self.permissions is None:
+            return True
+        return permission in self.permissions or "admin" in self.permissions

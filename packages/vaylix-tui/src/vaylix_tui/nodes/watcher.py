@@ -7,6 +7,7 @@ import os
 import random
 import ssl
 import time
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from vaylix_client.errors import (
@@ -195,11 +196,12 @@ class Watcher:
 
 
 async def _whoami(client: Client) -> dict[str, str] | None:
-    """Return name and permissions; a server without logins has none."""
-    try:
-        return await client.whoami()
-    except ServerError:
-        return None
+    """Return name, permissions and grants; a server without logins has none."""
+    said = None
+    with suppress(ServerError):
+        said = await client.whoami()
+        said |= await client.show_grants()
+    return said
 
 
 def _reason(error: ClientError) -> str:
