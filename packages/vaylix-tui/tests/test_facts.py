@@ -9,7 +9,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from vaylix_client.contexts import reads_only
-from vaylix_protocol.grammar import COMMANDS, parse_command
+from vaylix_protocol.grammar import COMMANDS, command_phrase, parse_command
+from vaylix_server.access import Permission
+from vaylix_server.commands.rules import RULES
 from vaylix_tui.facts.danger import consent_for
 from vaylix_tui.facts.history import SAMPLES_MAX, History, increase
 from vaylix_tui.facts.journal import LINES_MAX, Journal
@@ -78,6 +80,16 @@ LINES = [
 @pytest.mark.parametrize("line", LINES)
 def test_every_command_that_changes_something_needs_consent(line):
     assert bool(consent(line)) is not reads_only(parse_command(line))
+
+
+def test_commands_are_offered_to_those_whom_the_server_lets_run_them():
+    names = {spec.name: spec.alias_of or spec.name for spec in COMMANDS}
+    for line in LINES:
+        command, name = parse_command(line), names[command_phrase(line)]
+        assert Rights(is_read_only=True).allow_command(name) is reads_only(command), name
+        for held in Permission:
+            is_allowed = held == "admin" or RULES[type(command)].permission in {None, held}
+            assert Rights(frozenset([held])).allow_command(name) is is_allowed, name
 
 
 def test_rights_offer_what_the_user_may_do():

@@ -235,10 +235,11 @@ async def test_help_and_palette_show_what_this_user_can_do():
             await hands.see("Show all facts about the node")
             assert "Make the node the leader" not in hands.screen
             await hands.press("escape", "ctrl+p")
-            await hands.write("locked out")
-            await hands.see("List the users that are locked out: show locks")
+            await hands.write("a value")
+            await hands.see("Read a value: get <key>")
+            assert "Write a value" not in hands.screen
             await hands.press("enter")
-            await hands.see(" :show locks")
+            await hands.see(" :get")
             await hands.press("escape", "ctrl+p")
             await hands.write("keys of this screen")
             await hands.press("enter")

@@ -330,7 +330,7 @@ class Console(App[None]):
         rows += [
             Row(f":{spec.name}", (":", f"{spec.summary}: {spec.usage}"))
             for spec in COMMANDS
-            if spec.alias_of is None
+            if spec.alias_of is None and self.fleet.rights.allow_command(spec.name)
         ]
 
         def take(key: str | None) -> None:

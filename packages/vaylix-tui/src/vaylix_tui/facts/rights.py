@@ -13,6 +13,21 @@ __all__ = ["Rights"]
 
 # WHOAMI names only what is held on all keys; these two are of use on some keys, too.
 _ON_SOME_KEYS: Final = re.compile(r"role=.+? (read|write) on ")
+# For each permission, the commands that only read and those that change something. A phrase also
+# stands for the longer ones that begin with it and are not listed.
+_COMMANDS: Final = {
+    "read": ("get,mget,exists,ttl,scan,dbsize,count,list", ""),
+    "write": ("getex", "set,setnx,getdel,mset,del,incr,decr,expire,persist,rename,renamenx"),
+    "metrics": ("info,metrics", ""),
+    "clear": ("", "clear"),
+    "snapshot": ("", "save,snapshot"),
+    "backup": ("backup,show backups", "backup to"),
+    "restore": ("restore check", "restore"),
+    "user_admin": ("show users,show grants for user", "create user,alter user,drop user"),
+    "role_admin": ("show roles,show grants for role", "create role,drop role,grant,revoke"),
+    "admin": ("show", "maintenance,cluster,promote,pause,resume,unlock,close"),
+    None: ("show grants,maintenance status", ""),
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,3 +53,13 @@ class Rights:
         if permission is None or self.permissions is None:
             return True
         return permission in self.permissions or "admin" in self.permissions
+
+    def allow_command(self, name: str) -> bool:
+        """Whether the command of this name in the shell's language is worth offering."""
+        while name:
+            for permission, (reading, changing) in _COMMANDS.items():
+                changes = name in changing.split(",")
+                if changes or name in reading.split(","):
+                    return self.allow(permission, changes=changes)
+            name = name.rpartition(" ")[0]
+        return True
