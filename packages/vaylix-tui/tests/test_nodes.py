@@ -164,3 +164,16 @@ async def test_a_screen_that_asks_again_and_again_does_not_repeat_a_refused_logi
         # The read that finds the connection lost is repeated once by the client.
         assert len(logins(server)) <= 2
         await runner.close()
+
+
+async def test_a_removed_member_is_not_missed_although_the_user_named_it():
+    async with ToyCluster() as toys, watching(toys.addresses["node-3"]) as fleet:
+        await fleet.until(lambda cluster: len(cluster.answering) == 3)
+        replies = toys.nodes["node-1"].replies
+        left = (pair for pair in replies[vtp.ShowReplication].pairs if b"node-3" not in pair[0])
+        replies[vtp.ShowReplication] = vtp.Entries(tuple(left))
+        await toys.nodes["node-3"].stop()
+        fleet.wake()
+        facts = await fleet.until(lambda cluster: len(cluster.members) == 2)
+        assert judge(facts).headline == "All 2 nodes are well"
+        assert "node-3 is no member any more" in {line.text for line in fleet.journal.lines}

@@ -172,9 +172,15 @@ class Fleet:
             elif name not in known and len(self._watchers) < NODES_MAX and ":" in address:
                 self._watch(address, name)
         members = cluster.members.keys()
+        for node in cluster.nodes:
+            if node.name in members:
+                self._watchers[node.address].member = node.name
         for address, watcher in list(self._watchers.items()):
             # Only a leader is sure that somebody has left.
-            if cluster.leader and watcher.member not in members and address not in self._given:
+            if cluster.leader and members and watcher.member and watcher.member not in members:
+                self.journal.note(
+                    time.time(), Grade.NOTE, f"{watcher.member} is no member any more"
+                )
                 self._tasks.pop(address).cancel()
                 del self._watchers[address]
         return len(self._watchers) != before
