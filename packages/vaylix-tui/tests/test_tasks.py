@@ -346,3 +346,14 @@ async def test_random_typing_changes_nothing(seed):
             await hands.resize(rng.choice((20, 80, 150)), rng.choice((5, 24, 50)))
         assert hands.console.is_running
         assert all(asked(toys, name) == [] for name in toys.nodes)
+
+
+async def test_a_removal_counts_the_nodes_that_are_lost_already():
+    async with ToyCluster() as toys, console_on(toys) as hands:
+        shown = replication("node-1", addresses=toys.addresses)
+        shown["member.node-4.advertise_addr"] = "127.0.0.1:0"
+        toys.nodes["node-1"].replies[vtp.ShowReplication] = entries(shown)
+        await hands.see("node-4 does not answer")
+        hands.console.take_line("cluster remove node-3")
+        await hands.see("2 of the 3 voters that remain must agree")
+        assert "no more may fail" in hands.screen

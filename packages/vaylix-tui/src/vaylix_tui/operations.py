@@ -237,10 +237,10 @@ class Operations:
         if not isinstance(command, vtp.ClusterRemove):
             return []
         left = [name for name in self._console.fleet.cluster.voters if name != command.node_id]
-        spare = (len(left) - 1) // 2
+        spare = self._console.fleet.cluster.spare_among(left)
         return [
             f"{len(left) // 2 + 1} of the {len(left)} voters that remain must agree.",
-            f"So {spare or 'none'} of them may fail.",
+            f"As they are now, {spare or 'no'} more may fail.",
         ]
 
     async def _execute(self, commands: Sequence[vtp.Command]) -> None:

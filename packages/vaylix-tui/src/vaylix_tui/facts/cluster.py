@@ -14,7 +14,7 @@ from vaylix_tui.facts.node import BEHIND_ENTRIES, REPLICATION, NodeFacts, as_num
 from vaylix_tui.facts.text import Grade
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Mapping, Sequence
 
 __all__ = ["ClusterFacts", "Handover", "members_of"]
 
@@ -171,9 +171,13 @@ class ClusterFacts:
         is_complete = all(self.find(name) is not None for name in self.voters)
         if not (self.has_members and is_complete and self.takes_writes):
             return None
+        return self.spare_among(self.voters)
+
+    def spare_among(self, voters: Sequence[str]) -> int:
+        """Return how many more may fail if these are the voters."""
         away = {node.name for node in (*self.lost, *self.behind)}
         away |= {node.name for node in self.answering if node.has_failed}
-        return max(0, len([name for name in self.voters if name not in away]) - self.quorum)
+        return max(0, len(set(voters) - away) - (len(voters) // 2 + 1))
 
     @cached_property
     def commit(self) -> int | None:
