@@ -357,3 +357,10 @@ async def test_a_removal_counts_the_nodes_that_are_lost_already():
         hands.console.take_line("cluster remove node-3")
         await hands.see("2 of the 3 voters that remain must agree")
         assert "no more may fail" in hands.screen
+
+
+async def test_a_command_that_a_transaction_has_no_room_for_is_refused():
+    async with ToyCluster() as toys, console_on(toys) as hands:
+        for text in ("multi", *["incr visits"] * 128):
+            hands.console.take_line(text)
+        await hands.see("NOT queued: a transaction holds 127 commands")

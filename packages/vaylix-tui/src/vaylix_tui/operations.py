@@ -212,8 +212,10 @@ class Operations:
         elif isinstance(command, vtp.Exec):
             queue, self._queue = self._queue or [], None
             console.work(self._execute(queue))
+        elif self._queue is not None and len(self._queue) == _QUEUE_MAX:
+            console.say(f"NOT queued: a transaction holds {_QUEUE_MAX} commands", Grade.BAD)
         elif self._queue is not None:
-            self._queue = [*self._queue, command][:_QUEUE_MAX]
+            self._queue.append(command)
             console.say(f"{len(self._queue)} queued; exec runs them, discard drops them")
         else:
             console.work(self._run_line(line, command))
