@@ -364,3 +364,19 @@ async def test_a_command_that_a_transaction_has_no_room_for_is_refused():
         for text in ("multi", *["incr visits"] * 128):
             hands.console.take_line(text)
         await hands.see("NOT queued: a transaction holds 127 commands")
+
+
+async def test_a_list_is_said_to_be_missing_only_by_the_word_of_a_server():
+    async with ToyCluster() as toys:
+        await toys.nodes["node-1"].stop()
+        for name in ("node-2", "node-3"):
+            toys.nodes[name].replies[vtp.ShowBackups] = entries({})
+        toys.say("node-2", said={"extensions": "show_backups"})
+        addresses = tuple(toys.addresses.values())
+        settings = ConsoleSettings(name="here", addresses=addresses, user="ada", password="ada")
+        async with open_console(settings) as hands:
+            await hands.see("connected to 2 nodes")
+            await hands.press("3")
+            await hands.see("0 backups at 2 nodes")
+            await hands.press("1", "down", "5")
+            await hands.see("node-2 does not know SHOW AUDIT")

@@ -58,7 +58,7 @@ class TableScreen(ConsoleScreen):
         """Ask anew."""
         node = self.node
         extensions = (node.health.get("extensions", "") if node else "").split(",")
-        if self.extension and node is not None and self.extension not in extensions:
+        if self.extension and node and node.health and self.extension not in extensions:
             name = self.extension.replace("_", " ").upper()
             self.caption(f"{node.name} does not know {name}")
             return
