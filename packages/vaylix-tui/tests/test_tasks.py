@@ -380,3 +380,26 @@ async def test_a_list_is_said_to_be_missing_only_by_the_word_of_a_server():
             await hands.see("0 backups at 2 nodes")
             await hands.press("1", "down", "5")
             await hands.see("node-2 does not know SHOW AUDIT")
+
+
+async def test_a_list_says_when_it_was_read_and_shows_what_the_user_adds():
+    async with ToyCluster() as toys, console_on(toys) as hands:
+        replies = toys.nodes["node-1"].replies
+        replies |= {vtp.ShowUsers: entries({}), vtp.CreateUser: vtp.Ok()}
+        await hands.press("2", "slash", "k", "enter")
+        await hands.see("k · as of ")
+        await hands.press("4")
+        await hands.see("0 users, 0 locked at node-1 · as of ")
+        await hands.press("n", *"tim password x", "enter")
+        await hands.see("y  go on")
+        replies[vtp.ShowUsers] = entries({"tim": "roles= disabled=false"})
+        await hands.press("y")
+        await hands.see("1 user, 0 locked")
+
+
+async def test_the_verdict_behind_a_dialog_is_of_the_present():
+    async with ToyCluster() as toys, console_on(toys) as hands:
+        await hands.press("down", "p")
+        await hands.see("type node-2 to go on")
+        await toys.nodes["node-3"].stop()
+        await hands.see("node-3 does not answer")

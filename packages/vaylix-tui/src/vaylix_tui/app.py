@@ -154,15 +154,21 @@ class Console(App[None]):
             # Old facts must not look like new ones.
             cluster = self.fleet.cluster = ClusterFacts()
             self.report_mistake(error)
+        for screen in self._shown:
+            screen.refresh_all()
         front = self._front
         if front is not None:
-            front.refresh_all()
             login = self.fleet.access.login
             is_news = cluster.login_refusal is not None and login is not self._asked_about
             # What somebody is typing must not become a password.
             if is_news and not front.is_typing:
                 self._asked_about = login
                 self.ask_for_login()
+
+    @property
+    def _shown(self) -> list[ConsoleScreen]:
+        """The screen that is shown, also behind a dialog. At start and end there is none."""
+        return [screen for screen in self.screen_stack if isinstance(screen, ConsoleScreen)]
 
     @property
     def _front(self) -> ConsoleScreen | None:
@@ -203,6 +209,11 @@ class Console(App[None]):
         elif self.tabs[digit] is not self.screen:
             self.message = line()
             self.switch_screen(digit)
+
+    def ask_anew(self) -> None:
+        """Let the screen that is shown ask for its contents again."""
+        for screen in self._shown:
+            screen.do_now()
 
     def say(self, text: str, grade: Grade = Grade.NOTE) -> None:
         """Show a message above the keys."""

@@ -91,6 +91,8 @@ class Operations:
         if isinstance(reply, vtp.ErrorReply):
             console.report(f"{title}: {reply.code}, {reply.message}")
             return None
+        if not reads_only(command):
+            console.ask_anew()
         return reply
 
     def maintain(self) -> None:

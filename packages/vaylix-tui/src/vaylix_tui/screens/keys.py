@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import time
 from typing import TYPE_CHECKING, ClassVar, Final
 
 import vaylix_protocol as vtp
@@ -54,6 +55,7 @@ class KeysScreen(TableScreen):
         """Say how to begin, or read anew what is shown."""
         if self._pattern:
             self._values.clear()
+            self.read_at = time.time()
             await self._read_shown()
         else:
             self.caption("/ reads a key by its name", "With a * it finds all keys that match.")
@@ -66,6 +68,7 @@ class KeysScreen(TableScreen):
         self._stop()
         self._pattern = text
         self._found, self._values = [], {}
+        self.read_at = time.time() if text else None
         if not text:
             self.rows.fill(())
             self.detail([])
@@ -255,8 +258,6 @@ class KeysScreen(TableScreen):
         lines = [f"In {self.console.settings.name}. This cannot be taken back."]
         if await self.console.operations.carry_out(node, command, title, lines) is not None:
             self.console.report(f"{title.lower()}: done, by {self.console.user}", Grade.GOOD)
-            self._values.clear()
-            await self._read_shown()
 
 
 def _ttl(seconds: int) -> str:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import time
 from abc import abstractmethod
 from typing import TYPE_CHECKING, ClassVar, TypeVar
 
 from vaylix_client.errors import ClientError
 from vaylix_tui.screens.base import ConsoleScreen
-from vaylix_tui.widgets.lines import HEAD, Lines, line
+from vaylix_tui.widgets.cluster_view import clock
+from vaylix_tui.widgets.lines import DIM, HEAD, Lines, line
 from vaylix_tui.widgets.rows import Rows
 
 if TYPE_CHECKING:
@@ -35,6 +37,8 @@ class TableScreen(ConsoleScreen):
     columns: ClassVar[Sequence[Column]]
     # The command that the screen lives on, if servers of 0.9 do not have it.
     extension: ClassVar[str] = ""
+    # When the rows were asked for, by the wall clock: they do not follow the server.
+    read_at: float | None = None
 
     def body(self) -> Iterable[Widget]:
         """Return title, table and details."""
@@ -66,7 +70,9 @@ class TableScreen(ConsoleScreen):
 
     def caption(self, text: str, more: str = "") -> None:
         """Write the first lines."""
-        self.query_one("#title", Lines).show([line((f" {text}", HEAD)), line(f"   {more}")])
+        when = "" if self.read_at is None else f" · as of {clock(self.read_at)}"
+        title = line((f" {text}", HEAD), (when, DIM))
+        self.query_one("#title", Lines).show([title, line(f"   {more}")])
 
     def detail(self, lines: Sequence[Text]) -> None:
         """Write what belongs to the selected row."""
@@ -79,7 +85,9 @@ class TableScreen(ConsoleScreen):
         if node is None:
             return None
         try:
-            return await self.console.runner.ask(node.address, call)
+            answer = await self.console.runner.ask(node.address, call)
         except ClientError as error:
             self.caption(f"{node.name} gives no answer", f"{error.message} ({error.code})")
             return None
+        self.read_at = time.time()
+        return answer

@@ -143,7 +143,6 @@ class UsersScreen(TableScreen):
         lines: Sequence[str] = [f"At {node.name} of {self.console.settings.name}."]
         if await self.console.operations.carry_out(node, command, title, lines) is not None:
             self.console.report(f"{title.lower()}: done, by {self.console.user}", Grade.GOOD)
-            await self.load()
 
 
 def _user_row(name: str, text: str, locked: set[str]) -> Row:
