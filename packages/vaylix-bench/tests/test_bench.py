@@ -116,6 +116,15 @@ def test_the_report_has_the_published_fields_in_order(server):
     assert report["operations_per_second"] == report["completed_operations"]
 
 
+def test_a_profile_takes_other_sizes_than_its_own(server):
+    words = ["transaction-flow", f"--addr={target_of(server).address}", "--duration-seconds=1"]
+    login = ["--username=vaylix", "--password=vaylix"]
+    result = CliRunner().invoke(main, [*words, *login, "--connections=2"])
+    assert result.exit_code == 0, result.output
+    report = json.loads(result.stdout)
+    assert (report["connections"], report["value_size"]) == (2, 256)
+
+
 @pytest.mark.parametrize(
     ("words", "code", "message"),
     [

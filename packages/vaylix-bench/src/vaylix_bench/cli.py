@@ -146,9 +146,11 @@ def _example_certs(out_dir: Path) -> None:
 
 def _add_profile(name: str, preset: _Preset) -> None:
     """Add the command of a profile, and that with servers of its own."""
+    # Baselines are compared between versions.
+    sizes = () if name.startswith("baseline-") else _SIZES
 
-    @main.command(name, help=f"Put the load `{preset.workload}` on a server, in a fixed size.")
-    @_with(*_TARGET, *_ALWAYS)
+    @main.command(name, help=f"Put the load `{preset.workload}` on a server.")
+    @_with(*_TARGET, *sizes, *_ALWAYS)
     def on_target(**given: Any) -> None:
         _measure(_plan(name, preset.workload, preset, given), _target(given), given)
 
