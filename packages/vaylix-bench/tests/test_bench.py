@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import random
+import socket
 import ssl
 import subprocess
 import sys
@@ -135,6 +136,7 @@ def test_a_profile_takes_other_sizes_than_its_own(server):
         (["run", "--addr=127.0.0.1:0", "--connections=0"], 2, "connections"),
         (["run", "--addr=127.0.0.1:0", "--workload=backup-restore", "--rate=5"], 2, "--rate needs"),
         (["run", "--addr=127.0.0.1:0", "--compare=http://x"], 2, "--compare takes redis://"),
+        (["run", "--addr=127.0.0.1:0", "--compare=redis://x:y"], 2, "--compare takes redis://"),
         (["managed-single-node", "--mtls"], 2, "--mtls needs --tls"),
         (["managed-single-node", "--server-bin=/missing"], 1, "no run: "),
     ],
@@ -144,6 +146,13 @@ def test_what_cannot_be_run_says_why(monkeypatch, tmp_path, words, code, message
     result = CliRunner().invoke(main, words, env={"TMPDIR": str(tmp_path)})
     assert result.exit_code == code
     assert message in result.output
+
+
+def test_a_server_that_hangs_is_said_to(monkeypatch):
+    monkeypatch.setattr("vaylix_bench.load._CONNECT_SECONDS", 0.1)
+    with socket.create_server(("127.0.0.1", 0)) as mute:
+        result = CliRunner().invoke(main, ["run", f"--addr=127.0.0.1:{mute.getsockname()[1]}"])
+    assert result.output == "no run: the server does not answer\n"
 
 
 def test_a_server_of_its_own_speaks_mutual_tls_and_ends_with_the_run(tmp_path):

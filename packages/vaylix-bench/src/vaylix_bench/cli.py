@@ -242,10 +242,14 @@ def _target(given: dict[str, Any]) -> Target:
 
 
 def _redis(url: str) -> Target:
-    parts = urlsplit(url)
+    mistake = click.UsageError("--compare takes redis://[USER:PASSWORD@]HOST[:PORT]")
+    try:
+        parts = urlsplit(url)
+        port = parts.port or _REDIS_PORT
+    except ValueError:
+        raise mistake from None
     if parts.scheme != "redis" or not parts.hostname:
-        raise click.UsageError("--compare takes redis://[USER:PASSWORD@]HOST[:PORT]")
-    port = parts.port or _REDIS_PORT
+        raise mistake
     return Target(
         address=f"redis {parts.hostname}:{port}",
         host=parts.hostname,
@@ -294,8 +298,9 @@ def _failures_told() -> Iterator[None]:
     """End the process with one line for what keeps a run from taking place."""
     try:
         yield
-    except (OSError, TimeoutError) as error:
-        click.echo(f"no run: {error}", err=True)
+    except OSError as error:
+        # A timeout has no text.
+        click.echo(f"no run: {str(error) or 'the server does not answer'}", err=True)
         sys.exit(1)
 
 
