@@ -10,6 +10,7 @@ import pytest
 import vaylix_protocol as vtp
 from vaylix_tui.settings import ConsoleSettings
 from vaylix_tui.testing import ToyCluster, entries, open_console, replication
+from vaylix_tui.widgets.lines import Lines
 
 CHANGES = (
     vtp.MaintenanceOn,
@@ -403,3 +404,9 @@ async def test_the_verdict_behind_a_dialog_is_of_the_present():
         await hands.see("type node-2 to go on")
         await toys.nodes["node-3"].stop()
         await hands.see("node-3 does not answer")
+
+
+async def test_news_that_arrive_while_it_quits_are_not_drawn(monkeypatch):
+    async with ToyCluster() as toys, console_on(toys) as hands:
+        draw = hands.console.screen.refresh_all
+        monkeypatch.setattr(Lines, "on_unmount", lambda _: draw(), raising=False)

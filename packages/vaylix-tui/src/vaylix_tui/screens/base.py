@@ -59,7 +59,7 @@ class ConsoleScreen(Screen[None]):
     @property
     def has_parts(self) -> bool:
         """Whether there is anything to draw on: not before the start, nor during the end."""
-        return bool(self.query("#prompt"))
+        return self.app.is_running and bool(self.query("#prompt"))
 
     @property
     def is_typing(self) -> bool:
