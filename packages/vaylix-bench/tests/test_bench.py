@@ -92,6 +92,9 @@ def test_a_server_without_room_ends_the_run_with_its_reason(tmp_path):
         full.wait_until_listening()
         with pytest.raises(ConnectionError, match="SRV-003"):
             asyncio.run(run(plan_for("get", connections=5), target_of(full)))
+        words = ["transaction-flow", f"--addr={target_of(full).address}", "--duration-seconds=1"]
+        result = CliRunner().invoke(main, [*words, "--username=vaylix", "--password=vaylix"])
+        assert result.output.startswith("no run: ")
 
 
 def test_a_fixed_rate_is_kept(server):

@@ -25,6 +25,7 @@ from vaylix_bench.load import run
 from vaylix_bench.managed import ManagedServers, serve
 from vaylix_bench.plan import DEPTHS, Plan, Target, Workload
 from vaylix_bench.report import Report
+from vaylix_client import ClientError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -298,7 +299,7 @@ def _failures_told() -> Iterator[None]:
     """End the process with one line for what keeps a run from taking place."""
     try:
         yield
-    except OSError as error:
+    except (OSError, ClientError) as error:
         # A timeout has no text.
         click.echo(f"no run: {str(error) or 'the server does not answer'}", err=True)
         sys.exit(1)
