@@ -1,6 +1,7 @@
 # Three nodes on one machine, to try a cluster:
 #   VAYLIX_PASSWORD=... podman-compose -f deploy/compose.yaml up     (or docker compose)
-# Clients of this machine reach the nodes at the ports 9173, 9174 and 9175.
+# Clients of this machine find the leader, and the console all nodes, with this URL:
+#   vaylix://127.0.0.1:9173,127.0.0.1:9174,127.0.0.1:9175
 x-node: &node
   image: vaylix
   build:

@@ -1,6 +1,8 @@
 # A cluster of three nodes. First the password that they and the administrator use:
 #   kubectl create secret generic vaylix --from-literal=password=...
 #   kubectl apply -f deploy/kubernetes/vaylix.yaml
+# Only the leader takes writes. Clients find it if their URL names all nodes:
+#   vaylix://vaylix-0.vaylix-nodes:9173,vaylix-1.vaylix-nodes:9173,vaylix-2.vaylix-nodes:9173
 apiVersion: v1
 kind: Service
 metadata:
@@ -20,6 +22,7 @@ metadata:
   name: vaylix
   labels: {app: vaylix}
 spec:
+  # Any node that is ready: for the console, and for reads that may be old.
   selector: {app: vaylix}
   ports:
     - {name: vtp, port: 9173}
@@ -69,7 +72,9 @@ spec:
                   matchLabels: {app: vaylix}
       containers:
         - name: vaylix
+          # Built from deploy/Containerfile: load it into the nodes, or name your registry.
           image: vaylix
+          imagePullPolicy: IfNotPresent
           ports:
             - {name: vtp, containerPort: 9173}
             - {name: http, containerPort: 9180}

@@ -24,6 +24,12 @@ def test_kubernetes_accepts_every_object(manifest):
     kubernetes_validate.validate(manifest, kubernetes_validate.latest_version(), strict=True)
 
 
+def test_kubernetes_takes_an_image_that_is_in_no_registry():
+    (stateful_set,) = (found for found in OBJECTS if found["kind"] == "StatefulSet")
+    (container,) = stateful_set["spec"]["template"]["spec"]["containers"]
+    assert container["imagePullPolicy"] == "IfNotPresent"
+
+
 def variables_of_each_node():
     for service in COMPOSE["services"].values():
         yield service["environment"]
