@@ -15,7 +15,8 @@ from vaylix_tui.testing import ToyCluster
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
-async def test_watching_a_busy_cluster_takes_60_mib_and_5_kb_a_second_at_most():
+@pytest.mark.parametrize("keys", [b"", b"m"], ids=["plain", "behind a dialog"])
+async def test_watching_a_busy_cluster_takes_60_mib_and_5_kb_a_second_at_most(keys):
     ours, theirs = os.openpty()
     drawn, is_well = bytearray(), asyncio.Event()
 
@@ -36,6 +37,9 @@ async def test_watching_a_busy_cluster_takes_60_mib_and_5_kb_a_second_at_most():
         asyncio.get_running_loop().add_reader(ours, read)
         try:
             await is_well.wait()
+            os.write(ours, keys)
+            # The budget is for watching, not for the first drawing.
+            await asyncio.sleep(2)
             drawn.clear()
             started = time.monotonic()
             for second in range(8):

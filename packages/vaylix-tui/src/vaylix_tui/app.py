@@ -145,6 +145,8 @@ class Console(App[None]):
         second = int(time.time())
         if not self._has_news and second == self._shown_second:
             return
+        # Behind a dialog, any change sends the whole screen to the terminal.
+        is_due = self._front is not None or second // 2 != self._shown_second // 2
         self._has_news, self._shown_second = False, second
         if time.monotonic() - self._said_at > _MESSAGE_SECONDS:
             self.message = line()
@@ -154,7 +156,7 @@ class Console(App[None]):
             # Old facts must not look like new ones.
             cluster = self.fleet.cluster = ClusterFacts()
             self.report_mistake(error)
-        for screen in self._shown:
+        for screen in self._shown if is_due else ():
             screen.refresh_all()
         front = self._front
         if front is not None:
