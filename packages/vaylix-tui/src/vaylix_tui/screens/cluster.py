@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 __all__ = ["ClusterScreen"]
 
-_TRENDS_HEIGHT = 6
+_TRENDS_HEIGHT = 8
 _WIDE = 110
 _DETAIL_HEIGHT_MIN = 10
 

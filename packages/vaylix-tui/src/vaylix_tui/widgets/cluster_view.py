@@ -102,9 +102,9 @@ def node_rows(cluster: ClusterFacts) -> list[Row]:
 
 
 def trend_lines(history: History, width: int) -> list[Text]:
-    """Return the graphs; an empty line on top keeps them apart from what is above."""
+    """Return the graphs; an empty line on top of each keeps it apart from what is above."""
     room = max(10, width - _LABEL - 24)
-    lines = [line()]
+    lines: list[Text] = []
     for label, series, height in (
         ("requests/s", history.requests, 2),
         ("most behind", history.behind, 1),
@@ -114,6 +114,7 @@ def trend_lines(history: History, width: int) -> list[Text]:
         graph = bars([None] * (room - len(values)) + values, height=height)
         known = [value for value in values if value is not None]
         now = number(values[-1]) if values else "–"
+        lines.append(line())
         lines += [line(" " * (_LABEL + 1), (row, BAR)) for row in graph[:-1]]
         lines.append(
             line(
