@@ -410,3 +410,13 @@ async def test_news_that_arrive_while_it_quits_are_not_drawn(monkeypatch):
     async with ToyCluster() as toys, console_on(toys) as hands:
         draw = hands.console.screen.refresh_all
         monkeypatch.setattr(Lines, "on_unmount", lambda _: draw(), raising=False)
+
+
+async def test_a_new_member_that_the_leader_hears_is_said_to_catch_up():
+    async with ToyCluster() as toys, console_on(toys) as hands:
+        toys.say("node-3", leader=None, said={"ready": "false", "reason": "awaiting_leader"})
+        toys.say("node-1", lags={"node-3": 891})
+        await hands.see("node-3 is behind by 891 entries")
+        assert "catching up" in hands.screen
+        toys.say("node-1", lags={"node-3": 891}, silences={"node-3": 9000})
+        await hands.see("node-3 does not follow the leader yet")

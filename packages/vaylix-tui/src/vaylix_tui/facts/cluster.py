@@ -198,7 +198,16 @@ class ClusterFacts:
         received = None if self.leader is None else self._received_percent(self.leader, node)
         if received is not None:
             return Grade.WARNING, f"receives {received} %"
+        if self.is_joining(node):
+            return Grade.WARNING, "catching up"
         return node.state(self.lag(node))
+
+    def is_joining(self, node: NodeFacts) -> bool:
+        """Whether a node says that it awaits a leader, while it takes the log of ours."""
+        if self.leader is None or not node.answers or node.reason != "awaiting_leader":
+            return False
+        silence_ms = as_number(self.leader.replication.get(f"follower.{node.name}.lag_ms"))
+        return silence_ms is not None and silence_ms < 1000 * _MARGIN_SECONDS
 
     def _received_percent(self, leader: NodeFacts, node: NodeFacts) -> int | None:
         """Return how much of the leader's snapshot a node has, None if it receives none."""

@@ -227,7 +227,7 @@ def _behind(cluster: ClusterFacts) -> Verdict | None:
     node = max(cluster.behind, key=lambda each: cluster.lag(each) or 0)
     lag = cluster.lag(node)
     headline = f"{node.name} is behind" + ("" if lag is None else f" by {number(lag)} entries")
-    if not node.is_ready:
+    if not (node.is_ready or cluster.is_joining(node)):
         headline = f"{node.name} does not follow the leader yet"
     return Verdict(Grade.WARNING, headline, _writes(cluster))
 
