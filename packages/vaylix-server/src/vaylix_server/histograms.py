@@ -11,9 +11,12 @@ from typing import Final
 
 __all__ = ["Histogram", "Histograms"]
 
-_SECONDS: Final = (0.00005, 0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1)
-_SECONDS_MORE: Final = (0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
-_COMMANDS: Final = (1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0, 512.0, 1024.0, 4096.0)
+# Not of a fixed length: mypyc takes such a constant of floats for one that was never set.
+_SECONDS: Final[tuple[float, ...]] = (
+    *(0.00005, 0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1),
+    *(0.25, 0.5, 1.0, 2.5, 5.0, 10.0),
+)
+_COMMANDS: Final[tuple[float, ...]] = (*(2.0**power for power in range(11)), 4096.0)
 
 
 class Histogram:
@@ -41,13 +44,13 @@ class Histograms:
     def __init__(self) -> None:
         # By the type of the command.
         self.requests: dict[type[object], Histogram] = {}
-        self.syncs = Histogram(_SECONDS + _SECONDS_MORE)
-        self.loop_delays = Histogram(_SECONDS + _SECONDS_MORE)
+        self.syncs = Histogram(_SECONDS)
+        self.loop_delays = Histogram(_SECONDS)
         self.batch_commands = Histogram(_COMMANDS)
 
     def note_requests(self, kind: type[object], seconds: float, count: int) -> None:
         """Count requests that were answered together; `kind` is the type of the last one."""
         histogram = self.requests.get(kind)
         if histogram is None:
-            histogram = self.requests[kind] = Histogram(_SECONDS + _SECONDS_MORE)
+            histogram = self.requests[kind] = Histogram(_SECONDS)
         histogram.observe(seconds, count)
