@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import shutil
 import time
@@ -11,6 +12,7 @@ from pathlib import Path
 import pytest
 
 import vaylix_protocol as vtp
+from vaylix_client import blocking, connect
 from vaylix_server.state.machine import SEMANTICS_VERSION
 from vaylix_server.testing import ClusterProcesses, ServerProcess, SocketClient
 from vaylix_storage import BatchKind, Engine
@@ -203,3 +205,20 @@ def test_a_restarted_member_serves_nothing_older_than_what_it_knew_as_committed(
         node.wait_until_listening()
         with node.client() as client:
             assert client.ask(vtp.Get(b"k")) == vtp.Value(b"300000")
+
+
+def test_clients_pass_over_a_node_that_does_not_know_their_user_yet(tmp_path: Path) -> None:
+    with ClusterProcesses(tmp_path, *TIMES, count=1) as cluster:
+        with cluster.admin(cluster.wait_for_leader()) as client:
+            made = [vtp.CreateUser("ada", "correct-horse-1"), vtp.GrantRole("admin", "ada")]
+            assert client.ask_all(made) == [vtp.Ok()] * 2
+        hosts = f"{cluster.add('n2')},127.0.0.1:{cluster.nodes['n1'].address[1]}"
+        url = f"vaylix://ada:correct-horse-1@{hosts}"
+        with blocking.connect(url) as client:
+            assert client.incr("k") == 1
+
+        async def count() -> int:
+            async with await connect(url) as client:
+                return await client.incr("k")
+
+        assert asyncio.run(count()) == 2

@@ -6,7 +6,7 @@ import asyncio
 from typing import TYPE_CHECKING
 
 from vaylix_client._link import Link
-from vaylix_client._route import PAUSE_SECONDS, Route, leads
+from vaylix_client._route import PAUSE_SECONDS, Route, concerns_one_node, leads
 from vaylix_client._session import Cause
 from vaylix_client._wire import (
     check_login,
@@ -16,7 +16,7 @@ from vaylix_client._wire import (
     new_request_ids,
     tls_context,
 )
-from vaylix_client.errors import ClientError, ConnectError
+from vaylix_client.errors import ClientError
 from vaylix_protocol import Auth, Health
 
 if TYPE_CHECKING:
@@ -52,14 +52,16 @@ async def dial_leader(route: Route, login: tuple[str, str] | None) -> Link:
         return await dial(route.only, login)
     loop = asyncio.get_running_loop()
     deadline = loop.time() + route.connect_seconds
-    failure = route.no_leader()
+    failure: ClientError = route.no_leader()
     while (left := deadline - loop.time()) > 0:
         try:
             link = await dial(route.next(left), login)
             if leads(await link.exchange(Health(), reads_only=True)):
                 return link
             await link.close()
-        except ConnectError as error:
+        except ClientError as error:
+            if not concerns_one_node(error):
+                raise
             failure = error
         if route.is_at_start:
             await asyncio.sleep(PAUSE_SECONDS)

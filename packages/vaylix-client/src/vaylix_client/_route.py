@@ -12,7 +12,7 @@ import re
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from vaylix_client.errors import ConnectError, NotLeaderError
+from vaylix_client.errors import ConnectError, NotLeaderError, NotSentError, OutcomeUnknownError
 from vaylix_protocol import Entries, ErrorCode
 
 if TYPE_CHECKING:
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from vaylix_client._settings import Settings
     from vaylix_client.errors import ClientError
 
-__all__ = ["PAUSE_SECONDS", "Route", "leads", "named_leader"]
+__all__ = ["PAUSE_SECONDS", "Route", "concerns_one_node", "leads", "named_leader"]
 
 # Between two rounds through all nodes, and before a call is repeated.
 PAUSE_SECONDS: Final = 0.05
@@ -82,6 +82,12 @@ def named_leader(message: str, nodes: Sequence[Settings]) -> int | None:
         return None
     found = [(node.host, node.port) == (named[1], int(named[2])) for node in nodes]
     return found.index(True) if True in found else None
+
+
+def concerns_one_node(error: ClientError) -> bool:
+    """Whether the next node is worth a try; a refused password would only be refused again."""
+    is_lost = isinstance(error, ConnectError | NotSentError | OutcomeUnknownError)
+    return is_lost or error.code == ErrorCode.SRV_003.code
 
 
 def leads(health: Outcome) -> bool:

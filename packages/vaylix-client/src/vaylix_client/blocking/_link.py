@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_client._os_errors import describe_os_error, is_from_system
 from vaylix_client._request_limit import depends_on_server
-from vaylix_client._route import PAUSE_SECONDS, Route, leads
+from vaylix_client._route import PAUSE_SECONDS, Route, concerns_one_node, leads
 from vaylix_client._session import Cause, Session
 from vaylix_client._wire import (
     check_login,
@@ -29,7 +29,6 @@ from vaylix_client.blocking._lookup import look_up
 from vaylix_client.errors import (
     CallTimeoutError,
     ClientError,
-    ConnectError,
     NotSentTimeoutError,
 )
 from vaylix_protocol import Auth, Health, Info
@@ -323,7 +322,7 @@ def dial_leader(route: Route, login: tuple[str, str] | None) -> SocketLink:
     if route.is_single:
         return dial(route.only, login)
     deadline = time.monotonic() + route.connect_seconds
-    failure = route.no_leader()
+    failure: ClientError = route.no_leader()
     while (left := deadline - time.monotonic()) > 0:
         try:
             link = dial(route.next(left), login)
@@ -331,7 +330,9 @@ def dial_leader(route: Route, login: tuple[str, str] | None) -> SocketLink:
             if leads(health):
                 return link
             link.abort(Cause.io_error("its node does not lead the cluster"))
-        except ConnectError as error:
+        except ClientError as error:
+            if not concerns_one_node(error):
+                raise
             failure = error
         if route.is_at_start:
             time.sleep(PAUSE_SECONDS)

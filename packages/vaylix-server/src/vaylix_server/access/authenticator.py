@@ -99,6 +99,13 @@ class Authenticator:
 
         It is not called for a client that has gone.
         """
+        interim = self._access.interim_admin
+        if interim is not None and self._access.is_empty and username != interim[0]:
+            # No failed login: clients turn to another node, and nobody is locked out here.
+            code = ErrorCode.SRV_003
+            reason = "this node has not received the users of its cluster yet"
+            self._loop.call_soon(done, ErrorReply(code.code, code.title, reason))
+            return
         if self._lockouts.is_locked(username, client.address, self._now_ms()):
             self._metrics.auth_locked_attempts += 1
             refusal = error_reply(ErrorCode.SRV_031, username=username)
