@@ -61,6 +61,9 @@ def plan_for(workload, **changes):
 
 @pytest.mark.parametrize("workload", list(Workload))
 def test_each_workload_runs_without_a_failure(server, workload):
+    # With the keys of earlier tests a dump can be too large for a request.
+    with blocking.connect(f"vaylix://127.0.0.1:{server.address[1]}") as client:
+        client.clear()
     depth = 4 if workload.is_plain else 1
     report = asyncio.run(run(plan_for(workload, pipeline_depth=depth), target_of(server)))
     assert report.completed > 0

@@ -265,6 +265,8 @@ async def test_a_session_leaves_no_cycle_behind(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path, Settings(idle_timeout_seconds=60)) as server:
         gc.collect()
         gc.disable()
+        # Those of earlier tests.
+        before = living()
         try:
             for leaves in ("at once", "greeted", "logged in", "asked", "half", "garbage"):
                 client = server.connect() if leaves == "at once" else await server.login()
@@ -285,7 +287,7 @@ async def test_a_session_leaves_no_cycle_behind(tmp_path: Path) -> None:
             last = await server.login()
             await last.ask(vtp.Get(b"k"))
             await turns(5)
-            assert living() == 1
+            assert living() == before + 1
         finally:
             gc.enable()
 
