@@ -13,6 +13,7 @@ import pytest
 from support.simulated_cluster import YEAR_MS, simulate
 from vaylix_protocol import ErrorReply
 from vaylix_replication.messages import Append, AppendReply, PreVote
+from vaylix_server.cluster.backlog import BATCHES_BYTES_MAX, BATCHES_MAX, SPACING_SECONDS
 from vaylix_storage import commands as log
 
 
@@ -127,5 +128,27 @@ def test_a_clock_that_is_set_a_year_ahead_while_its_node_runs_does_not_count() -
         await asyncio.sleep(400)
         assert await wrong.ask(log.Incr(b"k")) == [1]
         assert wrong.machine.last_timestamp_ms - before_ms < 500_000
+
+    simulate(scenario)
+
+
+@pytest.mark.parametrize(
+    ("pause", "size", "batches"),
+    [
+        (SPACING_SECONDS / 100, 1, 1),
+        (SPACING_SECONDS * 2, 1, BATCHES_MAX),
+        (SPACING_SECONDS * 2, BATCHES_BYTES_MAX // 8, 8),
+    ],
+)
+def test_a_slow_commit_lets_more_batches_begin_up_to_a_bound(pause, size, batches) -> None:
+    async def scenario(world):
+        leader, *_ = await settle(world)
+        world.drops = lambda _, message: isinstance(message, Append)
+        for _ in range(batches + 2):
+            last = leader.ask(log.SetNx(b"k", bytes(size)))
+            await asyncio.sleep(pause)
+        assert leader.path.in_flight_count == batches
+        await settle(world)
+        assert await last == [False]
 
     simulate(scenario)

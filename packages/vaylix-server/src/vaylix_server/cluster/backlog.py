@@ -5,11 +5,14 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
-__all__ = ["BATCHES_BYTES_MAX", "BATCHES_MAX", "Backlog"]
+__all__ = ["BATCHES_BYTES_MAX", "BATCHES_MAX", "SPACING_SECONDS", "Backlog"]
 
 # More would only wait longer.
 BATCHES_MAX: Final = 16
 BATCHES_BYTES_MAX: Final = 8 * 1024 * 1024
+# A batch costs the nodes as much as some thirty commands in it. So the next one gathers until the
+# commit; only where that is slow, by network or disk, several are on their way.
+SPACING_SECONDS: Final = 0.004
 
 
 class Backlog:
@@ -25,10 +28,14 @@ class Backlog:
     def __len__(self) -> int:
         return len(self._batches)
 
-    @property
-    def is_full(self) -> bool:
-        """Whether no further batch may begin."""
-        return len(self._batches) >= BATCHES_MAX or self._bytes >= BATCHES_BYTES_MAX
+    def is_full(self, now: float) -> bool:
+        """Return whether no further batch may begin now."""
+        batches = self._batches
+        return bool(batches) and (
+            now - batches[-1][2] < SPACING_SECONDS
+            or len(batches) >= BATCHES_MAX
+            or self._bytes >= BATCHES_BYTES_MAX
+        )
 
     @property
     def latency_ms(self) -> int:

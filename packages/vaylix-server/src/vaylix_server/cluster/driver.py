@@ -214,7 +214,7 @@ class Driver:
         return (
             node is not None
             and self._led_term != 0
-            and (not self._has_begun or node.is_transferring or self.backlog.is_full)
+            and (not self._has_begun or node.is_transferring or self.backlog.is_full(self._now()))
         )
 
     @property
@@ -251,7 +251,7 @@ class Driver:
         return Position(node.next_index, node.term, max(clock.now(), node.time_ms))
 
     def is_worth_starting(self, gathered_seconds: float) -> bool:
-        """Say no: several batches are on their way in any case."""
+        """Say no: the backlog decides when a batch begins."""
         del gathered_seconds
         return False
 
