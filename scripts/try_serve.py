@@ -8,6 +8,7 @@ a free port and a temporary directory; everything else is as printed.
 
 from __future__ import annotations
 
+import os
 import re
 import signal
 import subprocess
@@ -67,7 +68,7 @@ def serving() -> Iterator[tuple[str, str]]:
         try:
             yield wait_until_it_listens(server)
         finally:
-            server.send_signal(signal.SIGINT)
+            os.killpg(server.pid, signal.SIGINT)
             rest, _ = server.communicate()
             watchdog.cancel()
             sys.stdout.write(rest)
