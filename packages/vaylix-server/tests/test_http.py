@@ -29,7 +29,9 @@ async def fetch(server, path, method="GET"):
 async def test_prometheus_reads_every_metric_and_the_distributions(tmp_path):
     async with serve_in_memory(tmp_path, HTTP) as server:
         client = await server.login()
-        await client.ask_all([vtp.Set(b"k", b"v")] * 3 + [vtp.Get(b"k")])
+        await client.ask_all([vtp.Set(b"k", b"v")] * 3)
+        for _ in range(5):
+            await client.ask(vtp.Get(b"k"))
         status, body = await fetch(server, "/metrics")
         families = {family.name: family for family in text_string_to_metric_families(body)}
         reply = await client.ask(vtp.Metrics())
@@ -45,6 +47,7 @@ async def test_prometheus_reads_every_metric_and_the_distributions(tmp_path):
     }
     assert sum(counts.values()) >= 4
     assert counts["set"] >= 3
+    assert counts["get"] >= 5
     for name in (
         "vaylix_persistence_sync_duration_seconds",
         "vaylix_persistence_batch_commands",

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 import vaylix_protocol as vtp
 from vaylix_server.commands.translate import PREPARE, reply_of
+from vaylix_server.connections.outbox import WAITING_MAX
 from vaylix_server.settings import Settings
 from vaylix_server.testing import WireClient, serve_in_memory
 from vaylix_storage import Keyspace
@@ -93,3 +94,12 @@ def send_in_chunks(client: WireClient, pipeline: list[vtp.Command], chunk: int) 
     )
     for start in range(0, len(frames), chunk):
         client.send_bytes(frames[start : start + chunk])
+
+
+async def test_reads_of_more_clients_than_may_wait_in_one_turn_are_answered_in_order(tmp_path):
+    async with serve_in_memory(tmp_path, Settings(disable_auth=True)) as server:
+        clients = [await server.login() for _ in range(2 * WAITING_MAX + 1)]
+        await clients[0].ask(vtp.Set(b"k", b"v"))
+        asked = [client.ask(vtp.Get(key)) for key in (b"k", b"none") for client in clients]
+        replies = await asyncio.gather(*asked)
+    assert replies == [vtp.Value(b"v")] * len(clients) + [vtp.NotFound()] * len(clients)

@@ -33,6 +33,9 @@ def _policy(name: str) -> Callable[[Progress], int]:
     acknowledged = find_ack_mode(name).acknowledged
 
     def policy(progress: Progress) -> int:
+        if len(progress.match) == 1:
+            # All modes agree on a node alone, which asks for each batch.
+            return progress.commit
         return acknowledged(
             AckProgress(
                 own_id=progress.own_id,

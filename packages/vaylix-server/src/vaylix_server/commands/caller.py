@@ -32,6 +32,7 @@ class Caller:
 
     def __init__(self, services: Services) -> None:
         self.services = services
+        self._access = services.access
         # Set by the session: the address without its port and with it, the number of the
         # connection, and whether the client still waits.
         self.address = "unknown"
@@ -99,7 +100,7 @@ class Caller:
 
     def refresh_rights(self) -> None:
         """Apply changed roles, and log a dropped user out. Called before requests are checked."""
-        access = self.services.access
+        access = self._access
         if self._rights_revision == access.revision:
             return
         self._rights_revision = access.revision

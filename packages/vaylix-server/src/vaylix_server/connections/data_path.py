@@ -55,7 +55,10 @@ class DataPath:
         self._connection = connection
         self._replies = replies
         self._keyspace = services.keyspace
+        self._table = services.keyspace.table
         self._limits = services.limits
+        self._key_bytes_max = services.limits.key_bytes_max
+        self._value_bytes_max = services.limits.value_bytes_max
         self._maintenance = services.maintenance
         self._memory = services.memory
         self._metrics = services.metrics
@@ -118,32 +121,38 @@ class DataPath:
 
     def take_plain(self, run: PlainRun, now_ms: int) -> Sequence[Event]:
         """Do the same for GETs and SETs that the native module has taken."""
-        if not self._may_take(run):
+        # Each question to the native module is a lookup by name, so none is asked twice.
+        count, set_count = run.count, run.set_count
+        if not self._may_take(run, count, set_count):
             return cast("Sequence[Event]", run.runs())
-        if run.begins_with_get and not self._must_wait():
-            self._answer_natively(run, now_ms)
-        # Otherwise enough output waits for now.
-        if run.count and (self._must_wait() or not run.begins_with_get):
-            part = run.cut(SESSION_WEIGHT_MAX - self._replies.weight, VALUE_WEIGHT, WEIGHT_BYTES)
-            self._open_run().add_native(part)
-            self._charge(part.weight)
-            self._metrics.reads_behind_writes += part.count - part.set_count
-            self._metrics.requests += part.count
-        return (cast("Event", run),) if run.count else ()
+        if set_count < count and not self._must_wait() and (not set_count or run.begins_with_get):
+            count = self._answer_natively(run, count, now_ms)
+            if not count:
+                return ()
+            if run.begins_with_get:
+                # Enough output waits for now.
+                return (cast("Event", run),)
+        part = run.cut(SESSION_WEIGHT_MAX - self._replies.weight, VALUE_WEIGHT, WEIGHT_BYTES)
+        taken = self._open_run()
+        taken.add_native(part)
+        self._charge(part.weight)
+        self._metrics.reads_behind_writes += taken.count - taken.logged_count
+        self._metrics.requests += taken.count
+        return (cast("Event", run),) if taken.count < count else ()
 
-    def _may_take(self, run: PlainRun) -> bool:
+    def _may_take(self, run: PlainRun, count: int, set_count: int) -> bool:
         """Tell whether nothing can fail for any of the requests."""
-        limits, gets, sets = self._limits, self._caller.gets_at_once, self._caller.sets_at_once
-        if self.run is not None or not run.fits(limits.key_bytes_max, limits.value_bytes_max):
+        gets, sets = self._caller.gets_at_once, self._caller.sets_at_once
+        if self.run is not None or not run.fits(self._key_bytes_max, self._value_bytes_max):
             return False
-        if run.set_count:
+        if set_count:
             if sets is None or self._maintenance.is_on or self._memory.is_full:
                 return False
             if not sets.is_everything and not sets.has_all(
                 run.keys_without(sets.prefixes, of_sets=True)
             ):
                 return False
-        return run.set_count == run.count or (
+        return set_count == count or (
             gets is not None
             and (gets.is_everything or gets.has_all(run.keys_without(gets.prefixes, of_sets=False)))
         )
@@ -198,13 +207,14 @@ class DataPath:
         replies.out.append(frames)
         replies.out_bytes += len(frames)
 
-    def _answer_natively(self, run: PlainRun, now_ms: int) -> None:
-        """Answer the GETs that stand first."""
+    def _answer_natively(self, run: PlainRun, count: int, now_ms: int) -> int:
+        """Answer the GETs that stand first of `count` requests; return how many are left."""
         assert self._owner is not None
         self._write_path.note_reader(self._owner)
-        replies, count = self._replies, run.count
-        answers = run.answer_gets(self._keyspace.table, now_ms, OUT_BYTES_MAX)
-        count -= run.count
+        replies = self._replies
+        answers = run.answer_gets(self._table, now_ms, OUT_BYTES_MAX)
+        left = run.count
+        count -= left
         self._metrics.reads_at_once += count
         self._metrics.requests += count
         for answer in answers:
@@ -212,6 +222,7 @@ class DataPath:
                 replies.put(answer)
             else:
                 replies.put(replies.encode(answer[0], vtp.Value(answer[2])))
+        return left
 
     def _must_wait(self) -> bool:
         """Return whether a read waits: for an earlier write, or for proof that this node leads."""

@@ -6,6 +6,7 @@ import asyncio
 from typing import TYPE_CHECKING, Protocol
 
 from vaylix_server.commands.clients import OpenConnection
+from vaylix_server.connections.outbox import Outbox
 
 if TYPE_CHECKING:
     from vaylix_server.metrics import Metrics
@@ -44,6 +45,7 @@ class SessionRegistry:
 
     def __init__(self, *, slots: int, metrics: Metrics) -> None:
         self._slots = slots
+        self.outbox = Outbox()
         self._metrics = metrics
         # By number, oldest first.
         self.members: dict[int, Member] = {}

@@ -72,6 +72,8 @@ class Session:
         # Used for each request, so without another lookup.
         self._write_path = services.run_path
         self._metrics = services.metrics
+        self._loop = services.loop
+        self._outbox = registry.outbox
         self._loop_time = services.loop.time
         self._slow_seconds = services.settings.slow_command_threshold_ms / 1000
         self._registry = registry
@@ -161,7 +163,7 @@ class Session:
     def _close_when_answered(self) -> None:
         answered = self.replies.is_muted or not self.replies.waiting
         if self._holds & Hold.ENDING and answered and self._transport is not None:
-            self._write_out()
+            self.write_out()
             # The transport first sends what it has buffered. That must not take for ever.
             self._transport.close()
             self._silence.stop()
@@ -223,25 +225,28 @@ class Session:
         started, data_path = monotonic(), self._data_path
         requests = self._metrics.requests - self._submitted
         self._caller.refresh_rights()
-        self._silence.last_active = self._loop_time()
+        self._silence.last_active = turn = self._loop_time()
+        now_ms = self._write_path.read_time_in(turn)
         try:
             if isinstance(run, PlainRun):
                 self._last_kind = SetRun if run.ends_with_set else GetRun
-                rest = data_path.take_plain(run, self._write_path.read_time_ms())
+                rest = data_path.take_plain(run, now_ms)
             elif isinstance(run, SetRun):
                 self._last_kind = SetRun
                 rest = data_path.take_sets(run)
             else:
                 self._last_kind = GetRun
-                rest = data_path.take_gets(run, self._write_path.read_time_ms())
+                rest = data_path.take_gets(run, now_ms)
         except Exception as error:  # noqa: BLE001 - handled there, or raised again.
             return self._on_error(run, error)
         if data_path.run is not None:
             self._close_run()
         if self.replies.out:
-            self._write_out()
-            if self._slow_seconds and monotonic() - started >= self._slow_seconds:
-                self._count_slow(started, self._metrics.requests - self._submitted - requests)
+            # A client that does not read is noticed by a write, so much output never waits.
+            is_small = not rest and self.replies.out_bytes <= OUT_BYTES_MAX
+            if not (is_small and self._outbox.holds_back(self, self.number, self._loop)):
+                self.write_out()
+            self._count_slow(started, self._metrics.requests - self._submitted - requests)
         return rest
 
     def _take(self, events: Sequence[Event]) -> None:
@@ -266,13 +271,13 @@ class Session:
             if self.replies.weight >= SESSION_WEIGHT_MAX:
                 self._hold(Hold.IN_FLIGHT)
             if self.replies.out_bytes > OUT_BYTES_MAX:
-                self._write_out()
+                self.write_out()
             if pending and monotonic() - started >= TURN_SECONDS:
                 self._yield_to_loop()
         if pending and not self._holds & Hold.ENDING:
             self._stalled.extendleft(reversed(pending))
         self._close_run()
-        self._write_out()
+        self.write_out()
         self._count_slow(started, self._metrics.requests - self._submitted - requests)
 
     def _take_one(self, event: Event) -> Sequence[Event]:
@@ -365,6 +370,8 @@ class Session:
         if not self._slow_seconds and histograms is None:
             return
         seconds = monotonic() - started
+        if histograms is None and seconds < self._slow_seconds:
+            return
         kind = self._last_kind if run is None else run.last_kind
         if histograms is not None and requests and kind is not None:
             histograms.note_requests(kind, seconds, requests)
@@ -451,7 +458,7 @@ class Session:
     def _hand_over(self, request_id: bytes, make_protocol: Callable[[], asyncio.Protocol]) -> None:
         """Hand the connection over to the protocol between nodes."""
         self._reply(request_id, vtp.Ok())
-        self._write_out()
+        self.write_out()
         transport = self._transport
         if transport is None or self.replies.waiting:
             self.end("asked for a peer stream behind writes")
@@ -465,7 +472,7 @@ class Session:
         """Send the reply for which further requests waited, and process them."""
         reply = self._caller.report(outcome) if isinstance(outcome, Exception) else outcome
         self._reply(request_id, reply)
-        self._write_out()
+        self.write_out()
         if self._connection.one_at_a_time and self._caller.is_known:
             self._trust()
         self._release(Hold.BARRIER)
@@ -494,7 +501,8 @@ class Session:
             self._hold(Hold.ROOM)
             write_path.when_room(lambda: self._release(Hold.ROOM))
 
-    def _write_out(self) -> None:
+    def write_out(self) -> None:
+        """Send the replies that are ready."""
         if self.replies.out:
             data = self.replies.take_out()
             if self._transport is not None:
@@ -523,7 +531,7 @@ class Session:
 
     def flush(self) -> None:
         """Send the encoded replies, and process requests that waited for them."""
-        self._write_out()
+        self.write_out()
         if not self.replies.waiting:
             self._silence.last_active = self._loop_time()
         if not self._is_held:

@@ -13,6 +13,7 @@ behind it is read, and nothing is read from the buffer later but what `_parse` h
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_CheckExact, PyBytes_FromStringAndSize
 from cpython.bytes cimport PyBytes_GET_SIZE
 from cpython.dict cimport PyDict_GetItemWithError
+from cpython.list cimport PyList_GET_ITEM
 from cpython.mem cimport PyMem_Free, PyMem_Malloc, PyMem_Realloc
 from cpython.object cimport PyObject
 from libc.stdint cimport uint8_t, uint16_t, uint32_t, uint64_t
@@ -40,6 +41,13 @@ cdef enum:
     # In a shard the version stands before the value.
     VERSION_BYTES = 8
     SHARD_SHIFT = 32 - 12
+    # For so many requests at a time the shards are fetched into the cache.
+    AHEAD = 16
+
+cdef extern from "Python.h":
+    ctypedef struct PyDictObject:
+        void *ma_keys
+    void __builtin_prefetch(const void *address)
 
 cdef uint8_t *MARK = b"VTP2\x02\x00"
 cdef uint8_t *NO_OPTIONS = b"\x00\x00\x00\x00\x00"
@@ -49,6 +57,7 @@ cdef struct Request:
     uint32_t start  # Of its frame in the buffer.
     uint32_t key_bytes
     uint32_t value_bytes
+    uint32_t shard
     bint is_set
 
 
@@ -93,6 +102,15 @@ cdef uint32_t _checksum(const uint8_t *at, size_t size) noexcept:
         )
         at += 16
         size -= 16
+    while size >= 4:
+        crc = (
+            CRC[3][at[0] ^ (crc & 255)]
+            ^ CRC[2][at[1] ^ (crc >> 8 & 255)]
+            ^ CRC[1][at[2] ^ (crc >> 16 & 255)]
+            ^ CRC[0][at[3] ^ (crc >> 24)]
+        )
+        at += 4
+        size -= 4
     while size:
         crc = CRC[0][at[0] ^ (crc & 255)] ^ (crc >> 8)
         at += 1
@@ -169,6 +187,7 @@ def take_plain(
         raise MemoryError
     while True:
         request.start = <uint32_t>position
+        request.shard = _checksum(start + position + KEY_AT, request.key_bytes) >> SHARD_SHIFT
         run.requests[run.count] = request
         run.count += 1
         position += KEY_AT + request.key_bytes
@@ -367,10 +386,12 @@ cdef class PlainRun:
                     request.is_set or output.used + waiting_bytes >= gets_bytes_max
                 ):
                     break
+                if count[0] % AHEAD == 0:
+                    _fetch_shards(shards, request, min(AHEAD, self.count - count[0]))
                 count[0] += 1
                 frame = self._frame(request)
                 key = PyBytes_FromStringAndSize(<char *>frame + KEY_AT, request.key_bytes)
-                shard = <dict>shards[_checksum(frame + KEY_AT, request.key_bytes) >> SHARD_SHIFT]
+                shard = <dict>shards[request.shard]
                 held = PyDict_GetItemWithError(shard, key)
                 if request.is_set:
                     setter.set(shard, key, held, frame + KEY_AT + request.key_bytes + LENGTH_BYTES,
@@ -454,6 +475,16 @@ cdef class Setter:
         self.table.entry_count += self.new_count
         self.table.content_bytes += self.new_bytes
         return 0
+
+
+cdef void _fetch_shards(list shards, const Request *requests, Py_ssize_t count) noexcept:
+    """Let the processor wait for all of them at once; they are seldom in its cache."""
+    cdef Py_ssize_t place
+    cdef char *keys
+    for place in range(count):
+        keys = <char *>(<PyDictObject *>PyList_GET_ITEM(shards, requests[place].shard)).ma_keys
+        __builtin_prefetch(keys)
+        __builtin_prefetch(keys + 64)
 
 
 cdef size_t _binary_bytes(size_t size) noexcept:

@@ -102,15 +102,6 @@ def describe_batch(batch: Batch) -> Sequence[object]:
     return []
 
 
-def _array_start(count: int) -> bytes:
-    """Return what stands before the items of an array in MessagePack."""
-    if count < 1 << 4:
-        return bytes((0x90 | count,))
-    if count < 1 << 16:
-        return b"\xdc" + count.to_bytes(2, "big")
-    return b"\xdd" + count.to_bytes(4, "big")
-
-
 class StateMachine:
     """Keyspace, access control, and the index up to which both have been built."""
 
@@ -132,22 +123,6 @@ class StateMachine:
     ) -> bytes:
         """Encode commands that were admitted under that access state, or a later one."""
         return _ENCODER.encode(KeyspacePayload(access_revision, principals, commands))
-
-    def encode_parts(
-        self,
-        parts: list[bytes | list[Command]],
-        count: int,
-        principals: list[tuple[str, int]],
-        access_revision: int,
-    ) -> bytes:
-        """Encode `count` commands in the same way, of which some are encoded one by one already."""
-        rows = [_array_start(count)]
-        for part in parts:
-            if isinstance(part, bytes):
-                rows.append(part)
-            else:
-                rows.append(_ENCODER.encode(part)[len(_array_start(len(part))) :])
-        return _ENCODER.encode((access_revision, principals, msgspec.Raw(b"".join(rows))))
 
     def replay(self, batch: Batch) -> None:
         """Apply a batch from the log; raises `StartupError` on rules of a later version."""

@@ -138,7 +138,7 @@ class Applier:
                     start = end
                 together, count = [], 0
             if native is not None:
-                keyspace.reclaim_for(native.count, now_ms)
+                keyspace.reclaim_for(run.count, now_ms)
                 answered.append((run, native.apply(keyspace.table, now_ms)))
         return answered
 

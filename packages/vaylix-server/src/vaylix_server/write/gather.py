@@ -6,6 +6,8 @@ import time
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
+import msgspec
+
 from vaylix_server.access import encode_access_commands
 from vaylix_storage import Batch, BatchKind
 
@@ -21,6 +23,7 @@ __all__ = ["GATHERED_BYTES_MAX", "Gatherer", "Position", "Proposal"]
 GATHERED_BYTES_MAX: Final = 8 * 1024 * 1024
 # Not Final: tests lower it.
 GATHERED_COMMANDS_MAX = 65_536
+_ENCODE: Final = msgspec.msgpack.Encoder().encode
 
 
 class Position:
@@ -142,7 +145,7 @@ class Gatherer:
         count = 0
         commands: list[Command] = []
         # Of native runs, and in their place what other runs log.
-        parts: list[bytes | list[Command]] = []
+        parts: list[bytes] = []
         principals: list[tuple[str, int]] = []
         for run in runs:
             logged_count = run.logged_count
@@ -153,7 +156,7 @@ class Gatherer:
                 commands += run.logged
             else:
                 if commands:
-                    parts.append(commands)
+                    parts.append(_items_of(commands))
                     commands = []
                 parts.append(run.native.logged())
             if principals and principals[-1][0] == run.principal:
@@ -164,5 +167,21 @@ class Gatherer:
             return 0, b""
         if not parts:
             return count, self._machine.encode_keyspace(commands, principals, self._access_revision)
-        parts.append(commands)
-        return count, self._machine.encode_parts(parts, count, principals, self._access_revision)
+        if commands:
+            parts.append(_items_of(commands))
+        # A `KeyspacePayload` ends with its commands; an empty array of them is one byte.
+        head = _ENCODE((self._access_revision, principals, ()))[:-1]
+        return count, b"".join([head, _array_start(count), *parts])
+
+
+def _items_of(commands: list[Command]) -> bytes:
+    return _ENCODE(commands)[len(_array_start(len(commands))) :]
+
+
+def _array_start(count: int) -> bytes:
+    """Return what stands before the items of an array in MessagePack."""
+    if count < 1 << 4:
+        return bytes((0x90 | count,))
+    if count < 1 << 16:
+        return b"\xdc" + count.to_bytes(2, "big")
+    return b"\xdd" + count.to_bytes(4, "big")

@@ -48,6 +48,8 @@ class Run:
     """
 
     __slots__ = (
+        "_native_count",
+        "_native_set_count",
         "change",
         "commands",
         "logged",
@@ -70,6 +72,8 @@ class Run:
         self.logged: list[Command] = self.commands
         self.plain: SetRun | None = None
         self.native: PlainRun | None = None
+        # Copies: they are needed often, and to ask the native module is a lookup by name.
+        self._native_count = self._native_set_count = 0
         self.change: AccessCommand | None = None
         # Told the result of the command at that position.
         self.watchers: Sequence[tuple[int, Callable[[Outcome], None]]] = ()
@@ -81,12 +85,12 @@ class Run:
     @property
     def count(self) -> int:
         """How many commands there are."""
-        return len(self.commands) if self.native is None else self.native.count
+        return len(self.commands) if self.native is None else self._native_count
 
     @property
     def logged_count(self) -> int:
         """How many of them change something."""
-        return len(self.logged) if self.native is None else self.native.set_count
+        return len(self.logged) if self.native is None else self._native_set_count
 
     def spell_out(self) -> None:
         """Hold the commands of the native module like any other."""
@@ -138,6 +142,7 @@ class Run:
         """Hold requests that the native module has taken, and nothing else."""
         assert not self.commands
         self.native = native
+        self._native_count, self._native_set_count = native.count, native.set_count
         self.payload_bytes = native.payload_bytes
 
     def add_gets(self, gets: GetRun) -> None:

@@ -42,6 +42,11 @@ class RunPath:
         """Take note of a client that was answered from memory."""
         raise NotImplementedError
 
+    def read_time_in(self, turn: float) -> int:
+        """Return `read_time_ms`, for a caller that has the time of the loop at hand."""
+        del turn
+        return self.read_time_ms()
+
     def submit(self, run: Run) -> None:
         """Take a run of at least one command; its owner is called back with the outcome."""
         raise NotImplementedError

@@ -119,11 +119,11 @@ class WritePath(RunPath):
         return self._applier.unanswered_count
 
     def read_time_ms(self) -> int:
-        """Return the time that reads see.
+        """Return the time that reads see."""
+        return self.read_time_in(self._loop.time())
 
-        Read once in a turn of the loop: sessions of one turn see one time.
-        """
-        turn = self._loop.time()
+    def read_time_in(self, turn: float) -> int:
+        """Read the clock once in a turn of the loop: sessions of one turn see one time."""
         if turn != self._clock_turn:
             self._clock_turn, self._turn_ms = turn, self._clock.now()
         now_ms = self._turn_ms
