@@ -1,5 +1,6 @@
 """What all tests have in common."""
 
+import gc
 import signal
 
 from hypothesis import settings
@@ -10,3 +11,9 @@ settings.load_profile("vaylix")
 
 # A shell starts background jobs with Ctrl-C ignored, and the programs of tests would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
+
+
+def pytest_collection_finish() -> None:
+    """Keep the garbage collector from walking through all collected tests again and again."""
+    gc.collect()
+    gc.freeze()

@@ -73,7 +73,7 @@ COMPILED = ("vaylix-protocol", "vaylix-storage", "vaylix-server")
 # Tests that run no server and nothing compiled, and the longest ones of the storage alone.
 NEVER_COMPILED = (
     "vaylix-replication or vaylix-audit or test_tidy or (vaylix-storage and "
-    "(long or format3 or migration or offline or pitr or crash_everything or store_crash))"
+    "(long or format3 or migration or offline or pitr) and not keyspace_model and not engine_crash)"
 )
 _HAS_NATIVE = "from vaylix_server.plain_requests import take_plain; assert take_plain"
 SOURCES = ("conftest.py", "noxfile.py", "examples", "packages", "scripts", "tests")
@@ -301,7 +301,9 @@ def cluster(session: nox.Session) -> None:
 def _test(session: nox.Session, *selection: str) -> None:
     """Run pytest on all cores, with the arguments of the session or else the given ones."""
     arguments = session.posargs or selection
-    session.run("pytest", "--numprocesses=auto", "--dist=worksteal", *arguments)
+    # Tests start a thousand programs; without cached bytecode each would compile its imports.
+    cached = {"PYTHONDONTWRITEBYTECODE": None}
+    session.run("pytest", "--numprocesses=auto", "--dist=worksteal", *arguments, env=cached)
 
 
 @nox.session

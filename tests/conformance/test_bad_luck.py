@@ -75,6 +75,7 @@ def test_a_client_that_speaks_another_tls_gets_no_answer(node, admin):
     assert admin.say("ping") == "PONG"
 
 
+@pytest.mark.long
 def test_a_crowd_that_comes_and_goes_is_forgotten(node, admin):
     crowd = CROWD if node.tls is None else CROWD // 10
     before = admin.entries("metrics")["vaylix.server.connection.active"]

@@ -26,7 +26,7 @@ from vaylix_tui.testing import entries, open_console
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
 
 
 def test_it_tells_what_happens_to_three_nodes_and_moves_the_leader(tmp_path: Path) -> None:

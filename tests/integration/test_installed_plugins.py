@@ -15,6 +15,8 @@ from vaylix_protocol import NotFound, Ok, Value
 from vaylix_server.errors import EXIT_INTERRUPTED
 from vaylix_server.testing import ServerProcess
 
+pytestmark = pytest.mark.long
+
 GOOD = """
 from vaylix_server import hookimpl
 from vaylix_server.interfaces import AckMode

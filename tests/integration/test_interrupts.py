@@ -21,6 +21,8 @@ from vaylix_server.testing import ServerProcess
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+pytestmark = pytest.mark.long
+
 SECONDS_MAX = 60
 HOOK = """
 import os, signal, sys

@@ -20,6 +20,8 @@ from vaylix_server.testing import ServerProcess, SocketClient
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+pytestmark = pytest.mark.long
+
 SECONDS_MAX = 60
 VAYLIX = [sys.executable, "-m", "vaylix_server"]
 FULL = (

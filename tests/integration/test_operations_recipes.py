@@ -40,6 +40,8 @@ from vaylix_storage.logical_backup import (
     DocumentWriter,
 )
 
+pytestmark = pytest.mark.long
+
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = [ROOT / "docs" / name for name in ("operations.md", "migration.md")]
 FORMAT_3 = ROOT / "packages/vaylix-storage/tests/data/format3"

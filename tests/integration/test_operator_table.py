@@ -20,6 +20,8 @@ import trustme
 import vaylix_protocol as vtp
 from vaylix_server.testing import ServerProcess, SocketClient, free_ports
 
+pytestmark = pytest.mark.long
+
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = (ROOT / "docs" / "operations.md").read_text(encoding="utf-8")
 FORMAT_3 = ROOT / "packages/vaylix-storage/tests/data/format3/c_users_roles"

@@ -27,7 +27,7 @@ DUMP = "nightly/all.json"
 REMEDY = "make room or repair the disk, then try again"
 
 
-pytestmark = needs_strace
+pytestmark = [pytest.mark.long, needs_strace]
 
 
 def paths_of(place: str, data: Path) -> list[Path]:

@@ -215,6 +215,7 @@ def watch_them_die(
     return slowest[False], slowest[True]
 
 
+@pytest.mark.long
 def test_keys_that_all_die_in_one_second_vanish_at_once_and_hold_up_nobody(
     tmp_path: Path,
 ) -> None:

@@ -21,6 +21,8 @@ from support.strace import needs_strace
 from vaylix_protocol import ErrorReply, Ok, Value
 from vaylix_server.testing import ServerProcess, SocketClient
 
+pytestmark = pytest.mark.long
+
 
 @needs_strace
 @pytest.mark.parametrize(

@@ -25,6 +25,8 @@ import pytest
 import vaylix_protocol as vtp
 from vaylix_server.testing import ServerProcess, SocketClient, Witness
 
+pytestmark = pytest.mark.long
+
 CUTS = int(os.environ.get("VAYLIX_POWER_CUTS", "4"))
 WRITERS = 3
 LOAD_SECONDS = (0.1, 0.6)

@@ -22,6 +22,8 @@ from vaylix_audit import (
 from vaylix_audit.errors import AuditError, CheckpointError, Loss, LostRecordsError
 from vaylix_audit.testing import MemoryFileSystem
 
+pytestmark = pytest.mark.long
+
 PATH = Path("/data/audit.log")
 CHECKPOINTS = Path("/data/audit.checkpoints")
 SIGNER = HmacSigner(b"k" * 32)

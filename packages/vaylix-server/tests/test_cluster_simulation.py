@@ -18,6 +18,7 @@ from vaylix_storage import commands as log
 
 
 @pytest.mark.parametrize("seed", range(int(os.environ.get("VAYLIX_CLUSTER_SEEDS", "8"))))
+@pytest.mark.long
 def test_no_acknowledged_write_is_lost_and_every_history_is_linearizable(seed) -> None:
     async def scenario(world):
         async with asyncio.TaskGroup() as tasks:

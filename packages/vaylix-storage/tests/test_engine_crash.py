@@ -37,6 +37,8 @@ from vaylix_storage.testing import (
     Survival,
 )
 
+pytestmark = pytest.mark.long
+
 SNAPSHOTS = PATH / "snapshots"
 
 

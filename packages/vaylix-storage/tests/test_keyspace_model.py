@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
@@ -26,6 +27,8 @@ from vaylix_storage.keyspace._keyspace_snapshot import (
     load_keyspace_chunk,
 )
 from vaylix_storage.keyspace._packing import PACKED_VALUE_BYTES_MAX, pack, unpack
+
+pytestmark = pytest.mark.long
 
 Entries = dict[bytes, tuple[bytes, int, int]]
 GONE = (b"", 0, 0)

@@ -31,6 +31,8 @@ from vaylix_storage.offline import Point, inspect, window_of
 from vaylix_storage.offline.pitr.history import History
 from vaylix_storage.testing import MemoryVfs
 
+pytestmark = pytest.mark.long
+
 # Where a bit of a file is flipped, as a share of its size; None takes the file away.
 PLACES = (None, 0.01, 0.5, 0.9)
 

@@ -16,6 +16,8 @@ from support.crashes import Stop, stops
 from vaylix_storage import RetentionPolicy, Store, SyncPolicy
 from vaylix_storage.testing import SURVIVALS, MemoryVfs, Survival
 
+pytestmark = pytest.mark.long
+
 PATH = Path("/data")
 START = 1_700_000_000_000
 DUMP = "/backups/dump.json"

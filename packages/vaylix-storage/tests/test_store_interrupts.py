@@ -21,7 +21,10 @@ from vaylix_storage.errors import LogClosedError, LogPoisonedError
 from vaylix_storage.testing import MemoryVfs
 
 # An interrupt in a generator that is being dropped has nobody to go to.
-pytestmark = pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning"),
+]
 
 PATH = Path("/data")
 START = 1_700_000_000_000

@@ -13,6 +13,8 @@ import pytest
 
 from vaylix_tui.testing import ToyCluster
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 @pytest.mark.parametrize("keys", [b"", b"m"], ids=["plain", "behind a dialog"])
