@@ -157,7 +157,7 @@ def _compile(session: nox.Session, python: str) -> None:
     if not all(home.exists() for home in homes.values()):
         order = TopologicalSorter(_NEEDS)
         order.prepare()
-        with ThreadPoolExecutor() as pool, _moving("compiling, once: up to a minute"):
+        with ThreadPoolExecutor() as pool, _moving("compiling, once: a minute or two"):
             while order.is_active():
                 ready = order.get_ready()
                 list(pool.map(lambda package: _build_compiled(session, package, homes), ready))

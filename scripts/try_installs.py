@@ -12,6 +12,7 @@ import os
 import subprocess
 import sys
 import tempfile
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
@@ -125,7 +126,9 @@ def try_option(work: Path) -> None:
     """Install the repository with the data engine, which it leaves out otherwise."""
     home = work / "option"
     run(sys.executable, "-m", "venv", home)
-    run(home / "bin" / "pip", "install", f"vaylix[postgres] @ git+{ROOT.as_uri()}")
+    # Behind a name, an older pip takes no URL without a host.
+    url = ROOT.as_uri().replace("file://", "git+file://localhost")
+    run(home / "bin" / "pip", "install", f"vaylix[postgres] @ {url}")
     listed = run(home / "bin" / "vaylix", "plugins", "list")
     assert "--data-engine: postgres" in listed, listed
     print("vaylix[postgres] brings the data engine", flush=True)
@@ -142,15 +145,16 @@ def try_tool(work: Path) -> None:
 
 
 def main() -> None:
-    """Try all ways; stop at the first that fails."""
+    """Try all ways, two at a time."""
     dist = Path(sys.argv[1]).resolve()
-    with tempfile.TemporaryDirectory() as directory:
+    with tempfile.TemporaryDirectory() as directory, ThreadPoolExecutor(2) as pool:
         work = Path(directory).resolve()
-        try_packages(work, dist)
-        try_plugins(work, dist)
-        try_everything(work, dist)
-        try_option(work)
-        try_tool(work)
+        trials = [
+            *(pool.submit(way, work, dist) for way in (try_everything, try_packages, try_plugins)),
+            *(pool.submit(way, work) for way in (try_option, try_tool)),
+        ]
+        for trial in trials:
+            trial.result()
 
 
 if __name__ == "__main__":
