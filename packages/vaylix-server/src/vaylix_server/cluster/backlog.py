@@ -12,7 +12,7 @@ BATCHES_MAX: Final = 16
 BATCHES_BYTES_MAX: Final = 8 * 1024 * 1024
 # A batch costs the nodes as much as some thirty commands in it. So the next one gathers until the
 # commit; only where that is slow, by network or disk, several are on their way.
-SPACING_SECONDS: Final = 0.004
+SPACING_SECONDS: Final = 0.008
 
 
 class Backlog:
