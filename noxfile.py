@@ -117,7 +117,9 @@ def _digest(*packages: str, lock: bytes = b"") -> str:
     for package in packages:
         home = ROOT / "packages" / package
         sources = (
-            path for kind in ("*.py", "src/**/*.py", "src/**/*.pyx") for path in home.glob(kind)
+            path
+            for kind in ("*.py", "src/**/*.py", "src/**/*.pyx", "src/**/*.pxi")
+            for path in home.glob(kind)
         )
         for path in (home / "pyproject.toml", *sorted(sources)):
             digest.update(bytes(path.relative_to(ROOT)) + path.read_bytes())

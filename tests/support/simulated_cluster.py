@@ -197,7 +197,7 @@ class Node:
         if take_plain is not None and isinstance(command, log.Set) and command.options is None:
             frame = ConnectedPair().client.send_request(bytes(16), Set(command.key, command.value))
             take_plain(frame, len(frame), 0, taken := [])
-            run.add_native(taken[0])
+            run.add_native(taken[0], taken[0].count, taken[0].set_count)
         elif is_write(command):
             run.add_write(bytes(16), command, 10)
         else:

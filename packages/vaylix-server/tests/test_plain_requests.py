@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import re
+import socket
 import tempfile
 from collections.abc import Iterable
 from dataclasses import replace
@@ -11,14 +13,18 @@ from typing import NamedTuple
 
 import msgspec
 import pytest
+import uvloop
 from hypothesis import HealthCheck, given
 from hypothesis import settings as hypothesis_settings
 from hypothesis import strategies as st
 
 import vaylix_protocol as vtp
 from support.backends import OF_TEST, FailingBackend
+from vaylix_protocol.grammar import parse_command
 from vaylix_protocol.testing import ConnectedPair
+from vaylix_server.connections.sender import Sender
 from vaylix_server.plain_requests import PlainRun, take_plain
+from vaylix_server.settings import Settings
 from vaylix_server.testing import WireClient, serve_in_memory
 from vaylix_storage import BatchKind
 
@@ -39,6 +45,8 @@ OTHERS = st.one_of(
 )
 METADATA = st.sampled_from([vtp.NO_METADATA] * 9 + [vtp.Metadata(sequence=1)])
 REQUESTS = st.lists(st.tuples(PLAIN | PLAIN | PLAIN | OTHERS, METADATA), min_size=1, max_size=40)
+# As the size of chunks: each frame by itself, once those before it are answered.
+ONE_BY_ONE = 0
 SLOWLY = hypothesis_settings(
     max_examples=60, deadline=None, suppress_health_check=[HealthCheck.too_slow]
 )
@@ -69,6 +77,8 @@ def encode(
 
 
 def cut(data: bytes, size: int) -> list[bytes]:
+    if size == ONE_BY_ONE:
+        return [frame for frame in re.split(b"(?=VTP2)", data) if frame]
     return [data[start : start + size] for start in range(0, len(data), size)]
 
 
@@ -139,6 +149,8 @@ async def serve(
             for chunk in cut(damage.apply(encode(ConnectedPair().client, requests)), size):
                 client.send_bytes(chunk)
                 await asyncio.sleep(0)
+                if size == ONE_BY_ONE:
+                    await server.server.services.write_path.drain()
             assert client.transport is not None
             client.transport.write_eof()
             await client.closed.wait()
@@ -184,3 +196,82 @@ def test_replies_over_the_limit_are_alike(
     requests: list[tuple[vtp.Command, vtp.Metadata]], frame_bytes: int
 ) -> None:
     compare(requests, Damage(0, 0), 10_000_000, frame_bytes)
+
+
+@SLOWLY
+@given(REQUESTS, DAMAGE, st.sampled_from([140, 300, vtp.FRAME_BYTES_MAX]))
+def test_requests_that_come_one_by_one_are_served_alike(requests, damage, frame_bytes):
+    compare(requests, damage, ONE_BY_ONE, frame_bytes)
+
+
+async def test_a_value_that_looks_like_a_request_and_comes_alone_stays_a_value(tmp_path):
+    async with serve_in_memory(tmp_path) as server:
+        client, other = await server.login(), await server.login()
+        value = encode(ConnectedPair().client, [(vtp.Set(b"inner", b"1"), vtp.NO_METADATA)])
+        commands = vtp.Get(b"k"), vtp.Set(b"k", value)
+        data = encode(client.connection, [(command, vtp.NO_METADATA) for command in commands])
+        for chunk in data.partition(value):
+            client.send_bytes(chunk)
+            await other.ask(vtp.Ping())
+        assert [await client.receive() for _ in commands] == [vtp.NotFound(), vtp.Ok()]
+        assert await other.ask(vtp.Get(b"k")) == vtp.Value(value)
+        assert await other.ask(vtp.Get(b"inner")) == vtp.NotFound()
+
+
+@pytest.mark.parametrize(
+    ("change", "command"),
+    [
+        ("revoke permission read on app:* from apps", vtp.Get(b"app:1")),
+        ("revoke permission write on app:* from apps", vtp.Set(b"app:1", b"new")),
+        ("drop user app", vtp.Get(b"app:1")),
+        ("maintenance on", vtp.Set(b"app:1", b"new")),
+        ("ping", vtp.Get(b"app")),
+        ("ping", vtp.Set(b"other", b"new")),
+        ("ping", vtp.Get(b"app:" + b"k" * 1021)),
+        ("ping", vtp.Set(b"app:1", b"v" * 21)),
+    ],
+)
+async def test_a_client_that_asks_one_by_one_meets_every_check(tmp_path, change, command):
+    async with serve_in_memory(tmp_path, Settings(max_value_bytes=20)) as server:
+        admin = await server.login()
+        for line in (
+            "create user app password long-secret-1",
+            "create role apps",
+            "grant permission read on app:* to apps",
+            "grant permission write on app:* to apps",
+            "grant role apps to app",
+        ):
+            assert await admin.ask(parse_command(line)) == vtp.Ok()
+        client = await server.login("app", "long-secret-1")
+        for _ in range(2):
+            assert await client.ask(vtp.Set(b"app:1", b"v" * 20)) == vtp.Ok()
+            assert await client.ask(vtp.Get(b"app:1")) == vtp.Value(b"v" * 20)
+        await admin.ask(parse_command(change))
+        assert isinstance(await client.ask(command), vtp.ErrorReply)
+        assert await admin.ask(vtp.Get(b"app:1")) == vtp.Value(b"v" * 20)
+
+
+def test_what_a_socket_takes_only_in_part_arrives_whole_and_in_order():
+    async def send_and_receive(pieces):
+        loop, received, held_bytes = asyncio.get_running_loop(), bytearray(), set()
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            transport, _ = await loop.create_connection(asyncio.Protocol, *listener.getsockname())
+            transport.get_extra_info("socket").setsockopt(
+                socket.SOL_SOCKET, socket.SO_SNDBUF, 65536
+            )
+            sender = Sender(transport)
+            with listener.accept()[0] as reader:
+                reader.settimeout(0)
+                for piece in pieces:
+                    sender.send(piece)
+                    held_bytes.add(transport.get_write_buffer_size())
+                    # The socket has room again while the transport still holds earlier bytes.
+                    received += await loop.sock_recv(reader, 200_000)
+                transport.close()
+                while data := await loop.sock_recv(reader, 200_000):
+                    received += data
+        assert min(held_bytes) == 0 < max(held_bytes)
+        return received
+
+    pieces = [bytes([number]) * (10 if number % 50 else 2_000_000) for number in range(1, 200)]
+    assert uvloop.run(send_and_receive(pieces)) == b"".join(pieces)

@@ -6,7 +6,7 @@ their keys and values pass. Otherwise the run is split into single requests for 
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, cast
+from typing import TYPE_CHECKING, Final, cast
 
 import vaylix_protocol as vtp
 from vaylix_protocol import Event, GetRun, LocalProtocolError, SetRun
@@ -28,7 +28,7 @@ from vaylix_server.write.read_gate import ReadGate
 from vaylix_server.write.run import Run
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from vaylix_server.commands.actions import Read, Submit
     from vaylix_server.commands.caller import Caller
@@ -37,6 +37,8 @@ if TYPE_CHECKING:
     from vaylix_server.write.run import RunOwner
 
 __all__ = ["DataPath"]
+
+_NO_PREFIX: Final[tuple[bytes, ...]] = ()
 
 
 class DataPath:
@@ -66,6 +68,8 @@ class DataPath:
         self._read_gate = services.run_path.read_gate
         # The last run of the queue, while commands may still join it.
         self.run: Run | None = None
+        # `LoneRequests.take`, once the native module has seen the limits of this connection.
+        self._take_lone: Callable[..., object] | None = None
 
     def read_at_leader(self) -> None:
         """Let the write path decide about all reads: it refuses them where another node leads."""
@@ -123,6 +127,9 @@ class DataPath:
         """Do the same for GETs and SETs that the native module has taken."""
         # Each question to the native module is a lookup by name, so none is asked twice.
         count, set_count = run.count, run.set_count
+        if self._take_lone is None:
+            lone = run.lone_requests(self._table, self._key_bytes_max, self._value_bytes_max)
+            self._take_lone = lone.take
         if not self._may_take(run, count, set_count):
             return cast("Sequence[Event]", run.runs())
         if set_count < count and not self._must_wait() and (not set_count or run.begins_with_get):
@@ -134,11 +141,33 @@ class DataPath:
                 return (cast("Event", run),)
         part = run.cut(SESSION_WEIGHT_MAX - self._replies.weight, VALUE_WEIGHT, WEIGHT_BYTES)
         taken = self._open_run()
-        taken.add_native(part)
+        taken.add_native(part, part.count, part.set_count)
         self._charge(part.weight)
         self._metrics.reads_behind_writes += taken.count - taken.logged_count
         self._metrics.requests += taken.count
         return (cast("Event", run),) if taken.count < count else ()
+
+    def take_lone(self, data: bytes, now_ms: int) -> bool:
+        """Serve `data` if it is one plain request for which nothing can fail; else do nothing."""
+        gets, sets = self._caller.gets_at_once, self._caller.sets_at_once
+        take = self._take_lone
+        if take is None or self._replies.waiting:
+            return False
+        get_prefixes = gets.prefixes if gets is not None and self._read_gate.is_open else _NO_PREFIX
+        taken = take(data, get_prefixes, _NO_PREFIX if sets is None else sets.prefixes, now_ms)
+        if isinstance(taken, bytes):
+            assert self._owner is not None
+            self._write_path.note_reader(self._owner)
+            self._metrics.reads_at_once += 1
+            self._replies.put(taken)
+        elif taken is None or self._maintenance.is_on or self._memory.is_full:
+            return False
+        else:
+            run = self._open_run()
+            run.add_native(cast("PlainRun", taken), 1, 1)
+            self._charge(1 + run.payload_bytes // WEIGHT_BYTES)
+        self._metrics.requests += 1
+        return True
 
     def _may_take(self, run: PlainRun, count: int, set_count: int) -> bool:
         """Tell whether nothing can fail for any of the requests."""

@@ -15,7 +15,6 @@ the queue is *muted*: runs that were submitted are settled all the same, but not
 
 from __future__ import annotations
 
-from collections import deque
 from typing import TYPE_CHECKING, Final, cast
 
 from vaylix_protocol import ErrorCode, ErrorReply, LocalProtocolError, error_reply
@@ -53,7 +52,8 @@ class ReplyQueue:
         self._connection = connection
         self._keyspace = keyspace
         self._metrics = metrics
-        self.waiting: deque[Run | bytes] = deque()
+        # A list is quicker than a deque when compiled, and the weight keeps it short.
+        self.waiting: list[Run | bytes] = []
         # Weight of the unanswered requests and the frames after them; see `flow_control`.
         self.weight = 0
         self.out: list[bytes] = []
@@ -97,7 +97,7 @@ class ReplyQueue:
         if self.is_muted:
             return
         if run.native is not None:
-            self._settle_native(results)
+            self._settle_native(cast("list[Outcome]", results))
         elif len(results) == 1 and results[0] is _OK:
             self.out.append(self._connection.send_ok(run.request_ids[0]))
         elif results.count(_OK) == len(results):
@@ -126,7 +126,7 @@ class ReplyQueue:
             self.is_muted = True
             raise
 
-    def _settle_native(self, answers: Sequence[Outcome]) -> None:
+    def _settle_native(self, answers: list[Outcome]) -> None:
         try:
             for answer in answers:
                 if isinstance(answer, bytes):
@@ -172,18 +172,18 @@ class ReplyQueue:
         self._move_ready_frames()
 
     def _leave(self, run: Run) -> None:
-        head = self.waiting.popleft()
+        head = self.waiting.pop(0)
         while isinstance(head, bytes):
             # Ready frames are left at the head of a muted queue only.
             assert self.is_muted
-            head = self.waiting.popleft()
+            head = self.waiting.pop(0)
         assert head is run, "runs are settled in the order of their submission"
         self.weight -= run.weight
         assert self.weight >= 0
 
     def _move_ready_frames(self) -> None:
         while self.waiting and isinstance(self.waiting[0], bytes) and not self.is_muted:
-            frame = self.waiting.popleft()
+            frame = self.waiting.pop(0)
             assert isinstance(frame, bytes)
             self.weight -= frame_weight(frame)
             self.out.append(frame)

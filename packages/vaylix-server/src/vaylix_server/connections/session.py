@@ -40,6 +40,7 @@ from vaylix_server.connections.flow_control import (
 )
 from vaylix_server.connections.idle_timer import SilenceTimer
 from vaylix_server.connections.replies import ReplyQueue
+from vaylix_server.connections.sender import Sender
 from vaylix_server.plain_requests import PlainRun
 
 if TYPE_CHECKING:
@@ -79,11 +80,14 @@ class Session:
         self._registry = registry
         self._connection = vtp.Connection(vtp.Role.SERVER, services.protocol_settings)
         self._transport: asyncio.Transport | None = None
+        self._sender: Sender | None = None
         self._caller = caller
         self._dispatcher = Dispatcher(self._caller)
         self._holds = Hold.NOTHING
         # Always `bool(self._holds)`: read for each request, and a plain bool is much quicker.
         self._is_held = False
+        # The last read held only plain requests and ended with one, so the next begins a frame.
+        self._expects_lone = False
         self._stalled: deque[Event] = deque()
         self.replies = ReplyQueue(self._connection, services.keyspace, services.metrics)
         self._data_path = DataPath(self, self._caller, self._connection, self.replies)
@@ -107,6 +111,7 @@ class Session:
         caller.address, caller.peer = peer_of(transport)
         caller.presence = partial(presence_of, transport)
         tune(transport)
+        self._sender = Sender(transport)
         self._registry.add(self)
         caller.number = self.number
         self._silence.start(self._services.settings.handshake_timeout_seconds, is_deadline=True)
@@ -117,6 +122,7 @@ class Session:
         """Drop replies and requests that wait; submitted writes are settled all the same."""
         # Session and transport hold each other, and the garbage collector runs seldom.
         self._transport = None
+        self._sender = None
         self._caller.presence = lambda: Presence.GONE
         self.replies.is_muted = True
         self._hold(Hold.ENDING)
@@ -200,15 +206,21 @@ class Session:
 
     def data_received(self, data: bytes) -> None:
         """Process the requests in `data`, or keep them for later."""
+        if self._expects_lone and not self._is_held and self._take_lone(data):
+            return
         connection = self._connection
         events = connection.receive_data(data)
+        self._expects_lone = False
         if len(events) == 1 and not self._is_held and not connection.has_more:
             event = events[0]
             if isinstance(event, PlainRun) or (
                 isinstance(event, _RUNS) and len(event.keys) <= GETS_AT_ONCE_MAX
             ):
-                rest = self._take_alone(event)
+                rest = self._take_short_run(event)
                 if not rest:
+                    self._expects_lone = (
+                        isinstance(event, PlainRun) and not connection.buffered_bytes
+                    )
                     return
                 events = list(rest)
         if events:
@@ -216,7 +228,32 @@ class Session:
         if not self._caller.is_known:
             self._note_waiting()
 
-    def _take_alone(self, run: GetRun | SetRun | PlainRun) -> Sequence[Event]:
+    def _take_lone(self, data: bytes) -> bool:
+        """Process `data` if it is one plain request; the connection need not see it then."""
+        # One lookup in memory is no slow command, so only histograms want its time.
+        started = 0.0 if self._metrics.histograms is None else monotonic()
+        self._caller.refresh_rights()
+        turn = self._loop_time()
+        if not self._data_path.take_lone(data, self._write_path.read_time_in(turn)):
+            return False
+        self._silence.last_active = turn
+        if self._data_path.run is not None:
+            self._last_kind = SetRun
+            self._close_run()
+            return True
+        self._last_kind = GetRun
+        self._send_soon()
+        if started:
+            self._count_slow(started, 1)
+        return True
+
+    def _send_soon(self) -> None:
+        # A client that does not read is noticed by a write, so much output never waits.
+        is_small = self.replies.out_bytes <= OUT_BYTES_MAX
+        if not (is_small and self._outbox.holds_back(self, self.number, self._loop)):
+            self.write_out()
+
+    def _take_short_run(self, run: GetRun | SetRun | PlainRun) -> Sequence[Event]:
         """Process one short run, like `_work` but quicker; return the rest of it.
 
         A client that waits for each answer needs two system calls for a request, and any time
@@ -242,10 +279,10 @@ class Session:
         if data_path.run is not None:
             self._close_run()
         if self.replies.out:
-            # A client that does not read is noticed by a write, so much output never waits.
-            is_small = not rest and self.replies.out_bytes <= OUT_BYTES_MAX
-            if not (is_small and self._outbox.holds_back(self, self.number, self._loop)):
+            if rest:
                 self.write_out()
+            else:
+                self._send_soon()
             self._count_slow(started, self._metrics.requests - self._submitted - requests)
         return rest
 
@@ -505,8 +542,8 @@ class Session:
         """Send the replies that are ready."""
         if self.replies.out:
             data = self.replies.take_out()
-            if self._transport is not None:
-                self._transport.write(data)
+            if self._sender is not None:
+                self._sender.send(data)
 
     # Called by the write path.
 

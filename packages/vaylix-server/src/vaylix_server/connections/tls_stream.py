@@ -13,6 +13,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final, cast
 
 from vaylix_server.connections.flow_control import tune
+from vaylix_server.connections.sender import Sender
 
 if TYPE_CHECKING:
     import asyncio
@@ -40,6 +41,7 @@ class TlsStream:
         self._outgoing = ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
         self._transport: asyncio.Transport | None = None
+        self._sender: Sender | None = None
         self._is_established = False
         self._is_at_end = False
         # OpenSSL refuses to encrypt after an error, and after it has announced the end.
@@ -52,6 +54,7 @@ class TlsStream:
         # The transports of uvloop have the interface, but not the base class.
         self._transport = transport = cast("asyncio.Transport", transport)
         tune(transport)
+        self._sender = Sender(transport)
         self._protocol.connection_made(cast("asyncio.Transport", self))
 
     def data_received(self, data: bytes) -> None:
@@ -87,6 +90,7 @@ class TlsStream:
     def connection_lost(self, error: Exception | None) -> None:
         """End the session."""
         self._transport = None
+        self._sender = None
         self._protocol.connection_lost(error)
 
     def pause_writing(self) -> None:
@@ -180,5 +184,5 @@ class TlsStream:
             self._transport.close()
 
     def _flush(self) -> None:
-        if self._outgoing.pending and self._transport is not None:
-            self._transport.write(self._outgoing.read())
+        if self._outgoing.pending and self._sender is not None:
+            self._sender.send(self._outgoing.read())

@@ -11,7 +11,7 @@ import os
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-__all__ = ["PlainRun", "take_plain"]
+__all__ = ["PlainRun", "send_at_once", "take_plain"]
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -21,12 +21,13 @@ if TYPE_CHECKING:
 
     # For `ConnectionSettings.take_plain`; None without the native module.
     take_plain: Callable[[bytes, int, int, list[Event]], int] | None
+    send_at_once: Callable[[int, bytes], int] | None
 else:
-    take_plain = None
+    take_plain = send_at_once = None
 
     class PlainRun:
         """A type without objects, unless the native module puts its own here."""
 
     if os.environ.get("VAYLIX_PURE", "") in ("", "0"):
         with suppress(ImportError):
-            from vaylix_server.plain_requests._native import PlainRun, take_plain
+            from vaylix_server.plain_requests._native import PlainRun, send_at_once, take_plain

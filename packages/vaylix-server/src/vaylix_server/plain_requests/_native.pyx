@@ -22,22 +22,9 @@ cimport cython
 
 from vaylix_protocol import GetRun, SetRun
 
+include "_bytes.pxi"
+
 cdef enum:
-    # A frame: mark, length and checksum (14), then flags, request id, opcode, length of the key.
-    HEADER_BYTES = 14
-    ID_AT = 15
-    OPCODE_AT = 31
-    KEY_AT = 34
-    GET = 3
-    SET = 6
-    LENGTH_BYTES = 4
-    OPTIONS_BYTES = 5
-    PLAIN_SET_BYTES = 2 + LENGTH_BYTES + OPTIONS_BYTES
-    # A reply: header, request id, status; then the length of the value.
-    REPLY_BYTES = HEADER_BYTES + 17
-    VALUE_AT = REPLY_BYTES + LENGTH_BYTES
-    OK = 0
-    NOT_FOUND = 2
     # In a shard the version stands before the value.
     VERSION_BYTES = 8
     SHARD_SHIFT = 32 - 12
@@ -49,122 +36,17 @@ cdef extern from "Python.h":
         void *ma_keys
     void __builtin_prefetch(const void *address)
 
-cdef uint8_t *MARK = b"VTP2\x02\x00"
-cdef uint8_t *NO_OPTIONS = b"\x00\x00\x00\x00\x00"
+cdef extern from "sys/socket.h":
+    Py_ssize_t send(int descriptor, const void *start, size_t size, int flags)
+    int MSG_DONTWAIT
+    int MSG_NOSIGNAL
 
 
-cdef struct Request:
-    uint32_t start  # Of its frame in the buffer.
-    uint32_t key_bytes
-    uint32_t value_bytes
-    uint32_t shard
-    bint is_set
-
-
-cdef struct Output:
-    uint8_t *start
-    size_t used
-    size_t room
-
-
-# CRC-32 as in zlib, sixteen bytes a step.
-cdef uint32_t[16][256] CRC
-
-
-cdef void _fill_crc() noexcept:
-    cdef uint32_t number, value
-    cdef int table, _
-    for number in range(256):
-        value = number
-        for _ in range(8):
-            value = (value >> 1) ^ (0xEDB88320 if value & 1 else 0)
-        CRC[0][number] = value
-    for table in range(1, 16):
-        for number in range(256):
-            value = CRC[table - 1][number]
-            CRC[table][number] = (value >> 8) ^ CRC[0][value & 255]
-
-
-_fill_crc()
-
-
-cdef uint32_t _checksum(const uint8_t *at, size_t size) noexcept:
-    cdef uint32_t crc = 0xFFFFFFFF
-    while size >= 16:
-        crc = (
-            CRC[15][at[0] ^ (crc & 255)]
-            ^ CRC[14][at[1] ^ (crc >> 8 & 255)]
-            ^ CRC[13][at[2] ^ (crc >> 16 & 255)]
-            ^ CRC[12][at[3] ^ (crc >> 24)]
-            ^ CRC[11][at[4]] ^ CRC[10][at[5]] ^ CRC[9][at[6]] ^ CRC[8][at[7]]
-            ^ CRC[7][at[8]] ^ CRC[6][at[9]] ^ CRC[5][at[10]] ^ CRC[4][at[11]]
-            ^ CRC[3][at[12]] ^ CRC[2][at[13]] ^ CRC[1][at[14]] ^ CRC[0][at[15]]
-        )
-        at += 16
-        size -= 16
-    while size >= 4:
-        crc = (
-            CRC[3][at[0] ^ (crc & 255)]
-            ^ CRC[2][at[1] ^ (crc >> 8 & 255)]
-            ^ CRC[1][at[2] ^ (crc >> 16 & 255)]
-            ^ CRC[0][at[3] ^ (crc >> 24)]
-        )
-        at += 4
-        size -= 4
-    while size:
-        crc = CRC[0][at[0] ^ (crc & 255)] ^ (crc >> 8)
-        at += 1
-        size -= 1
-    return ~crc
-
-
-cdef inline uint32_t _read_u32(const uint8_t *at) noexcept:
-    return <uint32_t>at[0] << 24 | <uint32_t>at[1] << 16 | <uint32_t>at[2] << 8 | at[3]
-
-
-cdef inline void _write_u32(uint8_t *at, uint32_t number) noexcept:
-    at[0] = <uint8_t>(number >> 24)
-    at[1] = <uint8_t>(number >> 16)
-    at[2] = <uint8_t>(number >> 8)
-    at[3] = <uint8_t>number
-
-
-cdef inline bint _is_ascii(const uint8_t *at, size_t size) noexcept:
-    cdef uint8_t seen = 0
-    cdef size_t place
-    for place in range(size):
-        seen |= at[place]
-    return seen < 128
-
-
-cdef bint _parse(
-    const uint8_t *frame, size_t left, size_t frame_bytes_max, Request *request
-) noexcept:
-    """Fill in the plain GET or SET that `frame` begins with; False if it is anything else."""
-    if left < KEY_AT or memcmp(frame, MARK, 6) or frame[HEADER_BYTES]:
-        return False
-    cdef size_t length = _read_u32(frame + 6)
-    cdef size_t key_bytes = <size_t>frame[KEY_AT - 2] << 8 | frame[KEY_AT - 1]
-    cdef size_t used = KEY_AT - HEADER_BYTES + key_bytes
-    if length > frame_bytes_max or length > left - HEADER_BYTES:
-        return False
-    request.key_bytes = <uint32_t>key_bytes
-    request.value_bytes = 0
-    request.is_set = frame[OPCODE_AT] == SET
-    if request.is_set:
-        used += LENGTH_BYTES + OPTIONS_BYTES
-        if used > length:
-            return False
-        request.value_bytes = _read_u32(frame + KEY_AT + key_bytes)
-        if memcmp(frame + HEADER_BYTES + length - OPTIONS_BYTES, NO_OPTIONS, OPTIONS_BYTES):
-            return False
-    elif frame[OPCODE_AT] != GET:
-        return False
-    return (
-        used + request.value_bytes == length
-        and _is_ascii(frame + KEY_AT, key_bytes)
-        and _checksum(frame + HEADER_BYTES, length) == _read_u32(frame + 10)
-    )
+def send_at_once(int descriptor, bytes data not None) -> int:
+    """Give a socket as much as it takes without waiting; return how much, and 0 after an error."""
+    cdef int flags = MSG_DONTWAIT | MSG_NOSIGNAL
+    cdef Py_ssize_t sent = send(descriptor, PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data), flags)
+    return max(sent, 0)
 
 
 def take_plain(
@@ -196,7 +78,7 @@ def take_plain(
             position += LENGTH_BYTES + request.value_bytes + OPTIONS_BYTES
         if not _parse(start + position, size - position, frame_bytes_max, &request):
             break
-    run.plain_value_bytes_max = plain_value_bytes_max
+    run.frame_bytes_max, run.plain_value_bytes_max = frame_bytes_max, plain_value_bytes_max
     # What is behind must not stay in memory for as long as a small request waits.
     run.data = data if position > size // 2 else data[:position]
     if <size_t>run.count < room // 2:
@@ -218,6 +100,9 @@ cdef class PlainRun:
     cdef Request *requests
     cdef Request *memory
     cdef PlainRun source
+    # The memory of a request that came alone.
+    cdef Request lone
+    cdef Py_ssize_t frame_bytes_max
     # Replies with larger values are not sent as they are.
     cdef Py_ssize_t plain_value_bytes_max
     cdef readonly Py_ssize_t count
@@ -256,19 +141,13 @@ cdef class PlainRun:
         """Return the keys of all SETs, or of all GETs, that begin with none of the prefixes."""
         cdef Py_ssize_t place, size
         cdef const uint8_t *key
-        cdef bytes prefix
         keys = []
         for place in range(self.count):
             if self.requests[place].is_set != of_sets:
                 continue
             key = self._frame(&self.requests[place]) + KEY_AT
             size = self.requests[place].key_bytes
-            for prefix in prefixes:
-                if size >= PyBytes_GET_SIZE(prefix) and not memcmp(
-                    key, PyBytes_AS_STRING(prefix), PyBytes_GET_SIZE(prefix)
-                ):
-                    break
-            else:
+            if not _has_prefix(key, size, prefixes):
                 keys.append(key[:size])
         return keys
 
@@ -346,40 +225,61 @@ cdef class PlainRun:
         return logged
 
     def answer_gets(self, table, now_ms, size_t bytes_max) -> list:
-        """Take out the GETs that stand first, until their replies have `bytes_max`; see `apply`."""
+        """Take out the GETs that stand first, until their replies have `bytes_max`.
+
+        The replies are as those of `apply_all`.
+        """
         cdef Py_ssize_t count = 0
-        cdef list replies = self._answer(table, now_ms, &count, bytes_max)
+        cdef list replies = self._answer(table, table.shards, None, now_ms, &count, bytes_max)
         self._leave(count, 0)
         return replies
 
-    def apply(self, table, now_ms) -> list:
-        """Carry out all requests, and return their replies as frames in order.
+    @staticmethod
+    def apply_all(list runs, table, now_ms) -> list:
+        """Carry out all requests of the runs; return for each run its replies, as frames in order.
 
         For a value that is not sent as it is, a tuple of request id, key and value stands in the
         place of a frame.
         """
-        cdef Py_ssize_t count = 0
-        return self._answer(table, now_ms, &count, 0)
+        cdef list shards = table.shards
+        cdef Setter setter = Setter(table, now_ms)
+        cdef PlainRun run
+        cdef Py_ssize_t count
+        for run in runs:
+            _fetch_shards(shards, run.requests, 1)
+        replies = []
+        for run in runs:
+            count = 0
+            replies.append(run._answer(table, shards, setter, now_ms, &count, 0))
+        setter.finish()
+        return replies
 
-    cdef list _answer(self, table, now_ms, Py_ssize_t *count, size_t gets_bytes_max):
+    def lone_requests(self, table, key_bytes_max, value_bytes_max) -> LoneRequests:
+        """Return what takes further requests of the same connection, within these quotas."""
+        cdef LoneRequests lone = LoneRequests.__new__(LoneRequests)
+        lone.table = table
+        lone.frame_bytes_max = self.frame_bytes_max
+        lone.plain_value_bytes_max = self.plain_value_bytes_max
+        lone.key_bytes_max, lone.value_bytes_max = key_bytes_max, value_bytes_max
+        return lone
+
+    cdef list _answer(
+        self, table, list shards, Setter setter, now_ms, Py_ssize_t *count, size_t gets_bytes_max
+    ):
         """Answer and count requests: all, or some GETs if `gets_bytes_max` is given."""
         cdef Output output
-        cdef Setter setter = None
-        cdef list shards = table.shards
         cdef dict shard
         cdef PyObject *held
         cdef Request *request
         cdef const uint8_t *frame
         cdef size_t waiting_bytes = 0
         replies = []
-        output.room = REPLY_BYTES * <size_t>self.count + 1024
+        output.room = REPLY_BYTES * <size_t>self.count + 256
         output.used = 0
         output.start = <uint8_t *>PyMem_Malloc(output.room)
         if output.start is NULL:
             raise MemoryError
         try:
-            if self.set_count and not gets_bytes_max:
-                setter = Setter(table, now_ms)
             while count[0] < self.count:
                 request = &self.requests[count[0]]
                 if gets_bytes_max and (
@@ -413,12 +313,56 @@ cdef class PlainRun:
                         _flush(&output, replies)
                         replies.append((frame[ID_AT:OPCODE_AT], key, value))
                         waiting_bytes += PyBytes_GET_SIZE(value)
-            if setter is not None:
-                setter.finish()
             _flush(&output, replies)
         finally:
             PyMem_Free(output.start)
         return replies
+
+
+@cython.final
+@cython.no_gc
+cdef class LoneRequests:
+    """Takes the requests of a client that waits for each answer, in one call for each."""
+
+    cdef object table
+    cdef Py_ssize_t frame_bytes_max
+    cdef Py_ssize_t plain_value_bytes_max
+    cdef Py_ssize_t key_bytes_max
+    cdef Py_ssize_t value_bytes_max
+
+    def take(self, bytes data, tuple get_prefixes, tuple set_prefixes, now_ms):
+        """Return the reply to a GET, or a SET as a run. Nothing is changed.
+
+        None unless `data` is exactly one plain request within the quotas, whose key has one of the
+        prefixes and whose reply is sent as it is.
+        """
+        cdef const uint8_t *frame = <const uint8_t *>PyBytes_AS_STRING(data)
+        cdef size_t size = PyBytes_GET_SIZE(data)
+        cdef Request request
+        if (
+            size < KEY_AT
+            or _read_u32(frame + 6) != size - HEADER_BYTES
+            or not _parse(frame, size, self.frame_bytes_max, &request)
+            or request.key_bytes > self.key_bytes_max
+            or request.value_bytes > self.value_bytes_max
+            or not _has_prefix(
+                frame + KEY_AT, request.key_bytes, set_prefixes if request.is_set else get_prefixes
+            )
+        ):
+            return None
+        request.start = 0
+        request.shard = _checksum(frame + KEY_AT, request.key_bytes) >> SHARD_SHIFT
+        cdef PlainRun run = PlainRun.__new__(PlainRun)
+        run.data, run.lone, run.count = data, request, 1
+        run.requests = &run.lone
+        run.plain_value_bytes_max = self.plain_value_bytes_max
+        if request.is_set:
+            run.set_count = 1
+            run.payload_bytes = PLAIN_SET_BYTES + request.key_bytes + request.value_bytes
+            return run
+        cdef Py_ssize_t count = 0
+        reply = run._answer(self.table, self.table.shards, None, now_ms, &count, 0)[0]
+        return reply if PyBytes_CheckExact(reply) else None
 
 
 @cython.final
@@ -487,70 +431,11 @@ cdef void _fetch_shards(list shards, const Request *requests, Py_ssize_t count) 
         __builtin_prefetch(keys + 64)
 
 
-cdef size_t _binary_bytes(size_t size) noexcept:
-    return size + (2 if size < 1 << 8 else 3 if size < 1 << 16 else 5)
-
-
-cdef uint8_t *_write_binary(uint8_t *at, const uint8_t *start, size_t size) noexcept:
-    if size < 1 << 8:
-        at[0], at[1] = 0xC4, <uint8_t>size
-        at += 2
-    elif size < 1 << 16:
-        at[0], at[1], at[2] = 0xC5, <uint8_t>(size >> 8), <uint8_t>size
-        at += 3
-    else:
-        at[0] = 0xC6
-        _write_u32(at + 1, <uint32_t>size)
-        at += 5
-    memcpy(at, start, size)
-    return at + size
-
-
-cdef uint8_t *_extend(Output *output, size_t size) except NULL:
-    """Return where the next `size` bytes of the output go."""
-    cdef uint8_t *start
-    cdef size_t end = output.used + size
-    if end > output.room:
-        start = <uint8_t *>PyMem_Realloc(output.start, 2 * end)
-        if start is NULL:
-            raise MemoryError
-        output.start, output.room = start, 2 * end
-    start = output.start + output.used
-    output.used = end
-    return start
-
-
-cdef int _reply(Output *output, const uint8_t *request_id, int status) except -1:
-    cdef uint8_t *frame = _extend(output, REPLY_BYTES)
-    _begin_reply(frame, request_id, status, REPLY_BYTES - HEADER_BYTES)
-    return 0
-
-
-cdef int _reply_value(
-    Output *output, const uint8_t *request_id, bytes held, size_t value_at
-) except -1:
-    """Answer with what stands behind `value_at` in `held`."""
-    cdef size_t size = PyBytes_GET_SIZE(held) - value_at
-    cdef uint8_t *frame = _extend(output, VALUE_AT + size)
-    _write_u32(frame + REPLY_BYTES, <uint32_t>size)
-    memcpy(frame + VALUE_AT, PyBytes_AS_STRING(held) + value_at, size)
-    _begin_reply(frame, request_id, OK, VALUE_AT - HEADER_BYTES + size)
-    return 0
-
-
-cdef void _begin_reply(
-    uint8_t *frame, const uint8_t *request_id, int status, size_t length
-) noexcept:
-    """Write what stands before the value of a reply, whose checksum counts the value, too."""
-    memcpy(frame, MARK, 6)
-    _write_u32(frame + 6, <uint32_t>length)
-    memcpy(frame + HEADER_BYTES, request_id, 16)
-    frame[REPLY_BYTES - 1] = <uint8_t>status
-    _write_u32(frame + 10, _checksum(frame + HEADER_BYTES, length))
-
-
-cdef int _flush(Output *output, list replies) except -1:
-    if output.used:
-        replies.append(PyBytes_FromStringAndSize(<char *>output.start, output.used))
-        output.used = 0
-    return 0
+cdef bint _has_prefix(const uint8_t *key, Py_ssize_t size, tuple prefixes) except -1:
+    cdef bytes prefix
+    for prefix in prefixes:
+        if size >= PyBytes_GET_SIZE(prefix) and not memcmp(
+            key, PyBytes_AS_STRING(prefix), PyBytes_GET_SIZE(prefix)
+        ):
+            return True
+    return False

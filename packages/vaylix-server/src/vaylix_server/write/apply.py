@@ -7,6 +7,7 @@ from math import inf
 from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import ErrorReply
+from vaylix_server.plain_requests import PlainRun
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -120,27 +121,35 @@ class Applier:
     def _apply_together(self, runs: list[Run], now_ms: int) -> _Answered:
         """Apply short runs together: that costs little more than one of them alone."""
         answered: _Answered = []
-        keyspace = self._machine.keyspace
-        together: list[Run] = []
-        count = 0
-        for run in runs:
-            native = run.native
-            if native is None:
-                together.append(run)
-                count += len(run.commands)
-            if together and (count >= APPLIED_TOGETHER or native is not None or run is runs[-1]):
-                results = self._apply_runs(together, now_ms)
+        start = count = 0
+        for place, run in enumerate(runs):
+            end = place + 1
+            count += run.count
+            is_native = run.native is not None
+            if (
+                end < len(runs)
+                and count < APPLIED_TOGETHER
+                and (runs[end].native is not None) == is_native
+            ):
+                continue
+            if is_native:
+                self._apply_native(runs[start:end], count, now_ms, answered)
+            else:
+                results = self._apply_runs(runs[start:end], now_ms)
                 assert len(results) == count, "each command has its result"
-                start = 0
-                for applied in together:
-                    end = start + len(applied.commands)
-                    answered.append((applied, results[start:end]))
-                    start = end
-                together, count = [], 0
-            if native is not None:
-                keyspace.reclaim_for(run.count, now_ms)
-                answered.append((run, native.apply(keyspace.table, now_ms)))
+                first = 0
+                for applied in runs[start:end]:
+                    answered.append((applied, results[first : first + applied.count]))
+                    first += applied.count
+            start, count = end, 0
         return answered
+
+    def _apply_native(self, runs: list[Run], count: int, now_ms: int, answered: _Answered) -> None:
+        keyspace = self._machine.keyspace
+        keyspace.reclaim_for(count, now_ms)
+        natives = [run.native for run in runs if run.native is not None]
+        for place, replies in enumerate(PlainRun.apply_all(natives, keyspace.table, now_ms)):
+            answered.append((runs[place], replies))
 
     def _apply_runs(self, runs: list[Run], now_ms: int) -> Sequence[Outcome]:
         keys: list[bytes] = []

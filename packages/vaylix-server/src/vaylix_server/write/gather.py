@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import time
-from collections import deque
 from typing import TYPE_CHECKING, Final
 
 import msgspec
@@ -65,7 +64,7 @@ class Gatherer:
     def __init__(self, machine: StateMachine, metrics: Metrics) -> None:
         self._machine = machine
         self._metrics = metrics
-        self.runs: deque[Run] = deque()
+        self.runs: list[Run] = []
         self.command_count = 0
         self._payload_bytes = 0
         self._access_revision = 0
@@ -118,24 +117,23 @@ class Gatherer:
 
     def take_all(self) -> list[Run]:
         """Return every run, for a log that takes none any more."""
-        runs = list(self.runs)
-        self.runs.clear()
+        runs, self.runs = self.runs, []
         self._payload_bytes = self.command_count = 0
         return runs
 
     def _take_runs(self) -> list[Run]:
         """Take what fits into one batch; a change of users or roles has one of its own."""
-        gathered, runs, size = self.runs, [self.runs.popleft()], 0
-        size = runs[0].payload_bytes
-        commands = runs[0].count or 1
-        if runs[0].change is None:
-            while gathered:
-                run = gathered[0]
-                if run.change is not None or size + run.payload_bytes > GATHERED_BYTES_MAX:
-                    break
-                size += run.payload_bytes
-                commands += run.count
-                runs.append(gathered.popleft())
+        gathered, taken = self.runs, 1
+        size = gathered[0].payload_bytes
+        commands = gathered[0].count or 1
+        while taken < len(gathered) and gathered[0].change is None:
+            run = gathered[taken]
+            if run.change is not None or size + run.payload_bytes > GATHERED_BYTES_MAX:
+                break
+            size += run.payload_bytes
+            commands += run.count
+            taken += 1
+        runs, self.runs = gathered[:taken], gathered[taken:]
         self._payload_bytes -= size
         self.command_count -= commands
         return runs

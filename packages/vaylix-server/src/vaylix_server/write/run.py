@@ -27,7 +27,7 @@ class RunOwner(Protocol):
     def settle(self, run: Run, results: Sequence[Outcome]) -> None:
         """Take the results, one for each command; replies are sent when `flush` is called.
 
-        Where `run.native` did the work, they are what its `apply` has returned.
+        Where `run.native` did the work, they are what its `apply_all` has returned.
         """
 
     def fail(self, run: Run, reply: ErrorReply) -> None:
@@ -138,11 +138,11 @@ class Run:
         self.payload_bytes += sets_bytes
         return sets_bytes
 
-    def add_native(self, native: PlainRun) -> None:
+    def add_native(self, native: PlainRun, count: int, set_count: int) -> None:
         """Hold requests that the native module has taken, and nothing else."""
         assert not self.commands
         self.native = native
-        self._native_count, self._native_set_count = native.count, native.set_count
+        self._native_count, self._native_set_count = count, set_count
         self.payload_bytes = native.payload_bytes
 
     def add_gets(self, gets: GetRun) -> None:
