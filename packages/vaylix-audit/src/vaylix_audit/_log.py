@@ -200,19 +200,21 @@ class AuditLog:
         `close`.
         """
         self._check_usable()
-        head = self._head
+        sequence, event_hash = self._head.sequence, self._head.event_hash
         records: list[AuditRecord] = []
         lines: list[bytes] = []
         for event in events:
-            record, line = chain_event(event, head.sequence + 1, head.event_hash)
-            head = ChainHead(record.sequence, record.event_hash, head.size_bytes + len(line))
+            record, line = chain_event(event, sequence + 1, event_hash)
+            sequence, event_hash = record.sequence, record.event_hash
             records.append(record)
             lines.append(line)
         if not records:
             return ()
+        data = b"".join(lines)
+        head = ChainHead(sequence, event_hash, self._head.size_bytes + len(data))
         with self._failing_for_good():
             self._check_length()
-            write_whole(self._file, self._head.size_bytes, b"".join(lines))
+            write_whole(self._file, self._head.size_bytes, data)
         self._head = head
         return tuple(records)
 

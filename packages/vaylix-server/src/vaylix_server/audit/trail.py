@@ -25,7 +25,8 @@ if TYPE_CHECKING:
 
 __all__ = ["AuditTrail", "Retention"]
 
-GATHER_SECONDS: Final = 0.05
+# Short, since the thread takes the interpreter from the loop while it encodes what has gathered.
+GATHER_SECONDS: Final = 0.003
 SYNC_SECONDS: Final = 1.0
 REOPEN_SECONDS: Final = 5.0
 # About 20 MB.
@@ -106,8 +107,9 @@ class AuditTrail:
     async def _write(self) -> None:
         """Write until nothing waits and all is synced."""
         while self._waiting or self._is_dirty:
-            pause = GATHER_SECONDS if self._waiting else SYNC_SECONDS
-            await asyncio.sleep(REOPEN_SECONDS if self._has_failed else pause)
+            await asyncio.sleep(REOPEN_SECONDS if self._has_failed else GATHER_SECONDS)
+            if not (self._waiting or self._has_failed or self._is_sync_due()):
+                continue
             try:
                 await self._in_thread(self._append)
             except (AuditError, OSError) as error:
@@ -119,6 +121,9 @@ class AuditTrail:
                     self._problems.resolve(PROBLEM)
         self._writer = None
 
+    def _is_sync_due(self) -> bool:
+        return self._is_dirty and time.monotonic() - self._synced_at >= SYNC_SECONDS
+
     def _in_thread(self, work: Callable[[], None]) -> asyncio.Future[None]:
         return self._loop.run_in_executor(self._thread, work)
 
@@ -128,11 +133,14 @@ class AuditTrail:
         if self._has_failed:
             self._reopen()
         log = self._log
-        while self._waiting:
+        # Not those that come meanwhile: each of them would get a write of its own.
+        left = len(self._waiting)
+        while left:
             # An open file takes writes even when it has lost its name.
             if log.path.stat().st_size != log.head.size_bytes:
                 raise OSError(f"another program has changed or replaced {log.path}")
-            count = min(len(self._waiting), EVENTS_A_WRITE)
+            count = min(left, EVENTS_A_WRITE)
+            left -= count
             log.append(self._waiting[:count])
             self._is_dirty = True
             del self._waiting[:count]
@@ -142,10 +150,10 @@ class AuditTrail:
         self._sync_if_due()
 
     def _sync_if_due(self) -> None:
-        if self._is_dirty and self._loop.time() - self._synced_at >= SYNC_SECONDS:
+        if self._is_sync_due():
             # Records without a checkpoint could be cut off unnoticed.
             self._log.checkpoint()
-            self._is_dirty, self._synced_at = False, self._loop.time()
+            self._is_dirty, self._synced_at = False, time.monotonic()
 
     def _reopen(self) -> None:
         """Open the log anew; events that the failed write has left there are done."""
