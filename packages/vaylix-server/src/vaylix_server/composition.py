@@ -31,6 +31,7 @@ from vaylix_server.snapshots.snapshotter import Snapshotter
 from vaylix_server.snapshots.walk_lock import WalkGuard
 from vaylix_server.state.recovery import bootstrap, rebuild, replay, restore
 from vaylix_server.status.info import Diagnostics, StartFacts
+from vaylix_server.system_time import boot_ms, wall_ms
 from vaylix_server.write.engine import Engine
 from vaylix_server.write.persist import LocalPersister
 from vaylix_server.write.sync_gate import SyncGate
@@ -60,9 +61,6 @@ if TYPE_CHECKING:
     from vaylix_storage.backend import Storage
 
 __all__ = ["Composition", "Foundation"]
-
-# Where there is one, a clock that goes on while the machine sleeps.
-_STEADY_CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -132,7 +130,7 @@ class Foundation:
             snapshot_index = 0 if current is None else current.index
             self.metrics.entries_replayed = machine.last_applied - snapshot_index
             clock = TimeKeeper(
-                wall_ms=_wall_ms, elapsed_ms=_boot_ms, start_ms=machine.last_timestamp_ms
+                wall_ms=wall_ms, elapsed_ms=boot_ms, start_ms=machine.last_timestamp_ms
             )
             is_password_current = bootstrap(settings, storage, machine, clock)
         except (StorageError, OSError) as error:
@@ -242,7 +240,7 @@ class Foundation:
             metrics=self.metrics,
             problems=self.problems,
             log=self.log,
-            new_server_id=lambda: uuid7(_wall_ms(), secrets.token_bytes(10)),
+            new_server_id=lambda: uuid7(wall_ms(), secrets.token_bytes(10)),
             maintenance=maintenance,
             memory=MemoryLimit(
                 settings.max_memory_bytes or container_limit(),
@@ -280,7 +278,7 @@ class Foundation:
             lockouts=LockoutTable(policy),
             metrics=self.metrics,
             log=self.log,
-            now_ms=_boot_ms,
+            now_ms=boot_ms,
         )
 
     def _wire_snapshots(
@@ -295,7 +293,7 @@ class Foundation:
             walk=walk,
             metrics=self.metrics,
             problems=self.problems,
-            wall_ms=_wall_ms,
+            wall_ms=wall_ms,
         )
         slow_commands = SlowCommands(
             machine=machine,
@@ -304,7 +302,7 @@ class Foundation:
             snapshotter=snapshotter,
             backups=BackupDirectory(self.settings.backup_directory, vfs=RealVfs()),
             walk=walk,
-            wall_ms=_wall_ms,
+            wall_ms=wall_ms,
             new_id=lambda: secrets.token_bytes(16),
         )
         return snapshotter, slow_commands
@@ -330,11 +328,3 @@ def _protocol_settings(settings: Settings) -> ConnectionSettings:
     # The native module works on the keyspace, which is empty with a data engine.
     native = take_plain if settings.data_engine is None else None
     return ConnectionSettings(compression=compression, groups_runs=True, take_plain=native)
-
-
-def _wall_ms() -> int:
-    return time.time_ns() // 1_000_000
-
-
-def _boot_ms() -> int:
-    return time.clock_gettime_ns(_STEADY_CLOCK) // 1_000_000

@@ -128,6 +128,12 @@ class AckMode:
     acknowledged: Callable[[Progress], int]
 
 
+class BuiltinAckMode(AckMode):
+    """A standalone server need not ask these for each batch: they all answer with its commit."""
+
+    __slots__ = ()
+
+
 class EngineUnavailableError(Exception):
     """A data engine could not do it, and nothing was changed. The text says why, and no secret."""
 

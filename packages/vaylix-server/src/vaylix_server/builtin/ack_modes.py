@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from vaylix_replication import AckProgress, find_ack_mode
 from vaylix_server.hookspecs import hookimpl
-from vaylix_server.interfaces import AckMode, Progress
+from vaylix_server.interfaces import AckMode, BuiltinAckMode, Progress
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -17,7 +17,7 @@ __all__ = ["group_ack_modes", "vaylix_ack_modes"]
 @hookimpl
 def vaylix_ack_modes() -> list[AckMode]:
     """Register the mode that no plugin can replace."""
-    return [AckMode(name="local", acknowledged=_policy("local"))]
+    return [BuiltinAckMode(name="local", acknowledged=_policy("local"))]
 
 
 def group_ack_modes() -> dict[str, AckMode]:
@@ -26,7 +26,7 @@ def group_ack_modes() -> dict[str, AckMode]:
     Plugins could use these names before the server had them, and must go on working.
     """
     names = ("all", "majority", "replica")
-    return {name: AckMode(name=name, acknowledged=_policy(name)) for name in names}
+    return {name: BuiltinAckMode(name=name, acknowledged=_policy(name)) for name in names}
 
 
 def _policy(name: str) -> Callable[[Progress], int]:
@@ -34,7 +34,7 @@ def _policy(name: str) -> Callable[[Progress], int]:
 
     def policy(progress: Progress) -> int:
         if len(progress.match) == 1:
-            # All modes agree on a node alone, which asks for each batch.
+            # All modes agree on a node alone.
             return progress.commit
         return acknowledged(
             AckProgress(

@@ -15,6 +15,7 @@ from vaylix_server.cluster.log import ReplicationLog
 from vaylix_server.cluster.node import ClusterNode, choose_group
 from vaylix_server.cluster.recovery import log_members
 from vaylix_server.cluster.transfers import Transfers
+from vaylix_server.system_time import boot_ms, wall_ms
 from vaylix_server.write.persist import INLINE_BYTES_MAX
 from vaylix_server.write.sync_gate import SyncGate
 from vaylix_storage import RealVfs
@@ -32,8 +33,6 @@ if TYPE_CHECKING:
 __all__ = ["assemble"]
 
 _T = TypeVar("_T")
-# Where there is one, a clock that goes on while the machine sleeps.
-_STEADY_CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
 
 class _LogThread:
@@ -97,7 +96,7 @@ def assemble(
     """
     own = choose_group(group, settings, storage)
     assert storage.group_log is not None
-    clock = GroupClock(wall_ms=_wall_ms, elapsed_ms=_boot_ms)
+    clock = GroupClock(wall_ms=wall_ms, elapsed_ms=boot_ms)
     transfers = Transfers(storage, lambda line: log.warning("server.cluster", line))
     driver = Driver(
         log=ReplicationLog(storage.group_log, install=transfers.install),
@@ -136,11 +135,3 @@ def assemble(
     if storage.keep_log_from is not None:
         storage.keep_log_from(1)
     return node
-
-
-def _wall_ms() -> int:
-    return time.time_ns() // 1_000_000
-
-
-def _boot_ms() -> int:
-    return time.clock_gettime_ns(_STEADY_CLOCK) // 1_000_000

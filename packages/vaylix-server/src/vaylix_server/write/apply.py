@@ -7,14 +7,16 @@ from math import inf
 from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import ErrorReply
+from vaylix_server.interfaces import BuiltinAckMode
 from vaylix_server.plain_requests import PlainRun
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from vaylix_server.interfaces import AckMode, Progress
+    from vaylix_server.interfaces import AckMode
     from vaylix_server.state.machine import Outcome, StateMachine
     from vaylix_server.write.gather import Proposal
+    from vaylix_server.write.persist import Persister
     from vaylix_server.write.run import Run, RunOwner
     from vaylix_storage import Batch
     from vaylix_storage.commands import Command
@@ -33,9 +35,11 @@ APPLIED_TOGETHER: Final = 16
 class Applier:
     """Turns committed batches into state and results; holds back results as the ack mode says."""
 
-    def __init__(self, machine: StateMachine, ack_mode: AckMode) -> None:
+    def __init__(self, machine: StateMachine, ack_mode: AckMode, persister: Persister) -> None:
         self._machine = machine
         self._ack_mode = ack_mode
+        self._persister = persister
+        self._holds_nothing_back = persister.is_alone and isinstance(ack_mode, BuiltinAckMode)
         # Applied, and waiting for the ack mode: (last index, runs with results).
         self._unanswered: deque[tuple[int, _Answered]] = deque()
 
@@ -95,11 +99,14 @@ class Applier:
         """Go on from another state; `state` is of no use afterwards."""
         self._machine.replace_with(state)
 
-    def answer(self, progress: Progress) -> None:
+    def answer(self) -> None:
         """Answer as far as the ack mode allows."""
         if not self._unanswered:
             return
-        acknowledged = self._ack_mode.acknowledged(progress)
+        if self._holds_nothing_back:
+            acknowledged = self._machine.last_applied
+        else:
+            acknowledged = self._ack_mode.acknowledged(self._persister.progress())
         owners: dict[RunOwner, None] = {}
         while self._unanswered and self._unanswered[0][0] <= acknowledged:
             for run, results in self._unanswered.popleft()[1]:

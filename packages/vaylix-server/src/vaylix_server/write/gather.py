@@ -23,6 +23,7 @@ GATHERED_BYTES_MAX: Final = 8 * 1024 * 1024
 # Not Final: tests lower it.
 GATHERED_COMMANDS_MAX = 65_536
 _ENCODE: Final = msgspec.msgpack.Encoder().encode
+_SHORT_ARRAY_STARTS: Final = [bytes((0x90 | count,)) for count in range(1 << 4)]
 
 
 class Position:
@@ -179,7 +180,7 @@ def _items_of(commands: list[Command]) -> bytes:
 def _array_start(count: int) -> bytes:
     """Return what stands before the items of an array in MessagePack."""
     if count < 1 << 4:
-        return bytes((0x90 | count,))
+        return _SHORT_ARRAY_STARTS[count]
     if count < 1 << 16:
         return b"\xdc" + count.to_bytes(2, "big")
     return b"\xdd" + count.to_bytes(4, "big")

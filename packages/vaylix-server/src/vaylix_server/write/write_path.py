@@ -82,7 +82,7 @@ class WritePath(RunPath):
         self._clock = clock
         self._persister = persister
         self._gatherer = Gatherer(machine, metrics)
-        self._applier = Applier(machine, ack_mode)
+        self._applier = Applier(machine, ack_mode, persister)
         self._on_failure = on_failure
         self._turn_scheduled = False
         # Oldest first; each is applied once all before it are.
@@ -239,7 +239,7 @@ class WritePath(RunPath):
     def progressed(self) -> None:
         """Answer what the ack mode has held back, since more nodes have it by now."""
         if self._applier.unanswered_count:
-            self._applier.answer(self._persister.progress())
+            self._applier.answer()
             if self.is_full:
                 self._make_room()
 
@@ -424,7 +424,7 @@ class WritePath(RunPath):
         self._turn_ms = max(self._turn_ms, proposal.timestamp_ms)
         self._finish(len(proposal.runs))
         try:
-            self._applier.answer(self._persister.progress())
+            self._applier.answer()
             if self.is_full:
                 self._make_room()
         finally:
@@ -454,7 +454,7 @@ class WritePath(RunPath):
         if runs:
             self._applier.reject(runs, reply)
             self._finish(len(runs))
-            self._applier.answer(self._persister.progress())
+            self._applier.answer()
         if self.is_full:
             self._make_room()
         self._after_batch()
