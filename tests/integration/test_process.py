@@ -18,6 +18,8 @@ import vaylix_protocol as vtp
 from vaylix_protocol import Ok, Value
 from vaylix_server.testing import ServerProcess, SocketClient
 
+pytestmark = pytest.mark.long
+
 ROOT = Path(__file__).resolve().parents[2]
 # Less than a stop waits for clients that do not take their replies.
 REFUSED_WITHIN_SECONDS = 5.0

@@ -20,6 +20,8 @@ import vaylix_protocol as vtp
 from vaylix_server.cli import command as cli
 from vaylix_server.testing import ServerProcess, serve_in_memory
 
+pytestmark = pytest.mark.long
+
 FIXTURES = Path(__file__).parents[2] / "packages/vaylix-storage/tests/data/format3"
 SMALL = ("--wal-segment-size-bytes=4096",)
 

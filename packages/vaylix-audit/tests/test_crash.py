@@ -29,6 +29,8 @@ from vaylix_audit._files import File
 from vaylix_audit.errors import AuditError
 from vaylix_audit.testing import MemoryFileSystem, SimulatedCrash, Survival
 
+pytestmark = pytest.mark.long
+
 PATH = Path("/data/audit/audit.log")
 CHECKPOINTS = PATH.with_name("audit.checkpoints")
 SIGNER = HmacSigner(b"k" * 32)

@@ -23,6 +23,8 @@ from vaylix_bench.wires import Operation, RespWire, Vtp2Wire
 from vaylix_client import blocking
 from vaylix_server.testing import ServerProcess
 
+pytestmark = pytest.mark.long
+
 FIELDS = [
     "profile",
     "addr",

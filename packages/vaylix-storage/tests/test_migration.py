@@ -15,7 +15,7 @@ import msgspec
 import pytest
 
 from support.crashes import Arm, stops
-from vaylix_storage import Batch, DataDirectory, FileKeyProvider, Keyspace, RealVfs, Vfs
+from vaylix_storage import Batch, DataDirectory, Entry, FileKeyProvider, Keyspace, RealVfs, Vfs
 from vaylix_storage.directory._builder import read_back
 from vaylix_storage.directory._engine import Engine
 from vaylix_storage.directory._staging import walk_files
@@ -39,7 +39,6 @@ from vaylix_storage.format3 import (
     migrate,
     read_directory,
 )
-from vaylix_storage.keyspace._entry import Entry
 from vaylix_storage.keyspace._keyspace_snapshot import load_keyspace_chunk
 from vaylix_storage.testing import (
     SURVIVALS,

@@ -18,6 +18,8 @@ from vaylix_storage.offline import (
 )
 from vaylix_storage.testing import MemoryVfs, Survival
 
+pytestmark = pytest.mark.long
+
 COPIES = Path(f"/data.repair-{NOW_MS}")
 
 

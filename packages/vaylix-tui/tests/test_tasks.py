@@ -12,6 +12,8 @@ from vaylix_tui.settings import ConsoleSettings
 from vaylix_tui.testing import ToyCluster, entries, open_console, replication
 from vaylix_tui.widgets.lines import Lines
 
+pytestmark = pytest.mark.long
+
 CHANGES = (
     vtp.MaintenanceOn,
     vtp.MaintenanceOff,
@@ -337,7 +339,6 @@ async def test_a_changed_password_is_tried_once_a_node_and_asked_for_when_nobody
 
 
 @pytest.mark.parametrize("seed", range(2))
-@pytest.mark.long
 async def test_random_typing_changes_nothing(seed):
     rng = random.Random(seed)
     keys = [*"abcdefghijklmnoprstuvwxz0123456:/", "enter", "enter", "escape", "down", "up", "space"]
