@@ -76,7 +76,7 @@ def append_late(log, batches, hard_state=None):
 
 
 def last_index_told(log):
-    return waiting[-1].last_index if waiting else last_index.fget(log)
+    return waiting[-1].last_index if waiting else last_index.__get__(log)
 
 
 Log.append = append_late
