@@ -222,3 +222,64 @@ def test_clients_pass_over_a_node_that_does_not_know_their_user_yet(tmp_path: Pa
                 return await client.incr("k")
 
         assert asyncio.run(count()) == 2
+
+
+# Leaders keep no log for a member that lags, and a write to a file waits at a pipe that exists.
+SLOW_DISK = """
+import contextlib, functools, pathlib, vaylix_storage as storage
+from vaylix_storage import SnapshotWriter
+from vaylix_storage.logical_backup import BackupFile
+
+def held(*arguments, write={write}):
+    with contextlib.suppress(FileNotFoundError):
+        pathlib.Path(__file__).with_name("pipe").read_bytes()
+    return write(*arguments)
+
+{write} = held
+storage.RetentionPolicy = functools.partial(storage.RetentionPolicy, follower_bytes_max=0)
+"""
+
+
+@pytest.mark.parametrize(
+    ("walk", "write"),
+    [
+        (vtp.BackupTo("b.json"), "BackupFile.append"),
+        (vtp.Save(), "SnapshotWriter.add"),
+        (vtp.Save(), "SnapshotWriter.finish"),
+    ],
+)
+def test_an_installed_snapshot_ends_a_walk_and_no_session(tmp_path, monkeypatch, walk, write):
+    (tmp_path / "sitecustomize.py").write_text(SLOW_DISK.format(write=write))
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
+    keys, pipe = {b"%d" % number for number in range(50)}, tmp_path / "pipe"
+    flags = (*TIMES, "--wal-retain-segments=0", "--snapshot-retain=1")
+    with (
+        ClusterProcesses(tmp_path, *flags, count=1) as cluster,
+        cluster.admin(cluster.wait_for_leader()) as writer,
+    ):
+        writer.ask_all([vtp.Set(key, b"old") for key in keys])
+        cluster.add("replica", upstream="n1")
+        with cluster.admin("replica") as reader, cluster.admin("replica") as walker:
+            wait_until(lambda: reader.ask(vtp.DbSize()) == vtp.CountReply(50))
+            assert reader.ask(vtp.PauseReplication()) == vtp.Ok()
+            changes = [vtp.Set(b"0", b"new"), vtp.CreateRole("new"), vtp.Save()]
+            assert writer.ask_all(changes) == [vtp.Ok()] * 3
+            page = reader.ask(vtp.Scan(0))
+            os.mkfifo(pipe)
+            walker.send([walk])
+            with pipe.open("w"):
+                pipe.unlink()
+                assert reader.ask(vtp.ResumeReplication()) == vtp.Ok()
+                wait_until(lambda: reader.ask(vtp.Get(b"0")) == vtp.Value(b"new"))
+            refusal = walker.receive()
+            assert refusal.code == "SRV-037"
+            assert "try again" in refusal.message
+            assert not list((tmp_path / "replica" / "backups").iterdir())
+            assert "snapshot_failed" not in str(cluster.health("replica"))
+            assert walker.ask(walk) == vtp.Ok()
+            assert "new" in str(reader.ask(vtp.ShowRoles()))
+            found = list(page.keys)
+            while page.cursor:
+                page = reader.ask(vtp.Scan(page.cursor))
+                found += page.keys
+            assert sorted(found) == sorted(keys)

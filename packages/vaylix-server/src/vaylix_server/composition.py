@@ -17,7 +17,8 @@ from vaylix_server.clock import TimeKeeper
 from vaylix_server.cluster.administrator import Administrator
 from vaylix_server.cluster.assembly import assemble
 from vaylix_server.cluster.log import describe_state
-from vaylix_server.cluster.node import read_group
+from vaylix_server.cluster.node import choose_group, read_group
+from vaylix_server.cluster.secret import with_secret
 from vaylix_server.commands.maintenance import Maintenance
 from vaylix_server.commands.rules import Limits
 from vaylix_server.commands.services import Services
@@ -149,16 +150,20 @@ class Foundation:
 
     def _open_member(self, group: Group | None, storage: Storage, started: float) -> Composition:
         """Do the same for a node of a cluster, which learns from the others what is committed."""
-        node = assemble(group, self.settings, storage, self.certificates, self.log)
+        own = choose_group(group, self.settings, storage)
         assert storage.group_log is not None
         try:
             machine = restore(storage)
-            node.restored_entry = machine.restored_entry or describe_state(machine)
+            restored_entry = machine.restored_entry or describe_state(machine)
             # Before clients come: the snapshot may have old passwords and rights.
             replay(storage, machine, storage.group_log.hard_state.commit)
+            if group is not None:
+                own = with_secret(group, machine, storage)
         except (StorageError, OSError) as error:
             raise refusal(error) from error
         settings = self.settings
+        node = assemble(own, settings, storage, machine.access, self.certificates, self.log)
+        node.restored_entry = restored_entry
         machine.describe_entry = node.driver.describe_entry
         start = self._start_facts(started)
         services = self._wire(storage, machine, node.clock, node.driver, start, node)
@@ -284,7 +289,7 @@ class Foundation:
     def _wire_snapshots(
         self, storage: Storage, machine: StateMachine, write_path: WritePath, run_path: RunPath
     ) -> tuple[Snapshotter, SlowCommands]:
-        walk = WalkGuard()
+        walk = WalkGuard(storage)
         snapshotter = Snapshotter(
             settings=self.settings,
             storage=storage,

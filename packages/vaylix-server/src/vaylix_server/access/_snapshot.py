@@ -3,7 +3,7 @@
 One MessagePack array, sorted, so that equal states have equal bytes:
 
     [revision, managed admin or nil, [[user, password hash, [role ...], disabled] ...],
-     [[role, [[permission, pattern] ...]] ...]]
+     [[role, [[permission, pattern] ...]] ...], secret of the group if there is one]
 """
 
 from __future__ import annotations
@@ -34,6 +34,7 @@ class _Section(msgspec.Struct, frozen=True, array_like=True):
     managed_admin: str | None
     users: list[_UserRow]
     roles: list[_RoleRow]
+    group_secret: bytes = b""
 
 
 def encode_access_state(state: AccessState) -> bytes:
@@ -46,7 +47,8 @@ def encode_access_state(state: AccessState) -> bytes:
         _RoleRow(name, [(grant.permission, grant.pattern) for grant in sorted(role.grants)])
         for name, role in sorted(state.roles.items())
     ]
-    return msgspec.msgpack.encode(_Section(state.revision, state.managed_admin, users, roles))
+    secret = [state.group_secret] if state.group_secret else []
+    return msgspec.msgpack.encode([state.revision, state.managed_admin, users, roles, *secret])
 
 
 def decode_access_state(section: bytes) -> AccessState:
@@ -63,4 +65,5 @@ def decode_access_state(section: bytes) -> AccessState:
         },
         managed_admin=content.managed_admin,
         revision=content.revision,
+        group_secret=content.group_secret,
     )

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, TypeVar
 from vaylix_server.cluster.clock import GroupClock, Times
 from vaylix_server.cluster.driver import Driver
 from vaylix_server.cluster.log import ReplicationLog
-from vaylix_server.cluster.node import ClusterNode, choose_group
+from vaylix_server.cluster.node import ClusterNode
 from vaylix_server.cluster.recovery import log_members
 from vaylix_server.cluster.transfers import Transfers
 from vaylix_server.system_time import boot_ms, wall_ms
@@ -24,7 +24,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from concurrent.futures import Future
 
-    from vaylix_server.cluster.group import Group
+    from vaylix_server.access import AccessState
+    from vaylix_server.cluster.group import Applicant, Group
     from vaylix_server.event_log import EventLog
     from vaylix_server.settings import Settings
     from vaylix_server.tls import Certificates
@@ -84,17 +85,14 @@ class _LogThread:
 
 
 def assemble(
-    group: Group | None,
+    own: Applicant | Group,
     settings: Settings,
     storage: Storage,
+    access: AccessState,
     certificates: Certificates,
     log: EventLog,
 ) -> ClusterNode:
-    """Return the node that a server with this storage is.
-
-    Raises `StartupError` when the directory cannot be that of a node.
-    """
-    own = choose_group(group, settings, storage)
+    """Return the node that a server with this storage is."""
     assert storage.group_log is not None
     clock = GroupClock(wall_ms=wall_ms, elapsed_ms=boot_ms)
     transfers = Transfers(storage, lambda line: log.warning("server.cluster", line))
@@ -127,7 +125,14 @@ def assemble(
         )
 
     node = ClusterNode(
-        own, settings=settings, driver=driver, clock=clock, vfs=RealVfs(), log=log, dial=dial
+        own,
+        settings=settings,
+        driver=driver,
+        access=access,
+        clock=clock,
+        vfs=RealVfs(),
+        log=log,
+        dial=dial,
     )
     log_port, snapshots = storage.group_log, storage.snapshots
     node.log_members = lambda members: log_members(log_port, snapshots.current, members)

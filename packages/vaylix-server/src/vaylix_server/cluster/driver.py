@@ -371,18 +371,23 @@ class Driver:
     def mark_time(self, is_due: Callable[[int], bool]) -> None:
         """Log the time of an idle leader, if something is due by it: all nodes go by the log."""
         if self.is_answering and not self.backlog and not self.is_busy:
-            assert self._node is not None
-            here = self.position()
-            if is_due(here.timestamp_ms):
-                batch = vaylix_replication.Batch.create(
-                    first_index=here.index,
-                    term=here.term,
-                    kind=BatchKind.NOOP,
-                    timestamp_ms=here.timestamp_ms,
-                    payload=b"",
-                )
-                self._node.propose(batch)
-                self._wake()
+            now_ms = self.position().timestamp_ms
+            if is_due(now_ms):
+                self.log_noop(b"", now_ms)
+
+    def log_noop(self, payload: bytes, time_ms: int = 0) -> None:
+        """Log an entry for which no client waits; raises `RefusedError`."""
+        node = self._node
+        assert node is not None
+        batch = vaylix_replication.Batch.create(
+            first_index=node.next_index,
+            term=node.term,
+            kind=BatchKind.NOOP,
+            timestamp_ms=max(time_ms, node.time_ms),
+            payload=payload,
+        )
+        node.propose(batch)
+        self._wake()
 
     def transfer_to(self, name: str) -> None:
         """Hand leadership to another voter; raises `RefusedError`."""

@@ -68,13 +68,14 @@ class Group(msgspec.Struct, frozen=True, kw_only=True):
     that was added later has none. `awaited` are the members that have not shown yet that they have
     stored the group, too.
     `administrator` is the configured name with the hash of the password, as of the last time that
-    the leader had to know.
+    the leader had to know. The file lacks a `secret` that the log holds.
     """
 
     format: int = _FORMAT
     group_name: str
     group_id: str
-    secret: bytes
+    secret: bytes = b""
+    is_secret_logged: bool = False
     node_id: str
     members: tuple[GroupMember, ...]
     founders: tuple[GroupMember, ...] | None = None
@@ -155,7 +156,11 @@ class Group(msgspec.Struct, frozen=True, kw_only=True):
 
     def encode(self) -> bytes:
         """Return the content of the file."""
-        return msgspec.json.format(msgspec.json.encode(self), indent=2) + b"\n"
+        fields = msgspec.structs.asdict(self)
+        if self.is_secret_logged:
+            # Not an empty one, which a server that does not look into the log would accept.
+            del fields["secret"]
+        return msgspec.json.format(msgspec.json.encode(fields), indent=2) + b"\n"
 
     @classmethod
     def decode(cls, content: bytes) -> Group:

@@ -20,10 +20,11 @@ from vaylix_protocol import ErrorCode, Ok, Reply, error_reply
 from vaylix_replication import Role
 from vaylix_replication.errors import RefusedError
 from vaylix_replication.messages import Append, Heartbeat, InstallSnapshot, PreVote, Vote
-from vaylix_server.access import ReconcileAdmin
+from vaylix_server.access import AccessState, ReconcileAdmin
 from vaylix_server.cluster.group import SECRET_BYTES, Applicant, Group, Key, judge
 from vaylix_server.cluster.membership import Membership
 from vaylix_server.cluster.peers import Peers
+from vaylix_server.cluster.secret import secret_entry
 from vaylix_server.cluster.wire import (
     NONCE_BYTES,
     Dismissed,
@@ -126,6 +127,7 @@ class ClusterNode:
         *,
         settings: Settings,
         driver: Driver,
+        access: AccessState,
         clock: GroupClock,
         vfs: Vfs,
         log: EventLog,
@@ -139,6 +141,7 @@ class ClusterNode:
         self._credentials = settings.peer_credentials
         self._credentials_key = b""
         self.driver = driver
+        self._access = access
         self.clock = clock
         self._vfs = vfs
         self._log = log
@@ -372,6 +375,7 @@ class ClusterNode:
             self.peers.ask(leader[0], TakeOver())
         self.driver.end_transfers()
         self._note_rules()
+        self._keep_secret(may_log=self.driver.is_answering)
         if self.save is not None and self.driver.is_answering:
             self.save()
             self.save = None
@@ -380,6 +384,20 @@ class ClusterNode:
             self._note_shared(index)
             for member in self.group.members if self.group is not None else ():
                 self.peers.ask(member.node_id, Shared(index))
+
+    def _keep_secret(self, *, may_log: bool) -> None:
+        """Have the secret in the log, and in the file only while the applied state lacks it."""
+        group = self.group
+        if group is None:
+            return
+        entry = secret_entry(group)
+        is_logged = self._access.group_secret == entry
+        if is_logged != group.is_secret_logged:
+            self.store(msgspec.structs.replace(group, is_secret_logged=is_logged))
+        if may_log and not is_logged:
+            # The next look tries again.
+            with suppress(RefusedError):
+                self.driver.log_noop(entry)
 
     def _note_rules(self) -> None:
         """Tell when an upgrade of the cluster is complete, as far as commands go."""
@@ -423,6 +441,7 @@ class ClusterNode:
         votes = len(status.configuration.voters) // 2 + 1
         details = {"node_id": self.node_id, "term": str(status.term), "votes": str(votes)}
         self.record("leader_elected", details)
+        self._keep_secret(may_log=True)
         if self.administrator is not None:
             self.administrator.look()
         if self._promotion is not None:

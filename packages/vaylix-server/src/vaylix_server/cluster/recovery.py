@@ -62,6 +62,7 @@ def recover(
             group.follow(alone),
             group_id=f"{group.group_name[:200]}-{secrets.token_hex(8)}",
             secret=secrets.token_bytes(SECRET_BYTES),
+            is_secret_logged=False,
             members=(GroupMember(own.node_id, own.advertise_addr, own.directory_id),),
             awaited=(),
         )

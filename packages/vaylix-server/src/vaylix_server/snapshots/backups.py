@@ -9,6 +9,7 @@ megabytes holds the interpreter for a part of that time.)
 from __future__ import annotations
 
 import asyncio
+from contextlib import closing
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
@@ -202,7 +203,16 @@ class SlowCommands:
         machine, now_ms = self._machine, self._write_path.read_time_ms()
         header = BackupHeader(created_at_ms=self._wall_ms(), source_sequence=machine.last_applied)
         writer = DocumentWriter(header)
-        return writer, backup_pieces(writer, SortedWalk(machine.keyspace.begin_walk(), now_ms))
+        pieces = backup_pieces(writer, SortedWalk(machine.keyspace.begin_walk(), now_ms))
+        return writer, self._while_current(pieces, machine.last_applied)
+
+    def _while_current(
+        self, pieces: Generator[bytes, None, None], index: int
+    ) -> Generator[bytes, None, None]:
+        with closing(pieces):
+            for piece in pieces:
+                self._walk.check(index)
+                yield piece
 
     async def verify(self, command: vtp.Command, username: str) -> Reply:
         """Report on a dump."""

@@ -28,6 +28,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, TypeVar
 
 from vaylix_server.snapshots.disk_watch import DiskWatch
+from vaylix_server.snapshots.walk_lock import StateReplacedError
 from vaylix_server.state.sections import StateSnapshot
 from vaylix_storage.errors import LogPoisonedError, StorageError
 
@@ -154,7 +155,7 @@ class Snapshotter:
 
     def _is_due(self) -> bool:
         """Say whether time or the length of the log ask for a snapshot."""
-        if self._write_path.failure is not None or self._machine.last_applied == self._last_index:
+        if self._write_path.failure is not None or self._machine.last_applied <= self._last_index:
             return False
         interval = self._settings.snapshot_interval_seconds
         if interval is not None and self._loop.time() - self._begun_at >= interval:
@@ -192,6 +193,9 @@ class Snapshotter:
             if not await self._take():
                 self._waiting = waiting + self._waiting
                 waiting = []
+        except StateReplacedError as error:
+            # The node is healthy: it has a newer snapshot than this one.
+            failure = error
         except Exception as error:  # noqa: BLE001 - passed on to those who wait.
             failure = error
             self._retry_at = self._loop.time() + RETRY_SECONDS
@@ -244,12 +248,16 @@ class Snapshotter:
             # Asked only now: nothing comes between this question and the walk.
             if self._machine.keyspace.is_being_restored:
                 return False
-            if self._machine.last_applied == self._last_index:
+            if self._machine.last_applied <= self._last_index:
                 return True
             state = StateSnapshot(self._machine, created_at_ms=self._wall_ms())
             try:
                 writer = await self._in_thread(lambda: self._snapshots.create(state.meta))
                 await self._write(state, writer)
+            except StorageError:
+                # The storage refuses a snapshot that an installed one has overtaken.
+                self._walk.check(state.meta.index)
+                raise
             finally:
                 state.close()
         self.last_duration_ms = round((self._loop.time() - started) * 1000)
@@ -268,6 +276,7 @@ class Snapshotter:
                 name, plain, count = piece
                 if writing is not None:
                     await writing
+                self._walk.check(state.meta.index)
                 writing = self._in_thread(_add(writer, name, plain, count, is_new=name != section))
                 section = name
                 # Requests that came meanwhile have their turn before the next piece.

@@ -6,18 +6,30 @@ import asyncio
 from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
+from vaylix_protocol import ErrorCode
 from vaylix_server.snapshots.gc_tuning import CollectorPause
+from vaylix_storage.errors import StorageError
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
 
-__all__ = ["WalkGuard"]
+    from vaylix_storage.backend import Storage
+
+__all__ = ["StateReplacedError", "WalkGuard"]
+
+
+class StateReplacedError(StorageError):
+    """A snapshot of the leader has ended a walk. Clients know this code as one to retry."""
+
+    code = ErrorCode.SRV_037.code
+    name = ErrorCode.SRV_037.title
 
 
 class WalkGuard:
     """Shared by snapshots, backups and restores; for the loop's thread."""
 
-    def __init__(self) -> None:
+    def __init__(self, storage: Storage) -> None:
+        self._snapshots = storage.snapshots
         self._lock = asyncio.Lock()
         self._pause = CollectorPause()
 
@@ -27,6 +39,18 @@ class WalkGuard:
         async with self._lock:
             with self._pause:
                 yield
+
+    def check(self, index: int) -> None:
+        """End the walk over the state of this entry if a leader has replaced that state.
+
+        It would keep all old keys in memory beside the new ones. This node takes no snapshot during
+        another walk, so a later one was installed.
+        """
+        current = self._snapshots.current
+        if current is not None and current.index > index:
+            raise StateReplacedError(
+                "this follower has replaced its data with a snapshot of the leader; try again"
+            )
 
     @asynccontextmanager
     async def quietly(self) -> AsyncIterator[None]:

@@ -133,8 +133,10 @@ class StateMachine:
             self.access.apply(decode_access_commands(batch.payload))
         elif batch.kind == BatchKind.SEMANTICS:
             self.adopt_semantics(int.from_bytes(batch.payload, "big"))
+        elif batch.kind == BatchKind.NOOP and batch.payload:
+            self.access.group_secret = batch.payload
         else:
-            # No-op and configuration entries belong to replication and change no part.
+            # Other no-ops and configuration entries belong to replication and change no part.
             is_known = batch.kind in (BatchKind.NOOP, BatchKind.CONFIGURATION)
             assert is_known, f"no entry has the kind {batch.kind} here"
         self.advance(batch)
