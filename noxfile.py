@@ -324,16 +324,18 @@ def long(session: nox.Session) -> None:
 
 @nox.session(default=False)
 def newest(session: nox.Session) -> None:
-    """Run the tests of client and server, where it matters most, with the newest Python here."""
+    """Test client and store with each newer Python here, and the server with the newest."""
+    stores = map(str, sorted(ROOT.glob("packages/vaylix-storage/tests/test_store*.py")))
+    libraries, server = ["packages/vaylix-client/tests", *stores], ["packages/vaylix-server/tests"]
     for version in ("3.14", "3.13", "3.12"):
         find = ("uv", "python", "find", "--no-python-downloads", version)
         found = session.run(*find, external=True, silent=True, log=False, success_codes=[0, 2])
-        if found and Path(found.strip()).is_file():
-            break
-    else:
-        session.skip("there is no newer Python than 3.11")
-    _sync(session, "test", python=found.strip())
-    _test(session, "-m", "not long", "packages/vaylix-client/tests", "packages/vaylix-server/tests")
+        if not found or not Path(found.strip()).is_file():
+            session.warn(f"there is no Python {version}")
+            continue
+        _sync(session, "test", python=found.strip())
+        _test(session, "-m", "not long", *libraries, *server)
+        server = []
 
 
 @nox.session(default=False)

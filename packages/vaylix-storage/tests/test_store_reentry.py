@@ -205,3 +205,23 @@ def test_a_handler_does_not_wait_for_a_snapshot_that_waits_for_it() -> None:
     assert not thread.is_alive()
     assert len(errors) == 1
     assert store.get(b"k") == b"v"
+
+
+def test_a_signal_that_ends_a_read_leaves_the_store_unlocked(tmp_path):
+    # Not SIGALRM, with which pytest ends a test that hangs.
+    before = signal.signal(signal.SIGVTALRM, signal.default_int_handler)
+
+    def read_for_ever(store):
+        signal.setitimer(signal.ITIMER_VIRTUAL, 0.001)
+        while True:
+            store.get(b"k")
+
+    try:
+        with Store.open(tmp_path / "store") as store:
+            store.set(b"k", b"v")
+            for _ in range(100):
+                with pytest.raises(KeyboardInterrupt):
+                    read_for_ever(store)
+                assert store.get(b"k") == b"v"
+    finally:
+        signal.signal(signal.SIGVTALRM, before)

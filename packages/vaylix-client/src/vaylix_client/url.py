@@ -12,6 +12,7 @@ of a URL before its query, and neither does the text of an exception from `urlli
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 from urllib.parse import parse_qsl, unquote, urlsplit
@@ -28,6 +29,7 @@ DEFAULT_PORT = 9173
 _OUTPUTS = ("plain", "table", "json")
 _FILES = ("ca_cert", "client_cert", "client_key")
 _ENCODE = "percent-encode special characters of user and password, such as %2F for / and %23 for #"
+_HOSTS = re.compile(r"[^/?#]*//(?:[^/?#]*@)?([^/?#]*)")
 # Around a URL that was saved in a file.
 _AROUND = "\ufeff\t\r\n"
 
@@ -59,7 +61,8 @@ def parse_url(text: str) -> ConnectionUrl:
     switch that is neither true nor false.
     """
     try:
-        parts = urlsplit(text.strip(_AROUND))
+        first_url, others = _separate_hosts(text.strip(_AROUND))
+        parts = urlsplit(first_url)
         query = parse_qsl(parts.query, keep_blank_values=True, errors="strict")
         if not parts.scheme:
             raise url_error("invalid URL: relative URL without a base")
@@ -68,7 +71,7 @@ def parse_url(text: str) -> ConnectionUrl:
         is_local = parts.scheme == "vaylix+unix"
         if _is_cut_short(parts, query):
             raise url_error(f"invalid URL: {_ENCODE}")
-        parts, other_hosts = _separate_hosts(parts)
+        other_hosts = tuple(map(_address_of, others))
         host, port = parts.hostname, parts.port
         user = _decoded(parts.username)
         password = _decoded(parts.password)
@@ -98,18 +101,21 @@ def parse_url(text: str) -> ConnectionUrl:
     )
 
 
-def _separate_hosts(parts: SplitResult) -> tuple[SplitResult, tuple[tuple[str, int], ...]]:
-    """Return the URL of the first host, and the others; ValueError for what is no host."""
-    login, at, hosts = parts.netloc.rpartition("@")
-    first, *others = hosts.split(",")
-    found = []
-    for other in others:
-        place = urlsplit(f"//{other}")
-        if not place.hostname or place.netloc != other:
-            raise ValueError("an empty host")
-        port = DEFAULT_PORT if place.port is None else place.port
-        found.append((_without_encoded_zone(place.hostname), port))
-    return parts._replace(netloc=f"{login}{at}{first}"), tuple(found)
+def _separate_hosts(text: str) -> tuple[str, list[str]]:
+    """Return the URL of the first host, and the others; `urlsplit` may refuse a list with IPv6."""
+    found = _HOSTS.match(text)
+    if found is None:
+        return text, []
+    first, *others = found[1].split(",")
+    return text[: found.start(1)] + first + text[found.end() :], others
+
+
+def _address_of(text: str) -> tuple[str, int]:
+    """Return host and port; ValueError for what is no host."""
+    place = urlsplit(f"//{text}")
+    if not place.hostname:
+        raise ValueError("an empty host")
+    return _without_encoded_zone(place.hostname), DEFAULT_PORT if place.port is None else place.port
 
 
 def _is_cut_short(parts: SplitResult, query: list[tuple[str, str]]) -> bool:

@@ -7,13 +7,17 @@ which a job runner ends a job that takes too long. So no step takes or frees a p
 2. A thread that is done sets `is_over`, a single assignment, which nothing can interrupt.
 3. Everything else only looks at the line, and can be repeated.
 
-`threading.Semaphore` does neither this, nor does it keep the order of the line.
+`threading.Semaphore` does neither this, nor does it keep the order of the line. There is no lock
+either: in Python 3.14 an interrupt can leave that of a `with` statement locked (CPython gh-148874).
+Each change of the line is one atomic operation of a dict.
 """
 
 from __future__ import annotations
 
 import threading
 import time
+from contextlib import suppress
+from queue import Empty, SimpleQueue
 
 __all__ = ["Places", "Turn"]
 
@@ -29,8 +33,8 @@ class Turn:
     def __init__(self) -> None:
         self.is_over = False
         self.thread_id = threading.get_ident()
-        # Locked until the turn may have a place.
-        self.bell = threading.Lock()
+        # Gets an item when the turn may have a place.
+        self.bell: SimpleQueue[None] = SimpleQueue()
 
 
 class Places:
@@ -39,37 +43,35 @@ class Places:
     def __init__(self, count: int) -> None:
         assert count >= 1
         self._count = count
-        self._lock = threading.Lock()
-        self._line: list[Turn] = []
+        self._line: dict[Turn, None] = {}
 
     def take(self, turn: Turn, seconds: float | None) -> bool:
         """Join the line; wait for at most `seconds`, and return whether there was a place."""
-        with self._lock:
-            self._line.append(turn)
+        self._line[turn] = None
         deadline = None if seconds is None else time.monotonic() + seconds
-        while not self._has_place(turn):
+        while turn not in self._holders():
             left = _LOOK_SECONDS if deadline is None else deadline - time.monotonic()
             if left <= 0:
                 return False
-            turn.bell.acquire(timeout=min(left, _LOOK_SECONDS))
+            with suppress(Empty):
+                turn.bell.get(timeout=min(left, _LOOK_SECONDS))
         return True
 
     def wake(self) -> None:
         """Wake the threads that now have a place."""
-        with self._lock:
-            for turn in self._holders():
-                if turn.bell.locked():
-                    turn.bell.release()
+        for turn in self._holders():
+            if turn.bell.empty():
+                turn.bell.put(None)
 
     def after_fork(self) -> None:
-        """Forget the threads that exist in the parent only, one of which may have the lock."""
-        self._lock = threading.Lock()
-        self._line = [turn for turn in self._line if turn.thread_id == threading.get_ident()]
-
-    def _has_place(self, turn: Turn) -> bool:
-        with self._lock:
-            return turn in self._holders()
+        """Forget the threads that exist in the parent only."""
+        self._line = {turn: None for turn in self._line if turn.thread_id == threading.get_ident()}
 
     def _holders(self) -> list[Turn]:
-        self._line = [turn for turn in self._line if not turn.is_over]
-        return self._line[: self._count]
+        waiting = []
+        for turn in self._line.copy():
+            if turn.is_over:
+                self._line.pop(turn, None)
+            else:
+                waiting.append(turn)
+        return waiting[: self._count]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 from collections import deque
 from contextlib import contextmanager
 from typing import TYPE_CHECKING, Self, TypeVar
@@ -45,7 +44,7 @@ class Pool(BlockingCommands):
             raise configuration_error("size_max must be at least 1")
         self._settings = resolve(url, options)
         self._places = Places(size_max)
-        self._lock = threading.Lock()
+        # Without a lock, for the reason that `_places` gives.
         self._idle: deque[Client] = deque()
         self._is_closed = False
         watch_forks(self)
@@ -63,16 +62,12 @@ class Pool(BlockingCommands):
 
     def close(self) -> None:
         """Close idle connections now and the ones that are lent when they come back."""
-        with self._lock:
-            self._is_closed = True
-            clients = list(self._idle)
-            self._idle.clear()
-        for client in clients:
+        self._is_closed = True
+        while (client := self._pop_idle()) is not None:
             client.close()
 
     def after_fork(self) -> None:
         """Forget what other threads of the parent have borrowed. Called in a child process."""
-        self._lock = threading.Lock()
         self._places.after_fork()
 
     @contextmanager
@@ -118,19 +113,23 @@ class Pool(BlockingCommands):
         if not self._places.take(turn, seconds):
             assert seconds is not None
             raise Cause.timeout(seconds).not_sent()
-        with self._lock:
-            if self._is_closed:
-                raise Cause.io_error("this pool is closed").not_sent()
+        if self._is_closed:
+            raise Cause.io_error("this pool is closed").not_sent()
+        return self._pop_idle() or Client(self._settings)
+
+    def _pop_idle(self) -> Client | None:
+        try:
             # The one that was used last is the one most likely to be alive.
-            return self._idle.pop() if self._idle else Client(self._settings)
+            return self._idle.pop()
+        except IndexError:
+            return None
 
     def _give_back(self, client: Client) -> None:
-        with self._lock:
-            # The next borrower must not get another identity, nor a client that is closed.
-            is_kept = (
-                not self._is_closed and not client.is_closed and client.has_configured_identity
-            )
-            if is_kept:
-                self._idle.append(client)
-        if not is_kept:
+        # The next borrower must not get another identity, nor a client that is closed.
+        if client.is_closed or not client.has_configured_identity:
             client.close()
+            return
+        self._idle.append(client)
+        # Asked only now: another thread may be closing the pool.
+        if self._is_closed:
+            self.close()

@@ -7,7 +7,7 @@ walk over the keyspace can be open, so a second lock is held during all of it, a
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final, TypeVar, cast
 
 from vaylix_storage.format._snapshot_format import SnapshotMeta
 from vaylix_storage.keyspace._keyspace_snapshot import KeyspaceDump
@@ -24,9 +24,8 @@ from vaylix_storage.store._lock import CallLock
 from vaylix_storage.store._state import KEYSPACE_SECTION, MARKER, STORE_SECTION
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
     from pathlib import Path
-    from threading import RLock
 
     from vaylix_storage._vfs import Vfs
     from vaylix_storage.snapshot._snapshot import SnapshotWriter
@@ -35,6 +34,7 @@ if TYPE_CHECKING:
 __all__ = ["Copies"]
 
 _RESTORE_ID_BYTES: Final = 16
+_T = TypeVar("_T")
 
 
 class Copies:
@@ -46,36 +46,43 @@ class Copies:
         self._vfs = vfs
         self._walk_lock = CallLock()
 
-    def walk(self) -> RLock:
-        """Return the lock of walks for a `with` statement; without the other one."""
+    def walk(self, work: Callable[[], _T]) -> _T:
+        """Call `work` with the lock of walks, and without the other one."""
         # Its owner may be waiting for the other one.
         self._lock.check()
-        return self._walk_lock.checked()
+        return self._walk_lock.run(work)
 
     def snapshot(self) -> SnapshotMeta:
         """Write a snapshot and apply the retention policy, unless the last one is current."""
+        return self.walk(self._snapshot)
+
+    def _snapshot(self) -> SnapshotMeta:
+        begun = self._lock.run(self._begin_snapshot)
+        if isinstance(begun, SnapshotMeta):
+            return begun
+        writer, dump = begun
+        try:
+            self._write_snapshot(writer, dump)
+        except BaseException:
+            writer.abandon()
+            raise
+        return writer.meta
+
+    def _begin_snapshot(self) -> SnapshotMeta | tuple[SnapshotWriter, KeyspaceDump]:
+        """Begin a snapshot, or return the last one if that is current."""
         core = self._core
-        with self.walk():
-            with self._lock.checked():
-                core.check_usable()
-                current = core.engine.manifest.current
-                is_current = current is not None and current.meta.index == core.last_index
-                if current is not None and is_current:
-                    if current.key_id == core.engine.keyring.active_key_id:
-                        return current.meta
-                    # Each index has one snapshot; the one under the new key needs another.
-                    core.append_marker()
-                meta = SnapshotMeta(core.last_index, 0, core.entry_ms, core.read_clock())
-                writer = core.engine.create_snapshot(meta)
-                # It has no owner: this thread has the lock of walks.
-                core.keyspace.abandon_walk()
-                dump = KeyspaceDump(core.keyspace.begin_walk())
-            try:
-                self._write_snapshot(writer, dump)
-            except BaseException:
-                writer.abandon()
-                raise
-            return meta
+        core.check_usable()
+        current = core.engine.manifest.current
+        if current is not None and current.meta.index == core.last_index:
+            if current.key_id == core.engine.keyring.active_key_id:
+                return current.meta
+            # Each index has one snapshot; the one under the new key needs another.
+            core.append_marker()
+        meta = SnapshotMeta(core.last_index, 0, core.entry_ms, core.read_clock())
+        writer = core.engine.create_snapshot(meta)
+        # It has no owner: this thread has the lock of walks.
+        core.keyspace.abandon_walk()
+        return writer, KeyspaceDump(core.keyspace.begin_walk())
 
     def _write_snapshot(self, writer: SnapshotWriter, dump: KeyspaceDump) -> None:
         """Write and commit a snapshot; takes the lock for each step."""
@@ -83,55 +90,55 @@ class Copies:
             writer.begin_section(STORE_SECTION)
             writer.add(MARKER, 1)
             writer.begin_section(KEYSPACE_SECTION)
-            while True:
-                with self._lock.checked():
-                    chunk = dump.next_chunk()
-                if chunk is None:
-                    break
+            while (chunk := self._lock.run(dump.next_chunk)) is not None:
                 writer.add(*chunk)
         finally:
-            with self._lock.checked():
-                dump.close()
+            self._lock.run(dump.close)
         info = writer.finish()
-        with self._lock.checked():
+
+        def commit() -> None:
             self._core.engine.commit_snapshot(info)
             self._core.engine.apply_retention(None, self._core.read_clock())
 
+        self._lock.run(commit)
+
     def backup(self, path: Path) -> None:
         """Write all live keys to a JSON document, and its sidecar."""
-        core = self._core
-        check_backup_path(path, core.engine.directory.path, self._vfs)
+        check_backup_path(path, self._core.engine.directory.path, self._vfs)
+        self.walk(lambda: self._backup(path))
+
+    def _backup(self, path: Path) -> None:
         directory = BackupDirectory(path.parent.absolute(), vfs=self._vfs)
-        with self.walk():
-            with self._lock.checked():
-                core.check_usable()
-                now_ms = core.read_time()
-                header = BackupHeader(created_at_ms=now_ms, source_sequence=core.last_index)
-                core.keyspace.abandon_walk()
-                walk = SortedWalk(core.keyspace.begin_walk(), now_ms)
-            writer = DocumentWriter(header, core.engine.directory.identity.node_id)
-            try:
-                directory.write(path.name, writer, self._step_by_step(writer, walk))
-            finally:
-                with self._lock.checked():
-                    walk.close()
+        writer, walk = self._lock.run(self._begin_backup)
+        try:
+            directory.write(path.name, writer, self._step_by_step(writer, walk))
+        finally:
+            self._lock.run(walk.close)
+
+    def _begin_backup(self) -> tuple[DocumentWriter, SortedWalk]:
+        core = self._core
+        core.check_usable()
+        now_ms = core.read_time()
+        header = BackupHeader(created_at_ms=now_ms, source_sequence=core.last_index)
+        writer = DocumentWriter(header, core.engine.directory.identity.node_id)
+        core.keyspace.abandon_walk()
+        return writer, SortedWalk(core.keyspace.begin_walk(), now_ms)
 
     def restore(self, path: Path) -> int:
         """Replace all keys by those of a document that are still alive; return how many."""
         directory = BackupDirectory(path.parent.absolute(), vfs=self._vfs)
         document = directory.read_checked(path.name)
-        with self._lock.checked():
+
+        def replace_all() -> int:
             now_ms = self._core.write_time()
             restore_id = os.urandom(_RESTORE_ID_BYTES)
             parts = list(restore_batches(document, now_ms=now_ms, restore_id=restore_id))
             return cast("int", self._core.log_and_apply(parts, now_ms)[-1])
 
+        return self._lock.run(replace_all)
+
     def _step_by_step(self, writer: DocumentWriter, walk: SortedWalk) -> Iterator[bytes]:
         """Return the pieces of a backup, taking the lock for each."""
         pieces = backup_pieces(writer, walk)
-        while True:
-            with self._lock.checked():
-                piece = next(pieces, None)
-            if piece is None:
-                return
+        while (piece := self._lock.run(lambda: next(pieces, None))) is not None:
             yield piece

@@ -12,14 +12,20 @@ from __future__ import annotations
 
 import os
 from threading import RLock
+from typing import TYPE_CHECKING, TypeVar
 
 from vaylix_storage.errors import ForeignProcessError, StorageBusyError
 
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
 __all__ = ["CallLock"]
+
+_T = TypeVar("_T")
 
 
 class CallLock:
-    """A lock for `with lock.checked():`, in the process that made it."""
+    """A lock for `lock.run(work)`, in the process that made it."""
 
     __slots__ = ("_lock", "_process_id")
 
@@ -32,16 +38,19 @@ class CallLock:
         """Whether this is a child of the process that made the lock."""
         return os.getpid() != self._process_id
 
-    def checked(self) -> RLock:
-        """Return the lock for a `with` statement. Raises what `check` raises.
-
-        It is taken by the statement itself: a method that took it and was interrupted just then
-        would never give it back.
-        """
+    def run(self, work: Callable[[], _T]) -> _T:
+        """Call `work` with the lock held. Raises what `check` raises."""
         # The same as `check`, spelled out: this is on the way of every read.
         if os.getpid() != self._process_id or self._lock._is_owned():  # type: ignore[attr-defined] # noqa: SLF001 - as below
             self.check()
-        return self._lock
+        try:
+            with self._lock:
+                return work()
+        except BaseException:
+            # In Python 3.14 an interrupt can come between taking it and the block (gh-148874).
+            if self._lock._is_owned():  # type: ignore[attr-defined] # noqa: SLF001 - as below
+                self._lock.release()
+            raise
 
     def check(self) -> None:
         """Raise StorageBusyError if this thread holds the lock, ForeignProcessError in a child."""

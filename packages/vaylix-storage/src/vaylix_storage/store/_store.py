@@ -23,7 +23,7 @@ from vaylix_storage.commands import (
 )
 from vaylix_storage.directory._engine import Engine
 from vaylix_storage.keys._key_providers import FileKeyProvider
-from vaylix_storage.keyspace._results import Answer, CommandFailure, ExecResult, Result
+from vaylix_storage.keyspace._results import Answer, CommandFailure, ExecResult, Result, ScanPage
 from vaylix_storage.log._options import SEGMENT_BYTES_MAX_DEFAULT, SyncPolicy
 from vaylix_storage.offline.pitr import Point, RestoreOptions, restore
 from vaylix_storage.store._arguments import (
@@ -126,36 +126,35 @@ class Store:
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a key, or None."""
         check_bytes(key)
-        with self._lock.checked():
-            return self._core.keyspace.get(key, self._core.read_time())
+        return self._lock.run(lambda: self._core.keyspace.get(key, self._core.read_time()))
 
     def get_many(self, *keys: bytes) -> list[bytes | None]:
         """Return the values of several keys at one moment."""
         check_bytes(*keys)
-        with self._lock.checked():
-            return list(self._core.keyspace.mget(keys, self._core.read_time()))
+        return self._lock.run(lambda: list(self._core.keyspace.mget(keys, self._core.read_time())))
 
     def exists(self, key: bytes) -> bool:
         """Tell whether a key exists."""
         check_bytes(key)
-        with self._lock.checked():
-            return self._core.keyspace.exists(key, self._core.read_time())
+        return self._lock.run(lambda: self._core.keyspace.exists(key, self._core.read_time()))
 
     def version(self, key: bytes) -> int:
         """Return how often a key was written since it came to be; 0 if there is none."""
         check_bytes(key)
-        with self._lock.checked():
-            return self._core.keyspace.version(key, self._core.read_time())
+        return self._lock.run(lambda: self._core.keyspace.version(key, self._core.read_time()))
 
     def ttl(self, key: bytes) -> int | None:
         """Return how many ms a key has left; None if it stays, or is not there."""
         check_bytes(key)
-        with self._lock.checked():
+
+        def left_ms() -> int | None:
             now_ms = self._core.read_time()
             entry = self._core.keyspace.table.find(key, now_ms)
             return (
                 entry.expires_at_ms - now_ms if entry is not None and entry.expires_at_ms else None
             )
+
+        return self._lock.run(left_ms)
 
     def scan(
         self, pattern: bytes | None = None, count: int = _SCAN_COUNT_DEFAULT
@@ -173,8 +172,7 @@ class Store:
 
     def __len__(self) -> int:
         """Return the number of keys, without a scan."""
-        with self._lock.checked():
-            return self._core.keyspace.key_count(self._core.read_time())
+        return self._lock.run(lambda: self._core.keyspace.key_count(self._core.read_time()))
 
     def __contains__(self, key: bytes) -> bool:
         return self.exists(key)
@@ -330,9 +328,8 @@ class Store:
     @property
     def sequence(self) -> int:
         """Number of the last entry of the log, to name this moment for `restore_to_point`."""
-        with self._lock.checked():
-            self._core.check_not_closed()
-            return self._core.last_index
+        self._check_open()
+        return self._lock.run(lambda: self._core.last_index)
 
     @property
     def recovery(self) -> RecoveryReport:
@@ -347,8 +344,7 @@ class Store:
         if self._lock.is_inherited:
             self._core.engine.abandon()
             return
-        with self._copies.walk(), self._lock.checked():
-            self._core.close()
+        self._copies.walk(lambda: self._lock.run(self._core.close))
 
     def __enter__(self) -> Self:
         self._check_open()
@@ -364,9 +360,12 @@ class Store:
 
     def _scan(self, pattern: bytes | None, count: int) -> Iterator[bytes]:
         cursor = 0
+
+        def next_page() -> ScanPage:
+            return self._core.keyspace.scan(cursor, pattern, count, self._core.read_time())
+
         while True:
-            with self._lock.checked():
-                page = self._core.keyspace.scan(cursor, pattern, count, self._core.read_time())
+            page = self._lock.run(next_page)
             yield from page.keys
             cursor = page.cursor
             if cursor == 0:
@@ -378,13 +377,13 @@ class Store:
 
     def _check_open(self) -> None:
         """Raise what a call would raise here and now."""
-        with self._lock.checked():
-            self._core.check_not_closed()
+        self._lock.run(self._core.check_not_closed)
 
     def _write(self, command: Command) -> Result:
         """Log and apply one command."""
-        with self._lock.checked():
-            (result,) = self._core.log_and_apply([[command]], self._core.write_time())
+        (result,) = self._lock.run(
+            lambda: self._core.log_and_apply([[command]], self._core.write_time())
+        )
         if isinstance(result, CommandFailure):
             raise failure_of(result)
         return result
