@@ -238,6 +238,25 @@ async def test_what_came_before_the_end_is_answered(files: Files) -> None:
         assert connection.receive_data(await asyncio.to_thread(talk, running.address))
 
 
+async def test_bytes_behind_the_end_of_tls_end_that_connection_alone(files):
+    async with serve(files.settings()) as running:
+        reader, writer = await asyncio.open_connection(*running.address)
+        incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
+        client = files.client().wrap_bio(incoming, outgoing, server_hostname="127.0.0.1")
+        while True:
+            with suppress(ssl.SSLWantReadError):
+                client.do_handshake()
+                break
+            writer.write(outgoing.read())
+            incoming.write(await reader.read(65_536))
+        with suppress(ssl.SSLWantReadError):
+            client.unwrap()
+        writer.write(outgoing.read() + b"more")
+        await reader.read()
+        writer.close()
+        assert await (await running.connect()).ask(Set(b"k", b"v")) == Ok()
+
+
 async def test_a_broken_record_ends_that_connection_alone(files: Files) -> None:
     def talk(address: tuple[str, int]) -> None:
         connection = Connection(Role.CLIENT, ConnectionSettings())

@@ -40,6 +40,9 @@ class TlsStream:
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
+        # Used for each read, so without another lookup.
+        self._put_records, self._decrypt = self._incoming.write, self._tls.read
+        self._encrypt, self._take_records = self._tls.write, self._outgoing.read
         self._transport: asyncio.Transport | None = None
         self._sender: Sender | None = None
         self._is_established = False
@@ -59,14 +62,15 @@ class TlsStream:
 
     def data_received(self, data: bytes) -> None:
         """Decrypt all complete records, and pass their data on in one piece."""
-        incoming, tls = self._incoming, self._tls
-        incoming.write(data)
+        self._put_records(data)
         if not self._is_established and not self._shake_hands():
             return
         texts = []
         try:
-            while incoming.pending:
-                texts.append(tls.read(RECORD_BYTES_MAX))
+            texts.append(self._decrypt(RECORD_BYTES_MAX))
+            # An empty text is the end, behind which nothing is read any more.
+            while texts[-1] and self._incoming.pending:
+                texts.append(self._decrypt(RECORD_BYTES_MAX))
         except ssl.SSLWantReadError:
             # The last record is not complete, or was none with data.
             pass
@@ -111,7 +115,7 @@ class TlsStream:
         """Encrypt and send; replies that come after the end are dropped."""
         if self._is_mute:
             return
-        write = self._tls.write
+        write = self._encrypt
         sent = write(data)
         if sent < len(data):
             rest = memoryview(data)[sent:]
@@ -184,5 +188,6 @@ class TlsStream:
             self._transport.close()
 
     def _flush(self) -> None:
-        if self._outgoing.pending and self._sender is not None:
-            self._sender.send(self._outgoing.read())
+        records = self._take_records()
+        if records and self._sender is not None:
+            self._sender.send(records)
