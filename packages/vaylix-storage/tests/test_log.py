@@ -7,6 +7,7 @@ import os
 import shutil
 import tracemalloc
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -16,6 +17,7 @@ from vaylix_storage import (
     ENTRY_BYTES_MAX,
     Batch,
     BatchKind,
+    Engine,
     HardState,
     Log,
     LogOptions,
@@ -230,6 +232,15 @@ def test_an_append_says_beforehand_whether_it_will_end_a_segment() -> None:
         ended.append(log.segment_count > count)
     assert foretold == ended
     assert ended.count(True) == 4
+
+
+def test_one_append_reserves_space_for_those_that_follow(tmp_path) -> None:
+    with closing(Engine.open(tmp_path / "data", now_ms=0)) as engine:
+        slow_count = 0
+        for index in range(1, 500):
+            slow_count += not engine.log.appends_at_once
+            engine.log.append([make_batch(index, payload=bytes(10_000))])
+    assert slow_count <= 1
 
 
 def test_segments_without_entries_are_removed() -> None:

@@ -51,6 +51,10 @@ class RunPath:
         """Take a run of at least one command; its owner is called back with the outcome."""
         raise NotImplementedError
 
+    def submit_lone(self, run: Run) -> None:
+        """Do the same for an owner that may be called back before this returns."""
+        self.submit(run)
+
     def when_room(self, callback: Callable[[], None]) -> None:
         """Call back once there is room again."""
         raise NotImplementedError

@@ -90,6 +90,9 @@ class WritePath(RunPath):
         # Who was answered without a batch since one was last begun in its turn.
         self._reader: RunOwner | None = None
         self._are_several_readers = False
+        # Who had the last batch of a standalone server to itself.
+        self._only_writer: RunOwner | None = None
+        self._is_alone = persister.is_alone
         self._submitted_count = 0
         self._finished_count = 0
         # In the order of the counts: how many runs must have been finished, and who waits for it.
@@ -165,6 +168,15 @@ class WritePath(RunPath):
         ):
             # No session is called back before this returns, since one is submitting.
             self._begin(may_hold_loop=False, may_call_back=False)
+
+    def submit_lone(self, run: Run) -> None:
+        """Begin the batch of the only writer now: nothing would join it in this turn."""
+        if self._turn_scheduled or run.owner is not self._only_writer or self._gatherer.runs:
+            self.submit(run)
+            return
+        self._gatherer.add(run)
+        self._submitted_count += 1
+        self._turn()
 
     def when_applied(self, callback: Callable[[], None]) -> None:
         """Call back, later, once all that was submitted so far is applied or has failed."""
@@ -333,10 +345,12 @@ class WritePath(RunPath):
         if batch is None:
             self._begin_reads(proposal)
             return
+        runs = proposal.runs
+        self._only_writer = runs[0].owner if len(runs) == 1 and self._is_alone else None
         self._in_flight.append(proposal)
         self._persister.begin(
             batch,
-            may_hold_loop=may_hold_loop and self._waits_alone(proposal.runs),
+            may_hold_loop=may_hold_loop and self._waits_alone(runs),
             may_call_back=may_call_back,
         )
 

@@ -288,6 +288,8 @@ class Log:
             writer = self._chain.writer
             while not writer.reserve(len(body)) and self._room.remove_oldest(self._chain.sealed):
                 pass
+            # Else `appends_at_once` would stay false until the rest is used up.
+            writer.reserve_ahead(_AT_ONCE_BYTES)
             start = writer.position
             writer.append(body)
         except BaseException as error:

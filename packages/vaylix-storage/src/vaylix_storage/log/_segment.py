@@ -104,16 +104,26 @@ class SegmentWriter:
         frame_bytes = body_bytes + _FRAME_OVERHEAD_BYTES_MAX
         if offset + frame_bytes <= self._allocated_bytes or not self._can_allocate:
             return True
-        for size in (frame_bytes + PREALLOCATE_BYTES, frame_bytes):
-            try:
-                self._can_allocate = self._file.allocate(offset, size)
-            except OSError as error:
-                if error.errno not in NO_ROOM:
-                    raise
-            else:
-                self._allocated_bytes = offset + size
-                return size > frame_bytes
+        if self._allocate(frame_bytes + PREALLOCATE_BYTES):
+            return True
+        self._allocate(frame_bytes)
         return False
+
+    def reserve_ahead(self, size: int) -> None:
+        """Reserve more space if less than `size` is left, unless the disk is nearly full."""
+        if not self.has_reserved(size) and size < PREALLOCATE_BYTES:
+            self._allocate(PREALLOCATE_BYTES)
+
+    def _allocate(self, size: int) -> bool:
+        offset = self.position.offset
+        try:
+            self._can_allocate = self._file.allocate(offset, size)
+        except OSError as error:
+            if error.errno not in NO_ROOM:
+                raise
+            return False
+        self._allocated_bytes = offset + size
+        return True
 
     def sync(self) -> None:
         """Return when all frames are on the disk."""
