@@ -35,6 +35,7 @@ from vaylix_protocol import (
 )
 from vaylix_server import tls
 from vaylix_server.app import Server, compose
+from vaylix_server.connections.outbox import WAITING_MAX
 from vaylix_server.errors import StartupError
 from vaylix_server.event_log import EventLog
 from vaylix_server.settings import Settings
@@ -255,6 +256,18 @@ async def test_bytes_behind_the_end_of_tls_end_that_connection_alone(files):
         await reader.read()
         writer.close()
         assert await (await running.connect()).ask(Set(b"k", b"v")) == Ok()
+
+
+async def test_more_clients_than_may_wait_in_one_turn_get_their_own_replies(files):
+    async def talk(client, key):
+        for _ in range(3):
+            assert await client.ask_all([Set(key, key), Get(key)]) == [Ok(), Value(key)]
+            assert await client.ask(Get(key)) == Value(key)
+
+    async with serve(files.settings(disable_auth=True)) as running:
+        context = files.client()
+        clients = [await running.connect(context) for _ in range(2 * WAITING_MAX + 1)]
+        await asyncio.gather(*(talk(one, b"%d" % number) for number, one in enumerate(clients)))
 
 
 async def test_a_broken_record_ends_that_connection_alone(files: Files) -> None:

@@ -18,7 +18,7 @@ from vaylix_server.connections.listeners import Listeners
 from vaylix_server.connections.local_socket import open_local_socket
 from vaylix_server.connections.registry import SessionRegistry
 from vaylix_server.connections.session import Session
-from vaylix_server.connections.tls_stream import TlsStream
+from vaylix_server.connections.tls_stream import TlsInbox, TlsStream
 from vaylix_server.errors import ServerError, SettingsError, StartupError
 from vaylix_server.event_log import EventLog
 from vaylix_server.histograms import Histograms
@@ -67,6 +67,7 @@ class Server:
             metrics.histograms = Histograms()
         self._problems = Problems(log, metrics)
         self.registry = SessionRegistry(slots=settings.max_connections, metrics=metrics)
+        self._tls_inbox = TlsInbox(self.registry.outbox)
         self._certificates = Certificates(
             settings, problems=self._problems, metrics=metrics, log=log
         )
@@ -197,6 +198,8 @@ class Server:
 
         self._listener.stop_accepting()
         self._housekeeping.stop()
+        # What was received before the stop is answered.
+        self._tls_inbox.serve()
         self.registry.begin_stop()
         services.snapshotter.begin_stop()
         await services.run_path.drain()
@@ -262,8 +265,9 @@ class Server:
     def _make_session(self) -> asyncio.Protocol:
         session = Session(Caller(self.services), self.registry)
         context = self._certificates.context
+        protocol = session if context is None else TlsStream(context, session, self._tls_inbox)
         # Both have the interface, but not the base class.
-        return cast("asyncio.Protocol", session if context is None else TlsStream(context, session))
+        return cast("asyncio.Protocol", protocol)
 
     async def _take_final_snapshot(self, services: Services, patience_seconds: float) -> None:
         """Save the next start the replay. Acknowledged writes do not depend on it."""

@@ -8,32 +8,73 @@ from the socket is decrypted and handed over as a whole.
 
 from __future__ import annotations
 
+import asyncio
 import ssl
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, cast
 
 from vaylix_server.connections.flow_control import tune
+from vaylix_server.connections.outbox import WAITING_MAX, Outbox
 from vaylix_server.connections.sender import Sender
 
 if TYPE_CHECKING:
-    import asyncio
-
     from vaylix_server.connections.session import Session
 
-__all__ = ["TlsStream"]
+__all__ = ["TlsInbox", "TlsStream"]
 
 # Bytes that one TLS record can hold; OpenSSL reads and writes one at a time.
 RECORD_BYTES_MAX: Final = 16_384
 
 
+class TlsInbox:
+    """Decrypts the reads of a loop turn together, and then lets their sessions work.
+
+    OpenSSL and the sessions would else push each other out of the processor's caches, which costs a
+    tenth of the rate. A client that is served alone does not wait.
+    """
+
+    def __init__(self, outbox: Outbox) -> None:
+        self.outbox = outbox
+        self._waiting: list[TlsStream] = []
+        self._last_number = 0
+
+    def holds_back(self, stream: TlsStream, number: int) -> bool:
+        """Have a stream decrypt and deliver later; False if it is to do so now."""
+        if number == self._last_number:
+            return False
+        self._last_number = number
+        if not self._waiting:
+            asyncio.get_running_loop().call_soon(self.serve)
+        elif len(self._waiting) >= WAITING_MAX:
+            self.serve()
+        self._waiting.append(stream)
+        return True
+
+    def serve(self) -> None:
+        """Deliver all that waits."""
+        waiting, self._waiting = self._waiting, []
+        for stream in waiting:
+            stream.decrypt()
+        for stream in waiting:
+            try:
+                stream.deliver()
+            except Exception as error:  # noqa: BLE001 - as a transport does: it ends one connection.
+                stream.abort()
+                context = {"message": "a connection failed", "exception": error}
+                asyncio.get_running_loop().call_exception_handler(context)
+        self.outbox.send()
+
+
 class TlsStream:
     """One connection: the protocol of the socket, and the transport of the session.
 
-    It has no buffer of its own: a read is decrypted at once, except for an incomplete record, and
-    what the session writes goes to the socket's transport, which reports a slow client.
+    It keeps nothing beyond a turn of the loop, except for an incomplete record. What the session
+    writes goes to the socket's transport, which reports a slow client.
     """
 
-    def __init__(self, context: ssl.SSLContext, session: Session) -> None:
+    def __init__(self, context: ssl.SSLContext, session: Session, inbox: TlsInbox) -> None:
+        self._inbox = inbox
+        self._texts: list[bytes] = []
         self._session = session
         # The same, until another node takes the connection over.
         self._protocol = cast("asyncio.Protocol", session)
@@ -61,35 +102,53 @@ class TlsStream:
         self._protocol.connection_made(cast("asyncio.Transport", self))
 
     def data_received(self, data: bytes) -> None:
-        """Decrypt all complete records, and pass their data on in one piece."""
+        """Take records; their data reach the session in this turn of the loop."""
+        if self._is_at_end:
+            return
         self._put_records(data)
         if not self._is_established and not self._shake_hands():
             return
-        texts = []
+        if len(data) > RECORD_BYTES_MAX or not self._inbox.holds_back(self, self._session.number):
+            self.decrypt()
+            self.deliver()
+
+    def decrypt(self) -> None:
+        """Decrypt all complete records."""
+        if self._is_mute or self._is_at_end:
+            return
+        texts = self._texts
         try:
             texts.append(self._decrypt(RECORD_BYTES_MAX))
             # An empty text is the end, behind which nothing is read any more.
             while texts[-1] and self._incoming.pending:
                 texts.append(self._decrypt(RECORD_BYTES_MAX))
         except ssl.SSLWantReadError:
-            # The last record is not complete, or was none with data.
-            pass
+            # The last record is not complete, or has no data and may want an answer.
+            self.send_records()
         except ssl.SSLError as error:
+            texts.clear()
             self._fail(error)
-            return
-        if self._outgoing.pending:
-            self._flush()
-        if texts:
+
+    def deliver(self) -> None:
+        """Pass on what was decrypted, in one piece."""
+        texts, self._texts = self._texts, []
+        if texts and self._transport is not None:
             self._protocol.data_received(texts[0] if len(texts) == 1 else b"".join(texts))
             if not texts[-1]:
-                self.eof_received()
+                self._end_input()
 
     def eof_received(self) -> bool:
         """Let the session answer earlier requests. A client ends its side in TLS, then in TCP."""
-        if not self._is_at_end and self._is_established:
+        if self._is_established:
+            self.decrypt()
+            self.deliver()
+            self._end_input()
+        return self._is_established
+
+    def _end_input(self) -> None:
+        if not self._is_at_end:
             self._is_at_end = True
             self._protocol.eof_received()
-        return self._is_established
 
     def connection_lost(self, error: Exception | None) -> None:
         """End the session."""
@@ -121,7 +180,11 @@ class TlsStream:
             rest = memoryview(data)[sent:]
             while rest:
                 rest = rest[write(rest) :]
-        self._flush()
+        later = self._inbox.outbox.encrypted
+        if later is None:
+            self.send_records()
+        else:
+            later.append(self)
 
     def close(self) -> None:
         """Say that this is the end, and close once everything is sent."""
@@ -130,7 +193,7 @@ class TlsStream:
             # It would wait for the client to say the same.
             with suppress(ssl.SSLError):
                 self._tls.unwrap()
-            self._flush()
+            self.send_records()
         if self._transport is not None:
             self._transport.close()
 
@@ -166,18 +229,18 @@ class TlsStream:
         try:
             self._tls.do_handshake()
         except ssl.SSLWantReadError:
-            self._flush()
+            self.send_records()
             return False
         except ssl.SSLError as error:
             self._fail(error)
             return False
         self._is_established = True
-        self._flush()
+        self.send_records()
         return True
 
     def _fail(self, error: ssl.SSLError) -> None:
         """Send the alert that OpenSSL has prepared, and end the connection."""
-        self._flush()
+        self.send_records()
         self._is_mute = True
         reason = (error.reason or str(error)).replace("_", " ").lower()
         if isinstance(error, ssl.SSLCertVerificationError):
@@ -187,7 +250,8 @@ class TlsStream:
         if self._transport is not None:
             self._transport.close()
 
-    def _flush(self) -> None:
+    def send_records(self) -> None:
+        """Pass what OpenSSL has written to the socket."""
         records = self._take_records()
         if records and self._sender is not None:
             self._sender.send(records)
