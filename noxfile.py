@@ -382,7 +382,7 @@ def sanitized(session: nox.Session) -> None:
         "ASAN_OPTIONS": "detect_leaks=0",
     }
     session.run("python", "-c", _HAS_NATIVE, env=watched)
-    names = ("plain_requests", "pipelines", "failing_log", "quotas")
+    names = ("plain_requests", "pipelines", "failing_log", "quotas", "audit")
     places = (f"packages/vaylix-server/tests/test_{name}.py" for name in names)
     session.run("pytest", *(session.posargs or places), env=watched)
 

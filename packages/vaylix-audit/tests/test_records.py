@@ -3,25 +3,30 @@
 from __future__ import annotations
 
 import json
+from dataclasses import replace
 from pathlib import Path
 from uuid import UUID
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from vaylix_audit import (
     GENESIS_HASH,
     LINE_BYTES_MAX,
     AuditEvent,
+    AuditLog,
     AuditRecord,
     AuditStatus,
+    EventTemplate,
+    HmacSigner,
     decode_record,
     encode_record,
     hash_record,
 )
 from vaylix_audit._event import chain_event
 from vaylix_audit.errors import InvalidEventError, InvalidLineError
+from vaylix_audit.testing import MemoryFileSystem
 
 DATA = Path(__file__).parent / "data" / "audit"
 U64_MAX = 2**64 - 1
@@ -226,3 +231,34 @@ def test_of_two_equal_details_the_last_counts_and_unknown_fields_do_not() -> Non
 def test_garbage_is_refused_and_nothing_else(line: bytes) -> None:
     with pytest.raises(InvalidLineError):
         decode_record(line)
+
+
+def open_log(disk):
+    return AuditLog.open(Path("/audit.log"), signer=HmacSigner(bytes(32)), file_system=disk)
+
+
+@given(st.lists(events, max_size=3))
+@example([replace(FAILED_LOGIN, username=f'","latency_ms":{U64_MAX}', details={"request_id": ""})])
+def test_templates_give_the_same_lines_as_events(given_events):
+    disks = MemoryFileSystem(), MemoryFileSystem()
+    with open_log(disks[0]) as plain, open_log(disks[1]) as quick:
+        plain.append(given_events)
+        quick.append_occurrences(
+            [
+                (EventTemplate(e), e.timestamp_ms, e.request_id.bytes, e.latency_ms)
+                for e in given_events
+            ]
+        )
+        assert quick.head == plain.head
+    assert disks[0].content(plain.path) == disks[1].content(plain.path)
+
+
+@pytest.mark.parametrize(
+    "values", [(-1, bytes(16), 0), (0, bytes(16), U64_MAX + 1), (0.5, bytes(16), 0), (0, b"", 0)]
+)
+def test_an_occurrence_that_would_be_no_record_is_refused_with_its_batch(values):
+    template = EventTemplate(MAINTENANCE)
+    with open_log(MemoryFileSystem()) as log:
+        with pytest.raises(InvalidEventError):
+            log.append_occurrences([(template, 0, bytes(16), 0), (template, *values)])
+        assert log.head.sequence == 0

@@ -21,6 +21,7 @@ class Figures(NamedTuple):
     """What one run of the load generator measured; times in microseconds."""
 
     rate: float
+    p50_us: float
     p99_us: float
     max_us: float
     errors: int
@@ -54,16 +55,18 @@ def put_load(
     *,
     keys: int,
     seconds: float,
+    rate: int = 0,
 ) -> Figures:
-    """Run one workload in the shape (connections, depth) with 64-byte values."""
+    """Run a workload in the shape (connections, depth) with 64-byte values, at `rate` if given."""
     connections, depth = shape
     whom = [target.protocol, target.host, target.port, target.user, target.password]
-    what = [str(connections), str(depth), str(seconds), workload, "64", str(keys)]
+    what = [str(connections), str(depth), str(seconds), workload, "64", str(keys), str(rate)]
     command = [str(binary), *whom, *what]
     finished = subprocess.run(command, check=True, capture_output=True, text=True)
     measured = json.loads(finished.stdout)
     return Figures(
         measured["operations_per_second"],
+        measured["p50_us"],
         measured["p99_us"],
         measured["max_us"],
         measured["errors"],

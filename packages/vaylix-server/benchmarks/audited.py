@@ -5,48 +5,50 @@ The same requests go, at that rate, in turn to a server that records them and to
 
 from __future__ import annotations
 
-import json
 import statistics
-import subprocess
-import sys
 import tempfile
 from pathlib import Path
 
-from _load import read_options, start_server
+from _load import KEYS, Figures, build_load_generator, put_load, read_options, start_server
 
 RATE = 10_000
+SHAPE = (20, 1)
 
 
 def main() -> None:
     options = read_options(__doc__)
-    bench = Path(sys.executable).with_name("vaylix-bench")
-    shape = ("--connections=10", "--pipeline-depth=1", "--value-size=64", "--workload=mixed")
+    print("| op | commands | /s | p50 us | p99 us |\n| --- | --- | --- | --- | --- |")
     with tempfile.TemporaryDirectory(dir=Path.cwd(), prefix=".bench-") as name:
-        plain, target = start_server(Path(name, "plain"))
-        audited, recorded = start_server(Path(name, "audited"), "--audit-commands")
+        binary = build_load_generator(Path(name))
+        servers = {
+            "not recorded": start_server(Path(name, "plain")),
+            "recorded": start_server(Path(name, "audited"), "--audit-commands"),
+        }
         try:
-            runs: dict[str, list[dict[str, float]]] = {"not recorded": [], "recorded": []}
-            for _ in range(options.rounds):
-                for whom, found in zip((target, recorded), runs.values(), strict=True):
-                    command = [str(bench), "run", f"--addr={whom.host}:{whom.port}", *shape]
-                    command += [f"--username={whom.user}", f"--password={whom.password}"]
-                    command += [f"--rate={RATE}", f"--duration-seconds={round(options.seconds)}"]
-                    finished = subprocess.run(command, check=True, capture_output=True, text=True)
-                    report = json.loads(finished.stdout)
-                    assert not report["failed_operations"], report
-                    latencies = report["latency_us"]
-                    found.append({"rate": report["operations_per_second"]} | latencies)
+            for _, target in servers.values():
+                put_load(binary, target, (8, 16), "fill", keys=KEYS, seconds=0)
+            for workload in ("get", "set", "mixed"):
+                runs: dict[str, list[Figures]] = {title: [] for title in servers}
+                for _ in range(options.rounds):
+                    for title, (_, target) in servers.items():
+                        run = put_load(
+                            binary,
+                            target,
+                            SHAPE,
+                            workload,
+                            keys=KEYS,
+                            seconds=options.seconds,
+                            rate=RATE,
+                        )
+                        assert not run.errors, run
+                        runs[title].append(run)
+                for title, found in runs.items():
+                    rate, p50, p99, *_ = map(statistics.median, zip(*found, strict=True))
+                    print(f"| {workload.upper()} | {title} | {rate:.0f} | {p50:.0f} | {p99:.0f} |")
         finally:
-            for server in (plain, audited):
+            for server, _ in servers.values():
                 server.terminate()
                 server.wait()
-    print("| commands | /s | p50 us | p99 us | longest ms |\n| --- | --- | --- | --- | --- |")
-    for title, found in runs.items():
-        rate, p50, p99 = (
-            statistics.median(run[key] for run in found) for key in ("rate", "p50", "p99")
-        )
-        longest = max(run["max"] for run in found) / 1000
-        print(f"| {title} | {rate:.0f} | {p50:.0f} | {p99:.0f} | {longest:.1f} |")
 
 
 if __name__ == "__main__":

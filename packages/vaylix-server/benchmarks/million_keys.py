@@ -57,6 +57,7 @@ def measure(
     return [
         Figures(
             statistics.median(run.rate for run in mine),
+            statistics.median(run.p50_us for run in mine),
             statistics.median(run.p99_us for run in mine),
             max(run.max_us for run in mine),
             sum(run.errors for run in mine),

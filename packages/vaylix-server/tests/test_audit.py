@@ -14,6 +14,7 @@ import vaylix_protocol as vtp
 from vaylix_audit import AuditLog
 from vaylix_protocol import ErrorReply, Ok
 from vaylix_server.cli.command import root_command
+from vaylix_server.commands.audited import TEMPLATES_MAX
 from vaylix_server.errors import StartupError
 from vaylix_server.settings import Settings
 from vaylix_server.testing import serve_in_memory
@@ -96,6 +97,57 @@ async def test_every_command_is_recorded_on_demand_and_in_order(tmp_path):
         ("PING", "ok", None),
         ("RATE_LIMIT", "error", "SRV-012"),
     ]
+
+
+async def test_gets_and_sets_in_runs_are_recorded_like_single_requests(tmp_path):
+    sets = [vtp.Set(b"k", b"v"), vtp.Set(b"empty", b""), vtp.Set(b"large", bytes(100_000))]
+    gets = [vtp.Get(key) for key in (b"k", b"none", b"empty", b"large")]
+    recorded = []
+    # With a rate limit the dispatcher sees each request.
+    for rate in (None, 100_000):
+        home = tmp_path / str(rate)
+        settings = replace(QUIET, audit_commands=True, requests_per_second=rate)
+        async with serve_in_memory(home, settings) as server:
+            client = await server.login()
+            lone = [[command] for command in sets + gets]
+            for commands in (gets, sets, gets, sets + gets, [*sets, vtp.Incr(b"k"), *gets], *lone):
+                await client.ask_all(commands)
+        recorded.append([(*shown(e), e["request_id"], e["username"]) for e in events(home)])
+    assert recorded[0] == recorded[1]
+    assert len(recorded[0]) == 2 + 33
+
+
+async def test_commands_are_recorded_for_the_user_who_sent_them(tmp_path):
+    names = [f"user{number}" for number in range(TEMPLATES_MAX)]
+    settings = replace(QUIET, audit_commands=True, disable_auth=True)
+    async with serve_in_memory(tmp_path, settings) as server:
+        work = [vtp.Set(b"k", b"1"), vtp.Incr(b"k")]
+        client = await server.greet()
+        await client.ask_all([one for name in names for one in (vtp.Auth(name, "x"), *work)])
+    for opcode in ("SET", "INCR"):
+        assert [e["username"] for e in events(tmp_path) if e["opcode"] == opcode] == names
+
+
+async def test_events_beyond_the_bound_are_counted_in_the_log(tmp_path, monkeypatch):
+    monkeypatch.setattr("vaylix_server.audit.trail.WAITING_EVENTS_MAX", 3)
+    settings = replace(QUIET, audit_commands=True, disable_auth=True)
+    monkeypatch.setattr("vaylix_server.audit.trail.GATHER_SECONDS", 1000)
+    async with serve_in_memory(tmp_path, settings) as server:
+        await (await server.greet()).ask_all([vtp.Ping()] * 10)
+    *kept, last = events(tmp_path)
+    assert len(kept) == 3
+    assert (last["event_type"], last["details"]) == ("audit_events_lost", {"count": "7"})
+
+
+async def test_the_policy_block_refuses_gets_and_sets_that_it_cannot_record(tmp_path):
+    settings = replace(QUIET, audit_commands=True, audit_fail_policy="block")
+    async with serve_in_memory(tmp_path, settings) as server:
+        client = await server.login()
+        (tmp_path / "data" / "audit.log").unlink()
+        while await client.ask(vtp.Get(b"k")) == vtp.NotFound():
+            pass
+        replies = await client.ask_all([vtp.Set(b"k", b"v"), vtp.Get(b"k")])
+        assert [reply.code for reply in replies] == ["SRV-004"] * 2
 
 
 async def test_slow_commands_are_recorded(tmp_path):
@@ -292,13 +344,13 @@ async def test_a_log_that_is_taken_away_degrades_health_and_costs_no_event(tmp_p
 async def test_checkpoints_are_written_while_events_never_pause(tmp_path, monkeypatch):
     monkeypatch.setattr("vaylix_server.audit.trail.SYNC_SECONDS", 0.0)
     monkeypatch.setattr("vaylix_server.audit.trail.EVENTS_A_WRITE", 1)
-    append, unprotected = AuditLog.append, []
+    append, unprotected = AuditLog.append_occurrences, []
 
     def watched(log, batch):
         unprotected.append(log.head.sequence - log.last_checkpoint.head.sequence)
         return append(log, batch)
 
-    monkeypatch.setattr(AuditLog, "append", watched)
+    monkeypatch.setattr(AuditLog, "append_occurrences", watched)
     async with serve_in_memory(tmp_path, replace(QUIET, audit_commands=True)) as server:
         await (await server.login()).ask_all([vtp.Ping()] * 5)
     assert set(unprotected) == {0}

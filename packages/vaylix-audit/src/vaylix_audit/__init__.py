@@ -35,6 +35,7 @@ from vaylix_audit._inspection import LogCheck, check_log, checkpoints_path, veri
 from vaylix_audit._log import CHECKPOINT_EVERY, AuditLog, OpenReport
 from vaylix_audit._reading import read_records
 from vaylix_audit._rotation import finished_logs
+from vaylix_audit._template import EventTemplate, Occurrence
 
 __all__ = [
     "CHECKPOINT_EVERY",
@@ -52,10 +53,12 @@ __all__ = [
     "ChainProblem",
     "ChainReport",
     "Checkpoint",
+    "EventTemplate",
     "File",
     "FileSystem",
     "HmacSigner",
     "LogCheck",
+    "Occurrence",
     "OpenReport",
     "RealFileSystem",
     "Signer",

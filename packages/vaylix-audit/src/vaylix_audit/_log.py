@@ -25,6 +25,7 @@ from vaylix_audit._files import RealFileSystem, read_pieces, write_whole
 from vaylix_audit._inspection import LogCheck, checkpoints_path, inspect
 from vaylix_audit._repair import repair_checkpoints, repair_log
 from vaylix_audit._rotation import finished_path, replace_checkpoints
+from vaylix_audit._template import Occurrence, chain_occurrences
 from vaylix_audit.errors import (
     REPAIR_REMEDY,
     AuditLogClosedError,
@@ -208,15 +209,15 @@ class AuditLog:
             sequence, event_hash = record.sequence, record.event_hash
             records.append(record)
             lines.append(line)
-        if not records:
-            return ()
-        data = b"".join(lines)
-        head = ChainHead(sequence, event_hash, self._head.size_bytes + len(data))
-        with self._failing_for_good():
-            self._check_length()
-            write_whole(self._file, self._head.size_bytes, data)
-        self._head = head
+        self._write(b"".join(lines), sequence, event_hash)
         return tuple(records)
+
+    def append_occurrences(self, occurrences: Sequence[Occurrence]) -> None:
+        """Do what `append` does for events that are given by templates, several times quicker."""
+        self._check_usable()
+        head = self._head
+        data, event_hash = chain_occurrences(occurrences, head.sequence, head.event_hash)
+        self._write(data, head.sequence + len(occurrences), event_hash)
 
     def sync(self) -> None:
         """Return when all records are on the disk; write a checkpoint if one is due.
@@ -282,6 +283,15 @@ class AuditLog:
         self.close()
 
     # Inside
+
+    def _write(self, data: bytes, sequence: int, event_hash: str) -> None:
+        if not data:
+            return
+        head = ChainHead(sequence, event_hash, self._head.size_bytes + len(data))
+        with self._failing_for_good():
+            self._check_length()
+            write_whole(self._file, self._head.size_bytes, data)
+        self._head = head
 
     def _sync(self, checkpoint_every: int) -> None:
         self._check_usable()

@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from vaylix_audit import AuditEvent, AuditLog, finished_logs
+from vaylix_audit import AuditEvent, AuditLog, EventTemplate, Occurrence, finished_logs
 from vaylix_audit.errors import AuditError
 
 if TYPE_CHECKING:
@@ -26,11 +26,12 @@ if TYPE_CHECKING:
 __all__ = ["AuditTrail", "Retention"]
 
 # Short, since the thread takes the interpreter from the loop while it encodes what has gathered.
-GATHER_SECONDS: Final = 0.003
+GATHER_SECONDS: Final = 0.01
 SYNC_SECONDS: Final = 1.0
 REOPEN_SECONDS: Final = 5.0
-# About 20 MB.
+# 12 MB of commands, or some 60 MB of other events.
 WAITING_EVENTS_MAX: Final = 65_536
+_BEHIND_EVENTS: Final = WAITING_EVENTS_MAX // 16
 # A burst becomes several writes, between which the loop gets its turns.
 EVENTS_A_WRITE: Final = 512
 PROBLEM: Final = "audit_failed"
@@ -63,7 +64,7 @@ class AuditTrail:
         self._blocks = blocks
         self._loop = asyncio.get_running_loop()
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="vaylix-audit")
-        self._waiting: list[AuditEvent] = []
+        self._waiting: list[Occurrence] = []
         self._lost_count = 0
         self._has_failed = False
         self._is_dirty = False
@@ -81,8 +82,19 @@ class AuditTrail:
         """Whether requests that would be audited must be refused."""
         return self._blocks and (self._has_failed or len(self._waiting) >= WAITING_EVENTS_MAX)
 
+    @property
+    def takes_runs(self) -> bool:
+        """Whether requests may be served in runs, which can bring events faster than they go."""
+        return not self._blocks if self._has_failed else len(self._waiting) < _BEHIND_EVENTS
+
     def record(self, event: AuditEvent) -> None:
         """Take an event; it is on the disk about a second later."""
+        self.add(
+            (EventTemplate(event), event.timestamp_ms, event.request_id.bytes, event.latency_ms)
+        )
+
+    def add(self, event: Occurrence) -> None:
+        """Do the same for an event of a template."""
         if len(self._waiting) >= WAITING_EVENTS_MAX:
             self._lost_count += 1
             self._problems.report(PROBLEM, f"{self._lost_count} events are lost: too many wait")
@@ -94,13 +106,16 @@ class AuditTrail:
     def runtime(self, event_type: str, details: Mapping[str, str]) -> None:
         """Record what the server does by itself, or what a command has switched."""
         timestamp_ms = time.time_ns() // 1_000_000
-        self.record(AuditEvent(event_type=event_type, timestamp_ms=timestamp_ms, details=details))
+        # The name of a file need not be Unicode.
+        texts = {name: text.encode(errors="replace").decode() for name, text in details.items()}
+        self.record(AuditEvent(event_type=event_type, timestamp_ms=timestamp_ms, details=texts))
 
     async def close(self) -> None:
         """Write everything that waits, and close the log."""
         if self._writer is not None:
             self._writer.cancel()
             await asyncio.wait((self._writer,))
+        self._note_losses()
         await self._in_thread(self._finish)
         self._thread.shutdown(wait=True)
 
@@ -117,9 +132,18 @@ class AuditTrail:
                 self._problems.report(PROBLEM, f"events are not on the disk: {error}")
             else:
                 if self._has_failed or self._lost_count:
-                    self._has_failed, self._lost_count = False, 0
+                    self._has_failed = False
                     self._problems.resolve(PROBLEM)
+                    self._note_losses()
         self._writer = None
+
+    def _note_losses(self) -> None:
+        """Say in the log that events are missing, which its chain does not show."""
+        count, self._lost_count = self._lost_count, 0
+        if count:
+            details, now_ms = {"count": str(count)}, time.time_ns() // 1_000_000
+            event = AuditEvent(event_type="audit_events_lost", timestamp_ms=now_ms, details=details)
+            self._waiting.append((EventTemplate(event), now_ms, event.request_id.bytes, 0))
 
     def _is_sync_due(self) -> bool:
         return self._is_dirty and time.monotonic() - self._synced_at >= SYNC_SECONDS
@@ -141,7 +165,7 @@ class AuditTrail:
                 raise OSError(f"another program has changed or replaced {log.path}")
             count = min(left, EVENTS_A_WRITE)
             left -= count
-            log.append(self._waiting[:count])
+            log.append_occurrences(self._waiting[:count])
             self._is_dirty = True
             del self._waiting[:count]
             if log.head.size_bytes >= self._retention.file_bytes_max:

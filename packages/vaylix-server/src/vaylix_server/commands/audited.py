@@ -19,21 +19,24 @@ from __future__ import annotations
 import time
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
-from uuid import UUID
 
 import vaylix_protocol as vtp
-from vaylix_audit import AuditEvent, AuditStatus
+from vaylix_audit import AuditEvent, AuditStatus, EventTemplate
 from vaylix_protocol import ErrorCode, ErrorReply, InvalidPayload, Reply, Request, error_reply
 from vaylix_protocol.commands import CommandBase
 from vaylix_server.commands.actions import Action, Read, Start, Submit
+from vaylix_server.plain_requests import PlainRun
+from vaylix_server.system_time import wall_ms
 from vaylix_storage import Answer, CommandFailure
+from vaylix_storage.commands import Get
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Mapping, Sequence
 
     from vaylix_server.audit.trail import AuditTrail
     from vaylix_server.commands.caller import Caller
     from vaylix_server.state.machine import Outcome
+    from vaylix_server.write.run import Run
 
 __all__ = ["RequestAudit", "name_of"]
 
@@ -68,6 +71,11 @@ _MODES: Final[Mapping[type[object], str]] = MappingProxyType(
     {vtp.MaintenanceOn: "true", vtp.MaintenanceOnFor: "true", vtp.MaintenanceOff: "false"}
 )
 _RECORDED: Final = frozenset((*_NAMED, *_MODES))
+# Templates of `command` events that a connection keeps.
+TEMPLATES_MAX: Final = 32
+# Constants, since the enum would be searched for each event.
+_OK: Final = AuditStatus.OK
+_NOT_FOUND: Final = AuditStatus.NOT_FOUND
 
 
 def name_of(kind: type[object]) -> str:
@@ -86,6 +94,40 @@ class RequestAudit:
         settings = caller.services.settings
         self._records_all = settings.audit_commands
         self._slow_ms = settings.slow_command_threshold_ms
+        self._templates: dict[tuple[str | None, str, bool, str | None], EventTemplate] = {}
+
+    @property
+    def takes_runs(self) -> bool:
+        """See `AuditTrail.takes_runs`."""
+        return self._trail.takes_runs
+
+    def answered(self, outcomes: list[tuple[bytes, str, bool]], run: Run | None = None) -> None:
+        """Record plain requests by id, opcode and whether the reply was OK or NOT_FOUND."""
+        user, latency_ms = self._user_and_latency(run)
+        now_ms = wall_ms()
+        for request_id, opcode, is_ok in outcomes:
+            template = self._command(user, opcode, _OK if is_ok else _NOT_FOUND, None)
+            self._trail.add((template, now_ms, request_id, latency_ms))
+
+    def settled(self, run: Run, outcomes: Sequence[Outcome]) -> None:
+        """Record a run in its order. Commands that `watch` has not seen are plain GETs and SETs."""
+        if run.native is not None:
+            self.answered(PlainRun.outcomes(outcomes), run)
+            return
+        user, latency_ms = self._user_and_latency(run)
+        watchers, now_ms = dict(run.watchers), wall_ms()
+        for position, outcome in enumerate(outcomes):
+            if position in watchers:
+                watchers[position](outcome)
+                continue
+            opcode = "GET" if type(run.commands[position]) is Get else "SET"
+            template = self._command(user, opcode, *_status_of_outcome(outcome))
+            self._trail.add((template, now_ms, run.request_ids[position], latency_ms))
+
+    def _user_and_latency(self, run: Run | None) -> tuple[str | None, int]:
+        if run is None:
+            return self._caller.username, 0
+        return run.username, round((time.monotonic() - run.started) * 1000)
 
     def watch(self, request: Request, decide: Callable[[Request], Action]) -> Action:
         """Return the action for a request, and record what comes of it."""
@@ -98,16 +140,18 @@ class RequestAudit:
             return Start(lambda answer: action.begin(self._told(request, started, answer)))
         if not is_recorded and type(action) is not ErrorReply:
             return action
-        if isinstance(action, Submit | Read):
+        if isinstance(action, (Submit, Read)):
+            # Another user may have logged in by the time of the outcome.
+            user = self._caller.username
 
             def note(outcome: Outcome) -> None:
-                self._record(request, started, *_status_of_outcome(outcome))
+                self._record(request, started, user, *_status_of_outcome(outcome))
 
             if isinstance(action, Read):
                 return Read(action.command, note)
             return Submit(action.command, action.payload_bytes, note)
         if isinstance(action, Reply):
-            self._record(request, started, *_status_of_reply(action))
+            self._record(request, started, self._caller.username, *_status_of_reply(action))
         return action
 
     def _told(
@@ -118,7 +162,7 @@ class RequestAudit:
     ) -> Callable[[Reply | Exception], None]:
         def tell(reply: Reply | Exception) -> None:
             answer(reply)
-            self._record(request, started, *_status_of_reply(reply))
+            self._record(request, started, self._caller.username, *_status_of_reply(reply))
             seconds = time.monotonic() - started
             if 0 < self._slow_ms <= seconds * 1000:
                 self.slow(type(request.command), seconds, 1)
@@ -142,7 +186,7 @@ class RequestAudit:
         self._trail.record(
             AuditEvent(
                 event_type="slow_command",
-                timestamp_ms=time.time_ns() // 1_000_000,
+                timestamp_ms=wall_ms(),
                 details=details,
                 opcode=opcode,
                 latency_ms=latency_ms,
@@ -153,7 +197,12 @@ class RequestAudit:
         )
 
     def _record(
-        self, request: Request, started: float, status: AuditStatus, code: str | None
+        self,
+        request: Request,
+        started: float,
+        user: str | None,
+        status: AuditStatus,
+        code: str | None,
     ) -> None:
         command = request.command
         opcode = "DECODE" if isinstance(command, InvalidPayload) else command.opcode.name
@@ -161,33 +210,53 @@ class RequestAudit:
             opcode = "RATE_LIMIT"
         latency_ms = round((time.monotonic() - started) * 1000)
 
-        def record(event_type: str, details: Mapping[str, str]) -> None:
-            self._trail.record(
-                AuditEvent(
-                    event_type=event_type,
-                    timestamp_ms=time.time_ns() // 1_000_000,
-                    details=details,
-                    opcode=opcode,
-                    status=status,
-                    error_code=code,
-                    latency_ms=latency_ms,
-                    connection_id=self._caller.number,
-                    peer=self._caller.peer,
-                    username=self._caller.username,
-                    request_id=UUID(bytes=request.request_id),
-                )
-            )
-
         if self._records_all or isinstance(command, InvalidPayload) or code in _ALWAYS:
-            record("command", {})
+            template = self._command(user, opcode, status, code)
+            self._trail.add((template, wall_ms(), request.request_id, latency_ms))
         named = _NAMED.get(type(command))
         if named is not None and code not in _ALWAYS:
             event_type, fields = named
             shown = {name: str(getattr(command, field)) for name, field in fields.items()}
-            record(event_type, {"result": status.value, **shown})
+            details = {"result": status.value, **shown}
+            template = self._new_template(event_type, details, user, opcode, status, code)
+            self._trail.add((template, wall_ms(), request.request_id, latency_ms))
         mode = _MODES.get(type(command))
         if mode is not None and status is AuditStatus.OK:
             self._trail.runtime("maintenance_mode", {"enabled": mode})
+
+    def _command(
+        self, user: str | None, opcode: str, status: AuditStatus, code: str | None
+    ) -> EventTemplate:
+        key = (user, opcode, status is _OK, code)
+        template = self._templates.get(key)
+        if template is None:
+            if len(self._templates) >= TEMPLATES_MAX:
+                self._templates.clear()
+            template = self._new_template("command", {}, user, opcode, status, code)
+            self._templates[key] = template
+        return template
+
+    def _new_template(
+        self,
+        event_type: str,
+        details: Mapping[str, str],
+        user: str | None,
+        opcode: str,
+        status: AuditStatus,
+        code: str | None,
+    ) -> EventTemplate:
+        event = AuditEvent(
+            event_type=event_type,
+            timestamp_ms=0,
+            details=details,
+            opcode=opcode,
+            status=status,
+            error_code=code,
+            connection_id=self._caller.number,
+            peer=self._caller.peer,
+            username=user,
+        )
+        return EventTemplate(event)
 
 
 def _status_of_reply(reply: Reply | Exception) -> tuple[AuditStatus, str | None]:

@@ -125,7 +125,6 @@ class Caller:
             self.transaction is None
             and settings.requests_per_second is None
             and not settings.log_requests
-            and not settings.audit_commands
             # A request within its quotas is then within the payload limit, too.
             and limits.key_bytes_max + limits.value_bytes_max + _SET_OVERHEAD_BYTES_MAX
             <= settings.max_request_payload_bytes

@@ -24,6 +24,7 @@ from vaylix_server.connections.flow_control import (
     WEIGHT_BYTES,
     command_weight,
 )
+from vaylix_server.plain_requests import PlainRun
 from vaylix_server.write.read_gate import ReadGate
 from vaylix_server.write.run import Run
 
@@ -31,9 +32,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from vaylix_server.commands.actions import Read, Submit
+    from vaylix_server.commands.audited import RequestAudit
     from vaylix_server.commands.caller import Caller
     from vaylix_server.connections.replies import ReplyQueue
-    from vaylix_server.plain_requests import PlainRun
     from vaylix_server.write.run import RunOwner
 
 __all__ = ["DataPath"]
@@ -49,13 +50,20 @@ class DataPath:
     """
 
     def __init__(
-        self, owner: RunOwner, caller: Caller, connection: vtp.Connection, replies: ReplyQueue
+        self,
+        owner: RunOwner,
+        caller: Caller,
+        connection: vtp.Connection,
+        replies: ReplyQueue,
+        audit: RequestAudit | None,
     ) -> None:
         services = caller.services
         self._owner: RunOwner | None = owner
         self._caller = caller
         self._connection = connection
         self._replies = replies
+        # None unless every command is recorded.
+        self.audit = audit if services.settings.audit_commands else None
         self._keyspace = services.keyspace
         self._table = services.keyspace.table
         self._limits = services.limits
@@ -85,6 +93,7 @@ class DataPath:
         cover = self._caller.gets_at_once
         if (
             cover is None
+            or self._is_audit_behind()
             or not (cover.is_everything or cover.has_all(run.keys))
             or not fits(run, self._limits)
         ):
@@ -111,6 +120,7 @@ class DataPath:
         cover = self._caller.sets_at_once
         if (
             cover is None
+            or self._is_audit_behind()
             or not (cover.is_everything or cover.has_all(run.keys))
             or not fits(run, self._limits)
             or self._maintenance.is_on
@@ -151,7 +161,7 @@ class DataPath:
         """Serve `data` if it is one plain request for which nothing can fail; else do nothing."""
         gets, sets = self._caller.gets_at_once, self._caller.sets_at_once
         take = self._take_lone
-        if take is None or self._replies.waiting:
+        if take is None or self._replies.waiting or self._is_audit_behind():
             return False
         get_prefixes = gets.prefixes if gets is not None and self._read_gate.is_open else _NO_PREFIX
         taken = take(data, get_prefixes, _NO_PREFIX if sets is None else sets.prefixes, now_ms)
@@ -160,6 +170,8 @@ class DataPath:
             self._write_path.note_reader(self._owner)
             self._metrics.reads_at_once += 1
             self._replies.put(taken)
+            if self.audit is not None:
+                self.audit.answered(PlainRun.outcomes([taken]))
         elif taken is None or self._maintenance.is_on or self._memory.is_full:
             return False
         else:
@@ -173,6 +185,8 @@ class DataPath:
         """Tell whether nothing can fail for any of the requests."""
         gets, sets = self._caller.gets_at_once, self._caller.sets_at_once
         if self.run is not None or not run.fits(self._key_bytes_max, self._value_bytes_max):
+            return False
+        if self._is_audit_behind():
             return False
         if set_count:
             if sets is None or self._maintenance.is_on or self._memory.is_full:
@@ -219,6 +233,9 @@ class DataPath:
         ids, keys = run.request_ids, run.keys
         assert self._owner is not None
         self._write_path.note_reader(self._owner)
+        if self.audit is not None:
+            found = [keyspace.exists(key, now_ms) for key in keys]
+            self.audit.answered([(ids[place], "GET", is_ok) for place, is_ok in enumerate(found)])
         try:
             if len(keys) != 1:
                 frames = connection.send_values(ids, keyspace.values(keys, now_ms))
@@ -246,12 +263,17 @@ class DataPath:
         count -= left
         self._metrics.reads_at_once += count
         self._metrics.requests += count
+        if self.audit is not None:
+            self.audit.answered(PlainRun.outcomes(answers))
         for answer in answers:
             if isinstance(answer, bytes):
                 replies.put(answer)
             else:
                 replies.put(replies.encode(answer[0], vtp.Value(answer[2])))
         return left
+
+    def _is_audit_behind(self) -> bool:
+        return self.audit is not None and not self.audit.takes_runs
 
     def _must_wait(self) -> bool:
         """Return whether a read waits: for an earlier write, or for proof that this node leads."""
@@ -262,6 +284,7 @@ class DataPath:
         if run is None:
             assert self._owner is not None
             run = self.run = Run(self._owner, self._caller.principal)
+            run.username = self._caller.username
             self._replies.waiting.append(run)
         elif run.native is not None:
             run.spell_out()

@@ -86,11 +86,13 @@ class Session:
         self._holds = Hold.NOTHING
         # Always `bool(self._holds)`: read for each request, and a plain bool is much quicker.
         self._is_held = False
-        # The last read held only plain requests and ended with one, so the next begins a frame.
+        # The last read held one plain request and ended with it, so the next begins a frame.
         self._expects_lone = False
         self._stalled: deque[Event] = deque()
         self.replies = ReplyQueue(self._connection, services.keyspace, services.metrics)
-        self._data_path = DataPath(self, self._caller, self._connection, self.replies)
+        self._data_path = DataPath(
+            self, caller, self._connection, self.replies, self._dispatcher.audit
+        )
         # Number of requests in submitted runs. Their duration is measured when they are settled.
         self._submitted = 0
         # The time that reads use, the same for all requests of one read from the socket.
@@ -216,11 +218,10 @@ class Session:
             if isinstance(event, PlainRun) or (
                 isinstance(event, _RUNS) and len(event.keys) <= GETS_AT_ONCE_MAX
             ):
+                is_lone = isinstance(event, PlainRun) and event.count == 1
                 rest = self._take_short_run(event)
                 if not rest:
-                    self._expects_lone = (
-                        isinstance(event, PlainRun) and not connection.buffered_bytes
-                    )
+                    self._expects_lone = is_lone and not connection.buffered_bytes
                     return
                 events = list(rest)
         if events:
@@ -239,7 +240,7 @@ class Session:
         self._silence.last_active = turn
         if self._data_path.run is not None:
             self._last_kind = SetRun
-            self._close_run()
+            self._close_run(is_lone=True)
             return True
         self._last_kind = GetRun
         self._send_soon()
@@ -524,7 +525,7 @@ class Session:
             return
         self.replies.put(frame)
 
-    def _close_run(self) -> None:
+    def _close_run(self, *, is_lone: bool = False) -> None:
         """Submit the run that was gathered, if there is one."""
         run, self._data_path.run = self._data_path.run, None
         if run is None:
@@ -533,7 +534,10 @@ class Session:
             self._hold(Hold.IN_FLIGHT)
         self._submitted += run.count
         write_path = self._write_path
-        write_path.submit(run)
+        if is_lone:
+            write_path.submit_lone(run)
+        else:
+            write_path.submit(run)
         if write_path.is_full and not self._holds & Hold.ROOM:
             self._hold(Hold.ROOM)
             write_path.when_room(lambda: self._release(Hold.ROOM))
@@ -550,8 +554,8 @@ class Session:
     def settle(self, run: Run, results: Sequence[Outcome]) -> None:
         """Encode the replies of the oldest run."""
         self._count_slow(run.started, run.count, run)
-        for position, told in run.watchers:
-            told(results[position])
+        if self._data_path.audit is not None:
+            self._data_path.audit.settled(run, results)
         try:
             self.replies.settle(run, results)
         except LocalProtocolError as error:
@@ -559,8 +563,9 @@ class Session:
 
     def fail(self, run: Run, reply: ErrorReply) -> None:
         """Answer every write of the oldest run with an error."""
-        for _, told in run.watchers:
-            told(reply)
+        if self._data_path.audit is not None:
+            run.spell_out()
+            self._data_path.audit.settled(run, [reply] * run.count)
         try:
             self.replies.fail(run, reply, self._write_path.read_time_ms())
         except LocalProtocolError as error:

@@ -1,3 +1,4 @@
+from collections.abc import Sequence
 from typing import TypeAlias
 
 from vaylix_protocol import Event, GetRun, SetRun
@@ -31,6 +32,8 @@ class PlainRun:
     def answer_gets(self, table: object, now_ms: int, bytes_max: int) -> list[PlainReply]: ...
     @staticmethod
     def apply_all(runs: list[PlainRun], table: object, now_ms: int) -> list[list[PlainReply]]: ...
+    @staticmethod
+    def outcomes(replies: Sequence[object]) -> list[tuple[bytes, str, bool]]: ...
     def lone_requests(
         self, table: object, key_bytes_max: int, value_bytes_max: int
     ) -> LoneRequests: ...

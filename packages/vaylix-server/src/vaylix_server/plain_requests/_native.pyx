@@ -254,6 +254,26 @@ cdef class PlainRun:
         setter.finish()
         return replies
 
+    @staticmethod
+    def outcomes(list replies) -> list:
+        """Return request id, opcode and whether it says OK for each reply that this module made."""
+        cdef const uint8_t *frame
+        cdef Py_ssize_t left, size
+        outcomes = []
+        for reply in replies:
+            if not PyBytes_CheckExact(reply):
+                outcomes.append((reply[0], "GET", True))
+                continue
+            frame, left = <const uint8_t *>PyBytes_AS_STRING(reply), PyBytes_GET_SIZE(reply)
+            while left >= REPLY_BYTES:
+                size = min(left, HEADER_BYTES + <Py_ssize_t>_read_u32(frame + 6))
+                is_ok = frame[REPLY_BYTES - 1] == OK
+                opcode = "SET" if is_ok and size == REPLY_BYTES else "GET"
+                outcomes.append((frame[HEADER_BYTES : REPLY_BYTES - 1], opcode, is_ok))
+                frame += size
+                left -= size
+        return outcomes
+
     def lone_requests(self, table, key_bytes_max, value_bytes_max) -> LoneRequests:
         """Return what takes further requests of the same connection, within these quotas."""
         cdef LoneRequests lone = LoneRequests.__new__(LoneRequests)

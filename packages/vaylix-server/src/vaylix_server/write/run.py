@@ -60,6 +60,7 @@ class Run:
         "principal",
         "request_ids",
         "started",
+        "username",
         "watchers",
         "weight",
     )
@@ -67,6 +68,8 @@ class Run:
     def __init__(self, owner: RunOwner, principal: str) -> None:
         self.owner = owner
         self.principal = principal
+        # For the audit log, which also names users whose rights no role gives.
+        self.username: str | None = None
         self.request_ids: list[bytes] = []
         self.commands: list[Command] = []
         self.logged: list[Command] = self.commands
