@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import threading
 from dataclasses import replace
 from pathlib import Path
 
@@ -14,7 +15,6 @@ import vaylix_protocol as vtp
 from vaylix_audit import AuditLog
 from vaylix_protocol import ErrorReply, Ok
 from vaylix_server.cli.command import root_command
-from vaylix_server.commands.audited import TEMPLATES_MAX
 from vaylix_server.errors import StartupError
 from vaylix_server.settings import Settings
 from vaylix_server.testing import serve_in_memory
@@ -117,15 +117,20 @@ async def test_gets_and_sets_in_runs_are_recorded_like_single_requests(tmp_path)
     assert len(recorded[0]) == 2 + 33
 
 
-async def test_commands_are_recorded_for_the_user_who_sent_them(tmp_path):
-    names = [f"user{number}" for number in range(TEMPLATES_MAX)]
-    settings = replace(QUIET, audit_commands=True, disable_auth=True)
-    async with serve_in_memory(tmp_path, settings) as server:
-        work = [vtp.Set(b"k", b"1"), vtp.Incr(b"k")]
-        client = await server.greet()
-        await client.ask_all([one for name in names for one in (vtp.Auth(name, "x"), *work)])
-    for opcode in ("SET", "INCR"):
-        assert [e["username"] for e in events(tmp_path) if e["opcode"] == opcode] == names
+async def test_writes_are_recorded_for_the_user_who_sent_them(tmp_path, monkeypatch):
+    monkeypatch.setattr("vaylix_server.commands.audited.TEMPLATES_MAX", 1)
+    async with serve_in_memory(tmp_path, replace(QUIET, audit_commands=True)) as server:
+        client, watcher, disk = await server.login(), await server.login(), threading.Event()
+        await client.ask(vtp.CreateUser("ann", PASSWORD))
+        monkeypatch.setattr("os.fdatasync", lambda _: disk.wait(60))
+        work = [vtp.Set(b"k", b"1"), vtp.Incr(b"k"), vtp.Auth("ann", PASSWORD), vtp.Ping()]
+        replies = asyncio.create_task(client.ask_all(work))
+        while "ann" not in str(await watcher.ask(vtp.ShowClients())):
+            pass
+        disk.set()
+        await replies
+    users = {event["opcode"]: event["username"] for event in events(tmp_path)}
+    assert (users["SET"], users["INCR"], users["PING"]) == ("vaylix", "vaylix", "ann")
 
 
 async def test_events_beyond_the_bound_are_counted_in_the_log(tmp_path, monkeypatch):

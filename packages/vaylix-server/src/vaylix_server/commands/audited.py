@@ -71,8 +71,8 @@ _MODES: Final[Mapping[type[object], str]] = MappingProxyType(
     {vtp.MaintenanceOn: "true", vtp.MaintenanceOnFor: "true", vtp.MaintenanceOff: "false"}
 )
 _RECORDED: Final = frozenset((*_NAMED, *_MODES))
-# Templates of `command` events that a connection keeps.
-TEMPLATES_MAX: Final = 32
+# Templates of `command` events that a connection keeps. Not Final: a test lowers it.
+TEMPLATES_MAX = 32
 # Constants, since the enum would be searched for each event.
 _OK: Final = AuditStatus.OK
 _NOT_FOUND: Final = AuditStatus.NOT_FOUND
