@@ -150,3 +150,13 @@ async def test_no_server_and_no_answer() -> None:
 )
 async def test_wrong_usage_ends_with_2(flags: list[str]) -> None:
     assert (await check("--port=0", *flags)).exit_code == 2
+
+
+async def test_it_finds_the_server_and_its_password_by_the_files_of_the_server(directory):
+    (directory / "password").write_text("secret\n")
+    async with serve(password="secret") as server:
+        for line in ('data-dir = "data"\nport = 0', f"port = {port_of(server)}"):
+            (directory / "vaylix.toml").write_text(line)
+            files = {"VAYLIX_CONFIG": "vaylix.toml", "VAYLIX_PASSWORD_FILE": "password"}
+            result = await check("--kind=readiness", **files)
+            assert (result.exit_code, result.output) == (0, "")

@@ -67,20 +67,20 @@ class _Options:
         if (self.tls_client_cert is None) != (self.tls_client_key is None):
             raise click.UsageError("--tls-client-cert and --tls-client-key belong together")
 
-    @property
-    def address(self) -> Path | tuple[str, int]:
-        """The local socket of the server, or a host and a port."""
-        local = _local_socket(os.environ)
+    def address(self, environ: Mapping[str, str]) -> Path | tuple[str, int]:
+        """Return the local socket of the server, or a host and a port."""
+        local = _local_socket(environ)
         if self.host is None and self.port is None and not self.ssl and local.is_socket():
             return local
-        port = _server_port(os.environ) if self.port is None else self.port
+        port = _server_port(environ) if self.port is None else self.port
         return (self.host or DEFAULT_HOST).strip("[]"), port
 
-    @property
-    def login(self) -> tuple[str, str] | None:
-        """The credentials, None without any; raises `StartupError` if one of both is missing."""
-        if self.user and self.password:
-            return self.user, self.password
+    def login(self, environ: Mapping[str, str]) -> tuple[str, str] | None:
+        """Return the credentials, if any; raises `StartupError` if one of both is missing."""
+        user = self.user or environ.get("VAYLIX_USER")
+        password = self.password or environ.get("VAYLIX_PASSWORD")
+        if user and password:
+            return user, password
         if self.user is None and self.password is None:
             return None
         raise StartupError(
@@ -224,9 +224,10 @@ def main(arguments: Sequence[str] | None = None) -> None:
 
 def _probe(options: _Options) -> None:
     """Raise `StartupError` unless the server is well."""
-    address, login = options.address, None
+    environ = _server_variables()
+    address, login = options.address(environ), None
     if options.kind == "readiness" and not isinstance(address, Path):
-        login = options.login
+        login = options.login(environ)
     where = str(address) if isinstance(address, Path) else f"{address[0]}:{address[1]}"
     try:
         connected = options.connect(address)
@@ -243,6 +244,25 @@ def _probe(options: _Options) -> None:
     if isinstance(reply, Entries) and dict(reply.pairs).get(b"ready") != b"true":
         reason = dict(reply.pairs).get(b"reason", b"").decode()
         raise _failed(f"readiness probe returned ready=false: {reason}")
+
+
+def _server_variables() -> Mapping[str, str]:
+    """Return the variables of the server, with what its files say as further ones."""
+    if "VAYLIX_CONFIG" not in os.environ and "VAYLIX_PASSWORD_FILE" not in os.environ:
+        return os.environ
+    # It takes long to import.
+    from vaylix_server.settings.reading import settings_from_text, variable_of  # noqa: PLC0415
+
+    try:
+        settings = settings_from_text({}, os.environ)
+    except ServerError:
+        # They may be complete only with the flags of the server.
+        return os.environ
+    names = ["data_dir", "local_socket", "port"]
+    if not settings.uses_default_credentials:
+        names += ["user", "password"]
+    values = {variable_of(name): getattr(settings, name) for name in names}
+    return os.environ | {name: str(value) for name, value in values.items() if value is not None}
 
 
 def _local_socket(environ: Mapping[str, str]) -> Path:
