@@ -84,7 +84,9 @@ async def test_a_dump_that_no_frame_can_carry_is_refused(tmp_path: Path) -> None
         for number in range(33):
             assert await client.ask(vtp.Set(b"%d" % number, value)) == Ok()
         # Seven megabytes fit, but not in base64.
-        assert code(await client.ask(vtp.Backup())) == "SRV-013"
+        refusal = await client.ask(vtp.Backup())
+        assert code(refusal) == "SRV-013"
+        assert f"{vtp.FRAME_BYTES_MAX} at most; use BACKUP TO" in refusal.message
         assert await client.ask(vtp.Ping(None)) == Value(b"PONG")
         assert await client.ask(vtp.BackupTo("big.json")) == Ok()
         assert await client.ask(vtp.RestoreCheckFrom("big.json")) == CountReply(33)

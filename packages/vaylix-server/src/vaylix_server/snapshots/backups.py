@@ -161,14 +161,14 @@ class SlowCommands:
         pieces: list[bytes] = []
         size_bytes = self._machine.keyspace.table.content_bytes
         if size_bytes > vtp.FRAME_BYTES_MAX:
-            return error_reply(ErrorCode.SRV_013)
+            return _too_large(size_bytes)
         async with self._walk.alone():
             writer, document = self._begin_dump()
             try:
                 for piece in document:
                     pieces.append(piece)
                     if writer.byte_count > vtp.FRAME_BYTES_MAX - _REPLY_OVERHEAD_BYTES:
-                        return error_reply(ErrorCode.SRV_013)
+                        return _too_large(writer.byte_count)
                     await asyncio.sleep(0)
             finally:
                 document.close()
@@ -286,6 +286,12 @@ class SlowCommands:
 
     async def _in_thread(self, work: Callable[[], _T]) -> _T:
         return await self._loop.run_in_executor(None, work)
+
+
+def _too_large(size_bytes: int) -> ErrorReply:
+    reply = error_reply(ErrorCode.SRV_013)
+    detail = f"the dump has {size_bytes} bytes or more, a frame {vtp.FRAME_BYTES_MAX} at most"
+    return ErrorReply(reply.code, reply.name, f"{reply.message}: {detail}; use BACKUP TO")
 
 
 def _engine_error(error: StorageError, message: str) -> ErrorReply:
