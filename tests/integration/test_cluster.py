@@ -19,6 +19,7 @@ import vaylix_client.blocking
 import vaylix_protocol as vtp
 from vaylix_client.errors import OutcomeUnknownError
 from vaylix_protocol import Ok, Value
+from vaylix_protocol.grammar import parse_command
 from vaylix_server.testing import ClusterProcesses, ServerProcess, SocketClient
 
 pytestmark = pytest.mark.long
@@ -286,3 +287,14 @@ def test_the_log_goes_once_every_member_has_it(tmp_path: Path) -> None:
 
 def oldest_entry(client: SocketClient) -> int:
     return int(dict(client.ask(vtp.Info()).pairs)[b"persistence.oldest_retained_sequence"])
+
+
+def test_a_leader_shows_no_key_after_its_expiry(tmp_path):
+    with (
+        ClusterProcesses(tmp_path, count=1) as cluster,
+        cluster.admin(cluster.wait_for_leader()) as client,
+    ):
+        for _ in range(10):
+            assert client.ask(parse_command("set k v px 5")) == vtp.Ok()
+            time.sleep(0.01)  # Much less than a tick.
+            assert client.ask(vtp.Get(b"k")) == vtp.NotFound()

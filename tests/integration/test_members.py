@@ -154,6 +154,8 @@ def test_a_member_that_missed_a_join_follows_the_new_node(tmp_path: Path) -> Non
             wait_until(lambda: client.ask(vtp.PromoteFollower()) == vtp.Ok())
             assert client.ask(vtp.ClusterRemove("n1")) == vtp.Ok()
             wait_until(lambda: "removed from the cluster" in str(cluster.nodes["n1"].lines))
+            removed = cluster.health("n1")
+            assert (removed["role"], removed["reason"]) == ("follower", "removed_from_cluster")
             cluster.nodes.pop("n2").kill()
             wait_until(lambda: cluster.health("n4")["role"] != "leader")
             cluster.start("n3")

@@ -191,11 +191,13 @@ class RaftNode:
         """
         _proposing.propose(self._state, batch)
 
-    def read_index(self, context: int) -> None:
+    def read_index(self, context: int, *, time_ms: int = 0) -> None:
         """Request a linearizable read. `context` is returned in a `Ready` when it may be answered.
 
         A follower asks the leader. The answer may get lost, so the caller needs a deadline.
+        A leader may pass `time_ms` as with `tick`, so that the read sees the present.
         """
+        self._state.time_ms = max(self._state.time_ms, time_ms)
         _reading.read_index(self._state, context)
 
     def lease_index(self, now: int) -> int | None:

@@ -582,7 +582,7 @@ class Driver:
     def _confirm(self, done: Callable[[int | None], None]) -> None:
         """Ask the others whether this node still leads; the answer is a time, or None."""
         assert self._node is not None
-        if self._questions.ask(self._node, done):
+        if self._questions.ask(self._node, self.position().timestamp_ms, done):
             self._wake()
         else:
             self._loop.call_soon(done, None)

@@ -60,7 +60,7 @@ class Membership:
         # How long a removal waits to hear the voters that remain.
         self._silence_ms_max = silence_ms_max
         self._pending: _Pending | None = None
-        self._is_member = True
+        self.is_member = True
         # Nodes whose log was newer when they greeted: they know better where they are reached.
         self._ahead: dict[str, Hello] = {}
 
@@ -259,7 +259,7 @@ class Membership:
     def dismissed(self) -> None:
         """Take note that this node is no member any more."""
         self._node.tell("this node was removed from the cluster; nothing reaches it any more")
-        self._is_member = False
+        self.is_member = False
         self.keep_links()
         if self._pending is not None and self._pending.name == self._node.node_id:
             self._end(Ok())
@@ -288,7 +288,7 @@ class Membership:
         """Call all members, and the node that is to become one."""
         group, peers = self._node.group, self._node.peers
         assert group is not None
-        if not self._is_member:
+        if not self.is_member:
             peers.set_members({})
             return
         addresses = peers.addresses if and_former else {}

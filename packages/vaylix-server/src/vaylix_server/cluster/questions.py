@@ -21,11 +21,11 @@ class Questions:
         self._waiting: dict[int, Callable[[int | None], None]] = {}
         self._last = 0
 
-    def ask(self, node: RaftNode, done: Callable[[int | None], None]) -> bool:
+    def ask(self, node: RaftNode, time_ms: int, done: Callable[[int | None], None]) -> bool:
         """Ask; return whether an answer will come."""
         self._last += 1
         try:
-            node.read_index(self._last)
+            node.read_index(self._last, time_ms=time_ms)
         except RefusedError:
             return False
         self._waiting[self._last] = done

@@ -52,7 +52,9 @@ class ClusterReport:
         """What the node does."""
         if self._node is None:
             return "standalone"
-        return "follower" if self._status is None else _ROLES[self._status.role]
+        if self._status is None or not self._node.membership.is_member:
+            return "follower"
+        return _ROLES[self._status.role]
 
     @property
     def reason(self) -> str | None:
@@ -64,6 +66,8 @@ class ClusterReport:
         """What the node lacks of its cluster to serve clients, None if nothing."""
         if self._node is None or self._node.driver.is_answering:
             return None
+        if not self._node.membership.is_member:
+            return "removed_from_cluster"
         if self._is_paused:
             return "replication_paused"
         if self.role != "follower":
