@@ -149,6 +149,8 @@ class ClusterNode:
         self.keep_log_from: Callable[[int], None] | None = None
         self._shared_index = 0
         self._rules_version = 0
+        # By name, what members have said in their hellos.
+        self._logs_secret = {own.node_id: True}
         self._is_storing = False
         # See `Driver.join`, and `recovery.log_members`.
         self.restored_entry = b""
@@ -229,6 +231,7 @@ class ClusterNode:
             nonce=secrets.token_bytes(NONCE_BYTES),
             address="" if member is None else member.advertise_addr,
             log_end=self.driver.log_end,
+            logs_secret=True,
         )
 
     def judge(self, hello: Hello, *, dialed: str | None) -> bytes:
@@ -263,6 +266,7 @@ class ClusterNode:
             if not hello.group_id:
                 return own.founding_for(hello.node_id) if dialed else None
             self.membership.welcome(hello)
+            self._logs_secret[hello.node_id] = hello.logs_secret
             if hello.node_id in own.awaited and own.has(hello):
                 self.store(own.without_awaited(hello.node_id))
             return None
@@ -394,7 +398,9 @@ class ClusterNode:
         is_logged = self._access.group_secret == entry
         if is_logged != group.is_secret_logged:
             self.store(msgspec.structs.replace(group, is_secret_logged=is_logged))
-        if may_log and not is_logged:
+        # An older member would drop it, and might later send a snapshot without it.
+        all_keep_it = all(self._logs_secret.get(member.node_id) for member in group.members)
+        if may_log and all_keep_it and not is_logged:
             # The next look tries again.
             with suppress(RefusedError):
                 self.driver.log_noop(entry)

@@ -107,6 +107,8 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag=1, kw_only=True):
     nonce: _Nonce
     address: _Address = ""
     log_end: tuple[int, int] = (0, 0)
+    # Whether it keeps the secret of the group when the log brings it.
+    logs_secret: bool = False
 
 
 class Proof(msgspec.Struct, frozen=True, array_like=True, tag=2):
