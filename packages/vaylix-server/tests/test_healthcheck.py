@@ -160,3 +160,7 @@ async def test_it_finds_the_server_and_its_password_by_the_files_of_the_server(d
             files = {"VAYLIX_CONFIG": "vaylix.toml", "VAYLIX_PASSWORD_FILE": "password"}
             result = await check("--kind=readiness", **files)
             assert (result.exit_code, result.output) == (0, "")
+        assert "requires both" in (await check("--kind=readiness", "--user=ann", **files)).output
+        result = await check(f"--port={port_of(server)}", VAYLIX_CONFIG="missing.toml")
+        assert result.exit_code == 0
+        assert "missing.toml" in result.output

@@ -77,8 +77,9 @@ class _Options:
 
     def login(self, environ: Mapping[str, str]) -> tuple[str, str] | None:
         """Return the credentials, if any; raises `StartupError` if one of both is missing."""
-        user = self.user or environ.get("VAYLIX_USER")
-        password = self.password or environ.get("VAYLIX_PASSWORD")
+        user, password = self.user, self.password
+        if password is None and user in (None, environ.get("VAYLIX_USER")):
+            user, password = environ.get("VAYLIX_USER"), environ.get("VAYLIX_PASSWORD")
         if user and password:
             return user, password
         if self.user is None and self.password is None:
@@ -255,8 +256,9 @@ def _server_variables() -> Mapping[str, str]:
 
     try:
         settings = settings_from_text({}, os.environ)
-    except ServerError:
+    except ServerError as error:
         # They may be complete only with the flags of the server.
+        click.echo(f"the files of the server are left out: {error}", err=True)
         return os.environ
     names = ["data_dir", "local_socket", "port"]
     if not settings.uses_default_credentials:
