@@ -144,6 +144,28 @@ async def test_events_beyond_the_bound_are_counted_in_the_log(tmp_path, monkeypa
     assert (last["event_type"], last["details"]) == ("audit_events_lost", {"count": "7"})
 
 
+async def test_the_policy_block_records_every_write_that_it_admits(tmp_path, monkeypatch):
+    monkeypatch.setattr("vaylix_server.audit.trail.WAITING_EVENTS_MAX", 3)
+    settings = replace(QUIET, audit_commands=True, disable_auth=True, audit_fail_policy="block")
+    async with serve_in_memory(tmp_path, settings) as server:
+        replies = await (await server.greet()).ask_all([vtp.Set(b"k", b"v")] * 10)
+    assert len(events(tmp_path)) == replies.count(Ok()) == 10
+
+
+async def test_a_read_behind_a_failed_write_is_recorded_as_it_was_answered(tmp_path, monkeypatch):
+    def fail_for_the_log(descriptor):
+        if Path(f"/proc/self/fd/{descriptor}").resolve().suffix == ".wal":
+            raise OSError("broken")
+
+    async with serve_in_memory(tmp_path, replace(QUIET, audit_commands=True)) as server:
+        client = await server.login()
+        await client.ask(vtp.Set(b"k", b"v"))
+        monkeypatch.setattr("os.fdatasync", fail_for_the_log)
+        assert (await client.ask_all([vtp.Set(b"x", b"1"), vtp.Get(b"k")]))[1] == vtp.Value(b"v")
+    last = [shown(event)[1:] for event in events(tmp_path)[-2:]]
+    assert last == [("SET", "error", "ENG-002"), ("GET", "ok", None)]
+
+
 async def test_the_policy_block_refuses_gets_and_sets_that_it_cannot_record(tmp_path):
     settings = replace(QUIET, audit_commands=True, audit_fail_policy="block")
     async with serve_in_memory(tmp_path, settings) as server:

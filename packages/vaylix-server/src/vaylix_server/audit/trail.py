@@ -32,6 +32,11 @@ REOPEN_SECONDS: Final = 5.0
 # 12 MB of commands, or some 60 MB of other events.
 WAITING_EVENTS_MAX: Final = 65_536
 _BEHIND_EVENTS: Final = WAITING_EVENTS_MAX // 16
+# A loop under full load leaves the thread too little of the interpreter. From here on it pauses for
+# longer than its events take to encode; a disk that hangs costs a quarter of a second in all.
+_STARVED_EVENTS: Final = WAITING_EVENTS_MAX // 2
+_EVENTS_A_PAUSE: Final = 128
+_PAUSE_SECONDS: Final = 0.001
 # A burst becomes several writes, between which the loop gets its turns.
 EVENTS_A_WRITE: Final = 512
 PROBLEM: Final = "audit_failed"
@@ -93,13 +98,20 @@ class AuditTrail:
             (EventTemplate(event), event.timestamp_ms, event.request_id.bytes, event.latency_ms)
         )
 
-    def add(self, event: Occurrence) -> None:
-        """Do the same for an event of a template."""
-        if len(self._waiting) >= WAITING_EVENTS_MAX:
+    def add(self, event: Occurrence, *, is_admitted: bool = False) -> None:
+        """Do the same for an event of a template.
+
+        The policy `block` keeps those of requests that `refuses` has admitted, also beyond the
+        bound: flow control limits how many are under way.
+        """
+        count = len(self._waiting)
+        if count >= WAITING_EVENTS_MAX and not (is_admitted and self._blocks):
             self._lost_count += 1
             self._problems.report(PROBLEM, f"{self._lost_count} events are lost: too many wait")
             return
         self._waiting.append(event)
+        if count >= _STARVED_EVENTS and not count % _EVENTS_A_PAUSE and not self._has_failed:
+            time.sleep(_PAUSE_SECONDS)
         if self._writer is None:
             self._writer = self._loop.create_task(self._write())
 

@@ -107,7 +107,7 @@ class RequestAudit:
         now_ms = wall_ms()
         for request_id, opcode, is_ok in outcomes:
             template = self._command(user, opcode, _OK if is_ok else _NOT_FOUND, None)
-            self._trail.add((template, now_ms, request_id, latency_ms))
+            self._trail.add((template, now_ms, request_id, latency_ms), is_admitted=True)
 
     def settled(self, run: Run, outcomes: Sequence[Outcome]) -> None:
         """Record a run in its order. Commands that `watch` has not seen are plain GETs and SETs."""
@@ -122,7 +122,9 @@ class RequestAudit:
                 continue
             opcode = "GET" if type(run.commands[position]) is Get else "SET"
             template = self._command(user, opcode, *_status_of_outcome(outcome))
-            self._trail.add((template, now_ms, run.request_ids[position], latency_ms))
+            self._trail.add(
+                (template, now_ms, run.request_ids[position], latency_ms), is_admitted=True
+            )
 
     def _user_and_latency(self, run: Run | None) -> tuple[str | None, int]:
         if run is None:
@@ -212,14 +214,16 @@ class RequestAudit:
 
         if self._records_all or isinstance(command, InvalidPayload) or code in _ALWAYS:
             template = self._command(user, opcode, status, code)
-            self._trail.add((template, wall_ms(), request.request_id, latency_ms))
+            self._trail.add(
+                (template, wall_ms(), request.request_id, latency_ms), is_admitted=self._records_all
+            )
         named = _NAMED.get(type(command))
         if named is not None and code not in _ALWAYS:
             event_type, fields = named
             shown = {name: str(getattr(command, field)) for name, field in fields.items()}
             details = {"result": status.value, **shown}
             template = self._new_template(event_type, details, user, opcode, status, code)
-            self._trail.add((template, wall_ms(), request.request_id, latency_ms))
+            self._trail.add((template, wall_ms(), request.request_id, latency_ms), is_admitted=True)
         mode = _MODES.get(type(command))
         if mode is not None and status is AuditStatus.OK:
             self._trail.runtime("maintenance_mode", {"enabled": mode})

@@ -141,35 +141,24 @@ class ReplyQueue:
             self.is_muted = True
             raise
 
-    def fail(self, run: Run, reply: ErrorReply, now_ms: int) -> None:
-        """Answer every write of the run with the same error, and the reads in between.
+    def outcomes_of_failure(self, run: Run, reply: ErrorReply, now_ms: int) -> list[Outcome]:
+        """Return the same error for every write of a run, and the results of the reads in between.
 
         A node that does not lead any more answers no reads that it took as the leader. SRV-037
         would say that a transaction is still open, which was taken from its session.
-
-        LocalProtocolError as with `settle`.
         """
-        self._leave(run)
         run.spell_out()
-        connection = self._connection
-        try:
-            for request_id, command in zip(run.request_ids, run.commands, strict=True):
-                if self.is_muted:
-                    return
-                if isinstance(command, Exec) and reply.code == _NOT_LEADING.code:
-                    frame = connection.send_reply(request_id, _IN_DOUBT)
-                elif is_write(command) or reply.code == _NOT_LEADING.code:
-                    frame = connection.send_reply(request_id, reply)
-                elif reply.code == _IN_DOUBT.code:
-                    frame = connection.send_reply(request_id, _NOT_LEADING)
-                else:
-                    result = self._keyspace.apply((command,), now_ms, want_results=True)[0]
-                    frame = send_result(connection, self._metrics, request_id, command, result)
-                self.out.append(frame)
-        except LocalProtocolError:
-            self.is_muted = True
-            raise
-        self._move_ready_frames()
+        outcomes: list[Outcome] = []
+        for command in run.commands:
+            if isinstance(command, Exec) and reply.code == _NOT_LEADING.code:
+                outcomes.append(_IN_DOUBT)
+            elif is_write(command) or reply.code == _NOT_LEADING.code or self.is_muted:
+                outcomes.append(reply)
+            elif reply.code == _IN_DOUBT.code:
+                outcomes.append(_NOT_LEADING)
+            else:
+                outcomes.append(self._keyspace.apply((command,), now_ms, want_results=True)[0])
+        return outcomes
 
     def _leave(self, run: Run) -> None:
         head = self.waiting.pop(0)

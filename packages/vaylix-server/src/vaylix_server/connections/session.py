@@ -563,13 +563,8 @@ class Session:
 
     def fail(self, run: Run, reply: ErrorReply) -> None:
         """Answer every write of the oldest run with an error."""
-        if self._data_path.audit is not None:
-            run.spell_out()
-            self._data_path.audit.settled(run, [reply] * run.count)
-        try:
-            self.replies.fail(run, reply, self._write_path.read_time_ms())
-        except LocalProtocolError as error:
-            self.end(error.described)
+        now_ms = self._write_path.read_time_ms()
+        self.settle(run, self.replies.outcomes_of_failure(run, reply, now_ms))
 
     def flush(self) -> None:
         """Send the encoded replies, and process requests that waited for them."""
