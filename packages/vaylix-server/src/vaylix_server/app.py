@@ -152,14 +152,14 @@ class Server:
             opened.push_async_callback(services.snapshotter.close)
             opened.callback(services.write_path.close)
             opened.callback(services.authenticator.close)
-            if services.engine is not None:
-                opened.push_async_callback(services.engine.close)
-                await services.engine.start()
             if services.audit is not None:
                 self._certificates.record = services.audit.runtime
                 if services.cluster is not None:
                     services.cluster.record = services.audit.runtime
                 opened.push_async_callback(services.audit.close)
+            if services.engine is not None:
+                opened.push_async_callback(services.engine.close)
+                await services.engine.start()
             if self._settings.http_bind is not None:
                 self.http = HttpListener(services.diagnostics)
                 await self.http.start(self._settings.http_bind)

@@ -10,8 +10,8 @@ from __future__ import annotations
 
 import asyncio
 import time
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from threading import Event, Thread
 from typing import TYPE_CHECKING, Final
 
 from vaylix_audit import AuditEvent, AuditLog, EventTemplate, Occurrence, finished_logs
@@ -32,11 +32,6 @@ REOPEN_SECONDS: Final = 5.0
 # 12 MB of commands, or some 60 MB of other events.
 WAITING_EVENTS_MAX: Final = 65_536
 _BEHIND_EVENTS: Final = WAITING_EVENTS_MAX // 16
-# A loop under full load leaves the thread too little of the interpreter. From here on it pauses for
-# longer than its events take to encode; a disk that hangs costs a quarter of a second in all.
-_STARVED_EVENTS: Final = WAITING_EVENTS_MAX // 2
-_EVENTS_A_PAUSE: Final = 128
-_PAUSE_SECONDS: Final = 0.001
 # A burst becomes several writes, between which the loop gets its turns.
 EVENTS_A_WRITE: Final = 512
 PROBLEM: Final = "audit_failed"
@@ -68,14 +63,16 @@ class AuditTrail:
         self._retention = retention
         self._blocks = blocks
         self._loop = asyncio.get_running_loop()
-        self._thread = ThreadPoolExecutor(1, thread_name_prefix="vaylix-audit")
+        self._thread = Thread(target=self._write, name="vaylix-audit", daemon=True)
         self._waiting: list[Occurrence] = []
         self._lost_count = 0
         self._has_failed = False
         self._is_dirty = False
+        self._has_work = Event()
+        self._is_closing = Event()
         self._synced_at = 0.0
-        self._writer: asyncio.Task[None] | None = None
         self.notes = self._log.report.messages()
+        self._thread.start()
 
     @property
     def path(self) -> Path:
@@ -104,16 +101,13 @@ class AuditTrail:
         The policy `block` keeps those of requests that `refuses` has admitted, also beyond the
         bound: flow control limits how many are under way.
         """
-        count = len(self._waiting)
-        if count >= WAITING_EVENTS_MAX and not (is_admitted and self._blocks):
+        if len(self._waiting) >= WAITING_EVENTS_MAX and not (is_admitted and self._blocks):
             self._lost_count += 1
             self._problems.report(PROBLEM, f"{self._lost_count} events are lost: too many wait")
             return
         self._waiting.append(event)
-        if count >= _STARVED_EVENTS and not count % _EVENTS_A_PAUSE and not self._has_failed:
-            time.sleep(_PAUSE_SECONDS)
-        if self._writer is None:
-            self._writer = self._loop.create_task(self._write())
+        if not self._has_work.is_set():
+            self._has_work.set()
 
     def runtime(self, event_type: str, details: Mapping[str, str]) -> None:
         """Record what the server does by itself, or what a command has switched."""
@@ -124,30 +118,15 @@ class AuditTrail:
 
     async def close(self) -> None:
         """Write everything that waits, and close the log."""
-        if self._writer is not None:
-            self._writer.cancel()
-            await asyncio.wait((self._writer,))
         self._note_losses()
-        await self._in_thread(self._finish)
-        self._thread.shutdown(wait=True)
+        self._is_closing.set()
+        self._has_work.set()
+        await asyncio.to_thread(self._thread.join)
+        await asyncio.to_thread(self._finish)
 
-    async def _write(self) -> None:
-        """Write until nothing waits and all is synced."""
-        while self._waiting or self._is_dirty:
-            await asyncio.sleep(REOPEN_SECONDS if self._has_failed else GATHER_SECONDS)
-            if not (self._waiting or self._has_failed or self._is_sync_due()):
-                continue
-            try:
-                await self._in_thread(self._append)
-            except (AuditError, OSError) as error:
-                self._has_failed = True
-                self._problems.report(PROBLEM, f"events are not on the disk: {error}")
-            else:
-                if self._has_failed or self._lost_count:
-                    self._has_failed = False
-                    self._problems.resolve(PROBLEM)
-                    self._note_losses()
-        self._writer = None
+    def _recovered(self) -> None:
+        self._problems.resolve(PROBLEM)
+        self._note_losses()
 
     def _note_losses(self) -> None:
         """Say in the log that events are missing, which its chain does not show."""
@@ -156,14 +135,35 @@ class AuditTrail:
             details, now_ms = {"count": str(count)}, time.time_ns() // 1_000_000
             event = AuditEvent(event_type="audit_events_lost", timestamp_ms=now_ms, details=details)
             self._waiting.append((EventTemplate(event), now_ms, event.request_id.bytes, 0))
-
-    def _is_sync_due(self) -> bool:
-        return self._is_dirty and time.monotonic() - self._synced_at >= SYNC_SECONDS
-
-    def _in_thread(self, work: Callable[[], None]) -> asyncio.Future[None]:
-        return self._loop.run_in_executor(self._thread, work)
+            self._has_work.set()
 
     # On the thread; the loop only ever appends to what waits.
+
+    def _write(self) -> None:
+        """Write until the close. It never waits for the loop, whose turns can be long."""
+        tell = self._loop.call_soon_threadsafe
+        while self._wait_for_work():
+            try:
+                self._append()
+            except (AuditError, OSError) as error:
+                self._has_failed = True
+                tell(self._problems.report, PROBLEM, f"events are not on the disk: {error}")
+            else:
+                if self._has_failed or self._lost_count:
+                    self._has_failed = False
+                    tell(self._recovered)
+
+    def _wait_for_work(self) -> bool:
+        """Let events gather; False when the log is to be closed."""
+        if self._has_failed:
+            return not self._is_closing.wait(REOPEN_SECONDS)
+        if not self._is_dirty:
+            # Cleared before the look, so that no event in between is missed.
+            self._has_work.clear()
+            if not (self._waiting or self._is_closing.is_set()):
+                self._has_work.wait()
+        is_behind = len(self._waiting) >= EVENTS_A_WRITE
+        return not self._is_closing.wait(0 if is_behind else GATHER_SECONDS)
 
     def _append(self) -> None:
         if self._has_failed:
@@ -186,7 +186,7 @@ class AuditTrail:
         self._sync_if_due()
 
     def _sync_if_due(self) -> None:
-        if self._is_sync_due():
+        if self._is_dirty and time.monotonic() - self._synced_at >= SYNC_SECONDS:
             # Records without a checkpoint could be cut off unnoticed.
             self._log.checkpoint()
             self._is_dirty, self._synced_at = False, time.monotonic()
