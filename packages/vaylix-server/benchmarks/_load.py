@@ -76,8 +76,9 @@ def put_load(
 def read_options(description: str | None) -> argparse.Namespace:
     """Read `--rounds` and `--seconds`."""
     parser = argparse.ArgumentParser(description=description)
-    parser.add_argument("--rounds", type=int, default=3)
-    parser.add_argument("--seconds", type=float, default=3)
+    # Many short rounds: the speed of a shared machine changes within seconds.
+    parser.add_argument("--rounds", type=int, default=9)
+    parser.add_argument("--seconds", type=float, default=1)
     return parser.parse_args()
 
 

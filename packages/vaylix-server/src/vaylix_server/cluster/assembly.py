@@ -6,7 +6,6 @@ import asyncio
 import random
 import socket
 import time
-from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, TypeVar
 
 from vaylix_server.cluster.clock import GroupClock, Times
@@ -16,13 +15,13 @@ from vaylix_server.cluster.node import ClusterNode
 from vaylix_server.cluster.recovery import log_members
 from vaylix_server.cluster.transfers import Transfers
 from vaylix_server.system_time import boot_ms, wall_ms
+from vaylix_server.write.log_thread import LogThread
 from vaylix_server.write.persist import INLINE_BYTES_MAX
 from vaylix_server.write.sync_gate import SyncGate
 from vaylix_storage import RealVfs
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from concurrent.futures import Future
 
     from vaylix_server.access import AccessState
     from vaylix_server.cluster.group import Applicant, Group
@@ -36,12 +35,12 @@ __all__ = ["assemble"]
 _T = TypeVar("_T")
 
 
-class _LogThread:
+class _Disk:
     """Does one piece of work after the other, beside the loop but for short writes."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
-        self._thread = ThreadPoolExecutor(1, thread_name_prefix="vaylix-log")
+        self._thread = LogThread()
         self._gate = SyncGate()
         # What the thread has not finished.
         self._submitted_count = 0
@@ -71,17 +70,10 @@ class _LogThread:
             self._submitted_count -= 1
             done(outcome)
 
-        def finish(future: Future[_T]) -> None:
-            error = future.exception()
-            if error is None:
-                self._loop.call_soon_threadsafe(tell, future.result())
-            elif isinstance(error, Exception):
-                self._loop.call_soon_threadsafe(tell, error)
-
-        self._thread.submit(work).add_done_callback(finish)
+        self._thread.submit(work, tell)
 
     def close(self) -> None:
-        self._thread.shutdown(wait=True)
+        self._thread.close()
 
 
 def assemble(
@@ -99,7 +91,7 @@ def assemble(
     driver = Driver(
         log=ReplicationLog(storage.group_log, install=transfers.install),
         transfers=transfers,
-        disk=_LogThread(),
+        disk=_Disk(),
         clock=clock,
         times=Times(
             heartbeat_ms=settings.replication_heartbeat_interval_ms,

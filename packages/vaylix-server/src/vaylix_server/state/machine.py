@@ -187,7 +187,7 @@ class StateMachine:
         """Note that every entry of `batch` has been applied."""
         assert batch.first_index == self.last_applied + 1, "batches are applied in order, once"
         assert batch.timestamp_ms >= self.last_timestamp_ms, "time does not go back"
-        self.last_applied = batch.last_index
+        self.last_applied += batch.count
         self.last_term = batch.term
         self.last_timestamp_ms = batch.timestamp_ms
 

@@ -221,7 +221,7 @@ class WritePath(RunPath):
             return
         assert batch.first_index == self.commit_index + 1, "batches are committed in order"
         proposal = self._take_committed(batch)
-        self.commit_index = batch.last_index
+        self.commit_index += batch.count
         if proposal is None:
             self._applier.replay(batch)
             self._turn_ms = max(self._turn_ms, batch.timestamp_ms)

@@ -49,17 +49,26 @@ Body:
 from __future__ import annotations
 
 import struct
-from enum import IntEnum
 from typing import TYPE_CHECKING, Final
 from zlib import crc32
 
-import msgspec
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from vaylix_storage.format._batch import ENTRY_BYTES_MAX, IDENTITY, VOTE_BYTES_MAX, Batch, HardState
+from vaylix_storage.format._segment_parts import (
+    Body,
+    BodyKind,
+    FormatError,
+    Frame,
+    FrameHeader,
+    FramePosition,
+    Predecessor,
+    SegmentHeader,
+    VersionError,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -117,78 +126,8 @@ _BATCH: Final = struct.Struct("<QIQBQII")
 BATCH_OVERHEAD_BYTES: Final = _BATCH.size
 _PADDINGS: Final = tuple(bytes([0x80 + count]) * count for count in range(FRAME_ALIGNMENT + 1))
 _HKDF_CONTEXT: Final = b"vaylix storage format 4 segment"
-
-
-class FormatError(Exception):
-    """Bytes that are not what the format says; the reader knows file and offset."""
-
-
-class VersionError(FormatError):
-    """A segment of this family of formats, but of another version."""
-
-
-class Predecessor(msgspec.Struct, frozen=True, gc=False):
-    """Where a segment continues: all but `counted_bytes` of segment `number` is to be ignored."""
-
-    number: int
-    counted_bytes: int
-    tag: bytes
-
-
-class SegmentHeader(msgspec.Struct, frozen=True, gc=False):
-    """The header of a segment; `predecessor` is None for the first segment of a history."""
-
-    number: int
-    first_index: int
-    timeline: bytes
-    key_id: bytes
-    salt: bytes
-    predecessor: Predecessor | None
-
-
-class FrameHeader(msgspec.Struct, frozen=True, gc=False):
-    """The first 16 bytes of a frame; `frame_bytes` is the length of the whole, with padding."""
-
-    sealed_bytes: int
-    synced_bytes: int
-    frame_bytes: int
-
-
-class FramePosition(msgspec.Struct, frozen=True, gc=False):
-    """A place between two frames, with what is needed to read or write on from there."""
-
-    offset: int
-    number: int
-    previous_tag: bytes
-
-
-class Frame(msgspec.Struct, frozen=True, gc=False):
-    """A frame that was read and found good."""
-
-    position: FramePosition
-    end: FramePosition
-    synced_bytes: int
-    body: bytes
-
-
-class BodyKind(IntEnum):
-    """The kind of a frame."""
-
-    ENTRIES = 1
-    CLOSING = 2
-
-
 # Several times faster to ask than the enumeration itself.
 _BODY_KINDS: Final = {kind.value: kind for kind in BodyKind}
-
-
-class Body(msgspec.Struct, frozen=True, gc=False):
-    """The content of a frame; its batches begin at byte `batches_start`."""
-
-    kind: BodyKind
-    hard_state: HardState | None
-    batches: tuple[Batch, ...]
-    batches_start: int
 
 
 def padding_of(sealed_bytes: int) -> bytes:

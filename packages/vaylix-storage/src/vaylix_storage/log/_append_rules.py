@@ -39,7 +39,7 @@ def check_append(batches: Sequence[Batch], last_index: int, last_term: int) -> N
             )
         if not batch.verify():
             raise CorruptionError(f"batch {batch.first_index} does not fit its checksum")
-        last_index = batch.last_index
+        last_index += batch.count
         last_term = batch.term
     if body_bytes > FRAME_BODY_BYTES_MAX:
         raise EntryTooLargeError(

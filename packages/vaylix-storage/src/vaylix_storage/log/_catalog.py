@@ -5,18 +5,17 @@ from __future__ import annotations
 import re
 from bisect import bisect_left, bisect_right
 from enum import Enum
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-import msgspec
-
-from vaylix_storage.log._segment import FramePosition
+from vaylix_storage.log._segment_facts import Mark, SegmentStat
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
+    from pathlib import Path
 
     from vaylix_storage.format._batch import Batch
     from vaylix_storage.format._segment_format import SegmentCipher, SegmentHeader
+    from vaylix_storage.log._segment import FramePosition
 
 __all__ = [
     "STAGING_NAME",
@@ -78,32 +77,6 @@ def parse_segment_name(name: str) -> tuple[int, NameKind] | None:
         if match := pattern.fullmatch(name):
             return int(match[1]), kind
     return None
-
-
-class SegmentStat(msgspec.Struct, frozen=True, kw_only=True):
-    """Facts about a segment without reading it; the numbers are those of the part that counts.
-
-    Without entries, `last_index` is `first_index` - 1 and the times are 0. The times are those of
-    the first and the last batch.
-    """
-
-    path: Path
-    number: int
-    first_index: int
-    last_index: int
-    size_bytes: int
-    first_timestamp_ms: int
-    last_timestamp_ms: int
-    key_id: bytes
-    is_sealed: bool
-
-
-class Mark(msgspec.Struct, frozen=True, gc=False):
-    """A place in a segment from which one can read on, and what the entry before it is."""
-
-    position: FramePosition
-    last_index: int
-    last_timestamp_ms: int
 
 
 class SegmentInfo:

@@ -1,0 +1,87 @@
+"""The values that the bytes of a segment stand for; apart, since mypyc cannot compile structs."""
+
+from enum import IntEnum
+
+import msgspec
+
+from vaylix_storage.format._batch import Batch, HardState
+
+__all__ = [
+    "Body",
+    "BodyKind",
+    "FormatError",
+    "Frame",
+    "FrameHeader",
+    "FramePosition",
+    "Predecessor",
+    "SegmentHeader",
+    "VersionError",
+]
+
+
+class FormatError(Exception):
+    """Bytes that are not what the format says; the reader knows file and offset."""
+
+
+class VersionError(FormatError):
+    """A segment of this family of formats, but of another version."""
+
+
+class Predecessor(msgspec.Struct, frozen=True, gc=False):
+    """Where a segment continues: all but `counted_bytes` of segment `number` is to be ignored."""
+
+    number: int
+    counted_bytes: int
+    tag: bytes
+
+
+class SegmentHeader(msgspec.Struct, frozen=True, gc=False):
+    """The header of a segment; `predecessor` is None for the first segment of a history."""
+
+    number: int
+    first_index: int
+    timeline: bytes
+    key_id: bytes
+    salt: bytes
+    predecessor: Predecessor | None
+
+
+class FrameHeader(msgspec.Struct, frozen=True, gc=False):
+    """The first 16 bytes of a frame; `frame_bytes` is the length of the whole, with padding."""
+
+    sealed_bytes: int
+    synced_bytes: int
+    frame_bytes: int
+
+
+class FramePosition(msgspec.Struct, frozen=True, gc=False):
+    """A place between two frames, with what is needed to read or write on from there."""
+
+    offset: int
+    number: int
+    previous_tag: bytes
+
+
+class Frame(msgspec.Struct, frozen=True, gc=False):
+    """A frame that was read and found good."""
+
+    position: FramePosition
+    end: FramePosition
+    synced_bytes: int
+    body: bytes
+
+
+class BodyKind(IntEnum):
+    """The kind of a frame."""
+
+    ENTRIES = 1
+    CLOSING = 2
+
+
+class Body(msgspec.Struct, frozen=True, gc=False):
+    """The content of a frame; its batches begin at byte `batches_start`."""
+
+    kind: BodyKind
+    hard_state: HardState | None
+    batches: tuple[Batch, ...]
+    batches_start: int

@@ -1,0 +1,35 @@
+"""The values of the catalogue. They stand apart because mypyc cannot compile structs."""
+
+from pathlib import Path
+
+import msgspec
+
+from vaylix_storage.format._segment_parts import FramePosition
+
+__all__ = ["Mark", "SegmentStat"]
+
+
+class SegmentStat(msgspec.Struct, frozen=True, kw_only=True):
+    """Facts about a segment without reading it; the numbers are those of the part that counts.
+
+    Without entries, `last_index` is `first_index` - 1 and the times are 0. The times are those of
+    the first and the last batch.
+    """
+
+    path: Path
+    number: int
+    first_index: int
+    last_index: int
+    size_bytes: int
+    first_timestamp_ms: int
+    last_timestamp_ms: int
+    key_id: bytes
+    is_sealed: bool
+
+
+class Mark(msgspec.Struct, frozen=True, gc=False):
+    """A place in a segment from which one can read on, and what the entry before it is."""
+
+    position: FramePosition
+    last_index: int
+    last_timestamp_ms: int
