@@ -157,11 +157,11 @@ class AuditTrail:
         """Let events gather; False when the log is to be closed."""
         if self._has_failed:
             return not self._is_closing.wait(REOPEN_SECONDS)
-        if not self._is_dirty:
-            # Cleared before the look, so that no event in between is missed.
-            self._has_work.clear()
-            if not (self._waiting or self._is_closing.is_set()):
-                self._has_work.wait()
+        # Cleared before the look, so that no event in between is missed.
+        self._has_work.clear()
+        if not (self._waiting or self._is_closing.is_set()):
+            until_sync = self._synced_at + SYNC_SECONDS - time.monotonic()
+            self._has_work.wait(until_sync if self._is_dirty else None)
         is_behind = len(self._waiting) >= EVENTS_A_WRITE
         return not self._is_closing.wait(0 if is_behind else GATHER_SECONDS)
 

@@ -387,6 +387,9 @@ class WritePath(RunPath):
     def _take_committed(self, batch: Batch) -> Proposal | None:
         """Return the proposal that has become this batch, None if no client here waits for it."""
         in_flight = self._in_flight
+        if in_flight and in_flight[0].batch is batch and in_flight[0].runs:
+            # The usual case of a standalone server.
+            return in_flight.popleft()
         own = next((proposal for proposal in in_flight if proposal.batch is not None), None)
         if own is None or own.batch is None:
             return None

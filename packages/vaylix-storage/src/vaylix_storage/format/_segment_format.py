@@ -95,6 +95,7 @@ __all__ = [
     "decode_batches",
     "encode_body",
     "encode_header",
+    "fits_checksum",
     "padding_of",
     "parse_body",
     "parse_header",
@@ -287,13 +288,17 @@ def parse_body(data: bytes) -> Body:
     if zero or has_hard_state > 1 or len(batches) != batch_count:
         raise FormatError("the content of a frame is malformed")
     for batch in batches:
-        # As `Batch.verify` does, without a call for each batch of a long log.
-        identity = IDENTITY.pack(
-            batch.first_index, batch.count, batch.term, batch.kind, batch.timestamp_ms
-        )
-        if crc32(batch.payload, crc32(identity)) != batch.checksum:
+        if not fits_checksum(batch):
             raise FormatError(f"the checksum of batch {batch.first_index} does not fit")
     return body
+
+
+def fits_checksum(batch: Batch) -> bool:
+    """Do what `Batch.verify` does, in a module that is compiled."""
+    identity = IDENTITY.pack(
+        batch.first_index, batch.count, batch.term, batch.kind, batch.timestamp_ms
+    )
+    return crc32(batch.payload, crc32(identity)) == batch.checksum
 
 
 def decode_batches(data: bytes, start: int) -> list[Batch]:

@@ -6,7 +6,11 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_storage.errors import CorruptionError, EntryTooLargeError, LogOrderError
 from vaylix_storage.format._batch import ENTRY_BYTES_MAX
-from vaylix_storage.format._segment_format import BATCH_OVERHEAD_BYTES, FRAME_BODY_BYTES_MAX
+from vaylix_storage.format._segment_format import (
+    BATCH_OVERHEAD_BYTES,
+    FRAME_BODY_BYTES_MAX,
+    fits_checksum,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -37,7 +41,7 @@ def check_append(batches: Sequence[Batch], last_index: int, last_term: int) -> N
                 f"batch {batch.first_index} of term {batch.term} cannot follow entry "
                 f"{last_index} of term {last_term}"
             )
-        if not batch.verify():
+        if not fits_checksum(batch):
             raise CorruptionError(f"batch {batch.first_index} does not fit its checksum")
         last_index += batch.count
         last_term = batch.term
