@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import threading
 from pathlib import Path
 
 import pytest
@@ -11,6 +12,7 @@ import pytest
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorReply, Ok, Value
 from vaylix_server.settings import Settings
+from vaylix_server.snapshots import backups
 from vaylix_server.testing import WireClient, serve_in_memory
 
 REFUSED = "maintenance mode is enabled"
@@ -63,7 +65,7 @@ async def test_an_open_transaction_can_be_discarded_but_not_committed(tmp_path: 
         assert await client.ask(vtp.Get(b"k")) == vtp.NotFound()
 
 
-async def test_it_is_answered_once_all_earlier_writes_are_settled(tmp_path: Path) -> None:
+async def test_it_is_answered_once_all_earlier_writes_are_settled(tmp_path, monkeypatch) -> None:
     entries = [
         {"key": f"k{n:05}", "value_base64": "", "expires_at_ms": None, "version": 1}
         for n in range(3000)
@@ -71,10 +73,18 @@ async def test_it_is_answered_once_all_earlier_writes_are_settled(tmp_path: Path
     dump = {"version": 2, "created_at_ms": 1, "source_engine_version": 3, "source_sequence": 9}
     async with serve_in_memory(tmp_path, Settings(max_value_bytes=1 << 20)) as server:
         client, operator = await server.login(), await server.login()
+        # The restore lasts until the mode is on, however long the file of that takes.
+        is_on, parse = threading.Event(), backups.parse_document
+        monkeypatch.setattr(backups, "parse_document", lambda text: is_on.wait(60) and parse(text))
         client.send(vtp.Restore(json.dumps(dump | {"entries": entries})))
         client.send(vtp.Incr(b"n"))
         await asyncio.sleep(0)
-        assert await operator.ask(vtp.MaintenanceOn()) == Ok()
+        operator.send(vtp.MaintenanceOn())
+        watcher = await server.login()
+        while (b"enabled", b"true") not in (await watcher.ask(vtp.MaintenanceStatus())).pairs:
+            pass
+        is_on.set()
+        assert await operator.receive() == Ok()
         assert await operator.ask(vtp.Count()) == vtp.CountReply(3000)
         assert await client.receive() == vtp.CountReply(3000)
         # It came behind the restore, so after the mode had changed.
