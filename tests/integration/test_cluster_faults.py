@@ -334,8 +334,14 @@ def test_a_leader_that_hears_nobody_answers_nothing(tmp_path: Path) -> None:
         flags = (*CALM, "--replication-ack-timeout-ms=60000")
         with ClusterProcesses(tmp_path, *flags, ports=ports, addresses=links.addresses) as cluster:
             leader = cluster.wait_for_leader()
-            with cluster.admin(leader, reads_at_leader=True) as operator:
+            with (
+                cluster.admin(leader, reads_at_leader=True) as operator,
+                cluster.admin(leader) as writer,
+            ):
                 links.cut((leader, "in"), (leader, "out"))
+                # The backup must not wait for this write.
+                writer.send([vtp.Set(b"other", b"1")])
+                operator.ask(vtp.Ping())
                 assert operator.ask(vtp.Backup()).code == "SRV-037"
                 links.cut()
             leader = cluster.wait_for_leader()

@@ -126,7 +126,6 @@ class SlowCommands:
 
     async def _is_current(self) -> bool:
         """Wait for earlier writes; return whether the state is as new as reads here have to be."""
-        await self._until_applied()
         answer: asyncio.Future[int | None] = self._loop.create_future()
 
         def confirmed(time_ms: int | None) -> None:
@@ -134,7 +133,11 @@ class SlowCommands:
                 answer.set_result(time_ms)
 
         self._write_path.read_gate.confirm(self._write_path.read_time_ms(), confirmed)
-        return await answer is not None
+        # In this order: on a leader that is cut off, writes wait until their time limit.
+        if await answer is None:
+            return False
+        await self._until_applied()
+        return True
 
     async def settle(self) -> None:
         """Return when every write that was begun before has its outcome."""
