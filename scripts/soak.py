@@ -127,6 +127,8 @@ class Keeper:
         elif choice < 0.4:
             soon = vtp.Expiration(vtp.TimeUnit.MILLISECONDS, 1)
             self._expect(vtp.Set(key, value, expiration=soon), vtp.Ok())
+            # Until the key has expired: the next request may come within its millisecond.
+            time.sleep(0.002)
             self.contents.pop(key, None)
         else:
             self._expect(vtp.Set(key, value), vtp.Ok())
