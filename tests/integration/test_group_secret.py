@@ -53,6 +53,9 @@ def test_nodes_find_the_secret_in_the_log_and_then_in_the_snapshot(tmp_path):
             secret = entry_of_secret(engine.log).payload[:32]
             # A node stores its commit point only with its next write.
             engine.log.append((), msgspec.structs.replace(engine.log.hard_state, commit=0))
+        # Alone it does not learn that the entry is committed.
+        cluster.start("n1").wait_until_listening()
+        assert cluster.nodes["n1"].stop() == 0
         files = b"".join(path.read_bytes() for path in tmp_path.rglob("*") if path.is_file())
         assert secret not in files
         assert base64.b64encode(secret) not in files

@@ -151,6 +151,7 @@ class ClusterNode:
         self._rules_version = 0
         # By name, what members have said in their hellos.
         self._logs_secret = {own.node_id: True}
+        self._has_applied_secret = False
         self._is_storing = False
         # See `Driver.join`, and `recovery.log_members`.
         self.restored_entry = b""
@@ -390,13 +391,15 @@ class ClusterNode:
                 self.peers.ask(member.node_id, Shared(index))
 
     def _keep_secret(self, *, may_log: bool) -> None:
-        """Have the secret in the log, and in the file only while the applied state lacks it."""
+        """Have the secret in the log, and in the file only while log and snapshot lack it."""
         group = self.group
         if group is None:
             return
         entry = secret_entry(group)
         is_logged = self._access.group_secret == entry
-        if is_logged != group.is_secret_logged:
+        # After a start the log may hold it behind the commit point.
+        self._has_applied_secret |= is_logged
+        if self._has_applied_secret and is_logged != group.is_secret_logged:
             self.store(msgspec.structs.replace(group, is_secret_logged=is_logged))
         # An older member would drop it, and might later send a snapshot without it.
         all_keep_it = all(self._logs_secret.get(member.node_id) for member in group.members)
