@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -11,7 +12,6 @@ import pytest
 import vaylix_protocol as vtp
 from vaylix_protocol import Ok
 from vaylix_server.testing import serve_in_memory
-from vaylix_server.write.log_thread import LogThread
 from vaylix_storage.errors import LogPoisonedError
 
 
@@ -94,7 +94,7 @@ async def test_a_chore_that_no_thread_can_be_started_for_fails_and_writes_go_on(
         client = await server.login()
         write_path = server.server.services.write_path
         with monkeypatch.context() as patch:
-            patch.setattr(LogThread, "submit", refuse)
+            patch.setattr(ThreadPoolExecutor, "submit", refuse)
             with pytest.raises(RuntimeError, match="new thread"):
                 await write_path.between_batches(lambda: None)
         assert await client.ask(vtp.Set(b"k", b"v")) == Ok()

@@ -7,6 +7,7 @@ import itertools
 import threading
 import time
 from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
 
@@ -21,7 +22,6 @@ from vaylix_server.interfaces import StorageRequest
 from vaylix_server.metrics import Metrics
 from vaylix_server.state.machine import StateMachine
 from vaylix_server.testing import serve_in_memory
-from vaylix_server.write.log_thread import LogThread
 from vaylix_server.write.persist import INLINE_BYTES_MAX, OVERLAP_COMMANDS, LocalPersister
 from vaylix_server.write.run import Run
 from vaylix_server.write.sync_gate import SyncGate
@@ -505,7 +505,7 @@ async def test_a_batch_that_cannot_even_begin_fails_like_any_other(
         def submit(*_: object) -> None:
             raise RuntimeError("can't start new thread")
 
-        monkeypatch.setattr(LogThread, "submit", submit)
+        monkeypatch.setattr(ThreadPoolExecutor, "submit", submit)
     owner.submit(log.Set(b"a", b"1"))
     assert await owner.hear(1) == ["ENG-002"]
     owner.submit(log.Set(b"b", b"2"))

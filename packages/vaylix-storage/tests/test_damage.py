@@ -19,7 +19,8 @@ from vaylix_storage.errors import (
     KeyringError,
     LogPoisonedError,
 )
-from vaylix_storage.format._segment_format import SegmentCipher, SegmentHeader, encode_body
+from vaylix_storage.format._segment_format import SegmentCipher, encode_body
+from vaylix_storage.format._segment_parts import SegmentHeader
 from vaylix_storage.log._segment import SegmentWriter
 from vaylix_storage.testing import MemoryVfs, counting_random_bytes, fixed_keyring
 

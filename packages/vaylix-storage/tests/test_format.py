@@ -16,7 +16,8 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from vaylix_storage import Batch, BatchKind, HardState, Log, LogOptions
-from vaylix_storage.format._segment_format import BodyKind, FormatError, encode_body, parse_body
+from vaylix_storage.format._segment_format import encode_body, parse_body
+from vaylix_storage.format._segment_parts import BodyKind, FormatError
 from vaylix_storage.testing import MemoryVfs, counting_random_bytes, fixed_keyring
 
 GOLDEN = Path(__file__).parent / "data" / "format4"

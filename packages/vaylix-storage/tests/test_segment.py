@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from vaylix_storage.format._segment_format import HEADER_BYTES, SegmentCipher, SegmentHeader
+from vaylix_storage.format._segment_format import HEADER_BYTES, SegmentCipher
+from vaylix_storage.format._segment_parts import SegmentHeader
 from vaylix_storage.log._segment import FrameReader, SegmentWriter
 from vaylix_storage.testing import fixed_keyring
 

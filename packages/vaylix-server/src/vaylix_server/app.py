@@ -199,7 +199,7 @@ class Server:
         self._listener.stop_accepting()
         self._housekeeping.stop()
         # What was received before the stop is answered.
-        self._tls_inbox.serve()
+        self._tls_inbox.flush()
         self.registry.begin_stop()
         services.snapshotter.begin_stop()
         await services.run_path.drain()

@@ -45,10 +45,10 @@ from vaylix_storage.keyspace._results import (
     reply_bytes,
 )
 from vaylix_storage.keyspace._shard_walk import ShardWalk
-from vaylix_storage.log._catalog import SegmentStat
 from vaylix_storage.log._log import Log
 from vaylix_storage.log._options import LogBase, LogOptions, RecoveryReport, SyncPolicy
 from vaylix_storage.log._recovery import RecoveryOutcome
+from vaylix_storage.log._segment_facts import SegmentStat
 from vaylix_storage.snapshot._manifest import Manifest, ManifestEntry
 from vaylix_storage.snapshot._snapshot import SnapshotInfo, SnapshotReader, SnapshotWriter
 from vaylix_storage.store import Store, StoreBatch

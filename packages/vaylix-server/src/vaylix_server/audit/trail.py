@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_audit import AuditEvent, AuditLog, EventTemplate, Occurrence, finished_logs
 from vaylix_audit.errors import AuditError
+from vaylix_server.system_time import wall_ms
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -89,14 +90,8 @@ class AuditTrail:
         """Whether requests may be served in runs, which can bring events faster than they go."""
         return not self._blocks if self._has_failed else len(self._waiting) < _BEHIND_EVENTS
 
-    def record(self, event: AuditEvent) -> None:
-        """Take an event; it is on the disk about a second later."""
-        self.add(
-            (EventTemplate(event), event.timestamp_ms, event.request_id.bytes, event.latency_ms)
-        )
-
     def add(self, event: Occurrence, *, is_admitted: bool = False) -> None:
-        """Do the same for an event of a template.
+        """Take an event; it is on the disk about a second later.
 
         The policy `block` keeps those of requests that `refuses` has admitted, also beyond the
         bound: flow control limits how many are under way.
@@ -111,10 +106,7 @@ class AuditTrail:
 
     def runtime(self, event_type: str, details: Mapping[str, str]) -> None:
         """Record what the server does by itself, or what a command has switched."""
-        timestamp_ms = time.time_ns() // 1_000_000
-        # The name of a file need not be Unicode.
-        texts = {name: text.encode(errors="replace").decode() for name, text in details.items()}
-        self.record(AuditEvent(event_type=event_type, timestamp_ms=timestamp_ms, details=texts))
+        self.add(_of_runtime(event_type, details))
 
     async def close(self) -> None:
         """Write everything that waits, and close the log."""
@@ -132,9 +124,7 @@ class AuditTrail:
         """Say in the log that events are missing, which its chain does not show."""
         count, self._lost_count = self._lost_count, 0
         if count:
-            details, now_ms = {"count": str(count)}, time.time_ns() // 1_000_000
-            event = AuditEvent(event_type="audit_events_lost", timestamp_ms=now_ms, details=details)
-            self._waiting.append((EventTemplate(event), now_ms, event.request_id.bytes, 0))
+            self._waiting.append(_of_runtime("audit_events_lost", {"count": str(count)}))
             self._has_work.set()
 
     # On the thread; the loop only ever appends to what waits.
@@ -214,3 +204,10 @@ class AuditTrail:
             return
         finally:
             self._log.close()
+
+
+def _of_runtime(event_type: str, details: Mapping[str, str]) -> Occurrence:
+    # The name of a file need not be Unicode.
+    texts = {name: text.encode(errors="replace").decode() for name, text in details.items()}
+    event = AuditEvent(event_type=event_type, timestamp_ms=0, details=texts)
+    return EventTemplate(event), wall_ms(), event.request_id.bytes, 0

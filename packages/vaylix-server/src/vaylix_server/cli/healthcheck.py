@@ -258,7 +258,7 @@ def _server_variables() -> Mapping[str, str]:
         settings = settings_from_text({}, os.environ)
     except ServerError as error:
         # They may be complete only with the flags of the server.
-        click.echo(f"the files of the server are left out: {error}", err=True)
+        click.echo(f"ignoring the configuration of the server: {error}", err=True)
         return os.environ
     names = ["data_dir", "local_socket", "port"]
     if not settings.uses_default_credentials:

@@ -6,6 +6,7 @@ import asyncio
 import random
 import socket
 import time
+from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, TypeVar
 
 from vaylix_server.cluster.clock import GroupClock, Times
@@ -15,13 +16,13 @@ from vaylix_server.cluster.node import ClusterNode
 from vaylix_server.cluster.recovery import log_members
 from vaylix_server.cluster.transfers import Transfers
 from vaylix_server.system_time import boot_ms, wall_ms
-from vaylix_server.write.log_thread import LogThread
 from vaylix_server.write.persist import INLINE_BYTES_MAX
 from vaylix_server.write.sync_gate import SyncGate
 from vaylix_storage import RealVfs
 
 if TYPE_CHECKING:
     from collections.abc import Callable
+    from concurrent.futures import Future
 
     from vaylix_server.access import AccessState
     from vaylix_server.cluster.group import Applicant, Group
@@ -35,12 +36,12 @@ __all__ = ["assemble"]
 _T = TypeVar("_T")
 
 
-class _Disk:
+class _LogThread:
     """Does one piece of work after the other, beside the loop but for short writes."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
-        self._thread = LogThread()
+        self._thread = ThreadPoolExecutor(1, thread_name_prefix="vaylix-log")
         self._gate = SyncGate()
         # What the thread has not finished.
         self._submitted_count = 0
@@ -70,10 +71,17 @@ class _Disk:
             self._submitted_count -= 1
             done(outcome)
 
-        self._thread.submit(work, tell)
+        def finish(future: Future[_T]) -> None:
+            error = future.exception()
+            if error is None:
+                self._loop.call_soon_threadsafe(tell, future.result())
+            elif isinstance(error, Exception):
+                self._loop.call_soon_threadsafe(tell, error)
+
+        self._thread.submit(work).add_done_callback(finish)
 
     def close(self) -> None:
-        self._thread.close()
+        self._thread.shutdown(wait=True)
 
 
 def assemble(
@@ -91,7 +99,7 @@ def assemble(
     driver = Driver(
         log=ReplicationLog(storage.group_log, install=transfers.install),
         transfers=transfers,
-        disk=_Disk(),
+        disk=_LogThread(),
         clock=clock,
         times=Times(
             heartbeat_ms=settings.replication_heartbeat_interval_ms,

@@ -21,7 +21,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
-from vaylix_audit import AuditEvent, AuditStatus, EventTemplate
+from vaylix_audit import NIL_REQUEST, AuditEvent, AuditStatus, EventTemplate
 from vaylix_protocol import ErrorCode, ErrorReply, InvalidPayload, Reply, Request, error_reply
 from vaylix_protocol.commands import CommandBase
 from vaylix_server.commands.actions import Action, Read, Start, Submit
@@ -185,18 +185,9 @@ class RequestAudit:
         }
         if count > 1:
             details["commands"] = str(count)
-        self._trail.record(
-            AuditEvent(
-                event_type="slow_command",
-                timestamp_ms=wall_ms(),
-                details=details,
-                opcode=opcode,
-                latency_ms=latency_ms,
-                connection_id=self._caller.number,
-                peer=self._caller.peer,
-                username=self._caller.username,
-            )
-        )
+        user = self._caller.username
+        template = self._new_template("slow_command", details, user, opcode, _OK, None)
+        self._trail.add((template, wall_ms(), NIL_REQUEST.bytes, latency_ms))
 
     def _record(
         self,

@@ -3,20 +3,21 @@
 A write to a socket whose reader sleeps has to wake that process, which costs more than answering a
 GET. Writes that follow each other closely find it awake, and the code for each half stays in the
 caches of the processor. A client that is served alone gains nothing, so it is answered at once.
-For the same reason TLS encrypts all of these replies before it sends the first.
+For the sake of the caches, TLS encrypts all of these replies before it sends the first.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final, Generic, Protocol, TypeVar
 
 if TYPE_CHECKING:
     import asyncio
 
-__all__ = ["WAITING_MAX", "Outbox"]
+__all__ = ["WAITING_MAX", "Outbox", "TurnQueue"]
 
 # Clients work on these replies while the loop reads the requests of others.
 WAITING_MAX: Final = 32
+_T = TypeVar("_T")
 
 
 class _Session(Protocol):
@@ -29,30 +30,43 @@ class _Stream(Protocol):
         """Send what was encrypted."""
 
 
-class Outbox:
-    """The sessions whose replies wait. Used on the loop's thread only."""
+class TurnQueue(Generic[_T]):
+    """Connections that are served together at the end of a turn. Used on the loop's thread only."""
 
     def __init__(self) -> None:
-        self._waiting: list[_Session] = []
+        self._waiting: list[_T] = []
         self._last_number = 0
-        # While the sessions write: the streams whose records are sent afterwards.
-        self.encrypted: list[_Stream] | None = None
 
-    def holds_back(self, session: _Session, number: int, loop: asyncio.AbstractEventLoop) -> bool:
-        """Have a session send its replies later; False if it is to send them now."""
+    def holds_back(self, connection: _T, number: int, loop: asyncio.AbstractEventLoop) -> bool:
+        """Have a connection served later; False if it came last, too, and is to go on now."""
         if number == self._last_number:
             return False
         self._last_number = number
         if not self._waiting:
-            loop.call_soon(self.send)
+            loop.call_soon(self.flush)
         elif len(self._waiting) >= WAITING_MAX:
-            self.send()
-        self._waiting.append(session)
+            self.flush()
+        self._waiting.append(connection)
         return True
 
-    def send(self) -> None:
-        """Send all that waits."""
+    def flush(self) -> None:
+        """Serve all that wait."""
         waiting, self._waiting = self._waiting, []
+        self._serve(waiting)
+
+    def _serve(self, waiting: list[_T]) -> None:
+        raise NotImplementedError
+
+
+class Outbox(TurnQueue[_Session]):
+    """The sessions whose replies wait."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        # While the sessions write: the streams whose records are sent afterwards.
+        self.encrypted: list[_Stream] | None = None
+
+    def _serve(self, waiting: list[_Session]) -> None:
         streams: list[_Stream] = []
         self.encrypted = streams
         try:

@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final, cast
 
 from vaylix_server.connections.flow_control import tune
-from vaylix_server.connections.outbox import WAITING_MAX, Outbox
+from vaylix_server.connections.outbox import Outbox, TurnQueue
 from vaylix_server.connections.sender import Sender
 
 if TYPE_CHECKING:
@@ -26,7 +26,7 @@ __all__ = ["TlsInbox", "TlsStream"]
 RECORD_BYTES_MAX: Final = 16_384
 
 
-class TlsInbox:
+class TlsInbox(TurnQueue["TlsStream"]):
     """Decrypts the reads of a loop turn together, and then lets their sessions work.
 
     OpenSSL and the sessions would else push each other out of the processor's caches, which costs a
@@ -34,25 +34,10 @@ class TlsInbox:
     """
 
     def __init__(self, outbox: Outbox) -> None:
+        super().__init__()
         self.outbox = outbox
-        self._waiting: list[TlsStream] = []
-        self._last_number = 0
 
-    def holds_back(self, stream: TlsStream, number: int) -> bool:
-        """Have a stream decrypt and deliver later; False if it is to do so now."""
-        if number == self._last_number:
-            return False
-        self._last_number = number
-        if not self._waiting:
-            asyncio.get_running_loop().call_soon(self.serve)
-        elif len(self._waiting) >= WAITING_MAX:
-            self.serve()
-        self._waiting.append(stream)
-        return True
-
-    def serve(self) -> None:
-        """Deliver all that waits."""
-        waiting, self._waiting = self._waiting, []
+    def _serve(self, waiting: list[TlsStream]) -> None:
         for stream in waiting:
             stream.decrypt()
         for stream in waiting:
@@ -62,7 +47,7 @@ class TlsInbox:
                 stream.abort()
                 context = {"message": "a connection failed", "exception": error}
                 asyncio.get_running_loop().call_exception_handler(context)
-        self.outbox.send()
+        self.outbox.flush()
 
 
 class TlsStream:
@@ -74,6 +59,7 @@ class TlsStream:
 
     def __init__(self, context: ssl.SSLContext, session: Session, inbox: TlsInbox) -> None:
         self._inbox = inbox
+        self._loop = asyncio.get_running_loop()
         self._texts: list[bytes] = []
         self._session = session
         # The same, until another node takes the connection over.
@@ -108,7 +94,8 @@ class TlsStream:
         self._put_records(data)
         if not self._is_established and not self._shake_hands():
             return
-        if len(data) > RECORD_BYTES_MAX or not self._inbox.holds_back(self, self._session.number):
+        is_small = len(data) <= RECORD_BYTES_MAX
+        if not (is_small and self._inbox.holds_back(self, self._session.number, self._loop)):
             self.decrypt()
             self.deliver()
 

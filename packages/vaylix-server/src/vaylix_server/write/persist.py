@@ -19,13 +19,12 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
-from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
 from vaylix_server.interfaces import Progress
 from vaylix_server.write.gather import Position
-from vaylix_server.write.log_thread import LogThread
 from vaylix_storage.errors import LogPoisonedError
 
 if TYPE_CHECKING:
@@ -180,7 +179,7 @@ class LocalPersister:
         self._gate = gate
         self._histograms = histograms
         # Not `_thread`: mypyc puts an underscore before it, and `__thread` is a word of C.
-        self._log_thread = LogThread()
+        self._log_thread = ThreadPoolExecutor(1, thread_name_prefix="vaylix-log")
         self._pipeline: Pipeline | None = None
         self._is_persisting = False
         self._durable_index = storage.log.last_index
@@ -228,18 +227,21 @@ class LocalPersister:
         if may_append and may_hold_loop and may_call_back and self._gate.is_open:
             self._persisted(batch, _persist(self._log, batch))
             return
-        done = partial(self._persisted, batch)
         try:
             if may_append:
                 started = time.perf_counter()
                 self._log.append((batch,))
                 append_seconds = time.perf_counter() - started
-                self._log_thread.submit(partial(_sync, self._log, append_seconds), done)
+                future = self._log_thread.submit(_sync, self._log, append_seconds)
             else:
-                self._log_thread.submit(partial(_persist, self._log, batch), done)
+                future = self._log_thread.submit(_persist, self._log, batch)
         except Exception as error:  # noqa: BLE001  # The log, or no thread could be started.
             # Not at once: a session may be submitting.
-            self._loop.call_soon(done, error)
+            self._loop.call_soon(self._persisted, batch, error)
+            return
+        future.add_done_callback(
+            lambda done: self._loop.call_soon_threadsafe(self._persisted, batch, done.result())
+        )
 
     def progress(self) -> Progress:
         """Return how far this node is, the only one."""
@@ -277,21 +279,23 @@ class LocalPersister:
             return True
         self._is_doing_chore = True
         try:
-            self._log_thread.submit(chore.run, self._end_chore)
+            future = self._log_thread.submit(chore.run)
         except RuntimeError as error:
             # No thread could be started.
             reason = error
             self._loop.call_soon(self._end_chore, lambda: chore.refuse(reason))
-
+            return True
+        future.add_done_callback(
+            lambda done: self._loop.call_soon_threadsafe(self._end_chore, done.result())
+        )
         return True
 
     def close(self) -> None:
         """Stop the log thread."""
         assert not self.is_busy, "drain first"
-        self._log_thread.close()
+        self._log_thread.shutdown(wait=True)
 
-    def _end_chore(self, tell: Callable[[], None] | Exception) -> None:
-        assert not isinstance(tell, Exception), "a chore tells of its own failure"
+    def _end_chore(self, tell: Callable[[], None]) -> None:
         assert self._pipeline is not None
         self._is_doing_chore = False
         tell()
@@ -324,7 +328,7 @@ class LocalPersister:
         self._gate.record(outcome)
         if self._histograms is not None:
             self._histograms.syncs.observe(outcome)
-        self._durable_index = batch.first_index + batch.count - 1
+        self._durable_index = batch.last_index
         self._pipeline.committed(batch)
 
 

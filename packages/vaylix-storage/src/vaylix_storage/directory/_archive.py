@@ -23,12 +23,8 @@ from vaylix_storage._names import SNAPSHOTS_NAME, WAL_NAME
 from vaylix_storage._vfs import files_are_equal
 from vaylix_storage.directory._staging import copy_file
 from vaylix_storage.errors import CorruptionError, FileSystemError, ForeignFormatError
-from vaylix_storage.format._segment_format import (
-    HEADER_BYTES,
-    FormatError,
-    SegmentHeader,
-    parse_header,
-)
+from vaylix_storage.format._segment_format import HEADER_BYTES, parse_header
+from vaylix_storage.format._segment_parts import FormatError, SegmentHeader
 from vaylix_storage.format._snapshot_format import SNAPSHOT_HEADER_BYTES, SnapshotHeader
 from vaylix_storage.format._snapshot_format import parse_header as parse_snapshot_header
 from vaylix_storage.log._catalog import NameKind, parse_segment_name

@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING
 
 from vaylix_storage._names import IDENTITY_NAME, MANIFEST_NAME
 from vaylix_storage.errors import FOREIGN_FILE_CAUSE, ForeignFormatError, StorageError
-from vaylix_storage.format._segment_format import HEADER_BYTES, FormatError, parse_header
+from vaylix_storage.format._segment_format import HEADER_BYTES, parse_header
+from vaylix_storage.format._segment_parts import FormatError
 from vaylix_storage.log._catalog import parse_segment_name
 from vaylix_storage.snapshot._manifest import timeline_of_manifest
 

@@ -18,7 +18,7 @@ import msgspec
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from vaylix_storage.log._catalog import SegmentStat
+    from vaylix_storage.log._segment_facts import SegmentStat
 
 __all__ = ["RetentionPolicy", "kept_snapshots", "removable_before"]
 

@@ -55,7 +55,8 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
 from vaylix_storage.format._batch import ENTRY_BYTES_MAX
-from vaylix_storage.format._segment_format import KEY_BYTES, FormatError, VersionError
+from vaylix_storage.format._segment_format import KEY_BYTES
+from vaylix_storage.format._segment_parts import FormatError, VersionError
 
 __all__ = [
     "CHUNK_HEADER_BYTES",

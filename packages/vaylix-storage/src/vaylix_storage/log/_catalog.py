@@ -14,15 +14,14 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from vaylix_storage.format._batch import Batch
-    from vaylix_storage.format._segment_format import SegmentCipher, SegmentHeader
+    from vaylix_storage.format._segment_format import SegmentCipher
+    from vaylix_storage.format._segment_parts import SegmentHeader
     from vaylix_storage.log._segment import FramePosition
 
 __all__ = [
     "STAGING_NAME",
-    "Mark",
     "NameKind",
     "SegmentInfo",
-    "SegmentStat",
     "TermRuns",
     "active_name",
     "closed_name",

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
     from vaylix_storage.format._batch import Batch
-    from vaylix_storage.format._segment_format import Body
+    from vaylix_storage.format._segment_parts import Body
 
 __all__ = ["KEPT_BYTES_MAX", "KeptBatches"]
 

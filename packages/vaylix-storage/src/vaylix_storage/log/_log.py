@@ -35,11 +35,8 @@ from vaylix_storage.errors import (
     LogPoisonedError,
     StorageError,
 )
-from vaylix_storage.format._segment_format import (
-    BodyKind,
-    check_vote,
-    encode_body,
-)
+from vaylix_storage.format._segment_format import check_vote, encode_body
+from vaylix_storage.format._segment_parts import BodyKind
 from vaylix_storage.log._append_rules import check_append
 from vaylix_storage.log._options import LogOptions, RecoveryReport, SyncPolicy, report_of
 from vaylix_storage.log._recovery import RecoveredLog, recover, terms_after
@@ -54,9 +51,10 @@ if TYPE_CHECKING:
     from vaylix_storage._vfs import Vfs
     from vaylix_storage.format._batch import Batch, HardState
     from vaylix_storage.keys._keyring import Keyring
-    from vaylix_storage.log._catalog import SegmentInfo, SegmentStat, TermRuns
+    from vaylix_storage.log._catalog import SegmentInfo, TermRuns
     from vaylix_storage.log._kept_batches import KeptBatches
     from vaylix_storage.log._segment import SegmentWriter
+    from vaylix_storage.log._segment_facts import SegmentStat
 
 __all__ = ["Log"]
 

@@ -47,17 +47,15 @@ from vaylix_storage.errors import (
 from vaylix_storage.format._batch import HardState
 from vaylix_storage.format._segment_format import (
     HEADER_BYTES,
-    Body,
-    BodyKind,
-    FormatError,
     SegmentCipher,
-    VersionError,
     parse_body,
     parse_header,
 )
-from vaylix_storage.log._catalog import Mark, NameKind, SegmentInfo, TermRuns, parse_segment_name
+from vaylix_storage.format._segment_parts import Body, BodyKind, FormatError, VersionError
+from vaylix_storage.log._catalog import NameKind, SegmentInfo, TermRuns, parse_segment_name
 from vaylix_storage.log._kept_batches import KEPT_BYTES_MAX, KeptBatches
 from vaylix_storage.log._segment import Frame, FramePosition, FrameReader
+from vaylix_storage.log._segment_facts import Mark
 from vaylix_storage.log._tail import find_evidence, is_blank, is_torn, written_end
 
 if TYPE_CHECKING:

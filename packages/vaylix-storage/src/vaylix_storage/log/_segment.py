@@ -16,13 +16,11 @@ from vaylix_storage.format._segment_format import (
     HEADER_BYTES,
     SEALED_BYTES_MAX,
     TAG_BYTES,
-    Frame,
-    FramePosition,
     SegmentCipher,
-    SegmentHeader,
     encode_header,
     padding_of,
 )
+from vaylix_storage.format._segment_parts import Frame, FramePosition, SegmentHeader
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -18,15 +18,16 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from vaylix_storage.errors import LogOrderError
-from vaylix_storage.log._catalog import Mark
+from vaylix_storage.log._segment_facts import Mark
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
     from vaylix_storage.format._batch import Batch, HardState
-    from vaylix_storage.log._catalog import SegmentInfo, SegmentStat
+    from vaylix_storage.log._catalog import SegmentInfo
     from vaylix_storage.log._segment import SegmentWriter
+    from vaylix_storage.log._segment_facts import SegmentStat
     from vaylix_storage.log._segment_files import SegmentFiles
 
 __all__ = ["SegmentChain"]

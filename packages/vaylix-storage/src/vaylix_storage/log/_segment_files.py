@@ -17,14 +17,8 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from vaylix_storage.errors import CorruptionError, FileSystemError
-from vaylix_storage.format._segment_format import (
-    FormatError,
-    Predecessor,
-    SegmentCipher,
-    SegmentHeader,
-    encode_body,
-    parse_body,
-)
+from vaylix_storage.format._segment_format import SegmentCipher, encode_body, parse_body
+from vaylix_storage.format._segment_parts import FormatError, Predecessor, SegmentHeader
 from vaylix_storage.log._catalog import (
     STAGING_NAME,
     SegmentInfo,

@@ -26,12 +26,12 @@ from vaylix_storage.format._segment_format import (
     FRAME_HEADER_BYTES,
     SEALED_BYTES_MAX,
     SECTOR_BYTES,
-    FrameHeader,
     SegmentCipher,
 )
 
 if TYPE_CHECKING:
     from vaylix_storage._vfs import File
+    from vaylix_storage.format._segment_parts import FrameHeader
 
 __all__ = ["find_evidence", "is_blank", "is_torn", "written_end"]
 

@@ -35,12 +35,8 @@ from vaylix_storage.errors import (
     KeyringError,
     StorageError,
 )
-from vaylix_storage.format._segment_format import (
-    HEADER_BYTES,
-    FormatError,
-    Predecessor,
-    parse_header,
-)
+from vaylix_storage.format._segment_format import HEADER_BYTES, parse_header
+from vaylix_storage.format._segment_parts import FormatError, Predecessor
 from vaylix_storage.log._catalog import STAGING_NAME, SegmentInfo, parse_segment_name
 from vaylix_storage.log._recovery import LogBase, RecoveredLog, RecoveryOutcome, recover
 from vaylix_storage.offline._layout import (

@@ -21,7 +21,8 @@ from vaylix_storage.errors import (
     KeyringError,
     StorageError,
 )
-from vaylix_storage.format._segment_format import BodyKind, FormatError, Predecessor, parse_body
+from vaylix_storage.format._segment_format import parse_body
+from vaylix_storage.format._segment_parts import BodyKind, FormatError, Predecessor
 from vaylix_storage.log._catalog import NameKind, SegmentInfo, parse_segment_name
 from vaylix_storage.log._recovery import RecoveryOutcome, judge_end, read_segment_header
 from vaylix_storage.log._segment import FramePosition, FrameReader
@@ -32,7 +33,7 @@ if TYPE_CHECKING:
 
     from vaylix_storage._vfs import File, Vfs
     from vaylix_storage.format._batch import HardState
-    from vaylix_storage.format._segment_format import Body
+    from vaylix_storage.format._segment_parts import Body
     from vaylix_storage.keys._keyring import Keyring
     from vaylix_storage.log._segment import Frame
 

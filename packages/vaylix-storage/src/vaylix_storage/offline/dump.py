@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from vaylix_storage._vfs import Vfs
-    from vaylix_storage.format._segment_format import Body, Predecessor
+    from vaylix_storage.format._segment_parts import Body, Predecessor
     from vaylix_storage.keys._key_providers import KeyProvider
     from vaylix_storage.log._catalog import SegmentInfo
 

@@ -24,7 +24,7 @@ from vaylix_storage.errors import (
     ForeignFormatError,
     KeyringError,
 )
-from vaylix_storage.format._segment_format import FormatError, VersionError
+from vaylix_storage.format._segment_parts import FormatError, VersionError
 from vaylix_storage.format._snapshot_format import (
     CHUNK_HEADER_BYTES,
     SECTIONS_MAX,

@@ -17,7 +17,7 @@ from struct import Struct
 from typing import TYPE_CHECKING, Final
 
 from vaylix_storage.errors import CorruptionError, FileSystemError
-from vaylix_storage.format._segment_format import FormatError
+from vaylix_storage.format._segment_parts import FormatError
 from vaylix_storage.format._snapshot_format import (
     SEALED_BYTES_MAX,
     SNAPSHOT_HEADER_BYTES,

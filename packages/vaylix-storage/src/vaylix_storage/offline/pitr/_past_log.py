@@ -18,7 +18,7 @@ from vaylix_storage._vfs import files_are_equal, files_begin_alike
 from vaylix_storage.directory._directory import has_log_begun
 from vaylix_storage.errors import CorruptionError, KeyringError
 from vaylix_storage.format._batch import BatchKind
-from vaylix_storage.format._segment_format import Predecessor
+from vaylix_storage.format._segment_parts import Predecessor
 from vaylix_storage.log._catalog import SegmentInfo
 from vaylix_storage.log._recovery import LogBase, read_segment_header, recover
 from vaylix_storage.offline._examination import missing_log
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from vaylix_storage._vfs import Vfs
     from vaylix_storage.directory._archive import ArchivedTimeline
     from vaylix_storage.format._batch import Batch
-    from vaylix_storage.format._segment_format import Body
+    from vaylix_storage.format._segment_parts import Body
     from vaylix_storage.keys._keyring import Keyring
 
 __all__ = ["PastLog", "PastSegment", "read_past_log"]
