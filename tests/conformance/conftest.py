@@ -1,6 +1,7 @@
 """One server process for many tests, asked over its socket: in clear, and with certificates."""
 
 import ssl
+from contextlib import ExitStack
 
 import pytest
 import trustme
@@ -40,9 +41,10 @@ class Client(SocketClient):
 class Node:
     """A server, and how to reach it."""
 
-    def __init__(self, process, tls=None):
+    def __init__(self, process, tls=None, data=None):
         self.process = process
         self.tls = tls
+        self.data = data
 
     def connect(self):
         """Return a client that has said its hello."""
@@ -56,23 +58,46 @@ class Node:
 
 
 @pytest.fixture(scope="session", params=["clear", "mtls"])
-def node(request, tmp_path_factory):
+def wire(request, tmp_path_factory):
+    """The flags of a server, and the TLS context of its clients."""
+    if request.param == "clear":
+        return [], None
+    directory = tmp_path_factory.mktemp("wire")
+    authority = trustme.CA()
+    issued = authority.issue_cert("127.0.0.1")
+    issued.cert_chain_pems[0].write_to_path(directory / "cert.pem")
+    issued.private_key_pem.write_to_path(directory / "key.pem")
+    authority.cert_pem.write_to_path(directory / "ca.pem")
+    flags = ["--ssl", f"--tls-cert={directory / 'cert.pem'}"]
+    flags += [f"--tls-key={directory / 'key.pem'}", f"--tls-client-ca={directory / 'ca.pem'}"]
+    tls = ssl.create_default_context()
+    authority.configure_trust(tls)
+    authority.issue_cert("client@example.org").configure_cert(tls)
+    return flags, tls
+
+
+@pytest.fixture(scope="session")
+def node(wire, tmp_path_factory):
     """The server that all tests share; each uses keys, users and roles of its own."""
-    directory = tmp_path_factory.mktemp("node")
-    flags, tls = ["--auth-failure-limit=3", "--slow-command-threshold-ms=0"], None
-    if request.param == "mtls":
-        authority = trustme.CA()
-        issued = authority.issue_cert("127.0.0.1")
-        issued.cert_chain_pems[0].write_to_path(directory / "cert.pem")
-        issued.private_key_pem.write_to_path(directory / "key.pem")
-        authority.cert_pem.write_to_path(directory / "ca.pem")
-        flags += ["--ssl", f"--tls-cert={directory / 'cert.pem'}"]
-        flags += [f"--tls-key={directory / 'key.pem'}", f"--tls-client-ca={directory / 'ca.pem'}"]
-        tls = ssl.create_default_context()
-        authority.configure_trust(tls)
-        authority.issue_cert("client@example.org").configure_cert(tls)
-    with ServerProcess(directory / "data", *flags) as process:
-        yield Node(process, tls)
+    wire_flags, tls = wire
+    data = tmp_path_factory.mktemp("node") / "data"
+    flags = ("--auth-failure-limit=3", "--slow-command-threshold-ms=0")
+    with ServerProcess(data, *flags, *wire_flags) as process:
+        yield Node(process, tls, data)
+
+
+@pytest.fixture
+def start(wire, tmp_path_factory):
+    """Start servers that end with the test: in a new directory each, or again in `data`."""
+    wire_flags, tls = wire
+    with ExitStack() as stack:
+
+        def start(*flags, data=None, environment=None):
+            data = data or tmp_path_factory.mktemp("own") / "data"
+            process = ServerProcess(data, *flags, *wire_flags, environment=environment)
+            return Node(stack.enter_context(process), tls, data)
+
+        yield start
 
 
 @pytest.fixture(scope="session")
@@ -81,7 +106,7 @@ def open_node(tmp_path_factory):
     directory = tmp_path_factory.mktemp("open")
     flags = ("--disable-auth", "--requests-per-second=1", "--request-burst=50")
     with ServerProcess(directory / "data", *flags) as process:
-        yield Node(process)
+        yield Node(process, data=directory / "data")
 
 
 @pytest.fixture
