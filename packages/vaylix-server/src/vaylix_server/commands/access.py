@@ -154,7 +154,8 @@ def _grants_for_role(state: AccessState, command: vtp.Command) -> Reply:
 def _own_grants(caller: Caller, _request: Request) -> Action:
     if caller.username is None or caller.rights is None:
         return error_reply(ErrorCode.SRV_007)
-    if caller.principal:
+    # Not by the principal, which is empty for the user with the empty name, too.
+    if not (caller.is_local or caller.services.settings.disable_auth):
         return _grants_of(caller.services.access, caller.username)
     return _entries([("grants", ",".join(f"{name} on *" for name in Permission))])
 
