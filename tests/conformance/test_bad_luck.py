@@ -1,7 +1,9 @@
 """Clients that break off, say nonsense, or come in crowds. The others notice nothing."""
 
+import re
 import socket
 import ssl
+import struct
 import time
 import zlib
 
@@ -31,29 +33,79 @@ def rest_of(connection):
     return received
 
 
-def frame_of_version_3():
-    body = bytearray(HELLO[14:])
-    body[1] = 3
-    # The checksum fits again: it stands in the last four bytes of the header.
-    return HELLO[:10] + zlib.crc32(body).to_bytes(4, "big") + bytes(body)
+def frame(body):
+    return b"VTP2\x02\x00" + struct.pack(">II", len(body), zlib.crc32(body)) + body
+
+
+# No metadata, an id of zeros, the opcode, and no message.
+PING = frame(bytes(17) + b"\x02\x00")
+BROKEN_REQUESTS = {
+    "magic": b"VTP9" + PING[4:],
+    "checksum": PING[:-1] + b"?",
+    "flags": PING[:5] + b"\x80" + PING[6:],
+    "too large": PING[:6] + struct.pack(">II", 8_388_609, 0),
+    "opcode": frame(bytes(17) + b"\x7f"),
+    "metadata": frame(b"\x08" + PING[15:]),
+    "too short": frame(bytes(17)),
+}
 
 
 @pytest.mark.parametrize(
-    ("sent", "is_answered"),
+    ("sent", "answer"),
     [
-        (b"GET / HTTP/1.1\r\n\r\n", False),
-        (HELLO[:-1] + b"?", False),
-        (HELLO + b"garbage that is long enough", True),
-        (HELLO + HELLO, True),
-        (frame_of_version_3(), True),
+        (b"GET / HTTP/1.1\r\n\r\n", None),
+        (bytes(64), None),
+        (b"VTP2" + b"\xff" * 60, None),
+        (HELLO[:-1] + b"?", None),
+        (HELLO + b"garbage that is long enough", b"VTP2"),
+        (HELLO + HELLO, b"VTP2"),
+        (frame(HELLO[14:15] + b"\x03" + HELLO[16:]), b"TRN-014"),
     ],
-    ids=["http", "wrong checksum", "garbage behind it", "two hellos", "version 3"],
+    ids=["http", "zeros", "ones", "checksum", "garbage behind it", "two hellos", "version 3"],
 )
-def test_a_wrong_handshake_ends_that_connection_alone(node, admin, sent, is_answered):
+def test_a_wrong_handshake_ends_that_connection_alone(node, admin, sent, answer):
     with dial(node) as connection:
         connection.sendall(sent)
-        assert bool(rest_of(connection)) is is_answered
+        received = rest_of(connection)
+    assert received == b"" if answer is None else answer in received
     assert admin.say("ping") == "PONG"
+
+
+@pytest.mark.parametrize("fault", BROKEN_REQUESTS)
+def test_a_broken_request_ends_the_connection_without_a_reply(node, fault):
+    with dial(node) as connection:
+        connection.sendall(HELLO + PING + BROKEN_REQUESTS[fault] + PING)
+        received = rest_of(connection)
+    # The hello and one reply.
+    assert (received.count(b"VTP2"), received.count(b"PONG")) == (2, 1)
+
+
+def test_a_broken_payload_is_answered_before_the_login_is_checked_and_audited(node, admin):
+    with dial(node) as connection:
+        get_without_key = frame(bytes(17) + b"\x03")
+        connection.sendall(HELLO + get_without_key + PING + BROKEN_REQUESTS["magic"])
+        assert re.search(b"TRN-007.*PONG", rest_of(connection), re.DOTALL)
+    event = '"opcode":"DECODE","status":"error","error_code":"TRN-007"'
+    while event not in (newest := admin.say("show audit count 1")):
+        time.sleep(0.02)
+    assert newest.endswith('"event_type":"command","details":{}}')
+
+
+def test_no_phase_before_the_login_lasts_for_ever(start):
+    node = start("--handshake-timeout-seconds=1")
+    with socket.create_connection(node.process.address, timeout=30) as silent:
+        with dial(node) as half, dial(node) as greeted:
+            half.sendall(HELLO[:20])
+            greeted.sendall(HELLO)
+            assert rest_of(half) == b""
+            assert rest_of(greeted).count(b"VTP2") == 1
+        assert b"VTP2" not in rest_of(silent)
+
+
+def test_a_reply_that_no_frame_holds_is_refused_and_the_connection_goes_on(admin):
+    admin.say("set wide " + "v" * 100_000)
+    assert admin.say("mget" + " wide" * 84) == "SRV-013"
+    assert admin.say("del wide") == "1"
 
 
 def test_a_client_that_speaks_another_tls_gets_no_answer(node, admin):
@@ -78,14 +130,14 @@ def test_a_client_that_speaks_another_tls_gets_no_answer(node, admin):
 @pytest.mark.long
 def test_a_crowd_that_comes_and_goes_is_forgotten(node, admin):
     crowd = CROWD if node.tls is None else CROWD // 10
-    before = admin.entries("metrics")["vaylix.server.connection.active"]
+    before = int(admin.entries("metrics")["vaylix.server.connection.active"])
     for number in range(crowd):
         with socket.create_connection(node.process.address, timeout=30) as connection:
             connection.sendall(HELLO[: number % len(HELLO)])
         if number % 100 == 0:
             assert admin.say(f"set crowd {number}") == "OK"
     deadline = time.monotonic() + 30
-    while admin.entries("metrics")["vaylix.server.connection.active"] != before:
+    while int(admin.entries("metrics")["vaylix.server.connection.active"]) > before:
         assert time.monotonic() < deadline, "some connections are still open"
         time.sleep(0.05)
 

@@ -1,56 +1,8 @@
-"""Maintenance mode over the wire."""
+"""Maintenance mode over the wire. What it refuses is a column of test_matrix.py."""
+
+import time
 
 import pytest
-
-ALLOWED = [
-    "ping",
-    "get k",
-    "exists k",
-    "getex k",
-    "mget k",
-    "ttl k",
-    "scan 0",
-    "dbsize",
-    "count",
-    "list",
-    "info",
-    "metrics",
-    "metrics prom",
-    "backup",
-    "show users",
-    "show roles",
-    "show grants",
-    "show grants for user vaylix",
-    "show grants for role admin",
-    "whoami",
-    "maintenance status",
-    "health",
-    "show replication",
-    "show cluster",
-    "auth vaylix vaylix",
-    "discard",
-    "restore check x",
-    "promote follower",
-]
-REFUSED = [
-    "set k 1",
-    "getex k persist",
-    "getdel k",
-    "incr k",
-    "del k",
-    "rename k l",
-    "clear",
-    "save",
-    "backup to x.json",
-    "restore x",
-    "restore from x.json",
-    "multi",
-    "exec",
-    "create user u password x",
-    "grant role r to u",
-    "maintenance on",
-    "cluster join n h:1",
-]
 
 
 @pytest.fixture
@@ -58,11 +10,6 @@ def maintained(admin):
     assert admin.say("maintenance on a new disk") == "OK"
     yield admin
     assert admin.say("maintenance off") == "OK"
-
-
-def test_reads_and_inspection_go_on_and_all_else_is_refused(maintained):
-    assert [line for line in ALLOWED if maintained.say(line) == "SRV-033"] == []
-    assert [line for line in REFUSED if maintained.say(line) != "SRV-033"] == []
 
 
 def test_the_status_names_file_and_reason(maintained):
@@ -84,3 +31,48 @@ def test_it_can_be_ended_twice_but_not_begun_twice(admin):
         maintenance off => OK
         set k 1         => OK
     """)
+
+
+def test_a_file_exists_as_long_as_it_is_on(admin, node):
+    path = node.data / "maintenance.mode"
+    admin.say("maintenance on")
+    status, text = admin.entries("maintenance status"), path.read_bytes()
+    admin.say("maintenance off")
+    assert (status, text) == ({"enabled": "true", "path": str(path)}, b"maintenance=on\n")
+    assert admin.entries("maintenance status") == {"enabled": "false", "path": str(path)}
+    assert not path.exists()
+
+
+@pytest.mark.parametrize(
+    ("line", "reply", "kept"), [("exec", "SRV-033", "1"), ("discard", "OK", "0")]
+)
+def test_an_open_transaction_waits_for_its_end_or_is_discarded(admin, node, line, reply, kept):
+    with node.login() as client:
+        client.say("multi")
+        client.say("set maintained 1")
+        admin.say("maintenance on")
+        replies = [client.say(each) for each in ("save", "maintenance off", line)]
+        admin.say("maintenance off")
+        assert replies == ["SRV-033", "SRV-016", reply]
+        client.say("exec")
+        assert client.say("del maintained") == kept
+
+
+def test_any_file_begins_it_and_snapshots_and_sweeps_go_on(start):
+    node = start()
+    with node.login() as client:
+        assert client.say("set short 1 px 1") == "OK"
+    node.process.kill()
+    (node.data / "maintenance.mode").touch()
+    with start("--snapshot-interval-seconds=1", data=node.data).login() as client:
+        assert client.say("set k 1") == "SRV-033"
+        for name in (
+            "persistence.wal.entry.replayed",
+            "persistence.snapshot.completed",
+            "storage.expiration.sweep",
+            "storage.expired.key.removed",
+        ):
+            end = time.monotonic() + 30
+            while client.entries("metrics")[f"vaylix.{name}.count"] == "0":
+                assert time.monotonic() < end, name
+                time.sleep(0.02)

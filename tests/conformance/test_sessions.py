@@ -1,16 +1,100 @@
-"""The checks of a request in their order, its limits, and transactions."""
+"""Connections, the checks of a request in their order, and transactions."""
+
+import json
+import time
 
 import pytest
 
-from vaylix_protocol import ErrorReply, Get, Metadata, Ping, Queued, Set, Value
+from vaylix_protocol import Get, Metadata, Multi, Ok, Ping, Queued, Set, Value
 
-KEY, VALUE, BATCH = 1024, 262_144, 256
+LONG_KEY = "k" * 1025
+
+
+def counted(client, *names):
+    metrics = client.entries("metrics")
+    return [int(metrics[f"vaylix.server.{name}.count"]) for name in names]
+
+
+def test_a_full_server_says_so_and_silence_frees_a_place(start):
+    node = start("--disable-auth", "--max-connections=1", "--idle-timeout-seconds=1")
+    with node.connect() as client:
+        with pytest.raises(ConnectionError, match="SRV-003"):
+            node.connect()
+        began = time.monotonic()
+        assert "1" in client.entries("show clients")
+        # Half a request is no request.
+        client.send_bytes(b"VTP2")
+        with pytest.raises(ConnectionError):
+            client.receive()
+        assert time.monotonic() - began > 0.9
+    with node.connect() as client:
+        assert "3" in client.entries("show clients")
+        assert counted(client, "connection.accepted", "connection.idle.disconnect") == [3, 1]
+
+
+def test_the_first_check_that_fails_decides(admin, node):
+    (before,) = counted(admin, "request")
+    too_large = Ping(bytes(1_048_576))
+    admin.say("multi")
+    assert admin.ask_with(Metadata(deadline_ms=0, sequence=1), too_large).code == "TRN-016"
+    assert admin.ask_with(Metadata(sequence=1), too_large).code == "TRN-018"
+    assert admin.say(f"drop role {LONG_KEY}") == "SRV-013"
+    admin.say("discard")
+    # Neither TRN-016 nor TRN-018 counts as a request.
+    assert counted(admin, "request") == [before + 4]
+    with node.connect() as stranger:
+        admin.say("maintenance on")
+        refusals = [stranger.say("set k v"), admin.say(f"set {LONG_KEY} v")]
+        admin.say("maintenance off")
+    assert refusals == ["SRV-007", "SRV-013"]
+
+
+def test_a_transaction_expires_at_the_next_command_but_auth(start):
+    node = start("--transaction-max-seconds=1")
+    with node.login() as client, node.login() as later:
+        assert client.ask_all([Multi(), Set(b"k", b"v")]) == [Ok(), Queued()]
+        later.say("multi")
+        while (refusal := later.ask(Multi())).code == "SRV-014":
+            time.sleep(0.02)
+        assert (refusal.code, refusal.message) == ("SRV-034", "transaction expired after 1 seconds")
+        later.say("maintenance on")
+        client.check("""
+            auth vaylix vaylix => OK
+            exec               => SRV-034
+            discard            => SRV-015
+            exists k           => false
+        """)
+        assert counted(client, "transaction.discard", "transaction.timeout") == [2, 2]
+
+
+def test_a_transaction_vanishes_with_its_connection(admin, node):
+    before = counted(admin, "transaction.commit", "transaction.discard")
+    with node.login() as client:
+        *_, number = admin.entries("show clients")
+        assert client.ask_all([Multi(), Set(b"tx:lost", b"v")]) == [Ok(), Queued()]
+        (completed,) = counted(admin, "connection.completed")
+    while number in admin.entries("show clients"):
+        pass
+    assert admin.say("exists tx:lost") == "false"
+    assert counted(admin, "transaction.commit", "transaction.discard") == before
+    assert counted(admin, "connection.completed") > [completed]
+
+
+def test_exec_is_judged_by_the_identity_of_its_moment(node, user):
+    with node.login() as client:
+        client.check(f"""
+            multi        => OK
+            set tx:who 1 => QUEUED
+            auth {user} "correct horse 1" => OK
+            exec         => SRV-017
+            discard      => SRV-015
+        """)
 
 
 def test_only_a_deadline_of_zero_is_refused(admin):
     refusal = admin.ask_with(Metadata(deadline_ms=0), Ping())
     assert (refusal.code, refusal.message) == ("TRN-016", "request deadline exceeded")
-    assert admin.ask_with(Metadata(deadline_ms=1), Ping()) == Value(b"PONG")
+    assert admin.ask_with(Metadata(deadline_ms=1, trace_id=bytes(16)), Ping()) == Value(b"PONG")
 
 
 def test_a_numbered_request_is_refused_in_a_transaction(admin):
@@ -21,13 +105,26 @@ def test_a_numbered_request_is_refused_in_a_transaction(admin):
     assert admin.say("discard") == "OK"
 
 
-def test_more_requests_than_the_limit_are_refused_and_the_connection_goes_on(open_node):
-    with open_node.connect() as client:
-        replies = client.ask_all([Ping()] * 60)
-        refused = [reply for reply in replies if isinstance(reply, ErrorReply)]
-        assert {reply.code for reply in refused} == {"SRV-012"}
-        assert 5 <= len(refused) <= 10
-        assert replies[:50] == [Value(b"PONG")] * 50
+def test_requests_beyond_the_rate_are_refused_until_the_bucket_refills(start):
+    node = start("--requests-per-second=2", "--request-burst=20")
+    began = time.monotonic()
+    with node.login() as client:
+        for _ in range(30):
+            assert client.ask_with(Metadata(deadline_ms=0), Ping()).code == "TRN-016"
+        # Those were free, and AUTH has cost a token. The rate is checked before the size.
+        codes = [reply.code for reply in client.ask_all([Get(LONG_KEY.encode())] * 60)]
+        admitted = codes.count("SRV-013")
+        assert codes[:19] == ["SRV-013"] * 19
+        assert admitted <= 19 + 2 * (time.monotonic() - began)
+        assert codes.count("SRV-012") == 60 - admitted
+        with node.login() as other:
+            assert counted(other, "request") == [admitted + 3]
+        while client.say("ping") != "PONG":
+            time.sleep(0.02)
+    assert node.process.stop() == 0
+    events = map(json.loads, (node.data / "audit.log").read_bytes().splitlines())
+    found = {(e["opcode"], e["error_code"]) for e in events if e["event_type"] == "command"}
+    assert found == {("GET", "SRV-013"), ("RATE_LIMIT", "SRV-012")}
 
 
 def test_a_payload_above_the_limit_closes_the_connection(node):
@@ -37,34 +134,8 @@ def test_a_payload_above_the_limit_closes_the_connection(node):
             client.ask(Ping(bytes(1_048_576)))
 
 
-@pytest.mark.parametrize(
-    "line",
-    [
-        f"set {'k' * KEY}{{}} v",
-        f"set k {'v' * VALUE}{{}}",
-        f"scan 0 match {'p' * KEY}{{}}",
-        f"show grants for user {'u' * KEY}{{}}",
-        f"grant permission read on {'p' * KEY}{{}} to nobody",
-        f"maintenance on {'r' * KEY}{{}}",
-        f"restore check {'j' * VALUE}{{}}",
-    ],
-    ids=lambda line: " ".join(line.split()[:2])[:20],
-)
-def test_only_more_than_a_quota_is_refused(admin, line):
-    assert admin.say(line.format("")) != "SRV-013"
-    assert admin.say(line.format("x")) == "SRV-013"
-    admin.say("maintenance off")
-
-
-def test_a_batch_has_a_limited_number_of_keys(admin):
-    keys = " ".join(f"batch:{number}" for number in range(BATCH))
-    assert admin.say(f"del {keys}") == "0"
-    for line in (f"del {keys} x", f"mget {keys} x", f"mset {' 1 '.join(keys.split())} 1 x 1"):
-        assert admin.say(line) == "SRV-013"
-
-
 def test_the_states_of_a_transaction(admin):
-    admin.check("""
+    admin.check(f"""
         exec            => SRV-015
         discard         => SRV-015
         multi           => OK
@@ -75,9 +146,13 @@ def test_the_states_of_a_transaction(admin):
         save            => SRV-016
         get tx:a        => QUEUED
         discard         => OK
+        exec            => SRV-015
         exists tx:a     => false
         multi           => OK
         set tx:a 1      => QUEUED
+        multi           => SRV-014
+        info            => SRV-016
+        get {LONG_KEY}  => SRV-013
         auth vaylix vaylix => OK
     """)
     # What was refused or answered meanwhile is not part of it.
@@ -96,10 +171,11 @@ def test_the_states_of_a_transaction(admin):
 def test_a_transaction_has_a_limited_length(admin):
     admin.say("multi")
     # MULTI takes one of the 128 places.
-    replies = admin.ask_all([Get(b"k")] * 128)
+    replies = admin.ask_all([Get(b"tx:none")] * 128)
     assert replies[:127] == [Queued()] * 127
     assert replies[127].code == "SRV-013"
-    assert admin.say("discard") == "OK"
+    assert admin.say("info") == "SRV-013"
+    assert admin.say("exec").splitlines() == ["NOT_FOUND"] * 127
 
 
 def test_what_a_connection_asks_is_answered_in_order(admin):
@@ -117,7 +193,7 @@ def test_reads_and_expiry(admin):
         ttl life:none          => -2
         set life:a 1           => OK
         ttl life:a             => -1
-        set life:b 1 px 100500 => OK
+        set life:b 1 px 100999 => OK
         ttl life:b             => 101
         incr life:b            => 2
         ttl life:b             => -1

@@ -2,6 +2,9 @@
 
 import pytest
 
+from vaylix_protocol import MGet
+from vaylix_protocol.grammar import parse_command
+
 PASSWORD = "correct horse 1"
 
 
@@ -75,45 +78,73 @@ def test_what_is_shown_of_users_and_roles(admin, node, user):
         assert list(client.entries("show grants").values()) == [*grants, user]
 
 
-# Permission, and a line that needs it on everything.
-NEEDS = [
-    ("read", "list"),
-    ("read", "dbsize"),
-    ("read", "scan 0"),
-    ("write", "set free 1"),
-    ("clear", "clear"),
-    ("metrics", "info"),
-    ("metrics", "metrics"),
-    ("metrics", "metrics prom"),
-    ("snapshot", "save"),
-    ("backup", "backup"),
-    ("backup", "backup to conformance.json"),
-    ("backup", "backup verify from conformance.json"),
-    ("restore", "restore check from conformance.json"),
-    ("user_admin", "show users"),
-    ("user_admin", "create user vaylix password x"),
-    ("role_admin", "show roles"),
-    ("role_admin", "create role admin"),
-    ("admin", "show replication"),
-    ("admin", "show cluster"),
-    ("admin", "show clients"),
-    ("admin", "promote follower"),
-    ("admin", "maintenance off"),
-]
+def test_grants_are_listed_by_role_and_text(admin, user):
+    admin.check(f"""
+        create role a                             => OK
+        grant role a to {user}                    => OK
+        grant permission write on app:* to a      => OK
+        grant permission read to a                => OK
+        grant permission clear to {user}          => OK
+        revoke permission write from a            => OK
+    """)
+    assert list(admin.entries(f"show grants for user {user}").items()) == [
+        (f"user.{user}.grant.000", "role=a read on *"),
+        (f"user.{user}.grant.001", "role=a write on app:*"),
+        (f"user.{user}.grant.002", f"role={user} clear on *"),
+        (f"user.{user}.roles", f"a,{user}"),
+    ]
+    assert admin.entries("show grants for role a") == {
+        "role.a.grant.000": "read on *",
+        "role.a.grant.001": "write on app:*",
+    }
+    roles = admin.entries("show roles")
+    assert (list(roles), roles["a"]) == (sorted(roles), "read on *,write on app:*")
+    assert admin.entries("show users")[user] == f"roles=a,{user} disabled=false"
+    assert admin.say("drop role a") == "OK"
 
 
-def test_each_command_needs_its_permission(admin, node, user):
+def test_names_are_taken_as_they_are_and_sorted_by_code_point(admin):
+    names = ["Zo\u00eb", "zoe\u0308", "zo\u00eb"]
+    for name in reversed(names):
+        # Twelve bytes.
+        assert admin.say(f"create user {name} password éééééa1") == "OK"
+    shown = [pair for pair in admin.entries("show users").items() if pair[0] in names]
+    assert shown == [(name, "roles= disabled=false") for name in names]
+    assert [admin.say(f"drop user {name}") for name in names] == ["OK"] * 3
+
+
+def test_the_first_refusal_of_a_change_names_its_reason(admin):
+    weak = "password does not satisfy the configured policy"
+    for line, message in {
+        "create user vaylix password elevenbyte1": weak,
+        "alter user nobody password éééééé1": weak,
+        "alter user nobody password abcdefghijk\u0663": weak,
+        f'create user vaylix password "{PASSWORD}"': "user already exists: vaylix",
+        "drop user nobody": "user not found: nobody",
+        "drop user vaylix": "cannot remove the last admin user",
+        "create role admin": "role already exists: admin",
+        "drop role admin": "role is protected: admin",
+        "grant role nothing to nobody": "role not found: nothing",
+        "grant permission Fly to nothing": "unknown permission: Fly",
+        "revoke permission Fly from nothing": "unknown permission: Fly",
+    }.items():
+        assert admin.ask(parse_command(line)).message == message, line
+
+
+def test_who_manages_roles_can_become_an_administrator_and_drop_itself(admin, node, user):
+    admin.say(f"grant permission role_admin to {user}")
     with node.login(user) as client:
-        for permission, line in NEEDS:
-            assert client.say(line) == "SRV-017", line
-            # On some keys only, it does not count for the whole server.
-            admin.say(f"grant permission {permission} on app:* to {user}")
-            assert client.say(line) == "SRV-017", line
-            admin.say(f"grant permission {permission} to {user}")
-            assert client.say(line) != "SRV-017", line
-            admin.say(f"revoke permission {permission} from {user}")
-        for line in ("ping", "whoami", "show grants", "health", "maintenance status", "discard"):
-            assert client.say(line) != "SRV-017", line
+        client.check(f"""
+            revoke role admin from {user}      => OK
+            grant role admin to {user}         => OK
+            revoke role admin from {user}      => OK
+            drop user {user}                   => SRV-017
+            grant role admin to {user}         => OK
+            revoke permission clear from admin => OK
+            grant permission clear to admin    => OK
+            drop user {user}                   => OK
+            show grants                        => SRV-007
+        """)
 
 
 @pytest.mark.parametrize(
@@ -124,6 +155,7 @@ def test_each_command_needs_its_permission(admin, node, user):
         ("ab*ba", ["abba", "ab-ba"], ["aba", "ab"]),
         ("a*b*", ["ab*", "a-b*"], ["ab-"]),
         ("q?", ["q?"], ["qa"]),
+        ("q[ab]", ["q[ab]"], ["qa"]),
     ],
 )
 def test_keys_are_matched_by_the_pattern_of_a_grant(admin, node, user, pattern, inside, outside):
@@ -148,13 +180,19 @@ def test_some_writes_tell_the_value_without_the_right_to_read(admin, node, user)
         """)
 
 
-def test_a_scan_needs_a_grant_that_covers_its_pattern(admin, node, user):
-    admin.say(f"grant permission read on app:* to {user}")
+@pytest.mark.parametrize(
+    ("granted", "inside", "outside"),
+    [("app:*", "app:* app:1 app:1*", "ap* *"), ("a**", "a ab*", "b"), ("a*z", "a*z", "az ab*z")],
+)
+def test_a_scan_needs_a_grant_that_covers_its_pattern(admin, node, user, granted, inside, outside):
+    admin.say(f"grant permission read on {granted} to {user}")
     with node.login(user) as client:
-        for pattern in ("app:*", "app:1", "app:1*"):
+        for pattern in inside.split():
             assert client.say(f"scan 0 match {pattern}").startswith("cursor=")
-        assert client.say("scan 0 match ap*") == "SRV-017"
+        assert {client.say(f"scan 0 match {pattern}") for pattern in outside.split()} == {"SRV-017"}
         assert client.say("scan 0") == "SRV-017"
+        # No keys at all need the permission on all of them.
+        assert client.ask(MGet(())).code == "SRV-017"
 
 
 def test_a_change_counts_at_once_for_sessions_that_are_open(admin, node, user):

@@ -11,95 +11,11 @@ from vaylix_server.metrics import METRICS, Metrics
 from vaylix_server.settings import Settings
 from vaylix_server.testing import WireClient, serve_in_memory
 
-INFO_KEYS_WITHOUT_METRICS = [
-    "health.status",
-    "persistence.last_recovery_duration_ms",
-    "persistence.last_snapshot_at_ms",
-    "persistence.last_snapshot_duration_ms",
-    "persistence.oldest_retained_sequence",
-    "persistence.wal_segment_count",
-    "persistence.wal_size_bytes",
-    "persistence.wal_sync_policy",
-    "replication.client.append.failure.count",
-    "replication.client.append.latency.avg.ms",
-    "replication.client.connection.opened.count",
-    "replication.client.heartbeat.failure.count",
-    "replication.client.reconnect.count",
-    "replication.commit_sequence",
-    "replication.group_id",
-    "replication.health",
-    "replication.leader_node_id",
-    "replication.node_id",
-    "replication.paused",
-    "replication.reason",
-    "replication.retention_floor_sequence",
-    "replication.role",
-    "replication.upstream",
-    "replication.write_ack_mode",
-    "runtime.auth_failure_limit",
-    "runtime.auth_failure_window_seconds",
-    "runtime.auth_lockout_seconds",
-    "runtime.backup_dir",
-    "runtime.expiration_sweep_interval_seconds",
-    "runtime.idle_timeout_seconds",
-    "runtime.locked_auth_records",
-    "runtime.maintenance_mode",
-    "runtime.max_key_bytes",
-    "runtime.max_keys_per_batch",
-    "runtime.max_request_payload_bytes",
-    "runtime.max_transaction_queue_len",
-    "runtime.max_value_bytes",
-    "runtime.request_burst",
-    "runtime.requests_per_second",
-    "runtime.slow_command_threshold_ms",
-    "runtime.snapshot_interval_seconds",
-    "runtime.transaction_max_seconds",
-    "runtime.wal_retain_segments",
-    "runtime.wal_segment_size_bytes",
-    "security.auth_mode",
-    "security.auth_required",
-    "security.cert_days_remaining",
-    "security.cert_not_after_ms",
-    "security.insecure_auth_disabled",
-    "security.insecure_default_credentials",
-    "security.last_tls_reload_failure_at_ms",
-    "security.last_tls_reload_success_at_ms",
-    "security.mtls_enabled",
-    "security.rbac_enabled",
-    "security.storage_encryption",
-    "security.storage_key_id",
-    "security.tls_enabled",
-    "security.tls_mode",
-    "server.git_sha",
-    "server.mode",
-    "server.native_module",
-    "server.version",
-    "storage.engine_version",
-    "storage.key_count",
-    "storage.last_applied_sequence",
-    "transport.compression",
-    "transport.compression_mode",
-    "transport.compression_threshold_bytes",
-    "transport.max_decompressed_frame_len",
-    "transport.max_frame_len",
-    "transport.protocol_magic",
-    "transport.protocol_version",
-]
-
 
 async def entries(client: WireClient, command: vtp.Command) -> dict[str, str]:
     reply = await client.ask(command)
     assert isinstance(reply, vtp.Entries), reply
     return {key.decode(): value.decode() for key, value in reply.pairs}
-
-
-async def test_info_has_the_94_keys_sorted(tmp_path: Path) -> None:
-    async with serve_in_memory(tmp_path) as server:
-        client = await server.login()
-        info = await entries(client, vtp.Info())
-        expected = INFO_KEYS_WITHOUT_METRICS + [f"metrics.{spec.name}" for spec in METRICS]
-        assert list(info) == sorted(expected)
-        assert len(info) == 95
 
 
 async def test_info_tells_the_truth(tmp_path: Path) -> None:
@@ -151,37 +67,6 @@ async def test_metrics_come_in_their_order_and_count(tmp_path: Path) -> None:
         } == {name.removeprefix("vaylix."): value for name, value in metrics.items()}
 
 
-async def test_metrics_prom_has_three_lines_for_each(
-    tmp_path: Path,
-) -> None:
-    async with serve_in_memory(tmp_path) as server:
-        client = await server.login()
-        reply = await client.ask(vtp.MetricsProm())
-        assert isinstance(reply, vtp.Value)
-        *lines, rest = reply.data.decode().split("\n")
-        assert (len(lines), rest) == (69, "")
-        for position, spec in enumerate(METRICS):
-            name = spec.name.replace(".", "_")
-            help_line, type_line, value_line = lines[3 * position : 3 * position + 3]
-            assert re.fullmatch(rf"# HELP {name} \S.*\. Unit: {re.escape(spec.unit)}\.", help_line)
-            assert type_line == f"# TYPE {name} {spec.kind}"
-            assert re.fullmatch(rf"{name} \d+", value_line)
-
-
-async def test_health_of_a_ready_node(tmp_path: Path) -> None:
-    async with serve_in_memory(tmp_path) as server:
-        client = await server.login()
-        assert await entries(client, vtp.Health()) == {
-            "status": "ready",
-            "ready": "true",
-            "reason": "none",
-            "role": "standalone",
-            "maintenance_mode": "false",
-            "extensions": "maintenance_on_for,show_locks,unlock_user,show_clients,close_client,"
-            "show_audit,show_backups",
-        }
-
-
 async def test_a_problem_degrades_health_until_it_is_over(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path) as server:
         client = await server.login()
@@ -206,16 +91,6 @@ async def test_a_problem_degrades_health_until_it_is_over(tmp_path: Path) -> Non
             "[WARN] [server.health] archive_failed: no space left, attempt 1",
             "[INFO] [server.health] archive_failed: this problem is over",
         ]
-
-
-async def test_whoami_of_the_administrator(tmp_path: Path) -> None:
-    async with serve_in_memory(tmp_path) as server:
-        client = await server.login()
-        assert await entries(client, vtp.WhoAmI()) == {
-            "username": "vaylix",
-            "permissions": "read,write,admin,backup,restore,metrics,snapshot,clear,"
-            "user_admin,role_admin",
-        }
 
 
 async def test_slow_commands_are_counted(tmp_path: Path) -> None:

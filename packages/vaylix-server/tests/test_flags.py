@@ -1,7 +1,7 @@
 """Every flag and its variable, through the command line and into the settings of the server.
 
 What most of them do is tested where it belongs; the end of this file has those about logins and
-the log of requests. Quotas are in `test_quotas.py`, those of storage in `test_storage_flags.py`.
+the log of requests. Quotas are in tests/conformance, those of storage in `test_storage_flags.py`.
 """
 
 from __future__ import annotations

@@ -55,16 +55,6 @@ async def test_writes_are_refused_with_the_reason_and_reads_go_on(tmp_path: Path
         assert await refusal(other, vtp.Set(b"k", b"v")) == REFUSED
 
 
-async def test_an_open_transaction_can_be_discarded_but_not_committed(tmp_path: Path) -> None:
-    async with serve_in_memory(tmp_path) as server:
-        client, operator = await server.login(), await server.login()
-        await client.ask_all([vtp.Multi(), vtp.Set(b"k", b"v")])
-        assert await operator.ask(vtp.MaintenanceOn()) == Ok()
-        assert await refusal(client, vtp.Exec()) == REFUSED
-        assert await client.ask(vtp.Discard()) == Ok()
-        assert await client.ask(vtp.Get(b"k")) == vtp.NotFound()
-
-
 async def test_it_is_answered_once_all_earlier_writes_are_settled(tmp_path, monkeypatch) -> None:
     entries = [
         {"key": f"k{n:05}", "value_base64": "", "expires_at_ms": None, "version": 1}

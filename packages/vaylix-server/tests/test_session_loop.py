@@ -273,7 +273,7 @@ async def test_7_set_may_end_before_its_version_flag(tmp_path: Path) -> None:
         assert await client.ask(vtp.Get(b"k")) == Value(b"v")
 
 
-# Step 8, the quotas of every field of every command, is in test_quotas.py.
+# Step 8, the quotas of every field of every command, is in tests/conformance/test_quotas.py.
 
 
 # Step 9: command processing.
@@ -348,7 +348,7 @@ async def test_9a_every_refusal_costs_one_hash_whether_the_user_is_known_or_not(
     assert hashed == ["$argon2id$v=19$m=19456,t=2,p=1"] * 3
 
 
-# Checks b (a session), d (maintenance), and g (permission) of every command are in test_rules.py.
+# Checks b (a session), d (maintenance), and g (permission) are in tests/conformance/test_matrix.py.
 
 
 async def test_9c_an_old_transaction_is_dropped_by_the_next_request(tmp_path: Path) -> None:

@@ -79,30 +79,6 @@ async def test_each_command_refuses_what_it_must_and_changes_nothing(tmp_path):
         assert before == [await shown(admin, show) for show in (vtp.ShowUsers(), vtp.ShowRoles())]
 
 
-async def test_what_exists_is_shown(tmp_path):
-    async with serve_in_memory(tmp_path) as server:
-        admin = await server.login()
-        await prepare(admin, ("write", "app:*"), ("read", "*"))
-        assert await shown(admin, vtp.ShowUsers()) == {
-            "ann": "roles=app disabled=false",
-            "vaylix": "roles=admin disabled=false",
-        }
-        roles = await shown(admin, vtp.ShowRoles())
-        assert roles["app"] == "read on *,write on app:*"
-        assert roles["admin"].count(" on *") == 10
-        own = {
-            "user.ann.grant.000": "role=app read on *",
-            "user.ann.grant.001": "role=app write on app:*",
-            "user.ann.roles": "app",
-        }
-        assert await shown(admin, vtp.ShowGrantsForUser("ann")) == own
-        assert await shown(await log_in(server), vtp.ShowGrants()) == own
-        assert await shown(admin, vtp.ShowGrantsForRole("app")) == {
-            "role.app.grant.000": "read on *",
-            "role.app.grant.001": "write on app:*",
-        }
-
-
 async def test_changes_reach_open_sessions_at_once(tmp_path):
     async with serve_in_memory(tmp_path) as server:
         admin = await server.login()
@@ -192,14 +168,3 @@ async def test_a_container_with_other_credentials_rotates_the_administrator(tmp_
     async with serve_in_memory(tmp_path, Settings(user="boss", password="third")) as server:
         admin = await log_in(server, "boss", "third")
         assert set(await shown(admin, vtp.ShowUsers())) == {"ann", "boss"}
-
-
-async def test_without_authentication_there_are_no_users(tmp_path):
-    async with serve_in_memory(tmp_path, Settings(disable_auth=True)) as server:
-        client = await server.greet()
-        assert code(await client.ask(vtp.ShowGrants())) == "SRV-007"
-        assert code(await client.ask(vtp.CreateRole("app"))) == "SRV-016"
-        assert code(await client.ask(vtp.ShowUsers())) == "SRV-016"
-        assert await client.ask(vtp.Auth("x", "y")) == Ok()
-        assert (await shown(client, vtp.ShowGrants()))["grants"].startswith("read on *,write on *")
-        assert await client.ask(vtp.Set(b"k", b"v")) == Ok()

@@ -1,18 +1,19 @@
-"""The quotas of server spec 3.4 for every field of every command: only more than one is refused."""
+"""The quotas for every field of every command: only more than one is refused."""
 
 from __future__ import annotations
 
 import enum
 from collections.abc import Callable, Iterator
-from pathlib import Path
-from typing import get_args, get_type_hints
-
-import pytest
+from typing import NamedTuple, get_args, get_type_hints
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorReply, Ok
-from vaylix_server.settings import Settings
-from vaylix_server.testing import serve_in_memory
+
+
+class Settings(NamedTuple):
+    max_key_bytes: int
+    max_value_bytes: int
+    max_keys_per_batch: int
 
 
 class Quota(enum.Enum):
@@ -77,7 +78,8 @@ OPTIONS = frozenset(
         "return_previous",
     ]
 )
-USUAL = Settings()
+REFUSAL = ErrorReply("SRV-013", "Quota Exceeded", "request exceeds configured quotas")
+USUAL = Settings(max_key_bytes=1024, max_value_bytes=262_144, max_keys_per_batch=256)
 SMALL = Settings(max_key_bytes=20, max_value_bytes=50, max_keys_per_batch=3)
 
 
@@ -142,40 +144,52 @@ def code(reply: vtp.Reply) -> str | None:
     return reply.code if isinstance(reply, ErrorReply) else None
 
 
-@pytest.mark.parametrize("settings", [USUAL, SMALL], ids=["usual", "small"])
-async def test_only_more_than_a_quota_is_refused(tmp_path: Path, settings: Settings) -> None:
-    async with serve_in_memory(tmp_path, settings) as server:
-        client = await server.login()
-        for fits, exceeds in cases(settings):
-            assert code(await client.ask(fits)) != "SRV-013", repr(fits)[:100]
-            if exceeds is not None:
-                assert code(await client.ask(exceeds)) == "SRV-013", repr(exceeds)[:100]
+def check_quotas(client, settings):
+    for fits, exceeds in cases(settings):
+        found = code(client.ask(fits))
+        if isinstance(fits, vtp.MaintenanceOnFor):
+            client.say("maintenance off")
+        assert found not in {"SRV-005", "SRV-013"}, repr(fits)[:100]
+        if exceeds is not None:
+            assert client.ask(exceeds) == REFUSAL, repr(exceeds)[:100]
 
 
-async def test_quotas_come_before_authentication(tmp_path: Path) -> None:
-    # With the usual ones, much of this is more than a client without a login may send.
-    async with serve_in_memory(tmp_path, SMALL) as server:
-        client = await server.greet()
+def test_only_more_than_a_quota_is_refused(admin):
+    check_quotas(admin, USUAL)
+
+
+def test_quotas_can_be_set_and_come_before_authentication(start):
+    node = start(*(f"--{name.replace('_', '-')}={size}" for name, size in SMALL._asdict().items()))
+    with node.login() as admin:
+        check_quotas(admin, SMALL)
+    with node.connect() as stranger:
         for fits, exceeds in cases(SMALL):
-            if not isinstance(fits, vtp.Ping | vtp.Auth | vtp.OpenPeerStream):
-                assert code(await client.ask(fits)) == "SRV-007", repr(fits)[:100]
+            if not isinstance(fits, vtp.Ping | vtp.Auth):
+                assert code(stranger.ask(fits)) == "SRV-007", fits
             if exceeds is not None:
-                assert code(await client.ask(exceeds)) == "SRV-013", repr(exceeds)[:100]
+                assert stranger.ask(exceeds) == REFUSAL, exceeds
 
 
-async def test_one_too_large_among_many_is_refused_alone(tmp_path: Path) -> None:
-    async with serve_in_memory(tmp_path, SMALL) as server:
-        client = await server.login()
-        key, value = b"k" * SMALL.max_key_bytes, b"v" * SMALL.max_value_bytes
-        writes = [vtp.Set(key, value), vtp.Set(key + b"k", b""), vtp.Set(b"k", value + b"v")]
-        reads = [vtp.Get(key), vtp.Get(key + b"k"), vtp.Get(b"k")]
-        replies = await client.ask_all([*writes, *reads])
-        assert [code(reply) for reply in replies] == [
-            None,
-            "SRV-013",
-            "SRV-013",
-            None,
-            "SRV-013",
-            None,
-        ]
-        assert [replies[0], replies[3], replies[5]] == [Ok(), vtp.Value(value), vtp.NotFound()]
+def test_one_too_large_among_many_is_refused_alone(admin):
+    key, value = b"k" * USUAL.max_key_bytes, b"v" * USUAL.max_value_bytes
+    writes = [vtp.Set(key, value), vtp.Set(key + b"k", b""), vtp.Set(b"too large", value + b"v")]
+    reads = [vtp.Get(key), vtp.Get(key + b"k"), vtp.Get(b"too large")]
+    replies = admin.ask_all([*writes, *reads])
+    assert replies == [Ok(), REFUSAL, REFUSAL, vtp.Value(value), REFUSAL, vtp.NotFound()]
+
+
+def test_keys_and_names_may_be_empty(admin, node):
+    admin.check("""
+        set "" nameless => OK
+        getdel ""       => nameless
+        create role ""  => OK
+        create user "" password "correct horse 1" => OK
+        grant role "" to "" => OK
+    """)
+    with node.login("") as client:
+        client.check("""
+            set k v     => SRV-017
+            whoami      => permissions=, username=
+            show grants => user..roles=
+        """)
+    assert admin.say('drop user ""') == admin.say('drop role ""') == "OK"
