@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import tempfile
+import threading
 from pathlib import Path
 
 from hypothesis import HealthCheck, given
@@ -103,3 +104,20 @@ async def test_reads_of_more_clients_than_may_wait_in_one_turn_are_answered_in_o
         asked = [client.ask(vtp.Get(key)) for key in (b"k", b"none") for client in clients]
         replies = await asyncio.gather(*asked)
     assert replies == [vtp.Value(b"v")] * len(clients) + [vtp.NotFound()] * len(clients)
+
+
+async def test_a_read_in_front_of_a_write_is_answered_while_the_disk_hangs(tmp_path, monkeypatch):
+    async with serve_in_memory(tmp_path, Settings(disable_auth=True)) as server:
+        clients, disk = [await server.greet() for _ in range(3)], threading.Event()
+        monkeypatch.setattr("os.fdatasync", lambda _: disk.wait(60))
+        try:
+            for client in clients:
+                encode, commands = (
+                    client.connection.send_request,
+                    (vtp.Get(b"k"), vtp.Set(b"k", b"v")),
+                )
+                client.send_bytes(b"".join(encode(bytes(16), command) for command in commands))
+                assert await asyncio.wait_for(client.receive(), 10) == vtp.NotFound()
+        finally:
+            disk.set()
+        assert [await client.receive() for client in clients] == [vtp.Ok()] * 3

@@ -4,6 +4,9 @@ A write to a socket whose reader sleeps has to wake that process, which costs mo
 GET. Writes that follow each other closely find it awake, and the code for each half stays in the
 caches of the processor. A client that is served alone gains nothing, so it is answered at once.
 For the sake of the caches, TLS encrypts all of these replies before it sends the first.
+
+Replies in front of a write from the same read wait a moment for its answer. Sent apart, they make
+the client refill its pipeline in pieces, each of which costs a read and a write.
 """
 
 from __future__ import annotations
@@ -17,6 +20,8 @@ __all__ = ["WAITING_MAX", "Outbox", "TurnQueue"]
 
 # Clients work on these replies while the loop reads the requests of others.
 WAITING_MAX: Final = 32
+# Those wait for two such periods at most, which matters when the disk or a peer is slow.
+_PERIOD_SECONDS: Final = 0.005
 _T = TypeVar("_T")
 
 
@@ -65,6 +70,22 @@ class Outbox(TurnQueue[_Session]):
         super().__init__()
         # While the sessions write: the streams whose records are sent afterwards.
         self.encrypted: list[_Stream] | None = None
+        # Who began to wait for a write in this period, and in the one before.
+        self._young: set[_Session] = set()
+        self._old: set[_Session] = set()
+
+    def hold_for_write(self, session: _Session, loop: asyncio.AbstractEventLoop) -> None:
+        """Send the replies of a session in a moment, unless the answer to its write takes them."""
+        if not (self._young or self._old):
+            loop.call_later(_PERIOD_SECONDS, self._end_period, loop)
+        self._old.discard(session)
+        self._young.add(session)
+
+    def _end_period(self, loop: asyncio.AbstractEventLoop) -> None:
+        due, self._old, self._young = self._old, self._young, set()
+        if self._old:
+            loop.call_later(_PERIOD_SECONDS, self._end_period, loop)
+        self._serve(list(due))
 
     def _serve(self, waiting: list[_Session]) -> None:
         streams: list[_Stream] = []

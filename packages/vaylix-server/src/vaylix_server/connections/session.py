@@ -251,7 +251,10 @@ class Session:
     def _send_soon(self) -> None:
         # A client that does not read is noticed by a write, so much output never waits.
         is_small = self.replies.out_bytes <= OUT_BYTES_MAX
-        if not (is_small and self._outbox.holds_back(self, self.number, self._loop)):
+        # Only for the first write, so that further ones cannot prolong the wait.
+        if is_small and len(self.replies.waiting) == 1:
+            self._outbox.hold_for_write(self, self._loop)
+        elif not (is_small and self._outbox.holds_back(self, self.number, self._loop)):
             self.write_out()
 
     def _take_short_run(self, run: GetRun | SetRun | PlainRun) -> Sequence[Event]:
