@@ -35,7 +35,7 @@ from vaylix_audit.errors import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Callable, Iterable, Iterator, Sequence
     from pathlib import Path
     from types import TracebackType
 
@@ -212,12 +212,10 @@ class AuditLog:
         self._write(b"".join(lines), sequence, event_hash)
         return tuple(records)
 
-    def append_occurrences(self, occurrences: Sequence[Occurrence]) -> None:
+    def append_occurrences(self, occurrences: Iterable[Occurrence]) -> None:
         """Do what `append` does for events that are given by templates, several times quicker."""
         self._check_usable()
-        head = self._head
-        data, event_hash = chain_occurrences(occurrences, head.sequence, head.event_hash)
-        self._write(data, head.sequence + len(occurrences), event_hash)
+        self._write(*chain_occurrences(occurrences, self._head.sequence, self._head.event_hash))
 
     def sync(self) -> None:
         """Return when all records are on the disk; write a checkpoint if one is due.

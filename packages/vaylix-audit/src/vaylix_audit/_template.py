@@ -11,7 +11,7 @@ from vaylix_audit._json import U64_MAX
 from vaylix_audit.errors import InvalidEventError
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable
 
     from vaylix_audit._event import AuditEvent
 
@@ -49,9 +49,9 @@ Occurrence: TypeAlias = tuple[EventTemplate, int, bytes, int]
 
 
 def chain_occurrences(
-    occurrences: Sequence[Occurrence], sequence: int, event_hash: str
-) -> tuple[bytes, str]:
-    """Return the lines that follow a record, and their last hash. Raises InvalidEventError."""
+    occurrences: Iterable[Occurrence], sequence: int, event_hash: str
+) -> tuple[bytes, int, str]:
+    """Return the lines that follow a record, and sequence and hash of the last one."""
     lines = []
     for template, timestamp_ms, request_id, latency_ms in occurrences:
         if not (
@@ -70,4 +70,4 @@ def chain_occurrences(
         )
         event_hash = sha256((head + tail).encode()).hexdigest()
         lines.append(f'{head}","event_hash":"{event_hash}{tail}\n')
-    return "".join(lines).encode(), event_hash
+    return "".join(lines).encode(), sequence, event_hash

@@ -19,15 +19,17 @@ from vaylix_audit.errors import AuditError
 from vaylix_server.system_time import wall_ms
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable, Iterator, Mapping
     from pathlib import Path
 
     from vaylix_server.problems import Problems
 
 __all__ = ["AuditTrail", "Retention"]
 
-# Short, since the thread takes the interpreter from the loop while it encodes what has gathered.
 GATHER_SECONDS: Final = 0.01
+# The thread takes the interpreter from the loop while it encodes: some 20 us for so many events.
+_EVENTS_A_TURN: Final = 8
+_PAUSE_SECONDS: Final = 0.0003
 SYNC_SECONDS: Final = 1.0
 REOPEN_SECONDS: Final = 5.0
 # 12 MB of commands, or some 60 MB of other events.
@@ -167,13 +169,20 @@ class AuditTrail:
                 raise OSError(f"another program has changed or replaced {log.path}")
             count = min(left, EVENTS_A_WRITE)
             left -= count
-            log.append_occurrences(self._waiting[:count])
+            log.append_occurrences(self._with_pauses(count))
             self._is_dirty = True
             del self._waiting[:count]
             if log.head.size_bytes >= self._retention.file_bytes_max:
                 self._rotate()
             self._sync_if_due()
         self._sync_if_due()
+
+    def _with_pauses(self, count: int) -> Iterator[Occurrence]:
+        """Yield the oldest events, and let the loop run in between unless many wait."""
+        for start in range(0, count, _EVENTS_A_TURN):
+            if start and len(self._waiting) < EVENTS_A_WRITE:
+                time.sleep(_PAUSE_SECONDS)
+            yield from self._waiting[start : min(count, start + _EVENTS_A_TURN)]
 
     def _sync_if_due(self) -> None:
         if self._is_dirty and time.monotonic() - self._synced_at >= SYNC_SECONDS:
