@@ -6,7 +6,13 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from vaylix_server.access import ADMIN_ROLE, ReconcileAdmin, encode_access_commands
+from vaylix_server.access import (
+    ADMIN_ROLE,
+    Grant,
+    Permission,
+    ReconcileAdmin,
+    encode_access_commands,
+)
 from vaylix_server.access.passwords import hash_password, verify_password
 from vaylix_server.errors import StartupError
 from vaylix_server.state.machine import SEMANTICS_VERSION, StateMachine, encode_semantics_version
@@ -121,7 +127,9 @@ def bootstrap(
     if settings.uses_default_credentials and not access.is_empty:
         return fits
     is_managed = access.managed_admin == settings.user
-    if user is not None and fits and is_managed and ADMIN_ROLE in user.roles:
+    role = access.roles.get(ADMIN_ROLE)
+    has_all_grants = role is not None and role.grants >= {Grant(one, "*") for one in Permission}
+    if user is not None and fits and is_managed and has_all_grants and ADMIN_ROLE in user.roles:
         return True
     command = ReconcileAdmin(settings.user, hash_password(settings.password))
     _append(storage, machine, clock, BatchKind.ACCESS, encode_access_commands([command]))

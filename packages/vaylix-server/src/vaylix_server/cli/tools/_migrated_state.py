@@ -4,7 +4,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from vaylix_server.access import AccessState, Grant, Permission, Role, User, encode_access_state
+from vaylix_server.access import (
+    ADMIN_ROLE,
+    AccessState,
+    Grant,
+    Permission,
+    Role,
+    User,
+    encode_access_state,
+)
 from vaylix_server.state.machine import SEMANTICS_VERSION
 from vaylix_server.state.sections import ACCESS, MACHINE, encode_machine
 from vaylix_storage.format3 import Section
@@ -37,9 +45,19 @@ def _access_state(auth: Format3Auth) -> AccessState:
             for name, user in auth.users.items()
         },
         roles={name: _role(role) for name, role in auth.roles.items()},
-        managed_admin=auth.bootstrap_admin,
+        managed_admin=_managed_admin(auth),
         revision=1,
     )
+
+
+def _managed_admin(auth: Format3Auth) -> str | None:
+    """Return whom another `--user` retires; in a store that names nobody, the only candidate."""
+    if auth.bootstrap_admin is not None:
+        return auth.bootstrap_admin
+    admins = [
+        name for name, user in auth.users.items() if ADMIN_ROLE in user.roles and not user.disabled
+    ]
+    return admins[0] if len(admins) == 1 else None
 
 
 def _role(role: Format3Role) -> Role:
