@@ -44,7 +44,7 @@ class ClusterReport:
         self._problem = problem
         self._status: Status | None = None if node is None else node.driver.status
         self._leader = None if node is None else node.driver.leader
-        self.node_id = directory_id if node is None else node.node_id
+        self.node_id = (settings.node_id or directory_id) if node is None else node.node_id
         self._group = settings.replication_group_id if node is None else node.group_name
 
     @property
