@@ -40,6 +40,8 @@ __all__ = ["main", "root_command"]
 
 # Tools that read the configuration of the server, so that its flags have a meaning for them.
 _ABOUT_SERVER = ("config", "plugins")
+# Scripts for 0.9 put these in front of a tool. They are checked, and have no effect there.
+_OF_THE_LOG = frozenset(("wal_sync", "wal_segment_size_bytes", "wal_retain_segments"))
 
 
 @click.pass_context
@@ -56,7 +58,9 @@ def _serve(
     }
     if ctx.invoked_subcommand is not None:
         if (flags or config is not None) and ctx.invoked_subcommand not in _ABOUT_SERVER:
-            raise click.UsageError("flags of the server have no meaning for this tool")
+            if config is not None or not _OF_THE_LOG.issuperset(flags):
+                raise click.UsageError("flags of the server have no meaning for this tool")
+            read_configuration(flags, {})
         signal.pthread_sigmask(signal.SIG_UNBLOCK, LATE_SIGNALS)
         ctx.obj = partial(read_configuration, flags, os.environ, config)
         return
