@@ -19,6 +19,7 @@ from vaylix_protocol import (
     Auth,
     Command,
     Connection,
+    ConnectionBroken,
     ConnectionSettings,
     Entries,
     ErrorReply,
@@ -151,6 +152,8 @@ class _Probe:
                 self._replies.append(event.reply)
             elif isinstance(event, ServerHello) and event.error_code is None:
                 self._is_welcome = True
+            elif isinstance(event, ConnectionBroken):
+                raise _failed(event.error.message.replace("response id", "healthcheck response id"))
             else:
                 raise _failed(f"the server turned the probe away: {event}")
 
@@ -232,7 +235,9 @@ def _probe(options: _Options) -> None:
     where = str(address) if isinstance(address, Path) else f"{address[0]}:{address[1]}"
     try:
         connected = options.connect(address)
-    except (OSError, UnicodeError) as error:
+    except (socket.gaierror, UnicodeError) as error:
+        raise _failed(f"failed to resolve {where}: {error}") from None
+    except OSError as error:
         raise _failed(f"failed to connect to {where}: {error}") from None
     with connected:
         try:
