@@ -1,8 +1,20 @@
 """What a container finds again when it is started anew, with other credentials, too."""
 
+import json
+import shutil
+import struct
+import zlib
+
+import pytest
+from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
+from cryptography.hazmat.primitives.kdf.argon2 import Argon2id
+
+from support.processes import FORMAT_3, vaylix
 from vaylix_protocol import Auth, ErrorReply
 from vaylix_protocol.grammar import format_reply, parse_command
 from vaylix_server.testing import ServerProcess
+
+pytestmark = pytest.mark.long
 
 PASSWORD = "correct horse 1"
 # A container without a locale: names of files can hold ASCII only.
@@ -52,6 +64,62 @@ def test_credentials_move_the_administrator_and_leave_all_else(tmp_path):
     with ServerProcess(data) as server:
         assert not accepts(server, "vaylix", "vaylix")
         assert accepts(server, "root", "three")
+
+
+def test_each_start_gives_the_configured_user_its_password_and_all_rights(start):
+    node = start("--user=root", "--password=x")
+    with node.connect() as client:
+        client.login("root", "x")
+        assert client.entries("show users") == {"root": "roles=admin disabled=false"}
+        identity = client.entries("info")["replication.node_id"]
+        client.check(f"""
+            create user ann password "{PASSWORD}"    => OK
+            create user vaylix password "{PASSWORD}" => OK
+            create role crew                         => OK
+            grant role crew to ann                   => OK
+            grant role admin to vaylix               => OK
+            grant permission read on app:* to admin  => OK
+        """)
+        roles = client.entries("show roles")
+        assert client.say("revoke role admin from root") == "OK"
+    # The predecessor stays, since it is no administrator any more; `vaylix` is one, and goes.
+    users = {"ann": "roles=admin,crew disabled=false", "root": "roles= disabled=false"}
+    for undone in (
+        [f'alter user ann password "{PASSWORD}"'],
+        ["revoke permission write on * from admin"],
+        [],
+    ):
+        assert node.process.stop() == 0
+        node = start("--user=ann", "--password=y", data=node.data)
+        with node.connect() as client:
+            client.login("ann", "y")
+            assert (client.entries("show users"), client.entries("show roles")) == (users, roles)
+            assert client.entries("info")["replication.node_id"] == identity
+            assert all(client.say(line) == "OK" for line in undone)
+
+
+def store_of_version_1(data, disabled):
+    """Make a directory of 0.9 that does not say whether `root` or `carol` is the managed one."""
+    path = shutil.copytree(FORMAT_3 / "c_users_roles", data) / "auth.bin"
+    facts = json.loads((FORMAT_3 / "c_users_roles.expected.json").read_bytes())
+    secret, envelope = facts["keyring"]["active"]["secret"].encode(), path.read_bytes()
+    salt, nonce = envelope[22:38], envelope[38:50]
+    key = Argon2id(salt=salt, length=32, iterations=2, lanes=1, memory_cost=19456).derive(secret)
+    cipher = ChaCha20Poly1305(key)
+    store = json.loads(cipher.decrypt(nonce, envelope[58:], b"auth metadata")) | {"version": 1}
+    del store["bootstrap_admin"]
+    store["users"][disabled]["disabled"] = True
+    sealed = cipher.encrypt(nonce, json.dumps(store).encode(), b"auth metadata")
+    path.write_bytes(envelope[:50] + struct.pack("<II", len(sealed), zlib.crc32(sealed)) + sealed)
+
+
+@pytest.mark.parametrize(("disabled", "root_stays"), [("carol", False), ("alice", True)])
+def test_the_only_administrator_of_an_old_store_is_retired(tmp_path, disabled, root_stays):
+    store_of_version_1(tmp_path / "data", disabled)
+    assert vaylix("storage", "migrate", "--data-dir", tmp_path / "data").code == 0
+    with ServerProcess(tmp_path / "data", f"--user={disabled}", "--password=new") as server:
+        assert accepts(server, disabled, "new")
+        assert accepts(server, "root", "bootstrap") is root_stays
 
 
 def test_a_file_name_that_cannot_be_written_is_the_trouble_of_one_request(tmp_path):

@@ -1,5 +1,6 @@
 """TLS with a real process: official clients, health checks, new certificates, and a cluster."""
 
+import json
 import signal
 import socket
 import ssl
@@ -7,18 +8,22 @@ import subprocess
 import sys
 import time
 from contextlib import ExitStack
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from urllib.parse import urlencode
 
 import pytest
 import trustme
+from cryptography.hazmat.primitives import serialization
 
+from support.processes import WAIT_SECONDS, eventually, logged, refusal
 from vaylix_client import blocking
-from vaylix_protocol import Get, Ok, Set, Value
+from vaylix_protocol import Get, Info, Ok, Set, Value
 from vaylix_server.testing import ServerProcess, SocketClient
 
+pytestmark = pytest.mark.long
+
 PROGRAMS = Path(sys.executable).parent
-WAIT_SECONDS = 60
 
 
 class Authority:
@@ -30,8 +35,8 @@ class Authority:
         self._authority.cert_pem.write_to_path(self.ca)
         self.issue()
 
-    def issue(self):
-        issued = self._authority.issue_cert("127.0.0.1")
+    def issue(self, **options):
+        issued = self._authority.issue_cert("127.0.0.1", **options)
         issued.cert_chain_pems[0].write_to_path(self.cert)
         issued.private_key_pem.write_to_path(self.key)
 
@@ -107,25 +112,160 @@ def test_a_container_is_checked_without_a_certificate(server, kind):
     assert (checked.returncode, checked.stdout, checked.stderr) == (0, "", "")
 
 
-def serial_of(server, authority):
-    host = server.address[0]
+def handshake(server, context):
+    """Return the version, the protocol of ALPN, and the serial number of the certificate."""
     with (
         socket.create_connection(server.address, timeout=30) as plain,
-        authority.context.wrap_socket(plain, server_hostname=host) as connection,
+        context.wrap_socket(plain, server_hostname=server.address[0]) as tls,
     ):
-        return connection.getpeercert()["serialNumber"]
+        return tls.version(), tls.selected_alpn_protocol(), tls.getpeercert()["serialNumber"]
 
 
-def test_a_hangup_loads_the_certificate_and_connections_live_on(server, authority):
+@pytest.mark.filterwarnings("ignore:ssl.TLSVersion.TLSv1_1 is deprecated")
+def test_the_versions_are_1_2_and_1_3_without_alpn(server, authority):
+    context = authority.context
+    context.set_alpn_protocols(["h2", "vtp2"])
+    assert handshake(server, context)[:2] == ("TLSv1.3", None)
+    context.maximum_version = ssl.TLSVersion.TLSv1_2
+    assert handshake(server, context)[:2] == ("TLSv1.2", None)
+    context.minimum_version = context.maximum_version = ssl.TLSVersion.TLSv1_1
+    context.set_ciphers("DEFAULT:@SECLEVEL=0")
+    with pytest.raises(ssl.SSLError, match="ALERT_PROTOCOL_VERSION"):
+        handshake(server, context)
+
+
+def security(client):
+    pairs = client.ask(Info()).pairs
+    return {name.decode().removeprefix("security."): value.decode() for name, value in pairs}
+
+
+def test_a_client_needs_a_certificate_of_the_authority_and_a_login(server, authority):
+    without, foreign = (ssl.create_default_context(cafile=authority.ca) for _ in range(2))
+    trustme.CA().issue_cert("127.0.0.1").configure_cert(foreign)
+    for context in (without, foreign):
+        with pytest.raises((ConnectionError, ssl.SSLError)):
+            SocketClient(server.address, tls=context)
+    assert "SRV-011" in logged(server, "certificate verify failed")
     with SocketClient(server.address, tls=authority.context) as client:
+        assert client.ask(Get(b"k")).code == "SRV-007"
         client.login()
-        old = serial_of(server, authority)
-        authority.issue()
-        server.signal(signal.SIGHUP)
-        deadline = time.monotonic() + WAIT_SECONDS
-        while serial_of(server, authority) == old:
-            assert time.monotonic() < deadline
-        assert client.ask(Set(b"k", b"v")) == Ok()
+        assert security(client)["mtls_enabled"] == "true"
+
+
+def in_days(days):
+    return datetime.now(UTC).replace(microsecond=0) + timedelta(days=days, hours=23)
+
+
+def spoil(authority, how):
+    match how.split():
+        case ["missing", name]:
+            Path(getattr(authority, name)).unlink()
+        case ["empty", name]:
+            Path(getattr(authority, name)).write_bytes(b"")
+        case ["foreign", "key"]:
+            trustme.CA().private_key_pem.write_to_path(authority.key)
+        case ["expired", "cert"]:
+            authority.issue(not_after=in_days(-1))
+        case ["half", "ca"]:
+            with Path(authority.ca).open("ab") as bundle:
+                bundle.write(b"-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n")
+
+
+FAULTS = {
+    "missing key": "SRV-004",
+    **dict.fromkeys(("missing cert", "empty cert", "expired cert"), "SRV-010"),
+    **dict.fromkeys(("empty key", "foreign key", "missing ca", "empty ca", "half ca"), "SRV-010"),
+}
+
+
+@pytest.mark.parametrize("how", ["missing key", "foreign key", "expired cert"])
+def test_bad_files_are_refused_before_anything_is_created(tmp_path, how):
+    authority = Authority(tmp_path)
+    spoil(authority, how)
+    assert refusal(tmp_path / "data", *authority.flags).startswith(f"[{FAULTS[how]}] ")
+    assert not (tmp_path / "data").exists()
+
+
+@pytest.mark.parametrize(
+    ("word", "remedy"), [("false", "set --ssl to true"), ("true", "give --tls-cert and --tls-key")]
+)
+def test_a_certificate_needs_tls_and_its_key(authority, tmp_path, word, remedy):
+    said = refusal(tmp_path / "data", "--ssl", word, "--tls-cert", authority.cert)
+    assert said.startswith("[SRV-010] TLS Configuration Invalid: ")
+    assert remedy in said
+    assert not (tmp_path / "data").exists()
+
+
+def hang_up(server):
+    """Send SIGHUP, and return the line of the log that tells what came of it."""
+    seen = len(server.lines)
+    server.signal(signal.SIGHUP)
+    return eventually(lambda: [one for one in server.lines[seen:] if "[server.reload]" in one])[0]
+
+
+def reloads(data):
+    """Return result and error code of the reloads in the audit log."""
+    events = map(json.loads, (data / "audit.log").read_bytes().splitlines())
+    details = [event["details"] for event in events if event["event_type"] == "tls_reload"]
+    return {(one["result"], one.get("error_code")) for one in details}
+
+
+def test_a_hangup_with_bad_files_leaves_the_old_ones_in_service(tmp_path):
+    authority = Authority(tmp_path)
+    context, good = authority.context, {path: path.read_bytes() for path in tmp_path.iterdir()}
+    with ServerProcess(tmp_path / "data", *authority.flags) as server:
+        old = handshake(server, context)
+        for how, code in FAULTS.items():
+            for path, content in good.items():
+                path.write_bytes(content)
+            spoil(authority, how)
+            line = hang_up(server)
+            assert (line.split()[0], f"[{code}]" in line) == ("[ERROR]", True), how
+            assert handshake(server, context) == old
+        with SocketClient(server.address, tls=context) as client:
+            client.login()
+            assert security(client)["last_tls_reload_failure_at_ms"].isdigit()
+    assert reloads(tmp_path / "data") == {("error", "SRV-004"), ("error", "SRV-010")}
+
+
+def test_a_hangup_loads_the_certificate_and_connections_live_on(tmp_path):
+    authority, soon, later = Authority(tmp_path), in_days(30), in_days(31)
+    authority.issue(not_after=soon)
+    context = ssl.create_default_context(cafile=authority.ca)
+    with (
+        ServerProcess(tmp_path / "data", *authority.flags[:-1]) as server,
+        SocketClient(server.address, tls=context) as client,
+    ):
+        client.login()
+        assert security(client).items() >= {
+            *(("tls_enabled", "true"), ("tls_mode", "tls"), ("mtls_enabled", "false")),
+            *(("cert_not_after_ms", f"{soon.timestamp():.0f}000"), ("cert_days_remaining", "30")),
+            *((f"last_tls_reload_{end}_at_ms", "none") for end in ("success", "failure")),
+        }
+        formats = serialization.PrivateFormat
+        # PKCS#8, SEC1 and PKCS#1.
+        for kind, form in (
+            (trustme.KeyType.ECDSA, formats.PKCS8),
+            (trustme.KeyType.ECDSA, formats.TraditionalOpenSSL),
+            (trustme.KeyType.RSA, formats.TraditionalOpenSSL),
+        ):
+            old = handshake(server, context)
+            authority.issue(not_after=later, key_type=kind)
+            key = serialization.load_pem_private_key(Path(authority.key).read_bytes(), None)
+            pem = key.private_bytes(serialization.Encoding.PEM, form, serialization.NoEncryption())
+            Path(authority.key).write_bytes(pem)
+            assert hang_up(server).startswith("[INFO]")
+            assert handshake(server, context) != old
+        found = security(client)
+        assert found["cert_not_after_ms"] == f"{later.timestamp():.0f}000"
+        assert found["cert_days_remaining"] == "31"
+        assert found["last_tls_reload_success_at_ms"].isdigit()
+        # When a certificate becomes valid is for clients to judge.
+        authority.issue(not_before=in_days(1))
+        assert hang_up(server).startswith("[INFO]")
+    (warning,) = (line for line in server.lines if line.startswith("[WARN] [server.tls]"))
+    assert "30 days" in warning
+    assert reloads(tmp_path / "data") == {("ok", None)}
 
 
 def test_nodes_of_a_cluster_speak_tls_with_each_other(authority, tmp_path):

@@ -123,36 +123,6 @@ async def test_a_dump_of_many_chunks_is_restored_whole(tmp_path: Path) -> None:
         assert await client.ask(vtp.Get(b"key:004999")) == Value(b"v4999")
 
 
-async def test_files_are_written_with_a_sidecar_and_verified(tmp_path: Path) -> None:
-    async with serve_in_memory(tmp_path) as server:
-        client = await server.login()
-        await client.ask(vtp.Set(b"k", b"v"))
-        assert await client.ask(vtp.BackupTo("nightly/one.json")) == Ok()
-        backups = server.settings.backup_directory
-        path = backups / "nightly" / "one.json"
-        sidecar = json.loads(path.with_name("one.json.manifest.json").read_text())
-        assert sidecar["byte_len"] == path.stat().st_size
-        reply = await client.ask(vtp.BackupVerifyFrom("nightly/one.json"))
-        assert isinstance(reply, Entries)
-        assert dict(reply.pairs)[b"sha256"] == sidecar["sha256"].encode()
-        inline = await client.ask(vtp.BackupVerify(path.read_text()))
-        assert inline == reply
-        assert await client.ask(vtp.RestoreCheckFrom(str(path))) == CountReply(1)
-        path.write_text(path.read_text().replace("dg==", "eA=="))
-        assert code(await client.ask(vtp.BackupVerifyFrom("nightly/one.json"))) == "SRV-029"
-        assert code(await client.ask(vtp.RestoreFrom("nightly/one.json"))) == "SRV-029"
-        assert await client.ask(vtp.Get(b"k")) == Value(b"v")
-
-
-async def test_the_backup_directory_can_lie_elsewhere(tmp_path: Path) -> None:
-    elsewhere = tmp_path / "elsewhere"
-    settings = Settings(data_dir=tmp_path / "data", backup_dir=elsewhere, port=0)
-    async with serve_in_memory(tmp_path, settings) as server:
-        client = await server.login()
-        assert await client.ask(vtp.BackupTo("x.json")) == Ok()
-        assert (elsewhere / "x.json").exists()
-
-
 @pytest.mark.parametrize("path", ["../x.json", "a/../../x.json", "/etc/passwd", "", "link.json"])
 async def test_no_path_leads_out_of_the_directory(tmp_path: Path, path: str) -> None:
     async with serve_in_memory(tmp_path) as server:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import io
-import socket
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -49,20 +48,6 @@ def port_of(server: Server) -> str:
 
 
 KINDS = pytest.mark.parametrize("kind", ["liveness", "readiness"])
-
-
-@KINDS
-async def test_over_tcp_by_flags_and_by_variables(kind: str) -> None:
-    async with serve() as server:
-        port = port_of(server)
-        login = ["--user=vaylix", "--password=vaylix"]
-        result = await check(f"--kind={kind}", f"--port={port}", "--host=localhost", *login)
-        assert (result.exit_code, result.output) == (0, "")
-        variables = {"KIND": kind, "PORT": port, "USER": "vaylix", "PASSWORD": "vaylix"}
-        prefixed = {f"VAYLIX_HEALTHCHECK_{name}": value for name, value in variables.items()}
-        assert (await check(**prefixed, VAYLIX_USER="wrong")).exit_code == 0
-        own = {"VAYLIX_PORT": port, "VAYLIX_USER": "vaylix", "VAYLIX_PASSWORD": "vaylix"}
-        assert (await check(f"--kind={kind}", **own)).exit_code == 0
 
 
 @KINDS
@@ -121,28 +106,6 @@ async def test_a_server_that_is_not_ready_is_alive() -> None:
         assert result.output.startswith(
             "[SRV-039] Healthcheck Failed: readiness probe returned ready=false: sick: very"
         )
-
-
-async def test_refusals_name_the_probe_and_the_reason() -> None:
-    async with serve() as server:
-        ready = ["--kind=readiness", f"--port={port_of(server)}"]
-        anonymous = await check(*ready)
-        assert "readiness probe returned status Error: [SRV-007]" in anonymous.output
-        wrong = await check(*ready, "--user=vaylix", "--password=wrong")
-        assert "authentication probe returned status Error: [SRV-008]" in wrong.output
-        half = await check(*ready, "--user=vaylix")
-        assert half.output.startswith("[SRV-030] Invalid Arguments: healthcheck authentication")
-        assert [result.exit_code for result in (anonymous, wrong, half)] == [1, 1, 1]
-
-
-async def test_no_server_and_no_answer() -> None:
-    with socket.create_server(("127.0.0.1", 0)) as silent:
-        port = silent.getsockname()[1]
-        result = await check(f"--port={port}", "--timeout-ms=50")
-        assert (result.exit_code, "timed out" in result.output) == (1, True)
-    result = await check("--port=0")
-    assert "failed to connect to 127.0.0.1:0: " in result.output
-    assert result.exit_code == 1
 
 
 @pytest.mark.parametrize(

@@ -27,11 +27,6 @@ def test_defaults() -> None:
     assert settings.uses_default_credentials
 
 
-def test_the_flag_wins_over_the_variable_and_the_variable_over_the_default() -> None:
-    assert settings_from_text({}, {"VAYLIX_PORT": "1"}).port == 1
-    assert settings_from_text({"port": "2"}, {"VAYLIX_PORT": "1"}).port == 2
-
-
 @pytest.mark.parametrize("text", ["", " 1", "1_0", "-1", "+1", "0x1", "65536", "9" * 30, "\u0661"])
 def test_numbers_are_strict(text: str) -> None:
     with pytest.raises(SettingsError, match=r"VAYLIX_PORT.*whole number from 0 to 65535"):

@@ -317,13 +317,6 @@ async def test_what_a_start_by_root_makes_belongs_to_the_owner_of_the_directory(
     assert {path.name for path in home.rglob("*") if path.stat().st_uid != 4242} == set()
 
 
-async def test_a_backup_directory_that_cannot_be_used_is_a_refusal(tmp_path: Path) -> None:
-    (tmp_path / "file").touch()
-    settings = Settings(port=0, data_dir=tmp_path / "data", backup_dir=tmp_path / "file")
-    with pytest.raises(StartupError, match=r"\[SRV-004\].*--backup-dir"):
-        await quiet(settings).start()
-
-
 @pytest.mark.parametrize(
     ("bind", "level"), [("127.0.0.1,::1", "WARN"), ("0.0.0.0", "ERROR"), ("::", "ERROR")]
 )

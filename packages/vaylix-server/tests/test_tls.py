@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import io
-import json
 import os
 import socket
 import ssl
@@ -173,20 +172,6 @@ async def test_bad_files_are_refused_in_one_line_before_anything_is_touched(
 
 
 @pytest.mark.parametrize(
-    ("settings", "said"),
-    [
-        (Settings(ssl=True), "give --tls-cert and --tls-key"),
-        (Settings(ssl=False, tls_cert=Path("cert")), "set --ssl to true"),
-    ],
-)
-async def test_settings_that_contradict_each_other_are_refused(
-    settings: Settings, said: str
-) -> None:
-    with pytest.raises(StartupError, match=said):
-        await compose(replace(settings, storage_backend="memory")).start()
-
-
-@pytest.mark.parametrize(
     "new_loop", [asyncio.new_event_loop, uvloop.new_event_loop], ids=["asyncio", "uvloop"]
 )
 @pytest.mark.parametrize("version", ["1.2", "1.3"])
@@ -292,17 +277,6 @@ async def test_a_broken_record_ends_that_connection_alone(files: Files) -> None:
         assert await other.ask(Set(b"k", b"v")) == Ok()
 
 
-async def test_clients_need_a_certificate_of_the_authority(files: Files) -> None:
-    async with serve(files.settings(tls_client_ca=files.ca)) as running:
-        good = await running.connect(files.client(AUTHORITY))
-        for context in (files.client(), files.client(trustme.CA())):
-            with pytest.raises((ConnectionError, ssl.SSLError)):
-                await running.connect(context)
-        assert running.output.getvalue().count("SRV-011") == 2
-        found = await facts(good)
-        assert (found["security.tls_mode"], found["security.mtls_enabled"]) == ("tls", "true")
-
-
 async def test_wrong_and_half_finished_handshakes_do_not_affect_others(files: Files) -> None:
     settings = files.settings(max_connections=1, handshake_timeout_seconds=3)
     async with serve(settings) as running:
@@ -358,22 +332,6 @@ async def test_a_bad_new_certificate_leaves_the_old_one_in_service(files: Files)
         files.issue()
         running.server.reload()
         assert (await facts(client))["status"] == "ready"
-
-
-async def test_reloads_are_audited(files: Files, tmp_path: Path) -> None:
-    log = tmp_path / "audit.log"
-    settings = files.settings(audit_log_path=log)
-    async with serve(
-        replace(settings, storage_backend="wal", data_dir=tmp_path / "data")
-    ) as running:
-        running.server.reload()
-        files.issue(expires=datetime.now(UTC))
-        running.server.reload()
-    events = [json.loads(line) for line in log.read_text(encoding="utf-8").splitlines()]
-    assert [event["details"] for event in events if event["event_type"] == "tls_reload"] == [
-        {"result": "ok"},
-        {"result": "error", "error_code": "SRV-010"},
-    ]
 
 
 async def test_changed_files_are_loaded_without_a_signal(

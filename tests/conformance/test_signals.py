@@ -1,0 +1,137 @@
+"""What signals do to a server."""
+
+import signal
+import socket
+import time
+
+import pytest
+
+import vaylix_protocol as vtp
+from support.processes import logged
+from vaylix_protocol import Ok, Value
+from vaylix_server.testing import ServerProcess
+
+pytestmark = pytest.mark.long
+
+# Less than a stop waits for clients that do not take their replies.
+REFUSED_WITHIN_SECONDS = 5.0
+
+
+def test_it_serves_stops_at_sigterm_with_0_and_keeps_everything(tmp_path):
+    data = tmp_path / "data"
+    for expected in (vtp.NotFound(), Value(b"v")):
+        with ServerProcess(data) as server:
+            with server.admin() as client:
+                assert client.ask(vtp.Get(b"k")) == expected
+                assert client.ask(vtp.Set(b"k", b"v")) == Ok()
+            assert server.stop() == 0
+        assert any("everything acknowledged is on disk" in line for line in server.lines)
+
+
+STOPPING = pytest.mark.parametrize(
+    "number", [signal.SIGTERM, signal.SIGINT], ids=lambda number: signal.Signals(number).name
+)
+
+
+def assert_it_stopped_well(server):
+    assert server.wait() == (0, "")
+    assert any("everything acknowledged is on disk" in line for line in server.lines)
+
+
+def assert_nothing_is_replayed(client):
+    """The last snapshot holds all there is, so the stop before has taken it."""
+    metrics = client.ask(vtp.Metrics())
+    assert isinstance(metrics, vtp.Entries)
+    assert dict(metrics.pairs)[b"vaylix.persistence.wal.entry.replayed.count"] == b"0"
+
+
+@STOPPING
+def test_what_is_in_flight_at_a_signal_is_answered_and_kept(tmp_path, number):
+    with ServerProcess(tmp_path / "data") as server:
+        client = server.admin()
+        client.send([vtp.Incr(b"n")] * 3000)
+        assert client.receive() == vtp.Integer(1)
+        server.signal(number)
+        answered = 1
+        try:
+            while True:
+                assert client.receive() == vtp.Integer(answered + 1)
+                answered += 1
+        except ConnectionError:
+            client.close()
+        assert_it_stopped_well(server)
+    with ServerProcess(tmp_path / "data") as server, server.admin() as client:
+        # Every answer was kept, and nothing was done without an answer.
+        assert client.ask(vtp.Get(b"n")) == Value(b"%d" % answered)
+        assert_nothing_is_replayed(client)
+
+
+def dial_until_refused(address):
+    """Return when nobody listens any more; whoever is still let in is hung up on at once."""
+    deadline = time.monotonic() + REFUSED_WITHIN_SECONDS
+    while time.monotonic() < deadline:
+        try:
+            socket.create_connection(address).close()
+        except ConnectionRefusedError:
+            return
+        except ConnectionResetError:
+            pass
+        time.sleep(0.01)
+    raise AssertionError("it still accepts connections")
+
+
+@STOPPING
+def test_nobody_is_let_in_while_what_is_in_flight_is_answered(tmp_path, number):
+    # More than the kernel takes from the server for a client that does not read.
+    keys = (b"big",) * 27
+    values = vtp.Strings((b"v" * 262_144,) * 27)
+    with ServerProcess(tmp_path / "data", "--disable-compression") as server:
+        client = server.admin()
+        assert client.ask(vtp.Set(b"big", b"v" * 262_144)) == Ok()
+        # They arrive together, so that all have been taken when the first is answered.
+        client.send([vtp.Ping(), vtp.MGet(keys), vtp.MGet(keys), vtp.Incr(b"n")])
+        assert client.receive() == Value(b"PONG")
+        server.signal(number)
+        dial_until_refused(server.address)
+        # It is already doing what it is asked for.
+        server.signal(number)
+        assert [client.receive() for _ in range(3)] == [values, values, vtp.Integer(1)]
+        with pytest.raises(ConnectionError):
+            client.receive()
+        client.close()
+        assert_it_stopped_well(server)
+    with ServerProcess(tmp_path / "data") as server, server.admin() as client:
+        assert client.ask(vtp.Get(b"n")) == Value(b"1")
+        assert_nothing_is_replayed(client)
+
+
+def test_a_client_that_does_not_read_delays_a_stop_by_half_its_limit(tmp_path):
+    # After the whole limit the exit code would be 1.
+    flags = ("--stop-timeout-seconds=8", "--disable-compression")
+    with ServerProcess(tmp_path / "data", *flags) as server:
+        client = server.admin()
+        assert client.ask(vtp.Set(b"big", b"v" * 262_144)) == Ok()
+        # More than the kernel takes from the server for a client that does not read.
+        client.send([vtp.Ping(), *[vtp.MGet((b"big",) * 27)] * 3])
+        client.receive()
+        server.signal(signal.SIGTERM)
+        assert_it_stopped_well(server)
+        client.close()
+
+
+def test_a_hangup_ends_nothing_and_a_last_snapshot_that_fails_loses_nothing(start):
+    node = start()
+    with node.login() as client:
+        node.process.signal(signal.SIGHUP)
+        logged(node.process, "[INFO] [server.reload]")
+        assert client.say("set k v") == "OK"
+        (node.data / "snapshots").rmdir()
+        (node.data / "snapshots").touch()
+        node.process.signal(signal.SIGINT)
+        with pytest.raises(ConnectionError):
+            client.receive()
+    assert node.process.wait()[0] == 1
+    logged(node.process, "snapshot_failed: no snapshot was taken")
+    (node.data / "snapshots").unlink()
+    with start(data=node.data).login() as client:
+        assert client.say("get k") == "v"
