@@ -120,6 +120,8 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     receives_snapshot: bool
     transferee: str | None
     peers: tuple[PeerStatus, ...]
+    # On a follower: ticks since it has heard of its leader.
+    contact_ticks: int = 0
 
 
 class RaftNode:
@@ -439,6 +441,7 @@ class RaftNode:
             receives_snapshot=state.incoming is not None or state.installing is not None,
             transferee=leading.transferee if leading is not None else None,
             peers=tuple(_describe_peer(peer, p, state.tick) for peer, p in peers),
+            contact_ticks=state.contact_elapsed,
         )
 
     # -- Writes and committed batches ---------------------------------------------------------

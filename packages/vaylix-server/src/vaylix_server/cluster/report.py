@@ -72,7 +72,8 @@ class ClusterReport:
             return "replication_paused"
         if self.role != "follower":
             return "election_in_progress"
-        return "awaiting_leader" if self._leader is None else None
+        stale = "replication_stale" if self._is_stale else None
+        return "awaiting_leader" if self._leader is None else stale
 
     @property
     def health(self) -> str:
@@ -91,7 +92,7 @@ class ClusterReport:
             return "paused"
         if status.receives_snapshot:
             return "snapshot_sync"
-        if self._leader is None:
+        if self._leader is None or self._is_stale:
             return "stale"
         return "streaming" if status.applied == status.last_index else "catching_up"
 
@@ -170,6 +171,17 @@ class ClusterReport:
             if node
             else 0,
         }
+
+    @property
+    def _is_stale(self) -> bool:
+        """Whether the leader is silent. A node without a vote holds no election to show that."""
+        if self._status is None or self._node is None:
+            return False
+        settings = self._settings
+        return self._status.contact_ticks * self._node.driver.tick_ms > max(
+            1000 * settings.replication_stale_after_seconds,
+            settings.replication_election_timeout_max_ms,
+        )
 
     @property
     def _is_paused(self) -> bool:
