@@ -14,7 +14,7 @@ import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply, Reply, Request, error_reply
 from vaylix_server import access
 from vaylix_server.access import Permission
-from vaylix_server.access.passwords import hash_password, is_acceptable
+from vaylix_server.access.passwords import CREDENTIALS_BYTES_MAX, hash_password, is_acceptable
 from vaylix_server.commands.actions import Action, Handler, Start
 from vaylix_server.write.run import LoneOwner, Run
 
@@ -60,18 +60,16 @@ def _change(prepare: Callable[[str, vtp.Command], UserCommand | ErrorReply]) -> 
     return handle
 
 
-def _create_user(principal: str, command: vtp.Command) -> UserCommand | ErrorReply:
-    assert isinstance(command, vtp.CreateUser)
+def _with_password(principal: str, command: vtp.Command) -> UserCommand | ErrorReply:
+    assert isinstance(command, vtp.CreateUser | vtp.AlterUserPassword)
+    refusal = error_reply(ErrorCode.SRV_032)
     if not is_acceptable(command.password):
-        return error_reply(ErrorCode.SRV_032)
-    return access.CreateUser(principal, command.username, hash_password(command.password))
-
-
-def _set_password(principal: str, command: vtp.Command) -> UserCommand | ErrorReply:
-    assert isinstance(command, vtp.AlterUserPassword)
-    if not is_acceptable(command.password):
-        return error_reply(ErrorCode.SRV_032)
-    return access.SetPassword(principal, command.username, hash_password(command.password))
+        return refusal
+    if len((command.username + command.password).encode()) > CREDENTIALS_BYTES_MAX:
+        why = f"user name and password have more than {CREDENTIALS_BYTES_MAX} bytes"
+        return ErrorReply(refusal.code, refusal.name, f"{refusal.message}: {why}")
+    change = access.CreateUser if isinstance(command, vtp.CreateUser) else access.SetPassword
+    return change(principal, command.username, hash_password(command.password))
 
 
 def _drop_user(principal: str, command: vtp.Command) -> UserCommand:
@@ -175,8 +173,8 @@ def _entries(pairs: Iterable[tuple[str, str]]) -> vtp.Entries:
 
 ACCESS_HANDLERS: Final[Mapping[type[vtp.Command], Handler]] = MappingProxyType(
     {
-        vtp.CreateUser: _change(_create_user),
-        vtp.AlterUserPassword: _change(_set_password),
+        vtp.CreateUser: _change(_with_password),
+        vtp.AlterUserPassword: _change(_with_password),
         vtp.DropUser: _change(_drop_user),
         vtp.CreateRole: _change(_on_role),
         vtp.DropRole: _change(_on_role),

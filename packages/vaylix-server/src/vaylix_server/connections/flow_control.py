@@ -13,10 +13,13 @@ import socket
 from typing import TYPE_CHECKING, Final
 
 from vaylix_server.access.authenticator import Presence
+from vaylix_server.access.passwords import CREDENTIALS_BYTES_MAX
 from vaylix_storage import commands as log
 
 if TYPE_CHECKING:
     import asyncio
+
+    from vaylix_server.settings import Settings
 
 __all__ = [
     "SESSION_WEIGHT_MAX",
@@ -28,13 +31,14 @@ __all__ = [
     "frame_weight",
     "peer_of",
     "presence_of",
+    "stranger_frame_bytes",
     "tune",
 ]
 
 SESSION_WEIGHT_MAX: Final = 1024
 WEIGHT_BYTES: Final = 1024
 # Before the login: enough for the hello, AUTH and PING.
-STRANGER_FRAME_BYTES_MAX: Final = 16 * 1024
+STRANGER_FRAME_BYTES_MAX: Final = CREDENTIALS_BYTES_MAX + 1024
 # Weight of a command that returns a value.
 VALUE_WEIGHT: Final = 16
 _RETURNS_A_VALUE: Final = (log.Get, log.GetDel, log.GetEx)
@@ -123,3 +127,9 @@ def command_weight(command: log.Command) -> int:
 def frame_weight(frame: bytes) -> int:
     """Return the weight of an encoded reply."""
     return 1 + len(frame) // WEIGHT_BYTES
+
+
+def stranger_frame_bytes(settings: Settings) -> int:
+    """Return the largest frame before a login; the configured credentials always fit."""
+    configured = len((settings.user + settings.password).encode())
+    return STRANGER_FRAME_BYTES_MAX + max(0, configured - CREDENTIALS_BYTES_MAX)

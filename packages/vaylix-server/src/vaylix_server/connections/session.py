@@ -32,10 +32,10 @@ from vaylix_server.connections.data_path import DataPath
 from vaylix_server.connections.express import GETS_AT_ONCE_MAX, OUT_BYTES_MAX
 from vaylix_server.connections.flow_control import (
     SESSION_WEIGHT_MAX,
-    STRANGER_FRAME_BYTES_MAX,
     Hold,
     peer_of,
     presence_of,
+    stranger_frame_bytes,
     tune,
 )
 from vaylix_server.connections.idle_timer import SilenceTimer
@@ -391,7 +391,7 @@ class Session:
     def _distrust(self) -> None:
         """Limit a client without a login: also one whose user was dropped."""
         self._connection.one_at_a_time = True
-        self._connection.limit_input(STRANGER_FRAME_BYTES_MAX)
+        self._connection.limit_input(stranger_frame_bytes(self._services.settings))
         self._registry.note_stranger(self)
         self._silence.start(self._services.settings.handshake_timeout_seconds, is_deadline=True)
 
