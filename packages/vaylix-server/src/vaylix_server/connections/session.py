@@ -93,7 +93,7 @@ class Session:
         self._data_path = DataPath(
             self, caller, self._connection, self.replies, self._dispatcher.audit
         )
-        # Number of requests in submitted runs. Their duration is measured when they are settled.
+        # Number of requests that were submitted or started. Their duration is measured at the end.
         self._submitted = 0
         # The time that reads use, the same for all requests of one read from the socket.
         self._now_ms = 0
@@ -404,7 +404,9 @@ class Session:
         if (limit_seconds := self._services.settings.idle_timeout_seconds) is not None:
             self._silence.start(limit_seconds)
 
-    def _count_slow(self, started: float, requests: int, run: Run | None = None) -> None:
+    def _count_slow(
+        self, started: float, requests: int, run: Run | None = None, *, audits: bool = True
+    ) -> None:
         """Count slow commands; the time of all counts for each that is answered with them."""
         # Not the time of the loop, which does not advance during a callback.
         histograms = self._metrics.histograms
@@ -418,7 +420,7 @@ class Session:
             histograms.note_requests(kind, seconds, requests)
         if self._slow_seconds and seconds >= self._slow_seconds:
             self._metrics.slow_commands += requests
-            if self._dispatcher.audit is not None and kind is not None:
+            if audits and requests and self._dispatcher.audit is not None and kind is not None:
                 self._dispatcher.audit.slow(kind, seconds, requests)
 
     def _hold(self, reason: Hold) -> None:
@@ -487,7 +489,8 @@ class Session:
             self._data_path.read(request_id, action, self._now_ms)
         elif isinstance(action, Start):
             # In this order: if `begin` fails, nothing would end the hold.
-            action.begin(partial(self._finish, request_id))
+            action.begin(partial(self._finish, request_id, monotonic()))
+            self._submitted += 1
             self._hold(Hold.BARRIER)
         elif isinstance(action, End):
             self.end(action.reason)
@@ -509,11 +512,12 @@ class Session:
         transport.set_protocol(protocol)
         protocol.connection_made(transport)
 
-    def _finish(self, request_id: bytes, outcome: Reply | Exception) -> None:
+    def _finish(self, request_id: bytes, started: float, outcome: Reply | Exception) -> None:
         """Send the reply for which further requests waited, and process them."""
         reply = self._caller.report(outcome) if isinstance(outcome, Exception) else outcome
         self._reply(request_id, reply)
         self.write_out()
+        self._count_slow(started, 1, audits=False)  # The audit watches these itself.
         if self._connection.one_at_a_time and self._caller.is_known:
             self._trust()
         self._release(Hold.BARRIER)
