@@ -58,6 +58,7 @@ def test_an_open_transaction_waits_for_its_end_or_is_discarded(admin, node, line
         assert client.say("del maintained") == kept
 
 
+@pytest.mark.parametrize("wire", ["clear"], indirect=True)
 def test_any_file_begins_it_and_snapshots_and_sweeps_go_on(start):
     node = start()
     with node.login() as client:

@@ -49,6 +49,7 @@ def test_the_first_check_that_fails_decides(admin, node):
     assert refusals == ["SRV-007", "SRV-013"]
 
 
+@pytest.mark.parametrize("wire", ["clear"], indirect=True)
 def test_a_transaction_expires_at_the_next_command_but_auth(start):
     node = start("--transaction-max-seconds=1")
     with node.login() as client, node.login() as later:

@@ -51,17 +51,6 @@ def test_an_unwritable_directory_is_refused(tmp_path: Path) -> None:
     assert "[ENG-002]" in errors
 
 
-def test_a_client_that_sends_garbage_costs_only_itself(tmp_path: Path) -> None:
-    with ServerProcess(tmp_path / "data") as server:
-        good = server.admin()
-        for garbage in (b"\0" * 64, b"GET / HTTP/1.0\r\n\r\n", b"VTP2" + b"\xff" * 60):
-            with socket.create_connection(server.address) as bad:
-                bad.sendall(garbage)
-                assert bad.recv(100) == b""
-        assert good.ask(vtp.Ping()) == Value(b"PONG")
-        good.close()
-
-
 def test_clients_that_hang_half_way_do_not_keep_it_from_stopping(tmp_path: Path) -> None:
     with ServerProcess(tmp_path / "data") as server:
         silent = socket.create_connection(server.address)

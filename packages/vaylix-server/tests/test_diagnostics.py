@@ -1,4 +1,4 @@
-"""INFO, METRICS, METRICS PROM, HEALTH and WHOAMI, by server spec section 9."""
+"""How INFO, METRICS and HEALTH follow the server. Their fields are in tests/conformance."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Transactions over the wire: one test for each row of commands spec 7.1, and EXEC itself."""
+"""The bounds of a transaction, and EXEC. Its states are shown in tests/conformance."""
 
 from __future__ import annotations
 
