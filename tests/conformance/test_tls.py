@@ -145,7 +145,7 @@ def test_a_client_needs_a_certificate_of_the_authority_and_a_login(server, autho
     for context in (without, foreign):
         with pytest.raises((ConnectionError, ssl.SSLError)):
             SocketClient(server.address, tls=context)
-    assert "SRV-011" in logged(server, "certificate verify failed")
+    assert "[SRV-011] TLS Handshake Failure: " in logged(server, "certificate verify failed")
     with SocketClient(server.address, tls=authority.context) as client:
         assert client.ask(Get(b"k")).code == "SRV-007"
         client.login()

@@ -13,6 +13,7 @@ import ssl
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, cast
 
+from vaylix_protocol import ErrorCode
 from vaylix_server.connections.flow_control import tune
 from vaylix_server.connections.outbox import Outbox, TurnQueue
 from vaylix_server.connections.sender import Sender
@@ -233,7 +234,7 @@ class TlsStream:
         if isinstance(error, ssl.SSLCertVerificationError):
             reason = f"{reason}: {error.verify_message}"
         what = "TLS failed" if self._is_established else "TLS handshake failed"
-        self._session.end(f"SRV-011: {what}: {reason}")
+        self._session.end(ErrorCode.SRV_011.describe(f"{what}: {reason}"))
         if self._transport is not None:
             self._transport.close()
 
