@@ -3,13 +3,14 @@
 import hashlib
 import json
 import re
+import resource
 import time
 from operator import itemgetter
 from uuid import UUID
 
 import pytest
 
-from vaylix_protocol import Auth, Ping
+from vaylix_protocol import Auth, Metadata, Ping
 from vaylix_server.testing import ServerProcess
 
 # Requests, and of their events the type, the opcode, the error code and the details.
@@ -204,3 +205,41 @@ def test_a_start_refuses_a_changed_log_with_line_and_reason(tmp_path, fault):
     with pytest.raises(RuntimeError, match=message), server:
         pass
     assert path.read_bytes() == text
+
+
+def test_a_pipeline_is_recorded_in_order_and_refused_metadata_not_at_all(start, tmp_path):
+    path = tmp_path / "events"
+    node = start("--audit-commands", f"--audit-log-path={path}", "--slow-command-threshold-ms=0")
+    with node.connect() as client:
+        client.ask_all([Auth("vaylix", "vaylix"), Ping()])
+        client.say("multi")
+        assert client.ask_with(Metadata(deadline_ms=0), Auth("a", "b")).code == "TRN-016"
+        assert client.ask_with(Metadata(sequence=1), Ping()).code == "TRN-018"
+    assert node.process.stop() == 0
+    events = verified(path.read_bytes().splitlines(keepends=True))
+    assert [event["opcode"] for event in events] == ["AUTH", "AUTH", "PING", "MULTI"]
+
+
+@pytest.mark.long
+def test_a_disk_that_fills_up_inside_a_line_costs_no_event(start, tmp_path):
+    def wait_for(status):
+        while client.entries("health")["status"] != status:
+            time.sleep(0.05)
+
+    path = tmp_path / "events"
+    node = start(f"--audit-log-path={path}", "--slow-command-threshold-ms=0")
+    names = [f"u{number}" for number in range(20)]
+    with node.login() as client:
+        # The kernel takes what fits and then refuses, as on a full disk.
+        limits = resource.getrlimit(resource.RLIMIT_FSIZE)
+        resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE, (3000, limits[1]))
+        for name in names:
+            client.say(f"unlock user {name}")
+        wait_for("degraded")
+        assert "audit_failed" in client.entries("health")["reason"]
+        assert client.say("auth vaylix vaylix") == "OK"
+        resource.prlimit(node.process.pid, resource.RLIMIT_FSIZE, limits)
+        wait_for("ready")
+    assert node.process.stop() == 0
+    events = verified(path.read_bytes().splitlines(keepends=True))
+    assert [event["details"].get("target_user") for event in events] == [None, *names, None]

@@ -67,6 +67,8 @@ _NAMED: Final[Mapping[type[object], tuple[str, Mapping[str, str]]]] = MappingPro
 )
 # Refusals that are recorded whatever the command was.
 _ALWAYS: Final = frozenset((ErrorCode.SRV_012.code, ErrorCode.SRV_013.code))
+# Refusals for the metadata of a request, whose command was not looked at.
+_NEVER: Final = frozenset((ErrorCode.TRN_016.code, ErrorCode.TRN_018.code))
 _MODES: Final[Mapping[type[object], str]] = MappingProxyType(
     {vtp.MaintenanceOn: "true", vtp.MaintenanceOnFor: "true", vtp.MaintenanceOff: "false"}
 )
@@ -163,11 +165,14 @@ class RequestAudit:
         answer: Callable[[Reply | Exception], None],
     ) -> Callable[[Reply | Exception], None]:
         def tell(reply: Reply | Exception) -> None:
-            answer(reply)
-            self._record(request, started, self._caller.username, *_status_of_reply(reply))
-            seconds = time.monotonic() - started
-            if 0 < self._slow_ms <= seconds * 1000:
-                self.slow(type(request.command), seconds, 1)
+            try:
+                self._record(request, started, self._caller.username, *_status_of_reply(reply))
+                seconds = time.monotonic() - started
+                if 0 < self._slow_ms <= seconds * 1000:
+                    self.slow(type(request.command), seconds, 1)
+            finally:
+                # Last, since the session goes on with the next requests.
+                answer(reply)
 
         return tell
 
@@ -197,6 +202,8 @@ class RequestAudit:
         status: AuditStatus,
         code: str | None,
     ) -> None:
+        if code in _NEVER:
+            return
         command = request.command
         opcode = "DECODE" if isinstance(command, InvalidPayload) else command.opcode.name
         if code == ErrorCode.SRV_012.code:
