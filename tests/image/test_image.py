@@ -4,6 +4,7 @@
 """
 
 import contextlib
+import json
 import os
 import re
 import shutil
@@ -240,3 +241,18 @@ def test_there_is_no_compiler_in_the_image(engine):
     found = engine.run("vaylix", "sh", "-c", "command -v cc gcc clang; echo none")
     assert found.stdout.splitlines()[-1:] == ["none"]
     assert "/bin/" not in found.stdout
+
+
+def test_the_image_declares_address_volume_and_health_check(engine):
+    text = engine.podman("image", "inspect", "vaylix", check=True).stdout
+    image, _ = json.JSONDecoder().raw_decode(text, text.index("{"))
+    config = image["Config"]
+    assert {"VAYLIX_BIND=0.0.0.0", "VAYLIX_PORT=9173"} <= set(config["Env"])
+    assert (list(config["ExposedPorts"]), list(config["Volumes"])) == (["9173/tcp"], [DATA])
+    assert image["Healthcheck"] == {
+        "Test": ["CMD", "vaylix", "healthcheck", "--kind", "liveness"],
+        "Interval": 10 * 10**9,
+        "Timeout": 3 * 10**9,
+        "StartPeriod": 5 * 10**9,
+        "Retries": 3,
+    }

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import re
+import socket
+from contextlib import ExitStack
 from pathlib import Path
 
+from vaylix_protocol import Get, NotFound
 from vaylix_server.testing import ServerProcess
 
 
@@ -25,3 +28,14 @@ def test_the_soft_limit_is_raised_to_what_all_connections_need(tmp_path: Path) -
 def test_a_hard_limit_that_is_too_low_is_told(tmp_path: Path) -> None:
     with ServerProcess(tmp_path / "data", "--max-connections=500", wrapper=limited(100)) as server:
         assert any("needs 628 file descriptors" in line for line in server.lines)
+
+
+def test_a_connection_that_cannot_be_accepted_ends_alone(tmp_path: Path) -> None:
+    server = ServerProcess(
+        tmp_path / "data", "--handshake-timeout-seconds=100", wrapper=limited(100)
+    )
+    with server, server.admin() as client, ExitStack() as crowd:
+        for _ in range(110):
+            last = crowd.enter_context(socket.create_connection(server.address, timeout=30))
+        assert last.recv(1) == b""
+        assert client.ask(Get(b"k")) == NotFound()
