@@ -382,8 +382,9 @@ def sanitized(session: nox.Session) -> None:
         "ASAN_OPTIONS": "detect_leaks=0",
     }
     session.run("python", "-c", _HAS_NATIVE, env=watched)
-    names = ("plain_requests", "pipelines", "failing_log", "quotas", "audit")
-    places = (f"packages/vaylix-server/tests/test_{name}.py" for name in names)
+    names = ("plain_requests", "pipelines", "failing_log", "audit")
+    places = [f"packages/vaylix-server/tests/test_{name}.py" for name in names]
+    places.append("tests/conformance/test_quotas.py")
     session.run("pytest", *(session.posargs or places), env=watched)
 
 
