@@ -10,6 +10,7 @@ from uuid import UUID
 
 import pytest
 
+from support.processes import eventually
 from vaylix_protocol import Auth, Metadata, Ping
 from vaylix_server.testing import ServerProcess
 
@@ -223,8 +224,7 @@ def test_a_pipeline_is_recorded_in_order_and_refused_metadata_not_at_all(start, 
 @pytest.mark.long
 def test_a_disk_that_fills_up_inside_a_line_costs_no_event(start, tmp_path):
     def wait_for(status):
-        while client.entries("health")["status"] != status:
-            time.sleep(0.05)
+        eventually(lambda: client.entries("health")["status"] == status)
 
     path = tmp_path / "events"
     node = start(f"--audit-log-path={path}", "--slow-command-threshold-ms=0")

@@ -1,10 +1,10 @@
 """What a node of a cluster refuses, tells of itself, and records, by its role."""
 
 import json
-import time
 
 import pytest
 
+from support.processes import eventually
 from vaylix_server.testing import free_ports
 
 pytestmark = pytest.mark.long
@@ -35,11 +35,7 @@ multi; get k; exec
 
 
 def wait_for(client, line, **expected):
-    end = time.monotonic() + 60
-    while not expected.items() <= (found := client.entries(line)).items():
-        assert time.monotonic() < end, found
-        time.sleep(0.02)
-    return found
+    eventually(lambda: expected.items() <= client.entries(line).items())
 
 
 def runtime_events(node):
@@ -110,7 +106,6 @@ def test_a_follower_from_its_start_to_the_loss_of_its_leader(start):
     assert runtime_events(second)[-2:] == pauses
 
 
-@pytest.mark.parametrize("wire", ["clear"], indirect=True)
 def test_a_voter_stands_for_election_when_it_is_left_alone(start):
     ports = dict(zip("ab", free_ports(2), strict=True))
     peers = ",".join(f"{name}@127.0.0.1:{port}" for name, port in ports.items())

@@ -7,6 +7,7 @@ from functools import partial
 
 import pytest
 
+from support.processes import eventually
 from vaylix_protocol import AlterUserPassword, Auth, CreateUser, Metadata, Ok
 
 PASSWORD = "correct horse 1"
@@ -102,17 +103,16 @@ def test_commands_without_a_login_count_as_failures_and_lock_nobody(admin, node)
     assert failed_and_locked(admin) == [failed + 10, locked]
 
 
-@pytest.mark.parametrize("wire", ["clear"], indirect=True)
+@pytest.mark.long
 def test_a_lock_ends_and_the_next_failure_in_the_window_sets_it_again(start):
     with start("--auth-failure-limit=2", "--auth-lockout-seconds=1").login() as client:
         assert client.say("auth ann wrong") == client.say("auth ann wrong") == "SRV-008"
-        while client.entries("show locks"):
-            time.sleep(0.02)
+        eventually(lambda: not client.entries("show locks"))
         assert client.say("auth ann wrong") == "SRV-008"
         assert failed_and_locked(client) == [3, 2]
 
 
-@pytest.mark.parametrize("wire", ["clear"], indirect=True)
+@pytest.mark.long
 def test_a_failure_before_the_window_does_not_count(start):
     with start("--auth-failure-limit=2", "--auth-failure-window-seconds=1").login() as client:
         assert client.say("auth vaylix wrong") == "SRV-008"
@@ -134,7 +134,7 @@ def test_every_password_that_can_be_set_can_log_in(admin, node, user):
         assert client.ask_with(metadata, Auth(user, longest)) == Ok()
 
 
-@pytest.mark.parametrize("wire", ["clear"], indirect=True)
+@pytest.mark.long
 def test_a_configured_password_may_be_longer(start):
     password = "x" * 100_000
     with start(environment={"VAYLIX_PASSWORD": password}).connect() as client:
@@ -156,6 +156,5 @@ def test_without_authentication_any_login_is_anonymous_and_may_do_all(open_node)
         """)
         assert int(client.entries("metrics")[successes]) == before + 1
     log = open_node.data / "audit.log"
-    while b'{"result":"ok","username":"anybody"}' not in log.read_bytes():
-        time.sleep(0.02)
+    eventually(lambda: b'{"result":"ok","username":"anybody"}' in log.read_bytes())
     assert b'"username":"anonymous"' in log.read_bytes()

@@ -1,8 +1,8 @@
 """Maintenance mode over the wire. What it refuses is a column of test_matrix.py."""
 
-import time
-
 import pytest
+
+from support.processes import eventually
 
 
 @pytest.fixture
@@ -58,7 +58,7 @@ def test_an_open_transaction_waits_for_its_end_or_is_discarded(admin, node, line
         assert client.say("del maintained") == kept
 
 
-@pytest.mark.parametrize("wire", ["clear"], indirect=True)
+@pytest.mark.long
 def test_any_file_begins_it_and_snapshots_and_sweeps_go_on(start):
     node = start()
     with node.login() as client:
@@ -73,7 +73,4 @@ def test_any_file_begins_it_and_snapshots_and_sweeps_go_on(start):
             "storage.expiration.sweep",
             "storage.expired.key.removed",
         ):
-            end = time.monotonic() + 30
-            while client.entries("metrics")[f"vaylix.{name}.count"] == "0":
-                assert time.monotonic() < end, name
-                time.sleep(0.02)
+            eventually(lambda name=name: client.entries("metrics")[f"vaylix.{name}.count"] != "0")

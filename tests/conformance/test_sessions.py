@@ -5,6 +5,7 @@ import time
 
 import pytest
 
+from support.processes import eventually
 from vaylix_protocol import Get, Metadata, Multi, Ok, Ping, Queued, Set, Value
 
 LONG_KEY = "k" * 1025
@@ -49,7 +50,7 @@ def test_the_first_check_that_fails_decides(admin, node):
     assert refusals == ["SRV-007", "SRV-013"]
 
 
-@pytest.mark.parametrize("wire", ["clear"], indirect=True)
+@pytest.mark.long
 def test_a_transaction_expires_at_the_next_command_but_auth(start):
     node = start("--transaction-max-seconds=1")
     with node.login() as client, node.login() as later:
@@ -120,8 +121,7 @@ def test_requests_beyond_the_rate_are_refused_until_the_bucket_refills(start):
         assert codes.count("SRV-012") == 60 - admitted
         with node.login() as other:
             assert counted(other, "request") == [admitted + 3]
-        while client.say("ping") != "PONG":
-            time.sleep(0.02)
+        eventually(lambda: client.say("ping") == "PONG")
     assert node.process.stop() == 0
     events = map(json.loads, (node.data / "audit.log").read_bytes().splitlines())
     found = {(e["opcode"], e["error_code"]) for e in events if e["event_type"] == "command"}

@@ -167,9 +167,6 @@ class RequestAudit:
         def tell(reply: Reply | Exception) -> None:
             try:
                 self._record(request, started, self._caller.username, *_status_of_reply(reply))
-                seconds = time.monotonic() - started
-                if 0 < self._slow_ms <= seconds * 1000:
-                    self.slow(type(request.command), seconds, 1)
             finally:
                 # Last, since the session goes on with the next requests.
                 answer(reply)

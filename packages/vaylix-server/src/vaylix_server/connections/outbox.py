@@ -20,7 +20,7 @@ __all__ = ["WAITING_MAX", "Outbox", "TurnQueue"]
 
 # Clients work on these replies while the loop reads the requests of others.
 WAITING_MAX: Final = 32
-# Those wait for two such periods at most, which matters when the disk or a peer is slow.
+# Replies wait for a write for two periods at most, which matters when a disk or peer is slow.
 _PERIOD_SECONDS: Final = 0.005
 _T = TypeVar("_T")
 

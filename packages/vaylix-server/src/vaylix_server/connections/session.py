@@ -404,9 +404,7 @@ class Session:
         if (limit_seconds := self._services.settings.idle_timeout_seconds) is not None:
             self._silence.start(limit_seconds)
 
-    def _count_slow(
-        self, started: float, requests: int, run: Run | None = None, *, audits: bool = True
-    ) -> None:
+    def _count_slow(self, started: float, requests: int, run: Run | None = None) -> None:
         """Count slow commands; the time of all counts for each that is answered with them."""
         # Not the time of the loop, which does not advance during a callback.
         histograms = self._metrics.histograms
@@ -420,7 +418,7 @@ class Session:
             histograms.note_requests(kind, seconds, requests)
         if self._slow_seconds and seconds >= self._slow_seconds:
             self._metrics.slow_commands += requests
-            if audits and requests and self._dispatcher.audit is not None and kind is not None:
+            if requests and self._dispatcher.audit is not None and kind is not None:
                 self._dispatcher.audit.slow(kind, seconds, requests)
 
     def _hold(self, reason: Hold) -> None:
@@ -517,7 +515,7 @@ class Session:
         reply = self._caller.report(outcome) if isinstance(outcome, Exception) else outcome
         self._reply(request_id, reply)
         self.write_out()
-        self._count_slow(started, 1, audits=False)  # The audit watches these itself.
+        self._count_slow(started, 1)
         if self._connection.one_at_a_time and self._caller.is_known:
             self._trust()
         self._release(Hold.BARRIER)
