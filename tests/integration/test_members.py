@@ -228,7 +228,7 @@ def test_clients_pass_over_a_node_that_does_not_know_their_user_yet(tmp_path: Pa
 
 # Leaders keep no log for a member that lags, and a write to a file waits at a pipe that exists.
 SLOW_DISK = """
-import contextlib, functools, pathlib, vaylix_storage as storage
+import contextlib, functools, os, pathlib, vaylix_storage as storage
 from vaylix_storage import SnapshotWriter
 from vaylix_storage.logical_backup import BackupFile
 
@@ -285,3 +285,36 @@ def test_an_installed_snapshot_ends_a_walk_and_no_session(tmp_path, monkeypatch,
                 page = reader.ask(vtp.Scan(page.cursor))
                 found += page.keys
             assert sorted(found) == sorted(keys)
+
+
+@pytest.mark.parametrize("phase", ["catching_up", "snapshot_sync"])
+def test_a_follower_counts_its_lag_from_the_commit_of_the_leader(tmp_path, monkeypatch, phase):
+    def progress():
+        found = fields(reader.ask(vtp.ShowReplication()))
+        return found["follower_phase"], found["follower_lag_entries"]
+
+    (tmp_path / "sitecustomize.py").write_text(SLOW_DISK.format(write="os.fdatasync"))
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
+    flags, pipe = (*TIMES, "--wal-retain-segments=0", "--snapshot-retain=1"), tmp_path / "pipe"
+    with (
+        ClusterProcesses(tmp_path, *flags, count=1) as cluster,
+        cluster.admin(cluster.wait_for_leader()) as writer,
+    ):
+        cluster.add("replica", upstream="n1")
+        wait_until(lambda: cluster.health("replica").get("follower_phase") == "streaming")
+        with cluster.admin("replica") as reader:
+            assert reader.ask(vtp.PauseReplication()) == vtp.Ok()
+            assert progress() == ("paused", "none")
+            # More than a leader sends to a follower that confirms nothing.
+            for _ in range(60):
+                assert writer.ask(vtp.Set(b"k", bytes(250_000))) == vtp.Ok()
+            if phase == "snapshot_sync":
+                assert writer.ask(vtp.Save()) == vtp.Ok()
+            os.mkfifo(pipe)
+            assert reader.ask(vtp.ResumeReplication()) == vtp.Ok()
+            with pipe.open("w"):
+                try:
+                    wait_until(lambda: (now := progress())[0] == phase and int(now[1]) >= 60)
+                finally:
+                    pipe.unlink()
+            wait_until(lambda: progress() == ("streaming", "0"))

@@ -66,6 +66,7 @@ def on_heartbeat(state: NodeState, message: Heartbeat) -> None:
 def on_append(state: NodeState, message: Append) -> None:
     """Append the batches that follow this log, and cut what conflicts with them."""
     _follow(state, message)
+    state.leader_commit = max(state.leader_commit, message.commit)
     log = state.log
     if message.prev_index < log.base_index:
         # An old append. All logs agree up to the commit index, so that much can be accepted.
@@ -90,6 +91,7 @@ def on_append(state: NodeState, message: Append) -> None:
 def on_install_snapshot(state: NodeState, message: InstallSnapshot) -> None:
     """Receive a snapshot, unless this log holds its entries."""
     _follow(state, message)
+    state.leader_commit = max(state.leader_commit, message.meta.index)
     meta = message.meta
     held = _is_held(state, meta)
     if is_behind(state, meta):

@@ -122,6 +122,8 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     peers: tuple[PeerStatus, ...]
     # On a follower: ticks since it has heard of its leader.
     contact_ticks: int = 0
+    # The highest index that an append or a snapshot has shown to be committed, here or not.
+    leader_commit: int = 0
 
 
 class RaftNode:
@@ -442,6 +444,7 @@ class RaftNode:
             transferee=leading.transferee if leading is not None else None,
             peers=tuple(_describe_peer(peer, p, state.tick) for peer, p in peers),
             contact_ticks=state.contact_elapsed,
+            leader_commit=state.leader_commit,
         )
 
     # -- Writes and committed batches ---------------------------------------------------------

@@ -168,6 +168,7 @@ class NodeState:
         "installing",
         "joining",
         "known",
+        "leader_commit",
         "leader_id",
         "leading",
         "log",
@@ -231,6 +232,8 @@ class NodeState:
         self.leading: LeaderState | None = None
         self.votes: dict[str, bool] = {}
         self.tick = 0
+        # Only for reports; see `Status`.
+        self.leader_commit = 0
         # Ticks since a leader was heard. A restarted node may have just acknowledged a heartbeat
         # that confirmed a lease, so it begins as if it had heard one now.
         self.contact_elapsed = 0

@@ -94,7 +94,7 @@ class ClusterReport:
             return "snapshot_sync"
         if self._leader is None or self._is_stale:
             return "stale"
-        return "streaming" if status.applied == status.last_index else "catching_up"
+        return "catching_up" if _lag(status) else "streaming"
 
     def cluster(self) -> _Pairs:
         """Return SHOW CLUSTER."""
@@ -118,7 +118,7 @@ class ClusterReport:
         status = self._status
         followers = self._followers()
         matches = [follower[1] for follower in followers]
-        is_follower = self.role == "follower" and status is not None
+        knows_lag = self.phase not in {None, "paused", "stale"}
         return [
             ("node_id", self.node_id),
             ("group_id", self._group),
@@ -137,10 +137,7 @@ class ClusterReport:
             ("commit_sequence", self._commit),
             ("retention_floor_sequence", min(matches) + 1 if matches else None),
             ("follower_phase", self.phase),
-            (
-                "follower_lag_entries",
-                status.last_index - status.applied if status and is_follower else None,
-            ),
+            ("follower_lag_entries", _lag(status) if status and knows_lag else None),
             ("follower_lag_ms", None),
             ("known_followers", len(followers)),
             *self._follower_pairs(followers),
@@ -263,3 +260,8 @@ class ClusterReport:
                 percent = 100 * peer.snapshot_received_bytes // peer.snapshot_bytes
                 pairs.append((f"follower.{peer.node_id}.snapshot_percent", percent))
         return pairs
+
+
+def _lag(status: Status) -> int:
+    """Return how many entries a follower knows of and has not applied."""
+    return max(status.last_index, status.leader_commit) - status.applied
