@@ -26,7 +26,7 @@ class Postgres:
         self.home = home
         self._numbers = count(1)
         # The server refuses to run as root.
-        self._user = ["runuser", "-u", "nobody", "--"] if os.getuid() == 0 else []
+        self._user = "nobody" if os.getuid() == 0 else None
         self._run("initdb", "--auth=trust", "--username=vaylix", "--no-sync", "--no-locale")
         self.start()
 
@@ -52,10 +52,12 @@ class Postgres:
                 connection.execute(statement)
 
     def _run(self, program: str, *arguments: str) -> None:
-        command = [*self._user, BINARIES[-1] / program, f"--pgdata={self.home}/data", *arguments]
+        command = [BINARIES[-1] / program, f"--pgdata={self.home}/data", *arguments]
         # Its children keep the output open.
         with (self.home / "output").open("ab") as output:
-            finished = subprocess.run(command, stdout=output, stderr=output, cwd="/", check=False)
+            finished = subprocess.run(
+                command, stdout=output, stderr=output, cwd="/", user=self._user, check=False
+            )
         assert finished.returncode == 0, (self.home / "output").read_text()
 
 
