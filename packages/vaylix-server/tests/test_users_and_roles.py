@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from contextlib import closing
 
 import pytest
+from msgspec import msgpack
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorReply, Ok
 from vaylix_server.settings import Settings
 from vaylix_server.testing import serve_in_memory
+from vaylix_storage import BatchKind, Engine
 
 PASSWORD = "correct horse 1"
 
@@ -21,13 +24,13 @@ async def shown(client, command):
     return {key.decode(): value.decode() for key, value in reply.pairs}
 
 
-async def prepare(client, *grants):
-    """Make the user ann with the role app, which holds the grants."""
-    assert await client.ask(vtp.CreateUser("ann", PASSWORD)) == Ok()
+async def prepare(client, *grants, name="ann"):
+    """Make a user with the role app, which holds the grants."""
+    assert await client.ask(vtp.CreateUser(name, PASSWORD)) == Ok()
     assert await client.ask(vtp.CreateRole("app")) == Ok()
     for permission, pattern in grants:
         assert await client.ask(vtp.GrantPermission(permission, pattern, "app")) == Ok()
-    assert await client.ask(vtp.GrantRole("app", "ann")) == Ok()
+    assert await client.ask(vtp.GrantRole("app", name)) == Ok()
 
 
 async def log_in(server, username="ann", password=PASSWORD):
@@ -111,32 +114,37 @@ async def test_a_transaction_is_judged_by_the_rights_of_its_end(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("change", "expected"),
+    ("name", "change", "expected"),
     [
-        (vtp.RevokePermission("write", "*", "app"), "SRV-017"),
-        (vtp.DropUser("ann"), "SRV-007"),
-        (vtp.AlterUserPassword("ann", "another password 2"), Ok()),
+        row
+        for name in ("ann", "")
+        for row in (
+            (name, vtp.RevokeRole("app", name), "SRV-017"),
+            (name, vtp.DropUser(name), "SRV-007"),
+            (name, vtp.AlterUserPassword(name, "another password 2"), Ok()),
+        )
     ],
 )
-async def test_writes_behind_a_change_are_judged_by_it(tmp_path, change, expected):
+async def test_writes_behind_a_change_are_judged_by_it(tmp_path, name, change, expected):
     """They were admitted before it was applied, and the log says the same to a restart."""
     async with serve_in_memory(tmp_path) as server:
         admin, other = await server.login(), await server.login()
-        await prepare(admin, ("write", "*"))
-        ann = await log_in(server)
+        await prepare(admin, ("write", "*"), ("role_admin", "*"), name=name)
+        ann = await log_in(server, name)
         path, go_on = server.server.services.write_path, threading.Event()
         held = path.between_batches(go_on.wait)
         admin.send(change)
         while path.gathered_count < 1:
             await asyncio.sleep(0)
         ann.send(vtp.Set(b"ann", b"v"))
+        ann.send(vtp.CreateRole("hers"))
         other.send(vtp.Set(b"other", b"v"))
-        while path.gathered_count < 3:
+        while path.gathered_count < 4:
             await asyncio.sleep(0)
         go_on.set()
         await held
         assert await admin.receive() == Ok()
-        assert code(await ann.receive()) == expected
+        assert [code(await ann.receive()) for _ in range(2)] == [expected] * 2
         assert await other.receive() == Ok()
         # Without a snapshot, the next start replays the log.
         before = await shown(admin, vtp.ShowUsers())
@@ -145,7 +153,21 @@ async def test_writes_behind_a_change_are_judged_by_it(tmp_path, change, expecte
         admin = await server.login()
         assert await admin.ask(vtp.Exists(b"ann")) == vtp.Bool(expected == Ok())
         assert await admin.ask(vtp.Exists(b"other")) == vtp.Bool(True)
+        assert ("hers" in await shown(admin, vtp.ShowRoles())) is (expected == Ok())
         assert await shown(admin, vtp.ShowUsers()) == before
+
+
+async def test_the_empty_name_is_logged_as_the_rules_in_force_allow(tmp_path, monkeypatch):
+    """Until all nodes of a cluster know version 3, some could not decode its principal."""
+    for version in (2, 3):
+        monkeypatch.setattr("vaylix_server.state.recovery.SEMANTICS_VERSION", version)
+        async with serve_in_memory(tmp_path) as server:
+            if version == 2:
+                await prepare(await server.login(), ("write", "*"), name="")
+            assert await (await log_in(server, "")).ask(vtp.Incr(b"n")) == vtp.Integer(version - 1)
+    with closing(Engine.open(tmp_path / "data", now_ms=0)) as engine:
+        writes = [batch for batch in engine.log.read(1) if batch.kind == BatchKind.KEYSPACE]
+    assert [msgpack.decode(batch.payload)[1] for batch in writes] == [[["", 1]], [[None, 1]]]
 
 
 async def test_users_outlive_a_restart_and_a_snapshot(tmp_path):

@@ -222,6 +222,7 @@ class Foundation:
             limits=Limits.of(settings),
             keyspace=machine.keyspace,
             access=machine.access,
+            principal_of=machine.principal_of,
             write_path=write_path,
             run_path=run_path,
             engine=engine,

@@ -1,7 +1,7 @@
 """Access-control commands as they stand in the log: hashes, not passwords; nothing to guess.
 
-`principal` is the user that asked, "" where no user is behind it: the rights are checked again when
-the command is applied, since they may have changed since it was admitted.
+`principal` says who asked: the rights are checked again when the command is applied, since they may
+have changed since it was admitted.
 """
 
 from __future__ import annotations
@@ -23,6 +23,7 @@ __all__ = [
     "DropUser",
     "GrantPermission",
     "GrantRole",
+    "Principal",
     "ReconcileAdmin",
     "RevokePermission",
     "RevokeRole",
@@ -31,6 +32,10 @@ __all__ = [
     "decode_access_commands",
     "encode_access_commands",
 ]
+
+# The name of a user, or "" where no user is behind a command. So the user whose name is empty needs
+# another value: None.
+Principal: TypeAlias = str | None
 
 
 class ReconcileAdmin(msgspec.Struct, frozen=True, array_like=True, tag=1):
@@ -43,7 +48,7 @@ class ReconcileAdmin(msgspec.Struct, frozen=True, array_like=True, tag=1):
 class CreateUser(msgspec.Struct, frozen=True, array_like=True, tag=2):
     """Add a user without roles."""
 
-    principal: str
+    principal: Principal
     username: str
     password_hash: str
 
@@ -51,7 +56,7 @@ class CreateUser(msgspec.Struct, frozen=True, array_like=True, tag=2):
 class SetPassword(msgspec.Struct, frozen=True, array_like=True, tag=3):
     """Replace the password of a user."""
 
-    principal: str
+    principal: Principal
     username: str
     password_hash: str
 
@@ -59,28 +64,28 @@ class SetPassword(msgspec.Struct, frozen=True, array_like=True, tag=3):
 class DropUser(msgspec.Struct, frozen=True, array_like=True, tag=4):
     """Remove a user."""
 
-    principal: str
+    principal: Principal
     username: str
 
 
 class CreateRole(msgspec.Struct, frozen=True, array_like=True, tag=5):
     """Add a role without grants."""
 
-    principal: str
+    principal: Principal
     role: str
 
 
 class DropRole(msgspec.Struct, frozen=True, array_like=True, tag=6):
     """Remove a role, also from all users."""
 
-    principal: str
+    principal: Principal
     role: str
 
 
 class GrantRole(msgspec.Struct, frozen=True, array_like=True, tag=7):
     """Give a role to a user."""
 
-    principal: str
+    principal: Principal
     role: str
     username: str
 
@@ -88,7 +93,7 @@ class GrantRole(msgspec.Struct, frozen=True, array_like=True, tag=7):
 class RevokeRole(msgspec.Struct, frozen=True, array_like=True, tag=8):
     """Take a role from a user."""
 
-    principal: str
+    principal: Principal
     role: str
     username: str
 
@@ -96,7 +101,7 @@ class RevokeRole(msgspec.Struct, frozen=True, array_like=True, tag=8):
 class GrantPermission(msgspec.Struct, frozen=True, array_like=True, tag=9):
     """Add a grant to a role."""
 
-    principal: str
+    principal: Principal
     permission: Permission
     pattern: str
     role: str
@@ -105,7 +110,7 @@ class GrantPermission(msgspec.Struct, frozen=True, array_like=True, tag=9):
 class RevokePermission(msgspec.Struct, frozen=True, array_like=True, tag=10):
     """Remove a grant from a role."""
 
-    principal: str
+    principal: Principal
     permission: Permission
     pattern: str
     role: str

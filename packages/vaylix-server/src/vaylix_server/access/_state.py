@@ -23,7 +23,7 @@ from vaylix_server.access._records import ADMIN_ROLE, Role, User
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-    from vaylix_server.access._commands import AccessCommand
+    from vaylix_server.access._commands import AccessCommand, Principal
 
 __all__ = ["AccessState"]
 
@@ -136,11 +136,11 @@ class AccessState:
         self.revision = other.revision
         self.group_secret = other.group_secret
 
-    def rights_now(self, principal: str) -> Rights | ErrorReply:
+    def rights_now(self, principal: Principal) -> Rights | ErrorReply:
         """Return what the principal of a logged command may do by now; "" may do everything."""
-        if not principal:
+        if principal == "":
             return Rights.everything()
-        rights = self._logged_rights(principal)
+        rights = self._logged_rights(principal or "")
         return error_reply(ErrorCode.SRV_007) if rights is None else rights
 
     def _reconcile_admin(self, command: ReconcileAdmin) -> None:

@@ -21,7 +21,7 @@ from vaylix_server.write.run import LoneOwner, Run
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
-    from vaylix_server.access import AccessState, UserCommand
+    from vaylix_server.access import AccessState, Principal, UserCommand
     from vaylix_server.commands.caller import Caller
 
 __all__ = ["ACCESS_HANDLERS"]
@@ -30,7 +30,7 @@ __all__ = ["ACCESS_HANDLERS"]
 _CHANGE_BYTES: Final = 256
 
 
-def _change(prepare: Callable[[str, vtp.Command], UserCommand | ErrorReply]) -> Handler:
+def _change(prepare: Callable[[Principal, vtp.Command], UserCommand | ErrorReply]) -> Handler:
     """Return the handler of a change; `prepare` makes the logged command, or refuses."""
 
     def handle(caller: Caller, request: Request) -> Action:
@@ -60,7 +60,7 @@ def _change(prepare: Callable[[str, vtp.Command], UserCommand | ErrorReply]) -> 
     return handle
 
 
-def _with_password(principal: str, command: vtp.Command) -> UserCommand | ErrorReply:
+def _with_password(principal: Principal, command: vtp.Command) -> UserCommand | ErrorReply:
     assert isinstance(command, vtp.CreateUser | vtp.AlterUserPassword)
     refusal = error_reply(ErrorCode.SRV_032)
     if not is_acceptable(command.password):
@@ -72,25 +72,25 @@ def _with_password(principal: str, command: vtp.Command) -> UserCommand | ErrorR
     return change(principal, command.username, hash_password(command.password))
 
 
-def _drop_user(principal: str, command: vtp.Command) -> UserCommand:
+def _drop_user(principal: Principal, command: vtp.Command) -> UserCommand:
     assert isinstance(command, vtp.DropUser)
     return access.DropUser(principal, command.username)
 
 
-def _on_role(principal: str, command: vtp.Command) -> UserCommand:
+def _on_role(principal: Principal, command: vtp.Command) -> UserCommand:
     assert isinstance(command, vtp.CreateRole | vtp.DropRole)
     is_new = isinstance(command, vtp.CreateRole)
     return (access.CreateRole if is_new else access.DropRole)(principal, command.role)
 
 
-def _on_member(principal: str, command: vtp.Command) -> UserCommand:
+def _on_member(principal: Principal, command: vtp.Command) -> UserCommand:
     assert isinstance(command, vtp.GrantRole | vtp.RevokeRole)
     gives = isinstance(command, vtp.GrantRole)
     change = access.GrantRole if gives else access.RevokeRole
     return change(principal, command.role, command.username)
 
 
-def _on_grant(principal: str, command: vtp.Command) -> UserCommand | ErrorReply:
+def _on_grant(principal: Principal, command: vtp.Command) -> UserCommand | ErrorReply:
     assert isinstance(command, vtp.GrantPermission | vtp.RevokePermission)
     try:
         permission = Permission(command.permission.lower())
@@ -152,7 +152,6 @@ def _grants_for_role(state: AccessState, command: vtp.Command) -> Reply:
 def _own_grants(caller: Caller, _request: Request) -> Action:
     if caller.username is None or caller.rights is None:
         return error_reply(ErrorCode.SRV_007)
-    # Not by the principal, which is empty for the user with the empty name, too.
     if not (caller.is_local or caller.services.settings.disable_auth):
         return _grants_of(caller.services.access, caller.username)
     return _entries([("grants", ",".join(f"{name} on *" for name in Permission))])

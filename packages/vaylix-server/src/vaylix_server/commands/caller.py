@@ -12,7 +12,7 @@ from vaylix_server.event_log import trace_of
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from vaylix_server.access import KeyCover
+    from vaylix_server.access import KeyCover, Principal
     from vaylix_server.commands.services import Services
     from vaylix_server.commands.transaction import Transaction
 
@@ -40,8 +40,8 @@ class Caller:
         self.number = 0
         self.presence: Callable[[], Presence] = lambda: Presence.GONE
         self.username: str | None = None
-        # The user whose rights count for what is logged; "" where none is behind it.
-        self.principal = ""
+        # The user whose roles count for what is logged, if there is one.
+        self._logged_user: str | None = None
         # None until a login. Without authentication, everyone has all rights.
         self.rights: Rights | None = Rights.everything() if services.settings.disable_auth else None
         self._rights_revision = services.access.revision
@@ -65,6 +65,12 @@ class Caller:
     def actor(self) -> str:
         """The user as lines of the event log name them."""
         return self.username or "an anonymous client"
+
+    @property
+    def principal(self) -> Principal:
+        """The user as entries of the log name them."""
+        name = self._logged_user
+        return "" if name is None else name or self.services.principal_of(name)
 
     @property
     def is_known(self) -> bool:
@@ -94,7 +100,7 @@ class Caller:
         self._created_at = self.services.access.created_at(username)
         self.is_local = False
         if not self.services.settings.disable_auth:
-            self.principal = username
+            self._logged_user = username
             self.rights = self.services.access.rights(username)
         self._choose_path()
 

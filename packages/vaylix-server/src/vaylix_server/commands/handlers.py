@@ -28,9 +28,10 @@ from vaylix_storage.commands import Exec
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Mapping
 
+    from vaylix_server.access import Principal
     from vaylix_server.commands.caller import Caller
 
-    _Work = Callable[[SlowCommands, vtp.Command, str], Coroutine[None, None, Reply]]
+    _Work = Callable[[SlowCommands, vtp.Command, Principal], Coroutine[None, None, Reply]]
 
 __all__ = ["HANDLERS", "TRANSACTION_CONTROL"]
 

@@ -33,6 +33,7 @@ from vaylix_storage.logical_backup import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Generator
 
+    from vaylix_server.access import Principal
     from vaylix_server.snapshots.snapshotter import Snapshotter
     from vaylix_server.snapshots.walk_lock import WalkGuard
     from vaylix_server.state.machine import Outcome, StateMachine
@@ -147,18 +148,18 @@ class SlowCommands:
 
     # Snapshots
 
-    async def save(self, command: vtp.Command, username: str) -> Reply:
+    async def save(self, command: vtp.Command, principal: Principal) -> Reply:
         """Take a snapshot now."""
-        del command, username
+        del command, principal
         await self._until_applied()
         await self._snapshotter.take()
         return vtp.Ok()
 
     # Backups
 
-    async def backup(self, command: vtp.Command, username: str) -> Reply:
+    async def backup(self, command: vtp.Command, principal: Principal) -> Reply:
         """Answer with the dump, unless it cannot fit into a frame."""
-        del command, username
+        del command, principal
         if not await self._is_current():
             return error_reply(ErrorCode.SRV_037)
         pieces: list[bytes] = []
@@ -177,9 +178,9 @@ class SlowCommands:
                 document.close()
         return vtp.Value(b"".join(pieces))
 
-    async def backup_to(self, command: vtp.Command, username: str) -> Reply:
+    async def backup_to(self, command: vtp.Command, principal: Principal) -> Reply:
         """Write the dump into a file of the backup directory."""
-        del username
+        del principal
         assert isinstance(command, vtp.BackupTo)
         path = command.path
         if not await self._is_current():
@@ -217,9 +218,9 @@ class SlowCommands:
                 self._walk.check(index)
                 yield piece
 
-    async def verify(self, command: vtp.Command, username: str) -> Reply:
+    async def verify(self, command: vtp.Command, principal: Principal) -> Reply:
         """Report on a dump."""
-        del username
+        del principal
         now_ms = self._write_path.read_time_ms()
         if isinstance(command, vtp.BackupVerifyFrom):
             path = command.path
@@ -232,15 +233,15 @@ class SlowCommands:
 
     # Restores
 
-    async def check(self, command: vtp.Command, username: str) -> Reply:
+    async def check(self, command: vtp.Command, principal: Principal) -> Reply:
         """Count the keys that a restore would bring."""
-        del username
+        del principal
         now_ms = self._write_path.read_time_ms()
         document = await self._read(command)
         work = partial(check_document, document, now_ms, _LIMITS)
         return vtp.CountReply(await self._in_thread(work))
 
-    async def restore(self, command: vtp.Command, username: str) -> Reply:
+    async def restore(self, command: vtp.Command, principal: Principal) -> Reply:
         """Write the dump into the log, chunk by chunk; the last entry makes it count."""
         document = await self._read(command)
         now_ms = self._write_path.read_time_ms()
@@ -257,7 +258,7 @@ class SlowCommands:
             )
             result: Outcome = 0
             for commands in batches:
-                result = await self._submit(commands, username)
+                result = await self._submit(commands, principal)
                 if isinstance(result, ErrorReply):
                     return result
                 if isinstance(result, CommandFailure):
@@ -274,10 +275,10 @@ class SlowCommands:
         dump = command.dump.encode()
         return await self._in_thread(lambda: parse_document(dump))
 
-    async def _submit(self, commands: list[Command], username: str) -> Outcome:
+    async def _submit(self, commands: list[Command], principal: Principal) -> Outcome:
         """Log and apply commands; return the result of the last one, or why none was applied."""
         owner = LoneOwner()
-        run = Run(owner, username)
+        run = Run(owner, principal)
         for command in commands:
             run.add_write(b"", command, _RESTORE_BATCH_BYTES // len(commands))
         self._write_path.submit(run)

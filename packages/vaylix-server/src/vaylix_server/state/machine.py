@@ -18,6 +18,7 @@ from vaylix_protocol import ErrorCode, ErrorReply, error_reply
 from vaylix_server.access import (
     AccessCommand,
     AccessState,
+    Principal,
     decode_access_commands,
     encode_access_commands,
     may_apply,
@@ -40,7 +41,8 @@ __all__ = [
 ]
 
 # Version 2 checks commands again whose principal's rights have changed since they were admitted.
-SEMANTICS_VERSION = 2
+# Version 3 has a principal for the user with the empty name.
+SEMANTICS_VERSION = 3
 
 # What a command that was applied gives: a result, or the refusal of one that changed nothing.
 Outcome: TypeAlias = Result | ErrorReply
@@ -49,17 +51,18 @@ Outcome: TypeAlias = Result | ErrorReply
 class KeyspacePayload(msgspec.Struct, frozen=True, array_like=True):
     """The payload of a KEYSPACE batch: commands, and the access state they were admitted under.
 
-    `principals` holds runs of (user name, number of commands) in the order of the commands; the
-    name is empty where no user is behind them, as without authentication. Where users or roles have
-    changed since `access_revision`, each command is checked again for its principal.
+    `principals` holds runs of (principal, number of commands) in the order of the commands. Where
+    users or roles have changed since `access_revision`, each command is checked again for its
+    principal.
     """
 
     access_revision: int
-    principals: list[tuple[str, int]]
+    principals: list[tuple[Principal, int]]
     commands: list[Command]
 
 
 _CHECKS_AGAIN: Final = 2
+_KNOWS_EMPTY_NAME: Final = 3
 _ENCODER = msgspec.msgpack.Encoder()
 _DECODER = msgspec.msgpack.Decoder(KeyspacePayload)
 
@@ -78,7 +81,7 @@ def cut_batch(batch: Batch, count: int) -> bytes:
         return encode_access_commands(decode_access_commands(batch.payload)[:count])
     assert batch.kind == BatchKind.KEYSPACE, "other batches hold one entry"
     payload = _DECODER.decode(batch.payload)
-    principals: list[tuple[str, int]] = []
+    principals: list[tuple[Principal, int]] = []
     left = count
     for name, run in payload.principals:
         if left:
@@ -118,8 +121,12 @@ class StateMachine:
         self.describe_entry: Callable[[int], bytes] | None = None
         self.restored_entry = b""
 
+    def principal_of(self, username: str) -> Principal:
+        """Return how the log names a user; nodes with older rules could not decode None."""
+        return None if not username and self.semantics_version >= _KNOWS_EMPTY_NAME else username
+
     def encode_keyspace(
-        self, commands: list[Command], principals: list[tuple[str, int]], access_revision: int
+        self, commands: list[Command], principals: list[tuple[Principal, int]], access_revision: int
     ) -> bytes:
         """Encode commands that were admitted under that access state, or a later one."""
         return _ENCODER.encode(KeyspacePayload(access_revision, principals, commands))
@@ -155,7 +162,7 @@ class StateMachine:
         return self.keyspace.apply(commands, now_ms, want_results=True)
 
     def apply_checked(
-        self, commands: Sequence[Command], principals: Sequence[tuple[str, int]], now_ms: int
+        self, commands: Sequence[Command], principals: Sequence[tuple[Principal, int]], now_ms: int
     ) -> list[Outcome]:
         """Do the same for commands whose principals may have lost rights since their admission."""
         outcomes: list[Outcome] = []

@@ -12,6 +12,7 @@ from vaylix_storage import Batch, BatchKind
 
 if TYPE_CHECKING:
     from vaylix_protocol import ErrorReply
+    from vaylix_server.access import Principal
     from vaylix_server.metrics import Metrics
     from vaylix_server.state.machine import StateMachine
     from vaylix_server.write.run import Run
@@ -145,7 +146,7 @@ class Gatherer:
         commands: list[Command] = []
         # Of native runs, and in their place what other runs log.
         parts: list[bytes] = []
-        principals: list[tuple[str, int]] = []
+        principals: list[tuple[Principal, int]] = []
         for run in runs:
             logged_count = run.logged_count
             if not logged_count:

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from vaylix_protocol import ErrorReply, SetRun
-    from vaylix_server.access import AccessCommand
+    from vaylix_server.access import AccessCommand, Principal
     from vaylix_server.plain_requests import PlainRun
     from vaylix_server.state.machine import Outcome
     from vaylix_storage.commands import Command
@@ -65,7 +65,7 @@ class Run:
         "weight",
     )
 
-    def __init__(self, owner: RunOwner, principal: str) -> None:
+    def __init__(self, owner: RunOwner, principal: Principal) -> None:
         self.owner = owner
         self.principal = principal
         # For the audit log, which also names users whose rights no role gives.
