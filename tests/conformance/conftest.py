@@ -6,7 +6,8 @@ from contextlib import ExitStack
 import pytest
 import trustme
 
-from vaylix_protocol import ErrorReply
+from support.processes import refusal
+from vaylix_protocol import Auth, ErrorReply
 from vaylix_protocol.grammar import format_reply, parse_command
 from vaylix_server.testing import ServerProcess, SocketClient
 
@@ -50,11 +51,16 @@ class Node:
         """Return a client that has said its hello."""
         return Client(self.process.address, tls=self.tls)
 
-    def login(self, user="vaylix"):
+    def login(self, user="vaylix", password=None):
         """Return a client that has logged in, as the administrator or as a `user` of a test."""
         client = self.connect()
-        client.login(user, "vaylix" if user == "vaylix" else PASSWORD)
+        client.login(user, password or ("vaylix" if user == "vaylix" else PASSWORD))
         return client
+
+    def accepts(self, user, password):
+        """Say whether these credentials log in."""
+        with self.connect() as client:
+            return not isinstance(client.ask(Auth(user, password)), ErrorReply)
 
 
 @pytest.fixture(scope="session", params=["clear", "mtls"])
@@ -100,13 +106,20 @@ def start(wire, tmp_path_factory):
         yield start
 
 
+@pytest.fixture
+def refused(wire):
+    """Start a server that must not start; return its one line."""
+    return lambda data, *flags: refusal(data, *flags, *wire[0])
+
+
 @pytest.fixture(scope="session")
-def open_node(tmp_path_factory):
+def open_node(wire, tmp_path_factory):
     """A server without authentication, which answers a client 50 requests at once."""
-    directory = tmp_path_factory.mktemp("open")
+    wire_flags, tls = wire
+    data = tmp_path_factory.mktemp("open") / "data"
     flags = ("--disable-auth", "--requests-per-second=1", "--request-burst=50")
-    with ServerProcess(directory / "data", *flags) as process:
-        yield Node(process, data=directory / "data")
+    with ServerProcess(data, *flags, *wire_flags) as process:
+        yield Node(process, tls, data)
 
 
 @pytest.fixture

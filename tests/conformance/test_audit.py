@@ -12,7 +12,6 @@ import pytest
 
 from support.processes import eventually
 from vaylix_protocol import Auth, Metadata, Ping
-from vaylix_server.testing import ServerProcess
 
 # Requests, and of their events the type, the opcode, the error code and the details.
 EVENTS = """
@@ -167,17 +166,18 @@ def test_every_command_is_recorded_on_demand_in_a_chain_of_hashes(start, tmp_pat
 
 @pytest.mark.long
 @pytest.mark.parametrize("end", [b"", b'\n{"audit_version":1,"seq'], ids=["no newline", "torn"])
-def test_a_log_of_another_writer_is_mended_and_continued(tmp_path, end):
+def test_a_log_of_another_writer_is_mended_and_continued(start, tmp_path, end):
     # Order, spaces, unknown fields and absent nulls are no part of the hash.
     loose = {name: value for name, value in sorted(FIRST.items()) if value is not None}
     path = tmp_path / "events"
     path.write_bytes(json.dumps(loose | {"more": 1}).encode() + b"\r\n" + compact(SECOND) + end)
-    with ServerProcess(tmp_path / "data", f"--audit-log-path={path}") as server:
-        server.admin().close()
+    node = start(f"--audit-log-path={path}")
+    node.login().close()
+    assert node.process.stop() == 0
     second, *new = verified(path.read_bytes().splitlines(keepends=True)[1:], FIRST)
     assert second == SECOND
     assert "auth" in [event["event_type"] for event in new]
-    assert any("[WARN] [server.audit]" in line for line in server.lines)
+    assert any("[WARN] [server.audit]" in line for line in node.process.lines)
 
 
 # In the order of the checks, so each line may have the later faults, too.
@@ -198,13 +198,11 @@ REFUSED = {"blank": (b"", BROKEN + "empty audit log line"), "no text": (b"\xff",
 
 @pytest.mark.long
 @pytest.mark.parametrize("fault", REFUSED)
-def test_a_start_refuses_a_changed_log_with_line_and_reason(tmp_path, fault):
+def test_a_start_refuses_a_changed_log_with_line_and_reason(refused, tmp_path, fault):
     line, message = REFUSED[fault]
     path, text = tmp_path / "events", b"\n".join([compact(FIRST), line, compact(SECOND), b""])
     path.write_bytes(text)
-    server = ServerProcess(tmp_path / "data", f"--audit-log-path={path}")
-    with pytest.raises(RuntimeError, match=message), server:
-        pass
+    assert re.search(message, refused(tmp_path / "data", f"--audit-log-path={path}"))
     assert path.read_bytes() == text
 
 

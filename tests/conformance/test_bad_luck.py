@@ -129,9 +129,8 @@ def test_a_client_that_speaks_another_tls_gets_no_answer(node, admin):
 
 @pytest.mark.long
 def test_a_crowd_that_comes_and_goes_is_forgotten(node, admin):
-    crowd = CROWD if node.tls is None else CROWD // 10
     before = int(admin.entries("metrics")["vaylix.server.connection.active"])
-    for number in range(crowd):
+    for number in range(CROWD):
         with socket.create_connection(node.process.address, timeout=30) as connection:
             connection.sendall(HELLO[: number % len(HELLO)])
         if number % 100 == 0:

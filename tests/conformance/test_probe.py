@@ -1,7 +1,9 @@
 """`vaylix healthcheck`, against a server and against a stand-in that answers badly."""
 
+import random
 import socket
 from concurrent.futures import ThreadPoolExecutor
+from importlib.metadata import version
 
 import pytest
 
@@ -74,7 +76,7 @@ def test_no_such_host_no_server_and_no_answer():
 
 
 def answer(listener, reply, request_id):
-    """Give one client this reply to everything; return its hello and its requests."""
+    """Give one client this reply to all but a login; return its hello and its requests."""
     connection, events = vtp.Connection(vtp.Role.SERVER, vtp.ConnectionSettings()), []
     with listener.accept()[0] as client:
         while data := client.recv(65_536):
@@ -83,8 +85,21 @@ def answer(listener, reply, request_id):
                 if isinstance(event, vtp.ClientHello):
                     client.sendall(connection.accept(event, bytes(16)))
                 else:
-                    client.sendall(connection.send_reply(request_id or event.request_id, reply))
+                    said = vtp.Ok() if isinstance(event.command, vtp.Auth) else reply
+                    client.sendall(connection.send_reply(request_id or event.request_id, said))
     return events
+
+
+def test_the_default_port_is_9173_and_the_hello_announces_a_login():
+    # An address of loopback that is ours: a developer's server may listen on 127.0.0.1.
+    host = ".".join(map(str, (127, *(random.randint(1, 254) for _ in range(3)))))
+    with socket.create_server((host, 9173)) as listener, ThreadPoolExecutor() as threads:
+        listener.settimeout(WAIT_SECONDS)
+        heard = threads.submit(answer, listener, vtp.Entries(((b"ready", b"true"),)), None)
+        assert probe("--kind=readiness", f"--host={host}", "--user=a", "--password=b") == WELL
+    hello, *requests = heard.result()
+    assert hello.auth_intent
+    assert [request.command for request in requests] == [vtp.Auth("a", "b"), vtp.Health()]
 
 
 @pytest.mark.parametrize(
@@ -106,4 +121,5 @@ def test_only_the_right_answer_is_good(kind, reply, request_id, said):
     assert said in line
     hello, request = heard.result()
     assert (hello.client_name, hello.auth_intent) == ("vaylix-healthcheck", False)
+    assert hello.client_version == version("vaylix-server")
     assert request.command == (vtp.Ping() if kind == "liveness" else vtp.Health())

@@ -10,9 +10,7 @@ from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 from cryptography.hazmat.primitives.kdf.argon2 import Argon2id
 
 from support.processes import FORMAT_3, vaylix
-from vaylix_protocol import Auth, ErrorReply
-from vaylix_protocol.grammar import format_reply, parse_command
-from vaylix_server.testing import ServerProcess
+from vaylix_protocol import Set
 
 pytestmark = pytest.mark.long
 
@@ -21,49 +19,40 @@ PASSWORD = "correct horse 1"
 BARE = {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}
 
 
-def accepts(server, user, password):
-    with server.client() as client:
-        return not isinstance(client.ask(Auth(user, password)), ErrorReply)
+def test_credentials_move_the_administrator_and_leave_all_else(start):
+    def restart(**variables):
+        assert node.process.stop() == 0
+        return start(data=node.data, environment=variables)
 
-
-def say(server, user, password, *lines):
-    with server.client() as client:
-        client.login(user, password)
-        return [format_reply(client.ask(parse_command(line))) for line in lines]
-
-
-def test_credentials_move_the_administrator_and_leave_all_else(tmp_path):
-    data = tmp_path / "data"
-    with ServerProcess(data, environment={"VAYLIX_PASSWORD": "one"}) as server:
-        replies = say(
-            server,
-            *("vaylix", "one"),
-            f'create user ann password "{PASSWORD}"',
-            "create role reader",
-            "grant permission read on app:* to reader",
-            "grant role reader to ann",
-            "set app:1 kept",
-            "maintenance on a new disk",
-        )
-        assert replies == ["OK"] * 6
-    with ServerProcess(data, environment={"VAYLIX_PASSWORD": "two"}) as server:
-        assert not accepts(server, "vaylix", "one")
-        lines = ("get app:1", "set k v", "maintenance off", "set k v")
-        assert say(server, "vaylix", "two", *lines) == [
-            "kept",
-            "ERROR [SRV-033] Maintenance Mode Enabled: maintenance mode is enabled: a new disk",
-            "OK",
-            "OK",
-        ]
-    environment = {"VAYLIX_USER": "root", "VAYLIX_PASSWORD": "three"}
-    with ServerProcess(data, environment=environment) as server:
-        assert not accepts(server, "vaylix", "two")
-        assert accepts(server, "root", "three")
-        assert say(server, "ann", PASSWORD, "get app:1") == ["kept"]
+    node = start(environment={"VAYLIX_PASSWORD": "one"})
+    with node.login("vaylix", "one") as client:
+        client.check(f"""
+            create user ann password "{PASSWORD}"    => OK
+            create role reader                       => OK
+            grant permission read on app:* to reader => OK
+            grant role reader to ann                 => OK
+            set app:1 kept                           => OK
+            maintenance on a new disk                => OK
+        """)
+    node = restart(VAYLIX_PASSWORD="two")
+    assert not node.accepts("vaylix", "one")
+    with node.login("vaylix", "two") as client:
+        assert client.ask(Set(b"k", b"v")).message == "maintenance mode is enabled: a new disk"
+        client.check("""
+            get app:1       => kept
+            set k v         => SRV-033
+            maintenance off => OK
+            set k v         => OK
+        """)
+    node = restart(VAYLIX_USER="root", VAYLIX_PASSWORD="three")
+    assert not node.accepts("vaylix", "two")
+    assert node.accepts("root", "three")
+    with node.login("ann") as client:
+        assert client.say("get app:1") == "kept"
     # The default credentials change nothing.
-    with ServerProcess(data) as server:
-        assert not accepts(server, "vaylix", "vaylix")
-        assert accepts(server, "root", "three")
+    node = restart()
+    assert not node.accepts("vaylix", "vaylix")
+    assert node.accepts("root", "three")
 
 
 def test_each_start_gives_the_configured_user_its_password_and_all_rights(start):
@@ -114,18 +103,17 @@ def store_of_version_1(data, disabled):
 
 
 @pytest.mark.parametrize(("disabled", "root_stays"), [("carol", False), ("alice", True)])
-def test_the_only_administrator_of_an_old_store_is_retired(tmp_path, disabled, root_stays):
+def test_the_only_administrator_of_an_old_store_is_retired(start, tmp_path, disabled, root_stays):
     store_of_version_1(tmp_path / "data", disabled)
     assert vaylix("storage", "migrate", "--data-dir", tmp_path / "data").code == 0
-    with ServerProcess(tmp_path / "data", f"--user={disabled}", "--password=new") as server:
-        assert accepts(server, disabled, "new")
-        assert accepts(server, "root", "bootstrap") is root_stays
+    node = start(f"--user={disabled}", "--password=new", data=tmp_path / "data")
+    assert node.accepts(disabled, "new")
+    assert node.accepts("root", "bootstrap") is root_stays
 
 
-def test_a_file_name_that_cannot_be_written_is_the_trouble_of_one_request(tmp_path):
-    with ServerProcess(tmp_path / "data", environment=BARE) as server:
-        backup, ping = say(server, "vaylix", "vaylix", "backup to é.json", "ping")
-        assert backup.startswith("ERROR [SRV-005]")
-        assert ping == "PONG"
-        assert sum("a request failed: UnicodeEncodeError" in line for line in server.lines) == 1
-        assert server.stop() == 0
+def test_a_file_name_that_cannot_be_written_is_the_trouble_of_one_request(start):
+    node = start(environment=BARE)
+    with node.login() as client:
+        assert (client.say("backup to é.json"), client.say("ping")) == ("SRV-005", "PONG")
+    assert node.process.stop() == 0
+    assert sum("a request failed: UnicodeEncodeError" in line for line in node.process.lines) == 1

@@ -9,7 +9,6 @@ import pytest
 import vaylix_protocol as vtp
 from support.processes import logged
 from vaylix_protocol import Ok, Value
-from vaylix_server.testing import ServerProcess
 
 pytestmark = pytest.mark.long
 
@@ -17,15 +16,14 @@ pytestmark = pytest.mark.long
 REFUSED_WITHIN_SECONDS = 5.0
 
 
-def test_it_serves_stops_at_sigterm_with_0_and_keeps_everything(tmp_path):
-    data = tmp_path / "data"
+def test_it_serves_stops_at_sigterm_with_0_and_keeps_everything(start, tmp_path):
     for expected in (vtp.NotFound(), Value(b"v")):
-        with ServerProcess(data) as server:
-            with server.admin() as client:
-                assert client.ask(vtp.Get(b"k")) == expected
-                assert client.ask(vtp.Set(b"k", b"v")) == Ok()
-            assert server.stop() == 0
-        assert any("everything acknowledged is on disk" in line for line in server.lines)
+        node = start(data=tmp_path / "data")
+        with node.login() as client:
+            assert client.ask(vtp.Get(b"k")) == expected
+            assert client.ask(vtp.Set(b"k", b"v")) == Ok()
+        node.process.signal(signal.SIGTERM)
+        assert_it_stopped_well(node.process)
 
 
 STOPPING = pytest.mark.parametrize(
@@ -46,21 +44,21 @@ def assert_nothing_is_replayed(client):
 
 
 @STOPPING
-def test_what_is_in_flight_at_a_signal_is_answered_and_kept(tmp_path, number):
-    with ServerProcess(tmp_path / "data") as server:
-        client = server.admin()
+def test_what_is_in_flight_at_a_signal_is_answered_and_kept(start, number):
+    node = start()
+    with node.login() as client:
         client.send([vtp.Incr(b"n")] * 3000)
         assert client.receive() == vtp.Integer(1)
-        server.signal(number)
+        node.process.signal(number)
         answered = 1
         try:
             while True:
                 assert client.receive() == vtp.Integer(answered + 1)
                 answered += 1
         except ConnectionError:
-            client.close()
-        assert_it_stopped_well(server)
-    with ServerProcess(tmp_path / "data") as server, server.admin() as client:
+            pass
+    assert_it_stopped_well(node.process)
+    with start(data=node.data).login() as client:
         # Every answer was kept, and nothing was done without an answer.
         assert client.ask(vtp.Get(b"n")) == Value(b"%d" % answered)
         assert_nothing_is_replayed(client)
@@ -81,42 +79,39 @@ def dial_until_refused(address):
 
 
 @STOPPING
-def test_nobody_is_let_in_while_what_is_in_flight_is_answered(tmp_path, number):
+def test_nobody_is_let_in_while_what_is_in_flight_is_answered(start, number):
     # More than the kernel takes from the server for a client that does not read.
     keys = (b"big",) * 27
     values = vtp.Strings((b"v" * 262_144,) * 27)
-    with ServerProcess(tmp_path / "data", "--disable-compression") as server:
-        client = server.admin()
+    node = start("--disable-compression")
+    with node.login() as client:
         assert client.ask(vtp.Set(b"big", b"v" * 262_144)) == Ok()
         # They arrive together, so that all have been taken when the first is answered.
         client.send([vtp.Ping(), vtp.MGet(keys), vtp.MGet(keys), vtp.Incr(b"n")])
         assert client.receive() == Value(b"PONG")
-        server.signal(number)
-        dial_until_refused(server.address)
+        node.process.signal(number)
+        dial_until_refused(node.process.address)
         # It is already doing what it is asked for.
-        server.signal(number)
+        node.process.signal(number)
         assert [client.receive() for _ in range(3)] == [values, values, vtp.Integer(1)]
         with pytest.raises(ConnectionError):
             client.receive()
-        client.close()
-        assert_it_stopped_well(server)
-    with ServerProcess(tmp_path / "data") as server, server.admin() as client:
+    assert_it_stopped_well(node.process)
+    with start(data=node.data).login() as client:
         assert client.ask(vtp.Get(b"n")) == Value(b"1")
         assert_nothing_is_replayed(client)
 
 
-def test_a_client_that_does_not_read_delays_a_stop_by_half_its_limit(tmp_path):
+def test_a_client_that_does_not_read_delays_a_stop_by_half_its_limit(start):
     # After the whole limit the exit code would be 1.
-    flags = ("--stop-timeout-seconds=8", "--disable-compression")
-    with ServerProcess(tmp_path / "data", *flags) as server:
-        client = server.admin()
+    node = start("--stop-timeout-seconds=8", "--disable-compression")
+    with node.login() as client:
         assert client.ask(vtp.Set(b"big", b"v" * 262_144)) == Ok()
         # More than the kernel takes from the server for a client that does not read.
         client.send([vtp.Ping(), *[vtp.MGet((b"big",) * 27)] * 3])
         client.receive()
-        server.signal(signal.SIGTERM)
-        assert_it_stopped_well(server)
-        client.close()
+        node.process.signal(signal.SIGTERM)
+        assert_it_stopped_well(node.process)
 
 
 def test_a_hangup_ends_nothing_and_a_last_snapshot_that_fails_loses_nothing(start):

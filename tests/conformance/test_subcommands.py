@@ -60,9 +60,9 @@ def restore(source, target, point):
     return vaylix("pitr", "restore", "--source-dir", source, "--target-dir", target, point)
 
 
-def test_a_restore_includes_its_point(data, tmp_path):
+def test_a_restore_includes_its_point(start, data, tmp_path):
     assert inspection(restore(data, tmp_path / "a", "--to-sequence=3"))["newest_sequence"] == "3"
-    with ServerProcess(tmp_path / "a") as server, server.admin() as client:
+    with start(data=tmp_path / "a").login() as client:
         assert client.ask(Get(b"k")) == Value(b"3")
     now = f"--to-timestamp-ms={time.time_ns() // 1_000_000}"
     assert inspection(restore(data, tmp_path / "b", now))["newest_sequence"] == "4"

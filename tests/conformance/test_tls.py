@@ -14,7 +14,8 @@ from urllib.parse import urlencode
 
 import pytest
 import trustme
-from cryptography.hazmat.primitives import serialization
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
 
 from support.processes import WAIT_SECONDS, eventually, logged, refusal
 from vaylix_client import blocking
@@ -39,6 +40,16 @@ class Authority:
         issued = self._authority.issue_cert("127.0.0.1", **options)
         issued.cert_chain_pems[0].write_to_path(self.cert)
         issued.private_key_pem.write_to_path(self.key)
+
+    def revocation(self):
+        """Return a list that revokes `cert`, as PEM."""
+        leaf = x509.load_pem_x509_certificate(Path(self.cert).read_bytes())
+        key = serialization.load_pem_private_key(self._authority.private_key_pem.bytes(), None)
+        entry = x509.RevokedCertificateBuilder().serial_number(leaf.serial_number)
+        entry = entry.revocation_date(in_days(-2)).build()
+        revoked = x509.CertificateRevocationListBuilder().add_revoked_certificate(entry)
+        revoked = revoked.issuer_name(leaf.issuer).last_update(in_days(-2)).next_update(in_days(1))
+        return revoked.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
 
     @property
     def flags(self):
@@ -132,6 +143,40 @@ def test_the_versions_are_1_2_and_1_3_without_alpn(server, authority):
     context.set_ciphers("DEFAULT:@SECLEVEL=0")
     with pytest.raises(ssl.SSLError, match="ALERT_PROTOCOL_VERSION"):
         handshake(server, context)
+
+
+def test_the_cipher_suites_are_those_of_the_library(server, authority):
+    def is_accepted(suite):
+        context = authority.context
+        context.maximum_version = ssl.TLSVersion.TLSv1_2
+        context.set_ciphers(f"{suite}:@SECLEVEL=0")
+        try:
+            return bool(handshake(server, context))
+        except (ssl.SSLError, ConnectionError):
+            return False
+
+    def for_our_key(context):
+        return {one["name"] for one in context.get_ciphers() if one["auth"] == "auth-ecdsa"}
+
+    everything = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    everything.set_ciphers("ALL:eNULL:@SECLEVEL=0")
+    offered, defaults = map(for_our_key, (everything, ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)))
+    assert set() < defaults < offered
+    assert set(filter(is_accepted, offered)) == defaults
+
+
+def test_a_revoked_certificate_is_accepted(tmp_path):
+    authority = Authority(tmp_path)
+    with Path(authority.ca).open("ab") as bundle:
+        bundle.write(authority.revocation())
+    with ServerProcess(tmp_path / "data", *authority.flags) as server:
+        with SocketClient(server.address, tls=authority.context) as client:
+            client.login()
+        # The server shows the same certificate, and a client that checks the list refuses it.
+        strict = authority.context
+        strict.verify_flags |= ssl.VERIFY_CRL_CHECK_LEAF
+        with pytest.raises(ssl.SSLError, match="certificate revoked"):
+            handshake(server, strict)
 
 
 def security(client):
