@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import json
 from dataclasses import replace
 from pathlib import Path
@@ -23,6 +24,7 @@ from vaylix_audit import (
     decode_record,
     encode_record,
     hash_record,
+    verify_chain,
 )
 from vaylix_audit._event import chain_event
 from vaylix_audit.errors import InvalidEventError, InvalidLineError
@@ -262,3 +264,33 @@ def test_an_occurrence_that_would_be_no_record_is_refused_with_its_batch(values)
         with pytest.raises(InvalidEventError):
             log.append_occurrences([(template, 0, bytes(16), 0), (template, *values)])
         assert log.head.sequence == 0
+
+
+def test_a_template_fits_a_line_with_the_largest_numbers():
+    def named(size):
+        return replace(MAINTENANCE, username="x" * size, timestamp_ms=U64_MAX, latency_ms=U64_MAX)
+
+    room = LINE_BYTES_MAX + 1 - len(chain_event(named(0), U64_MAX, GENESIS_HASH)[1])
+    EventTemplate(named(room))
+    for event in (named(room + 1), replace(MAINTENANCE, username="\ud800")):
+        with pytest.raises(InvalidEventError):
+            EventTemplate(event)
+
+
+def test_a_verification_without_records_judges_every_line_alike():
+    """It hashes the bytes as they are; each line here has the hash that those would give."""
+    event = replace(FAILED_LOGIN, details={}, username="ann", latency_ms=10**19 - 1)
+    record, line = chain_event(event, 1, GENESIS_HASH)
+    field = f'"event_hash":"{record.event_hash}",'.encode()
+    place, hashed = line.index(field), line.replace(field, b"").rstrip()
+    verdicts = set()
+    for at in range(len(hashed)):
+        for new in (b"", *(bytes([byte]) for byte in b'09Aa "\\\t\x7f\xff')):
+            for end in (at, at + 1):
+                changed = hashed[:at] + new + hashed[end:]
+                own = f'"event_hash":"{hashlib.sha256(changed).hexdigest()}",'.encode()
+                chunks = [changed[:place], own, changed[place:], b"\n"]
+                report = verify_chain(chunks)
+                assert report == verify_chain(chunks, on_record=lambda *_: None), changed
+                verdicts.add(report.record_count)
+    assert verdicts == {0, 1}

@@ -35,7 +35,7 @@ from vaylix_audit._inspection import LogCheck, check_log, checkpoints_path, veri
 from vaylix_audit._log import CHECKPOINT_EVERY, AuditLog, OpenReport
 from vaylix_audit._reading import read_records
 from vaylix_audit._rotation import finished_logs
-from vaylix_audit._template import EventTemplate, Occurrence
+from vaylix_audit._template import EventTemplate, Occurrence, chain_occurrences
 
 __all__ = [
     "CHECKPOINT_EVERY",
@@ -62,6 +62,7 @@ __all__ = [
     "OpenReport",
     "RealFileSystem",
     "Signer",
+    "chain_occurrences",
     "check_log",
     "checkpoints_path",
     "decode_record",

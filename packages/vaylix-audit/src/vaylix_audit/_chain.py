@@ -18,11 +18,12 @@ from vaylix_audit._event import (
     AuditRecord,
     decode_record,
     hash_record,
+    usual_hash,
 )
 from vaylix_audit.errors import AuditError, BrokenChainError, InvalidLineError, InvalidTextError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
+    from collections.abc import Callable, Container, Iterable, Iterator
     from pathlib import Path
 
 __all__ = [
@@ -136,17 +137,26 @@ def verify_chain(
     on_record: Callable[[AuditRecord, ChainHead], None] | None = None,
     line_bytes_max: int = LINE_BYTES_MAX,
     base: ChainHead = GENESIS,
+    wanted: Container[int] | None = None,
 ) -> ChainReport:
     """Verify a whole log, from its first record to the first problem.
 
     `chunks` are its bytes in order, in pieces of any size: lines with their line ends, or blocks of
     a file; `verify_file` opens one. Memory is bounded by the largest chunk and `line_bytes_max`.
-    `on_record` is called with each valid record and its position. It raises nothing itself.
-    `base` is the last record of the file before this one, at byte 0.
+    `on_record` is called with each valid record and its position, or, much quicker, with those
+    whose numbers are `wanted`. It raises nothing itself. `base` is the last record of the file
+    before this one, at byte 0.
     """
     head = base
     is_ended = True
     for line in split_lines(chunks, line_bytes_max=line_bytes_max):
+        sequence = head.sequence + 1
+        tell = on_record if wanted is None or sequence in wanted else None
+        if tell is None and not line.is_too_long:
+            event_hash = usual_hash(line.content, sequence, head.event_hash)
+            if event_hash is not None:
+                head, is_ended = ChainHead(sequence, event_hash, line.end), line.is_ended
+                continue
         try:
             record = next_record(line, head, line_bytes_max)
         except InvalidLineError as error:
@@ -159,8 +169,8 @@ def verify_chain(
             return ChainReport(head, problem, ends_with_newline=True)
         head = ChainHead(record.sequence, record.event_hash, line.end)
         is_ended = line.is_ended
-        if on_record is not None:
-            on_record(record, head)
+        if tell is not None:
+            tell(record, head)
     return ChainReport(head, None, ends_with_newline=is_ended)
 
 

@@ -31,9 +31,11 @@ __all__ = [
     "AuditRecord",
     "AuditStatus",
     "chain_event",
+    "checked_parts",
     "decode_record",
     "encode_record",
     "hash_record",
+    "usual_hash",
 ]
 
 # Longest line, without its newline. It bounds the memory for reading any file. A payload of 1 MiB
@@ -48,6 +50,13 @@ NOT_TEXT: Final = "stream did not contain valid UTF-8"
 
 _VERSION: Final = 1
 _ALGORITHM: Final = "sha256"
+_FIXED_PARTS: Final = (
+    f'{{"audit_version":{_VERSION},"sequence":',
+    ',"previous_hash":"',
+    f'","hash_algorithm":"{_ALGORITHM}","timestamp_ms":',
+)
+# Three numbers, two hashes, the name of the second one, and a request id.
+_BETWEEN_PARTS_BYTES_MAX: Final = 3 * 20 + 2 * 64 + len('","event_hash":"') + 36
 _UUID: Final = re.compile("[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _FIELDS: Final = (
     "audit_version",
@@ -66,6 +75,21 @@ _FIELDS: Final = (
     "latency_ms",
     "event_type",
     "details",
+)
+# A line as it is written here, without details, escapes and the largest numbers. Its groups are the
+# sequence, the previous hash, the field of its own hash, and that hash.
+_USUAL_LINE: Final = re.compile(
+    (
+        r'\{"audit_version":1,"sequence":(NUMBER),"previous_hash":"(\w{64})",'
+        r'("event_hash":"(\w{64})",)"hash_algorithm":"sha256","timestamp_ms":NUMBER,'
+        r'"connection_id":NUMBER,"peer":(?:TEXT|null),"username":(?:TEXT|null),'
+        r'"request_id":"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}","opcode":TEXT,'
+        r'"status":"(?:ok|error|not_found)","error_code":(?:TEXT|null),"latency_ms":NUMBER,'
+        r'"event_type":TEXT,"details":\{\}\}'
+    )
+    .replace("NUMBER", "(?:0|[1-9][0-9]{0,18})")
+    .replace("TEXT", r'"[ !#-\[\]-~]*+"')
+    .encode()
 )
 _NULLABLE: Final = frozenset({"peer", "username", "error_code"})
 
@@ -162,6 +186,19 @@ def decode_record(line: bytes) -> AuditRecord:
         raise InvalidLineError(error.reason, is_cut=error.is_cut) from error
 
 
+def usual_hash(line: bytes, sequence: int, previous_hash: str) -> str | None:
+    """Return the hash of a line that has the usual notation and is valid at this position.
+
+    None proves nothing. This is several times quicker than decoding, and fits nearly every command.
+    """
+    found = _USUAL_LINE.fullmatch(line)
+    if found is None or int(found[1]) != sequence or found[2].decode() != previous_hash:
+        return None
+    start, end = found.span(3)
+    event_hash = hashlib.sha256(line[:start] + line[end:]).hexdigest()
+    return event_hash if event_hash == found[4].decode() else None
+
+
 def _text_error(line: bytes, error: UnicodeDecodeError) -> InvalidLineError:
     """Distinguish a character that was cut in two from bytes that are not UTF-8."""
     is_cut = False
@@ -173,17 +210,42 @@ def _text_error(line: bytes, error: UnicodeDecodeError) -> InvalidLineError:
     return InvalidLineError(NOT_TEXT, is_cut=is_cut)
 
 
-def _hashed_text(event: AuditEvent, sequence: int, previous_hash: str) -> str:
-    """Return what is hashed, as `encode_json` would write it: a template is much quicker."""
+def checked_parts(event: AuditEvent) -> tuple[str, ...]:
+    """Return `_parts` of an event that fits at every position and time. Raises as `chain_event`."""
+    _check_values(event, 0)
+    parts = _parts(event)
+    try:
+        size_bytes = len("".join(parts).encode())
+    except UnicodeEncodeError as error:
+        raise InvalidEventError("the event holds a lone surrogate") from error
+    if size_bytes + _BETWEEN_PARTS_BYTES_MAX > LINE_BYTES_MAX:
+        raise InvalidEventError(f"the event needs more than {LINE_BYTES_MAX} bytes")
+    return parts
+
+
+def _parts(event: AuditEvent) -> tuple[str, ...]:
+    """Return the hashed text around sequence, previous hash, time, request id and latency.
+
+    It is what `encode_json` would write, and much quicker.
+    """
     details = ",".join([f"{quote(name)}:{quote(text)}" for name, text in event.details.items()])
+    caller = (
+        f',"connection_id":{event.connection_id},"peer":{_quote_or_null(event.peer)},'
+        f'"username":{_quote_or_null(event.username)},"request_id":"'
+    )
+    outcome = (
+        f'","opcode":{quote(event.opcode)},"status":"{event.status.value}",'
+        f'"error_code":{_quote_or_null(event.error_code)},"latency_ms":'
+    )
+    end = f',"event_type":{quote(event.event_type)},"details":{{{details}}}}}'
+    return (*_FIXED_PARTS, caller, outcome, end)
+
+
+def _hashed_text(event: AuditEvent, sequence: int, previous_hash: str) -> str:
+    start, to_hash, to_time, to_id, to_latency, end = _parts(event)
     return (
-        f'{{"audit_version":{_VERSION},"sequence":{sequence},"previous_hash":"{previous_hash}",'
-        f'"hash_algorithm":"{_ALGORITHM}","timestamp_ms":{event.timestamp_ms},'
-        f'"connection_id":{event.connection_id},"peer":{_quote_or_null(event.peer)},'
-        f'"username":{_quote_or_null(event.username)},"request_id":"{event.request_id}",'
-        f'"opcode":{quote(event.opcode)},"status":"{event.status.value}",'
-        f'"error_code":{_quote_or_null(event.error_code)},"latency_ms":{event.latency_ms},'
-        f'"event_type":{quote(event.event_type)},"details":{{{details}}}}}'
+        f"{start}{sequence}{to_hash}{previous_hash}{to_time}{event.timestamp_ms}"
+        f"{to_id}{event.request_id}{to_latency}{event.latency_ms}{end}"
     )
 
 

@@ -164,7 +164,7 @@ def inspect(
         if record.sequence in wanted:
             seen[record.sequence] = head
 
-    report = verify_chain(read_pieces(log), on_record=note, base=base)
+    report = verify_chain(read_pieces(log), on_record=note, base=base, wanted=wanted)
     size_bytes = log.size()
     if report.problem is not None and report.problem.looks_torn:
         report = _accept_trailing_zeros(log, report, report.problem.offset, note)

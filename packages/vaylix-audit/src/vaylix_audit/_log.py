@@ -212,10 +212,18 @@ class AuditLog:
         self._write(b"".join(lines), sequence, event_hash)
         return tuple(records)
 
-    def append_occurrences(self, occurrences: Iterable[Occurrence]) -> None:
-        """Do what `append` does for events that are given by templates, several times quicker."""
+    def append_occurrences(
+        self,
+        occurrences: Iterable[Occurrence],
+        *,
+        encode: Callable[[list[Occurrence], int, str], tuple[bytes, int, str]] = chain_occurrences,
+    ) -> None:
+        """Do what `append` does for events that are given by templates, several times quicker.
+
+        `encode` must return what `chain_occurrences` would; its lines are not checked.
+        """
         self._check_usable()
-        self._write(*chain_occurrences(occurrences, self._head.sequence, self._head.event_hash))
+        self._write(*encode(list(occurrences), self._head.sequence, self._head.event_hash))
 
     def sync(self) -> None:
         """Return when all records are on the disk; write a checkpoint if one is due.

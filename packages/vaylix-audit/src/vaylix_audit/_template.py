@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from hashlib import sha256
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from vaylix_audit._event import GENESIS_HASH, NIL_REQUEST, chain_event
+from vaylix_audit._event import checked_parts
 from vaylix_audit._json import U64_MAX
 from vaylix_audit.errors import InvalidEventError
 
@@ -26,22 +25,8 @@ class EventTemplate:
     __slots__ = ("parts",)
 
     def __init__(self, event: AuditEvent) -> None:
-        # With the longest numbers, so that every line of it is within the bound.
-        sample = replace(event, timestamp_ms=U64_MAX, latency_ms=U64_MAX, request_id=NIL_REQUEST)
-        record, line = chain_event(sample, U64_MAX, GENESIS_HASH)
-        rest, parts = line.decode().rstrip("\n"), []
-        # No text can look like the name of a field, since quotes in it are escaped.
-        for name, value in (
-            ('"sequence":', U64_MAX),
-            ('"previous_hash":"', f'{GENESIS_HASH}","event_hash":"{record.event_hash}'),
-            ('"timestamp_ms":', U64_MAX),
-            ('"request_id":"', NIL_REQUEST),
-            ('"latency_ms":', U64_MAX),
-        ):
-            before, rest = rest.split(f"{name}{value}", 1)
-            parts.append(before + name)
-        # The text of a line around these values.
-        self.parts = (*parts, rest)
+        # The text of a line around what changes from one occurrence to the next.
+        self.parts = checked_parts(event)
 
 
 # A template with its `timestamp_ms`, the 16 bytes of its `request_id`, and its `latency_ms`.
