@@ -75,7 +75,10 @@ NEVER_COMPILED = (
     "vaylix-replication or vaylix-audit or test_tidy or (vaylix-storage and "
     "(long or format3 or migration or offline or pitr) and not keyspace_model and not engine_crash)"
 )
-_HAS_NATIVE = "from vaylix_server.plain_requests import take_plain; assert take_plain"
+_HAS_NATIVE = (
+    "import vaylix_server.audit._native; "
+    "from vaylix_server.plain_requests import take_plain; assert take_plain"
+)
 SOURCES = ("conftest.py", "noxfile.py", "examples", "packages", "scripts", "tests")
 
 nox.needs_version = ">=2026.10"

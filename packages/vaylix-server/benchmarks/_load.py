@@ -73,12 +73,12 @@ def put_load(
     )
 
 
-def read_options(description: str | None) -> argparse.Namespace:
+def read_options(description: str | None, seconds: float = 1) -> argparse.Namespace:
     """Read `--rounds` and `--seconds`."""
     parser = argparse.ArgumentParser(description=description)
     # Many short rounds: the speed of a shared machine changes within seconds.
     parser.add_argument("--rounds", type=int, default=9)
-    parser.add_argument("--seconds", type=float, default=1)
+    parser.add_argument("--seconds", type=float, default=seconds)
     return parser.parse_args()
 
 

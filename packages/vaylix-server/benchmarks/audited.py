@@ -1,10 +1,12 @@
 """What recording each of 10 000 commands a second in the audit log costs their clients.
 
-The same requests go, at that rate, in turn to a server that records them and to one that does not.
+The same requests go, at that rate, in turn to a server that records them and to two that do not.
+The difference between those two is the noise of the machine.
 """
 
 from __future__ import annotations
 
+import random
 import statistics
 import tempfile
 from pathlib import Path
@@ -16,12 +18,14 @@ SHAPE = (20, 1)
 
 
 def main() -> None:
-    options = read_options(__doc__)
+    # Long enough to hold whole syncs of the audit log.
+    options = read_options(__doc__, seconds=3)
     print("| op | commands | /s | p50 us | p99 us |\n| --- | --- | --- | --- | --- |")
     with tempfile.TemporaryDirectory(dir=Path.cwd(), prefix=".bench-") as name:
         binary = build_load_generator(Path(name))
         servers = {
             "not recorded": start_server(Path(name, "plain")),
+            "control": start_server(Path(name, "control")),
             "recorded": start_server(Path(name, "audited"), "--audit-commands"),
         }
         try:
@@ -30,10 +34,11 @@ def main() -> None:
             for workload in ("get", "set", "mixed"):
                 runs: dict[str, list[Figures]] = {title: [] for title in servers}
                 for _ in range(options.rounds):
-                    for title, (_, target) in servers.items():
+                    # In any order: the last sync of one round meets the next.
+                    for title in random.sample(list(servers), len(servers)):
                         run = put_load(
                             binary,
-                            target,
+                            servers[title][1],
                             SHAPE,
                             workload,
                             keys=KEYS,

@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import threading
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
+from hypothesis import given
+from hypothesis import strategies as st
 
 import vaylix_protocol as vtp
-from vaylix_audit import AuditLog
+from vaylix_audit import AuditEvent, AuditLog, EventTemplate, chain_occurrences
 from vaylix_protocol import ErrorReply, Ok
+from vaylix_server.audit.encoding import chain
 from vaylix_server.cli.command import root_command
 from vaylix_server.errors import StartupError
 from vaylix_server.settings import Settings
@@ -115,6 +119,47 @@ async def test_gets_and_sets_in_runs_are_recorded_like_single_requests(tmp_path)
         recorded.append([(*shown(e), e["request_id"], e["username"]) for e in events(home)])
     assert recorded[0] == recorded[1]
     assert len(recorded[0]) == 2 + 33
+
+
+TEXTS = st.text(st.characters(exclude_categories=["Cs"]), max_size=30)
+NUMBERS = st.integers(0, 2**64 - 1) | st.sampled_from([9, 10, 10**19 - 1, 10**19])
+TEMPLATES = st.builds(
+    AuditEvent,
+    event_type=TEXTS,
+    timestamp_ms=st.just(0),
+    username=st.none() | TEXTS,
+    details=st.dictionaries(TEXTS, TEXTS, max_size=2),
+).map(EventTemplate)
+
+
+@given(
+    st.lists(st.tuples(TEMPLATES, NUMBERS, st.binary(min_size=16, max_size=16), NUMBERS)),
+    st.sampled_from([0, 8, 99, 2**63]),
+    st.sampled_from([0.0, 1.0]),
+)
+def test_the_encoder_of_the_server_writes_the_lines_of_the_library(occurrences, sequence, patience):
+    head = (sequence, "0123456789abcdef" * 4)
+    assert chain(occurrences, *head, patience=patience) == chain_occurrences(occurrences, *head)
+
+
+async def test_replies_do_not_wait_for_a_disk_that_hangs(tmp_path, monkeypatch):
+    hangs, goes_on, sync = threading.Event(), threading.Event(), os.fdatasync
+
+    def hang_for_the_audit(descriptor):
+        if Path(f"/proc/self/fd/{descriptor}").resolve().name == "audit.log":
+            hangs.set()
+            assert goes_on.wait(60)
+        sync(descriptor)
+
+    async with serve_in_memory(tmp_path, replace(QUIET, audit_commands=True)) as server:
+        monkeypatch.setattr("os.fdatasync", hang_for_the_audit)
+        client = await server.login()
+        await asyncio.to_thread(hangs.wait)
+        work = [vtp.Set(b"k", b"v"), vtp.Get(b"k")] * 5000
+        assert await client.ask_all(work) == [Ok(), vtp.Value(b"v")] * 5000
+        assert len(events(tmp_path)) < len(work)
+        goes_on.set()
+    assert len(events(tmp_path)) == 2 + len(work)
 
 
 async def test_writes_are_recorded_for_the_user_who_sent_them(tmp_path, monkeypatch):
@@ -279,8 +324,10 @@ async def test_files_are_set_aside_and_old_ones_go(tmp_path):
     async with serve_in_memory(tmp_path, settings) as server:
         client = await server.login()
         for _ in range(6):
+            before = set(tmp_path.glob("data/audit-*.log"))
             await client.ask_all([vtp.Ping()] * 20)
-            await asyncio.sleep(0.06)  # The moment in which events gather.
+            while set(tmp_path.glob("data/audit-*.log")) <= before:
+                await asyncio.sleep(0.01)
     async with serve_in_memory(tmp_path, settings) as server:
         await server.login()
     finished = sorted((tmp_path / "data").glob("audit-*.log"))
@@ -373,9 +420,9 @@ async def test_checkpoints_are_written_while_events_never_pause(tmp_path, monkey
     monkeypatch.setattr("vaylix_server.audit.trail.EVENTS_A_WRITE", 1)
     append, unprotected = AuditLog.append_occurrences, []
 
-    def watched(log, batch):
+    def watched(log, batch, **options):
         unprotected.append(log.head.sequence - log.last_checkpoint.head.sequence)
-        return append(log, batch)
+        return append(log, batch, **options)
 
     monkeypatch.setattr(AuditLog, "append_occurrences", watched)
     async with serve_in_memory(tmp_path, replace(QUIET, audit_commands=True)) as server:

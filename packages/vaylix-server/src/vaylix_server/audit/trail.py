@@ -11,32 +11,33 @@ from __future__ import annotations
 import asyncio
 import time
 from dataclasses import dataclass
+from functools import partial
 from threading import Event, Thread
 from typing import TYPE_CHECKING, Final
 
 from vaylix_audit import AuditEvent, AuditLog, EventTemplate, Occurrence, finished_logs
 from vaylix_audit.errors import AuditError
+from vaylix_server.audit.encoding import chain
 from vaylix_server.system_time import wall_ms
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Mapping
+    from collections.abc import Callable, Mapping
     from pathlib import Path
 
     from vaylix_server.problems import Problems
 
 __all__ = ["AuditTrail", "Retention"]
 
-GATHER_SECONDS: Final = 0.01
-# The thread takes the interpreter from the loop while it encodes: some 20 us for so many events.
-_EVENTS_A_TURN: Final = 8
-_PAUSE_SECONDS: Final = 0.0003
-SYNC_SECONDS: Final = 1.0
-REOPEN_SECONDS: Final = 5.0
+# Not Final: tests change these, which a compiled module would not see.
+# Each round of the thread takes the interpreter from the loop a few times.
+GATHER_SECONDS = 0.05
+SYNC_SECONDS = 1.0
+REOPEN_SECONDS = 5.0
 # 12 MB of commands, or some 60 MB of other events.
-WAITING_EVENTS_MAX: Final = 65_536
-_BEHIND_EVENTS: Final = WAITING_EVENTS_MAX // 16
+WAITING_EVENTS_MAX = 65_536
 # A burst becomes several writes, between which the loop gets its turns.
-EVENTS_A_WRITE: Final = 512
+EVENTS_A_WRITE = 2048
+_BEHIND_EVENTS: Final = WAITING_EVENTS_MAX // 8
 PROBLEM: Final = "audit_failed"
 
 
@@ -66,16 +67,18 @@ class AuditTrail:
         self._retention = retention
         self._blocks = blocks
         self._loop = asyncio.get_running_loop()
-        self._thread = Thread(target=self._write, name="vaylix-audit", daemon=True)
+        self._writer = Thread(target=self._write, name="vaylix-audit", daemon=True)
         self._waiting: list[Occurrence] = []
         self._lost_count = 0
         self._has_failed = False
         self._is_dirty = False
+        # Whether the thread waits for `_has_work`; a bool is much quicker to ask for each event.
+        self._is_idle = False
         self._has_work = Event()
         self._is_closing = Event()
         self._synced_at = 0.0
         self.notes = self._log.report.messages()
-        self._thread.start()
+        self._writer.start()
 
     @property
     def path(self) -> Path:
@@ -103,7 +106,8 @@ class AuditTrail:
             self._problems.report(PROBLEM, f"{self._lost_count} events are lost: too many wait")
             return
         self._waiting.append(event)
-        if not self._has_work.is_set():
+        if self._is_idle:
+            self._is_idle = False
             self._has_work.set()
 
     def runtime(self, event_type: str, details: Mapping[str, str]) -> None:
@@ -115,7 +119,7 @@ class AuditTrail:
         self._note_losses()
         self._is_closing.set()
         self._has_work.set()
-        await asyncio.to_thread(self._thread.join)
+        await asyncio.to_thread(self._writer.join)
         await asyncio.to_thread(self._finish)
 
     def _recovered(self) -> None:
@@ -149,11 +153,13 @@ class AuditTrail:
         """Let events gather; False when the log is to be closed."""
         if self._has_failed:
             return not self._is_closing.wait(REOPEN_SECONDS)
-        # Cleared before the look, so that no event in between is missed.
+        # Before the look, so that no event in between is missed.
         self._has_work.clear()
+        self._is_idle = True
         if not (self._waiting or self._is_closing.is_set()):
             until_sync = self._synced_at + SYNC_SECONDS - time.monotonic()
             self._has_work.wait(until_sync if self._is_dirty else None)
+        self._is_idle = False
         is_behind = len(self._waiting) >= EVENTS_A_WRITE
         return not self._is_closing.wait(0 if is_behind else GATHER_SECONDS)
 
@@ -169,20 +175,14 @@ class AuditTrail:
                 raise OSError(f"another program has changed or replaced {log.path}")
             count = min(left, EVENTS_A_WRITE)
             left -= count
-            log.append_occurrences(self._with_pauses(count))
+            patience = GATHER_SECONDS if len(self._waiting) < EVENTS_A_WRITE else 0.0
+            log.append_occurrences(self._waiting[:count], encode=partial(chain, patience=patience))
             self._is_dirty = True
             del self._waiting[:count]
             if log.head.size_bytes >= self._retention.file_bytes_max:
                 self._rotate()
             self._sync_if_due()
         self._sync_if_due()
-
-    def _with_pauses(self, count: int) -> Iterator[Occurrence]:
-        """Yield the oldest events, and let the loop run in between unless many wait."""
-        for start in range(0, count, _EVENTS_A_TURN):
-            if start and len(self._waiting) < EVENTS_A_WRITE:
-                time.sleep(_PAUSE_SECONDS)
-            yield from self._waiting[start : min(count, start + _EVENTS_A_TURN)]
 
     def _sync_if_due(self) -> None:
         if self._is_dirty and time.monotonic() - self._synced_at >= SYNC_SECONDS:

@@ -97,6 +97,9 @@ class RequestAudit:
         self._records_all = settings.audit_commands
         self._slow_ms = settings.slow_command_threshold_ms
         self._templates: dict[tuple[str | None, str, bool, str | None], EventTemplate] = {}
+        # Those of a GET without and with a value and of a SET, at hand without a lookup.
+        self._plain_templates: list[EventTemplate | None] = [None, None, None]
+        self._plain_user: str | None = None
 
     @property
     def takes_runs(self) -> bool:
@@ -106,9 +109,15 @@ class RequestAudit:
     def answered(self, outcomes: list[tuple[bytes, str, bool]], run: Run | None = None) -> None:
         """Record plain requests by id, opcode and whether the reply was OK or NOT_FOUND."""
         user, latency_ms = self._user_and_latency(run)
+        if user is not self._plain_user:
+            self._plain_user, self._plain_templates = user, [None, None, None]
         now_ms = wall_ms()
         for request_id, opcode, is_ok in outcomes:
-            template = self._command(user, opcode, _OK if is_ok else _NOT_FOUND, None)
+            place = 0 if not is_ok else 1 if opcode == "GET" else 2
+            template = self._plain_templates[place]
+            if template is None:
+                template = self._command(user, opcode, _OK if is_ok else _NOT_FOUND, None)
+                self._plain_templates[place] = template
             self._trail.add((template, now_ms, request_id, latency_ms), is_admitted=True)
 
     def settled(self, run: Run, outcomes: Sequence[Outcome]) -> None:
