@@ -32,6 +32,8 @@ async def test_prometheus_reads_every_metric_and_the_distributions(tmp_path):
         await client.ask_all([vtp.Set(b"k", b"v")] * 3)
         for _ in range(5):
             await client.ask(vtp.Get(b"k"))
+        await client.ask_all([vtp.Get(b"k"), vtp.Set(b"k", b"v")] * 10)
+        await client.ask_all([vtp.Incr(b"n"), vtp.Get(b"k")])
         status, body = await fetch(server, "/metrics")
         families = {family.name: family for family in text_string_to_metric_families(body)}
         reply = await client.ask(vtp.Metrics())
@@ -40,14 +42,12 @@ async def test_prometheus_reads_every_metric_and_the_distributions(tmp_path):
     names = {key.decode().replace(".", "_") for key, _ in reply.pairs}
     assert names <= {name.removesuffix("_total") for name in families}
     requests = families["vaylix_server_request_duration_seconds"]
-    counts = {
-        sample.labels["command"]: sample.value
+    counts = [
+        (sample.labels["command"], sample.value)
         for sample in requests.samples
         if sample.name.endswith("_count")
-    }
-    assert sum(counts.values()) >= 4
-    assert counts["set"] >= 3
-    assert counts["get"] >= 5
+    ]
+    assert sorted(counts) == [("auth", 1), ("get", 16), ("incr", 1), ("set", 13)]
     for name in (
         "vaylix_persistence_sync_duration_seconds",
         "vaylix_persistence_batch_commands",

@@ -39,18 +39,20 @@ class Histogram:
 class Histograms:
     """The distributions of a server."""
 
-    __slots__ = ("batch_commands", "loop_delays", "requests", "syncs")
+    __slots__ = ("_by_kind", "batch_commands", "loop_delays", "requests", "syncs")
 
     def __init__(self) -> None:
-        # By the type of the command.
-        self.requests: dict[type[object], Histogram] = {}
+        # By the name of the command, which several types share: a request, its run, its log entry.
+        self.requests: dict[str, Histogram] = {}
+        self._by_kind: dict[type[object], Histogram] = {}
         self.syncs = Histogram(_SECONDS)
         self.loop_delays = Histogram(_SECONDS)
         self.batch_commands = Histogram(_COMMANDS)
 
     def note_requests(self, kind: type[object], seconds: float, count: int) -> None:
-        """Count requests that were answered together; `kind` is the type of the last one."""
-        histogram = self.requests.get(kind)
+        """Count requests of one type that were answered together."""
+        histogram = self._by_kind.get(kind)
         if histogram is None:
-            histogram = self.requests[kind] = Histogram(_SECONDS)
+            name = kind.__name__.removesuffix("Run").lower()
+            histogram = self._by_kind[kind] = self.requests.setdefault(name, Histogram(_SECONDS))
         histogram.observe(seconds, count)

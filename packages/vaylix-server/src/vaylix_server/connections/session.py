@@ -414,8 +414,12 @@ class Session:
         if histograms is None and seconds < self._slow_seconds:
             return
         kind = self._last_kind if run is None else run.last_kind
-        if histograms is not None and requests and kind is not None:
-            histograms.note_requests(kind, seconds, requests)
+        if histograms is not None and run is not None:
+            for each, count in run.kinds().items():
+                histograms.note_requests(each, seconds, count)
+        elif histograms is not None and requests and kind is not None:
+            # No SET is answered at once: these are the GETs in front of it.
+            histograms.note_requests(GetRun if kind is SetRun else kind, seconds, requests)
         if self._slow_seconds and seconds >= self._slow_seconds:
             self._metrics.slow_commands += requests
             if requests and self._dispatcher.audit is not None and kind is not None:

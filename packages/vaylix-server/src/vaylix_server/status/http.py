@@ -157,8 +157,7 @@ class _Collector:
             "Time from a request to its reply, by command.",
             labels=["command"],
         )
-        for kind, histogram in histograms.requests.items():
-            command = kind.__name__.removesuffix("Run").lower()
+        for command, histogram in histograms.requests.items():
             requests.add_metric([command], list(_buckets(histogram)), histogram.total)
         yield requests
         for name, text, histogram in (

@@ -112,8 +112,17 @@ class Run:
         """The type of the last command."""
         if self.native is not None:
             return Set if self.native.ends_with_set else Get
-        command = self.commands[-1]
-        return type(command.command if isinstance(command, Bounded) else command)
+        return _kind_of(self.commands[-1])
+
+    def kinds(self) -> dict[type[object], int]:
+        """Return how many commands there are of each type."""
+        if self.native is not None or self.plain is not None:
+            return {Set: self.logged_count, Get: self.count - self.logged_count}
+        counts: dict[type[object], int] = {}
+        for command in self.commands:
+            kind = _kind_of(command)
+            counts[kind] = counts.get(kind, 0) + 1
+        return counts
 
     def watch(self, told: Callable[[Outcome], None] | None) -> None:
         """Tell `told`, unless it is None, the result of the command that was added last."""
@@ -189,6 +198,10 @@ class LoneOwner:
 
     def flush(self) -> None:
         """Do nothing: the future has told already."""
+
+
+def _kind_of(command: Command) -> type[object]:
+    return type(command.command if isinstance(command, Bounded) else command)
 
 
 def payload_bytes(run: SetRun) -> int:
