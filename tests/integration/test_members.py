@@ -122,19 +122,30 @@ def test_new_rules_count_once_every_node_knows_them(
         "import vaylix_server.state.machine as machine\nmachine.SEMANTICS_VERSION += 1\n"
     )
     with ClusterProcesses(tmp_path, *TIMES) as cluster:
-        cluster.wait_for_leader()
-        monkeypatch.setenv("PYTHONPATH", str(newer), prepend=os.pathsep)
-        for name in ("n1", "n2", "n3"):
-            with cluster.admin(cluster.wait_for_leader()) as client:
-                assert client.ask(vtp.Set(b"last", name.encode())) == vtp.Ok()
-            assert cluster.nodes[name].stop() == 0
-            cluster.start(name).wait_until_listening()
+        cluster.add("reader", upstream=cluster.wait_for_leader())
+        cluster.wait_until_current("reader")
+        with monkeypatch.context() as upgraded:
+            upgraded.setenv("PYTHONPATH", str(newer), prepend=os.pathsep)
+            for name in ("n1", "n2", "n3"):
+                assert cluster.nodes[name].stop() == 0
+                cluster.start(name).wait_until_listening()
+                cluster.wait_for_leader()
+            for name in set(cluster.nodes) - {leader := cluster.wait_for_leader()}:
+                cluster.wait_until_current(name)
+            with cluster.admin(leader) as client, cluster.admin("reader") as reader:
+                assert client.ask(vtp.Set(b"last", b"old rules")) == vtp.Ok()
+                wait_until(lambda: reader.ask(vtp.Get(b"last")) == vtp.Value(b"old rules"))
+            assert cluster.nodes["reader"].stop() == 0
+            cluster.add("reader", upstream=leader)
         node = cluster.nodes["n1"]
         wait_until(lambda: any("rules of version" in line for line in node.lines))
+        cluster.add("late", upstream=leader)
+        wait_until(lambda: cluster.health("late")["reason"] == "upgrade_needed")
+        assert cluster.health("late")["ready"] == "false"
     with closing(Engine.open(tmp_path / "n1", now_ms=0)) as engine:
         batches = list(engine.log.read(1))
     versions = [batch for batch in batches if batch.kind == BatchKind.SEMANTICS]
-    written = [batch.first_index for batch in batches if b"n3" in batch.payload]
+    written = [batch.first_index for batch in batches if b"old rules" in batch.payload]
     assert [int.from_bytes(batch.payload, "big") for batch in versions] == [
         SEMANTICS_VERSION,
         SEMANTICS_VERSION + 1,

@@ -54,8 +54,9 @@ def propose_membership(state: NodeState, change: MembershipChange) -> int:
 
 
 def propose_semantics(state: NodeState, version: int) -> int:
-    """Append the switch to a newer version, if every voter has reported that it supports it.
+    """Append the switch to a newer version, if every member has reported that it supports it.
 
+    A member without a vote counts, too: it would apply nothing behind the switch.
     The first version of a log needs no report: the driver forms groups only of nodes that support
     it, and a voter that has failed since then must not block the others.
     """
@@ -63,9 +64,11 @@ def propose_semantics(state: NodeState, version: int) -> int:
     if version <= state.semantics.latest:
         return state.semantics.latest_index
     _require_settled(state, leading)
-    for voter in state.voters if state.semantics.latest else ():
-        if _semantics_spoken(state, leading, voter) < version:
-            raise MembershipRefusedError(f"voter {voter} is not known to speak version {version}")
+    for member in state.configuration.members if state.semantics.latest else ():
+        name = member.node_id
+        if _semantics_spoken(state, leading, name) < version:
+            kind = "voter" if name in state.voters else "member"
+            raise MembershipRefusedError(f"{kind} {name} is not known to speak version {version}")
     index = state.log.last_index + 1
     append_own(state, leading, _make(state, BatchKind.SEMANTICS, version.to_bytes(4, "big")))
     return index
@@ -118,10 +121,10 @@ def _require_settled(state: NodeState, leading: LeaderState) -> None:
         raise ChangeInProgressError("an earlier change is not committed yet")
 
 
-def _semantics_spoken(state: NodeState, leading: LeaderState, voter: str) -> int:
-    if voter == state.node_id:
+def _semantics_spoken(state: NodeState, leading: LeaderState, member: str) -> int:
+    if member == state.node_id:
         return state.settings.semantics_version_max
-    return leading.peers[voter].semantics_version_max
+    return leading.peers[member].semantics_version_max
 
 
 def _append_configuration(

@@ -224,7 +224,7 @@ class RaftNode:
         return _changes.propose_membership(self._state, change)
 
     def propose_semantics(self, version: int) -> int:
-        """Append the switch to a version of the semantics that every voter supports."""
+        """Append the switch to a version of the semantics that every member supports."""
         return _changes.propose_semantics(self._state, version)
 
     def campaign(self) -> None:

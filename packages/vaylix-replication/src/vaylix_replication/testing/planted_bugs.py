@@ -446,7 +446,7 @@ BUGS = (
     _bug(
         "semantics-unspoken",
         "a node goes on behind a version of the semantics that it does not speak",
-        239,
+        478,
         ("unspoken semantics",),
         (NodeState, "semantics_barrier", None),
     ),

@@ -570,7 +570,7 @@ class Driver:
         try:
             node.propose_semantics(SEMANTICS_VERSION)
         except RefusedError:
-            # Not every voter is known to speak it, or nothing of this term is committed yet.
+            # Not every member is known to speak it, or nothing of this term is committed yet.
             if not node.semantics_version:
                 return
         if not self._has_begun:

@@ -68,6 +68,8 @@ class ClusterReport:
             return None
         if not self._node.membership.is_member:
             return "removed_from_cluster"
+        if self._status is not None and self._status.semantics_barrier is not None:
+            return "upgrade_needed"
         if self._is_paused:
             return "replication_paused"
         if self.role != "follower":

@@ -269,7 +269,7 @@ class Nemesis:
             process.pump()
 
     def _raise_semantics(self) -> None:
-        """Raise the semantics, or upgrade a node if a voter does not support the next version."""
+        """Raise the semantics, or upgrade a node if a member does not support the next one."""
         for leader in self._leaders():
             version = leader.raft.status().semantics_version + 1
             index = leader.raft.next_index
