@@ -255,6 +255,21 @@ async def test_the_key_may_be_saved_by_an_editor(tmp_path, encoding):
     assert len(events(tmp_path)) == 2
 
 
+async def test_another_directory_goes_on_with_a_log_once_it_has_the_key(tmp_path):
+    settings = replace(QUIET, audit_log_path=tmp_path / "audit.log")
+    async with serve_in_memory(tmp_path / "old", settings) as server:
+        await server.login()
+    key = tmp_path / "new/data/audit.key"
+    with pytest.raises(StartupError, match=f"SRV-028.*{key} is missing.*copy it"):
+        async with serve_in_memory(tmp_path / "new", settings):
+            pass
+    assert not key.exists()
+    (tmp_path / "old/data/audit.key").rename(key)
+    async with serve_in_memory(tmp_path / "new", settings) as server:
+        await server.login()
+    assert (tmp_path / "audit.log").read_bytes().count(b"\n") == 2
+
+
 async def test_a_changed_line_is_refused_with_its_number(tmp_path):
     async with serve_in_memory(tmp_path) as server:
         await server.login()

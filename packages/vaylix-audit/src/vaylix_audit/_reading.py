@@ -47,7 +47,7 @@ def read_records(path: Path, *, after: int | None = None, count: int) -> list[Au
             if len(records) < count:
                 records += _read_from(current, first, count - len(records))
     except OSError as error:
-        raise FileSystemError(str(error), path=path) from error
+        raise FileSystemError(str(error), path=path, remedy="check the path") from error
     return records
 
 

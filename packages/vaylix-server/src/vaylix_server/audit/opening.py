@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from vaylix_audit import AuditLog, HmacSigner
+from vaylix_audit import AuditLog, HmacSigner, checkpoints_path
 from vaylix_audit.errors import AuditError, FileSystemError
 from vaylix_server.audit.key import KEY_NAME, signing_key
 from vaylix_server.audit.trail import AuditTrail, Retention
@@ -31,8 +31,20 @@ def open_trail(
     if settings.audit_log_path is None and not is_durable:
         return None
     settings.data_dir.mkdir(parents=True, exist_ok=True)
-    signer = HmacSigner(signing_key(settings.data_dir / KEY_NAME))
-    path = settings.audit_log_path or settings.data_dir / LOG_NAME
+    path, key = (
+        settings.audit_log_path or settings.data_dir / LOG_NAME,
+        settings.data_dir / KEY_NAME,
+    )
+    checkpoints = checkpoints_path(path)
+    if not key.exists() and checkpoints.is_file():
+        raise StartupError(
+            "SRV-028",
+            "Audit Chain Verification Failure",
+            f"{key} is missing, which has signed {checkpoints}",
+            f"copy it from the data directory that wrote this log; or move {path.name} and "
+            f"{checkpoints.name} away to begin a new one",
+        )
+    signer = HmacSigner(signing_key(key))
     try:
         trail = AuditTrail(
             partial(AuditLog.open, path, signer=signer),
