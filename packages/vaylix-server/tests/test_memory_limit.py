@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+
 import pytest
 
 import vaylix_protocol as vtp
@@ -40,6 +42,53 @@ async def test_at_the_limit_data_shrinks_and_grows_back_and_reads_go_on(tmp_path
         assert await client.ask(vtp.Del((kept[0], kept[1]))) == vtp.CountReply(2)
         memory.look()
         assert await client.ask(vtp.Set(b"again", value)) == Ok()
+
+
+@pytest.fixture
+def held(monkeypatch):
+    """What the process seems to hold, in a container whose limit gives it 10 MiB."""
+    held = [0]
+    monkeypatch.setattr("vaylix_server.composition.held_bytes", lambda: held[0])
+    monkeypatch.setattr("vaylix_server.composition.container_limit", lambda: 10 * MIB)
+    return held
+
+
+async def test_health_warns_at_nine_tenths_and_keys_expire_at_the_limit(tmp_path, held):
+    async def reason_at(held_bytes):
+        held[0] = held_bytes
+        server.server.services.memory.look()
+        return dict((await client.ask(vtp.Health())).pairs)[b"reason"]
+
+    async with serve_in_memory(tmp_path) as server:
+        client = await server.login()
+        assert await reason_at(9 * MIB - 1) == b"none"
+        assert (await reason_at(9 * MIB)).startswith(b"memory_low")
+        assert await client.ask(vtp.Set(b"k", b"v")) == Ok()
+        await reason_at(10 * MIB)
+        assert (await client.ask(vtp.Set(b"l", b"v"))).code == "SRV-013"
+        assert await client.ask(vtp.Expire(b"k", 1)) == vtp.Bool(True)
+        while await client.ask(vtp.Set(b"l", b"v")) != Ok():
+            await asyncio.sleep(0.01)
+        assert await client.ask(vtp.Get(b"k")) == vtp.NotFound()
+
+
+async def test_a_dump_without_room_is_refused_and_changes_nothing(tmp_path, held):
+    async with serve_in_memory(tmp_path) as server:
+        client = await server.login()
+        await client.ask_all([vtp.Set(b"%d" % number, bytes(1000)) for number in range(100)])
+        assert await client.ask(vtp.BackupTo("a.json")) == Ok()
+        inline = vtp.Restore((tmp_path / "data/backups/a.json").read_text())
+        assert await client.ask(vtp.Clear()) == Ok()
+        # Room for the keys, but not to read the file.
+        held[0] = 10 * MIB - 200_000
+        for kind in (vtp.RestoreFrom, vtp.RestoreCheckFrom, vtp.BackupVerifyFrom):
+            refusal = await client.ask(kind("a.json"))
+            assert (refusal.code, str(10 * MIB) in refusal.message) == ("SRV-013", True)
+        held[0] = 10 * MIB - 100_000
+        assert (await client.ask(inline)).code == "SRV-013"
+        assert await client.ask(vtp.DbSize()) == vtp.CountReply(0)
+        held[0] = 10 * MIB - 300_000
+        assert await client.ask(vtp.RestoreFrom("a.json")) == vtp.CountReply(100)
 
 
 @pytest.mark.parametrize(

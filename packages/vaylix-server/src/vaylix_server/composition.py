@@ -214,7 +214,11 @@ class Foundation:
         engine = self._wire_engine(machine)
         run_path = write_path if engine is None else engine.path
         authenticator = self._wire_authenticator(machine)
-        snapshotter, slow_commands = self._wire_snapshots(storage, machine, write_path, run_path)
+        limit_bytes = settings.max_memory_bytes or container_limit()
+        memory = MemoryLimit(limit_bytes, machine.keyspace, self.problems, held_bytes)
+        snapshotter, slow_commands = self._wire_snapshots(
+            storage, machine, write_path, run_path, memory
+        )
         return Services(
             loop=loop,
             settings=settings,
@@ -248,12 +252,7 @@ class Foundation:
             log=self.log,
             new_server_id=lambda: uuid7(wall_ms(), secrets.token_bytes(10)),
             maintenance=maintenance,
-            memory=MemoryLimit(
-                settings.max_memory_bytes or container_limit(),
-                machine.keyspace,
-                self.problems,
-                held_bytes,
-            ),
+            memory=memory,
             clients=self.clients,
             cluster=cluster,
             audit=open_trail(settings, self.problems, self.log, is_durable=self.backend.is_durable),
@@ -288,7 +287,12 @@ class Foundation:
         )
 
     def _wire_snapshots(
-        self, storage: Storage, machine: StateMachine, write_path: WritePath, run_path: RunPath
+        self,
+        storage: Storage,
+        machine: StateMachine,
+        write_path: WritePath,
+        run_path: RunPath,
+        memory: MemoryLimit,
     ) -> tuple[Snapshotter, SlowCommands]:
         walk = WalkGuard(storage)
         snapshotter = Snapshotter(
@@ -308,6 +312,7 @@ class Foundation:
             snapshotter=snapshotter,
             backups=BackupDirectory(self.settings.backup_directory, vfs=RealVfs()),
             walk=walk,
+            memory=memory,
             wall_ms=wall_ms,
             new_id=lambda: secrets.token_bytes(16),
         )

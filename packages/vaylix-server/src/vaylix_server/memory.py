@@ -76,6 +76,18 @@ class MemoryLimit:
         why = f"the memory limit of {self._limit_bytes} bytes is reached; remove keys, or wait"
         return ErrorReply(code.code, code.title, why)
 
+    def refuse_more(self, content_bytes: int, entry_count: int = 0) -> ErrorReply | None:
+        """Return the answer to a command that takes so much at once, None if there is room."""
+        needed = content_bytes + _ENTRY_BYTES * entry_count
+        if self._limit_bytes is None or self._held() + needed <= self._limit_bytes:
+            return None
+        code = ErrorCode.SRV_013
+        why = (
+            f"this needs some {needed} bytes more, beyond the memory limit of {self._limit_bytes} "
+            f"bytes; raise --max-memory-bytes, or use an empty server"
+        )
+        return ErrorReply(code.code, code.title, why)
+
 
 def held_bytes() -> int:
     """Return how much memory the process holds."""

@@ -34,6 +34,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Generator
 
     from vaylix_server.access import Principal
+    from vaylix_server.memory import MemoryLimit
     from vaylix_server.snapshots.snapshotter import Snapshotter
     from vaylix_server.snapshots.walk_lock import WalkGuard
     from vaylix_server.state.machine import Outcome, StateMachine
@@ -56,7 +57,7 @@ _RESTORE_BATCH_BYTES = 1024 * 1024
 class SlowCommands:
     """Carries them out. All methods run on the loop's thread."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - one for each part
         self,
         *,
         machine: StateMachine,
@@ -65,6 +66,7 @@ class SlowCommands:
         snapshotter: Snapshotter,
         backups: BackupDirectory,
         walk: WalkGuard,
+        memory: MemoryLimit,
         wall_ms: Callable[[], int],
         new_id: Callable[[], bytes],
     ) -> None:
@@ -75,6 +77,7 @@ class SlowCommands:
         self._snapshotter = snapshotter
         self._backups = backups
         self._walk = walk
+        self._memory = memory
         self._wall_ms = wall_ms
         self._new_id = new_id
         # Another restore would take the place of one that is being built.
@@ -221,6 +224,8 @@ class SlowCommands:
     async def verify(self, command: vtp.Command, principal: Principal) -> Reply:
         """Report on a dump."""
         del principal
+        if (refusal := await self._refuse_reading(command)) is not None:
+            return refusal
         now_ms = self._write_path.read_time_ms()
         if isinstance(command, vtp.BackupVerifyFrom):
             path = command.path
@@ -236,6 +241,8 @@ class SlowCommands:
     async def check(self, command: vtp.Command, principal: Principal) -> Reply:
         """Count the keys that a restore would bring."""
         del principal
+        if (refusal := await self._refuse_reading(command)) is not None:
+            return refusal
         now_ms = self._write_path.read_time_ms()
         document = await self._read(command)
         work = partial(check_document, document, now_ms, _LIMITS)
@@ -243,10 +250,19 @@ class SlowCommands:
 
     async def restore(self, command: vtp.Command, principal: Principal) -> Reply:
         """Write the dump into the log, chunk by chunk; the last entry makes it count."""
+        if (refusal := await self._refuse_reading(command)) is not None:
+            return refusal
         document = await self._read(command)
+        content_bytes = await self._in_thread(
+            lambda: sum(len(entry.key) + len(entry.value) for entry in document.entries)
+        )
         now_ms = self._write_path.read_time_ms()
         restore_id = self._new_id()
         async with self._restore_lock, self._walk.quietly():
+            # The new keyspace is built beside the live one.
+            refusal = self._memory.refuse_more(content_bytes, len(document.entries))
+            if refusal is not None:
+                return refusal
             batches = await self._in_thread(
                 partial(
                     restore_batches,
@@ -266,6 +282,14 @@ class SlowCommands:
                     return error_reply(ErrorCode.ENG_011, detail=detail)
         assert isinstance(result, int)
         return vtp.CountReply(result)
+
+    async def _refuse_reading(self, command: vtp.Command) -> ErrorReply | None:
+        """Refuse a file for which there is no memory: its text is held beside its entries."""
+        if not isinstance(command, vtp.RestoreFrom | vtp.RestoreCheckFrom | vtp.BackupVerifyFrom):
+            return None
+        size, count = await self._in_thread(partial(self._backups.measure, command.path))
+        # Base64 has four bytes for three.
+        return self._memory.refuse_more(size + size * 3 // 4, count)
 
     async def _read(self, command: vtp.Command) -> BackupDocument:
         if isinstance(command, vtp.RestoreFrom | vtp.RestoreCheckFrom):

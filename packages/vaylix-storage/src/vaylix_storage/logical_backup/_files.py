@@ -127,6 +127,19 @@ class BackupDirectory:
 
     # Reading
 
+    def measure(self, text: str) -> tuple[int, int]:
+        """Return the bytes of a dump, and its entries if a sidecar tells them, else 0.
+
+        Raises what `resolve_for_reading` raises, and BackupFileError.
+        """
+        path = self.resolve_for_reading(text)
+        with self._opened(path) as file:
+            size = file.size()
+        with suppress(BackupVerificationError):
+            sidecar = Sidecar.parse(self._read_sidecar(path, text) or b"")
+            return size, sidecar.entry_count if sidecar.byte_len == size else 0
+        return size, 0
+
     def read_checked(self, text: str) -> BackupDocument:
         """Read the dump for RESTORE FROM and CHECK FROM; its sidecar must fit if there is one.
 
@@ -180,14 +193,19 @@ class BackupDirectory:
         return self._read(sidecar_path, _SIDECAR_BYTES_MAX)
 
     def _read(self, path: Path, bytes_max: int | None = None) -> bytes:
+        with self._opened(path) as file:
+            size = file.size()
+            return file.read_at(0, size if bytes_max is None else min(size, bytes_max))
+
+    @contextmanager
+    def _opened(self, path: Path) -> Iterator[File]:
         with _as_backup_error(path):
             # Opening anything else, such as a pipe, could wait for ever.
             if path.name not in self._vfs.list_directory(path.parent):
                 raise BackupFileError("not a regular file", path=path)
             file = self._vfs.open(path)
             try:
-                size = file.size()
-                return file.read_at(0, size if bytes_max is None else min(size, bytes_max))
+                yield file
             finally:
                 file.close()
 
