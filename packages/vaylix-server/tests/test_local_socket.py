@@ -114,20 +114,42 @@ async def test_a_login_replaces_the_rights_of_the_machine(data: Path) -> None:
         assert codes([await client.ask(Get(b"k"))]) == ["SRV-017"]
 
 
+@pytest.mark.parametrize("place", ["file", "env"])
 async def test_with_a_key_elsewhere_it_tells_health_only_unless_it_was_asked_for(
-    data: Path, tmp_path: Path
+    data: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, place: str
 ) -> None:
     settings = Settings(data_dir=data, key_file=tmp_path / "storage.key")
-    commands = (Ping(), Health(), Info(), Get(b"k"), Set(b"k", b"v"))
+    if place == "env":
+        monkeypatch.setenv("VAYLIX_STORAGE_KEY", "ab" * 32)
+        settings = Settings(data_dir=data, key_provider="env")
+    commands = (Ping(), Health(), Info(), Auth("vaylix", "vaylix"), Get(b"k"), Set(b"k", b"v"))
     async with serve(settings) as output:
         replies = codes(await ask(data / "server.sock", *commands))
-        assert replies == ["OK", "OK", "SRV-017", "SRV-017", "SRV-017"]
+        assert replies == ["OK", "OK", *["SRV-017"] * 4]
     assert "with --local-socket data/server.sock it gives all rights" in output.getvalue()
     async with serve(replace(settings, local_socket="mine.sock")):
-        assert codes(await ask(Path("mine.sock"), *commands)) == ["OK"] * 5
+        assert codes(await ask(Path("mine.sock"), *commands)) == ["OK"] * 6
         assert not (data / "server.sock").exists()
     async with serve(replace(settings, local_socket="off")):
         assert not (data / "server.sock").exists()
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")
+async def test_another_user_who_is_let_in_needs_a_password(data: Path) -> None:
+    client, path = WireClient(), Path("open.sock")
+    async with serve(Settings(data_dir=data, local_socket=str(path))):
+        os.chmod(".", 0o711)  # noqa: PTH101
+        os.chmod(path, 0o666)  # noqa: PTH101
+        connected = socket.socket(socket.AF_UNIX)
+        os.seteuid(65_534)
+        try:
+            connected.connect(str(path))
+        finally:
+            os.seteuid(0)
+        await asyncio.get_running_loop().create_unix_connection(lambda: client, sock=connected)
+        await client.say_hello()
+        commands = [Get(b"k"), Auth("vaylix", "vaylix"), Get(b"k")]
+        assert codes(await client.ask_all(commands)) == ["SRV-007", "OK", "OK"]
 
 
 async def test_a_socket_that_a_killed_server_has_left_is_replaced(data: Path) -> None:

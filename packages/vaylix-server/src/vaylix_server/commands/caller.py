@@ -48,6 +48,7 @@ class Caller:
         self._created_at = 0
         # Whether the system vouches for the client, so that it needs no login.
         self.is_local = False
+        self.may_log_in = True
         # Whether the client wants no data of a node that does not lead.
         self.reads_at_leader = False
         self.transaction: Transaction | None = None

@@ -108,6 +108,10 @@ def _exec(caller: Caller, _request: Request) -> Action:
 def _auth(caller: Caller, request: Request) -> Action:
     services, command = caller.services, request.command
     assert isinstance(command, vtp.Auth)
+    if not caller.may_log_in:
+        denied = ErrorCode.SRV_017
+        why = "this socket only tells the health; use the port, or name it with --local-socket"
+        return ErrorReply(denied.code, denied.title, f"{denied.message()}: {why}")
     if services.settings.disable_auth:
         caller.log_in(_ANONYMOUS)
         services.metrics.auth_successes += 1

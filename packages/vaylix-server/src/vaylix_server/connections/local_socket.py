@@ -51,6 +51,8 @@ async def open_local_socket(
 
     def make_session(uid: int) -> asyncio.Protocol:
         caller = Caller(services)
+        # A login here would get around the certificates of clients.
+        caller.may_log_in = opens_data
         if uid in {0, os.geteuid()}:
             caller.trust(f"local:{uid}", rights)
         # It has the interface, but not the base class.
