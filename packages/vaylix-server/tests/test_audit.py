@@ -220,6 +220,10 @@ async def test_the_policy_block_refuses_gets_and_sets_that_it_cannot_record(tmp_
             pass
         replies = await client.ask_all([vtp.Set(b"k", b"v"), vtp.Get(b"k")])
         assert [reply.code for reply in replies] == ["SRV-004"] * 2
+        assert await client.ask(vtp.Ping()) == vtp.Value(b"PONG")
+        while (health := dict((await client.ask(vtp.Health())).pairs))[b"ready"] == b"true":
+            pass
+        assert health[b"reason"].startswith(b"audit_failed")
 
 
 async def test_slow_commands_are_recorded(tmp_path):

@@ -103,7 +103,7 @@ class AuditTrail:
         """
         if len(self._waiting) >= WAITING_EVENTS_MAX and not (is_admitted and self._blocks):
             self._lost_count += 1
-            self._problems.report(PROBLEM, f"{self._lost_count} events are lost: too many wait")
+            self._report(f"{self._lost_count} events are lost: too many wait")
             return
         self._waiting.append(event)
         if self._is_idle:
@@ -121,6 +121,10 @@ class AuditTrail:
         self._has_work.set()
         await asyncio.to_thread(self._writer.join)
         await asyncio.to_thread(self._finish)
+
+    def _report(self, text: str) -> None:
+        # A server that refuses every login is of no use to new clients.
+        self._problems.report(PROBLEM, text, stops_service=self.refuses)
 
     def _recovered(self) -> None:
         self._problems.resolve(PROBLEM)
@@ -143,7 +147,7 @@ class AuditTrail:
                 self._append()
             except (AuditError, OSError) as error:
                 self._has_failed = True
-                tell(self._problems.report, PROBLEM, f"events are not on the disk: {error}")
+                tell(self._report, f"events are not on the disk: {error}")
             else:
                 if self._has_failed or self._lost_count:
                     self._has_failed = False

@@ -147,6 +147,9 @@ class RequestAudit:
         started = time.monotonic()
         is_recorded = self._records_all or type(request.command) in _RECORDED
         if is_recorded and self._trail.refuses:
+            if isinstance(request.command, (vtp.Ping, vtp.Health)):
+                # A failed probe would restart the server, and lose the events that wait.
+                return self._probe(request, decide(request))
             return error_reply(ErrorCode.SRV_004, err="the audit log cannot be written")
         action = decide(request)
         if isinstance(action, Start):
@@ -165,6 +168,14 @@ class RequestAudit:
             return Submit(action.command, action.payload_bytes, note)
         if isinstance(action, Reply):
             self._record(request, started, self._caller.username, *_status_of_reply(action))
+        return action
+
+    def _probe(self, request: Request, action: Action) -> Action:
+        """Record a request that was not admitted, if there is room for its event."""
+        if isinstance(action, Reply):
+            opcode = name_of(type(request.command))
+            template = self._command(self._caller.username, opcode, *_status_of_reply(action))
+            self._trail.add((template, wall_ms(), request.request_id, 0))
         return action
 
     def _told(
