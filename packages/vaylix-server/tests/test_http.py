@@ -8,7 +8,7 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 import vaylix_protocol as vtp
-from vaylix_server.errors import StartupError
+from vaylix_server.errors import SettingsError, StartupError
 from vaylix_server.settings import Settings
 from vaylix_server.testing import serve_in_memory
 
@@ -80,7 +80,14 @@ async def test_what_is_no_request_is_dropped(tmp_path):
 
 
 @pytest.mark.parametrize("address", ["localhost", "127.0.0.1:http", "127.0.0.1:99999"])
-async def test_an_impossible_address_is_refused(tmp_path, address):
-    with pytest.raises(StartupError, match="--http-bind"):
-        async with serve_in_memory(tmp_path, Settings(http_bind=address)):
-            pass
+def test_an_impossible_address_is_refused_with_the_settings(address):
+    with pytest.raises(SettingsError, match=r"--http-bind.*HOST:PORT"):
+        Settings(http_bind=address)
+
+
+async def test_a_port_in_use_is_refused(tmp_path):
+    async with serve_in_memory(tmp_path / "first", HTTP) as first:
+        taken = Settings(http_bind=first.server.http.address)
+        with pytest.raises(StartupError, match="--http-bind"):
+            async with serve_in_memory(tmp_path / "second", taken):
+                pass

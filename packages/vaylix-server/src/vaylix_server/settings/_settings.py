@@ -27,6 +27,7 @@ class Settings(Operations, Audit, Replication, Limits, Security, Storage, Tls, N
         Storage.check(self)
         Limits.check(self)
         Tls.check(self)
+        Operations.check(self)
         if self.forms_cluster:
             Replication.check_founders(self)
             if self.peer_credentials == ("vaylix", "vaylix"):

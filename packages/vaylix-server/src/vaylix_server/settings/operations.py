@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass, field
 
+from vaylix_server.errors import SettingsError
 from vaylix_server.settings.kinds import (
     U64,
     Choice,
@@ -48,6 +50,13 @@ class Operations:
         default=False,
         metadata=setting(Switch(), "Refuse to start when a plugin cannot be loaded."),
     )
+
+    def check(self) -> None:
+        """Refuse an address for HTTP that cannot be one."""
+        if self.http_bind is not None:
+            port = re.fullmatch(r".*:([0-9]{1,5})", self.http_bind)
+            if port is None or int(port[1]) > 65_535:
+                raise SettingsError(f"--http-bind {self.http_bind}: expected HOST:PORT")
 
     @property
     def disabled_plugins(self) -> tuple[str, ...]:

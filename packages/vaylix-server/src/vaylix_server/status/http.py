@@ -62,7 +62,7 @@ class HttpListener:
             self._server = await asyncio.start_server(
                 self._serve, host.strip("[]"), int(port), limit=_REQUEST_BYTES_MAX
             )
-        except (OSError, ValueError, OverflowError) as error:
+        except (OSError, UnicodeError) as error:
             raise StartupError(
                 "SRV-001",
                 "Listener Bind Failure",
