@@ -1,5 +1,6 @@
 """A start: what refuses it, its files, its log, and the periodic tasks that it begins."""
 
+import json
 import re
 import shutil
 import socket
@@ -157,6 +158,13 @@ def test_lines_of_the_log_have_level_and_component(start):
         "[INFO] [server.shutdown] stopped",
     ):
         assert any(line.startswith(beginning) for line in lines), beginning
+
+
+def test_lines_of_the_log_can_be_json(start):
+    node = start("--log-format=json")
+    assert node.process.stop() == 0
+    events = list(map(json.loads, node.process.lines))
+    assert {"server.startup", "server.shutdown"} <= {event["component"] for event in events}
 
 
 def count(client, metric):

@@ -13,6 +13,7 @@ import trustme
 from prometheus_client.parser import text_string_to_metric_families
 
 import vaylix_protocol as vtp
+from support.processes import eventually
 from vaylix_server.testing import ClusterProcesses
 
 MONITORING = Path(__file__).resolve().parents[2] / "deploy" / "monitoring"
@@ -81,3 +82,21 @@ def test_a_query_names_metrics_and_labels_that_exist(scraped, title, query, show
     for selector in re.findall(r"\{([^}]*)\}", query):
         assert set(re.findall(r"(\w+)=", selector)) <= known
     assert shown <= known
+
+
+@pytest.mark.long
+def test_the_lag_of_a_lost_follower_grows_with_each_write(tmp_path):
+    def lag():
+        with urllib.request.urlopen(url, timeout=30) as answer:
+            line = f'vaylix_replication_lag_entries{{follower="{lost}"}} '
+            return float(answer.read().decode().partition(line)[2].split()[0])
+
+    with ClusterProcesses(tmp_path, "--http-bind=127.0.0.1:0") as cluster:
+        leader = cluster.wait_for_leader()
+        lost = min(set(cluster.nodes) - {leader})
+        (url,) = re.findall(r"http://127\S+", "\n".join(cluster.nodes[leader].lines))
+        eventually(lambda: lag() == 0)
+        cluster.nodes[lost].kill()
+        with cluster.admin(leader) as client:
+            assert client.ask_all([vtp.Set(b"k", b"v")] * 100) == [vtp.Ok()] * 100
+        assert 100 <= lag() < 110

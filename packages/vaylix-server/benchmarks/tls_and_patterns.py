@@ -1,4 +1,4 @@
-"""TLS beside a connection in clear, and a user with a pattern beside the administrator, in turn."""
+"""TLS beside a connection in clear, and users with patterns beside the administrator, in turn."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ from vaylix_server.testing import SocketClient
 SHAPES = ((50, 1), (50, 16))
 
 
-def add_user(server: Target) -> Target:
-    """Return the server for a new user, who may read and write the keys of the load generator."""
-    name, password = "app", "correct horse 1"
-    grants = [vtp.GrantPermission(what, "bench:*", name) for what in ("read", "write")]
+def add_user(server: Target, pattern: str) -> Target:
+    """Return the server for a new user, who may read and write the keys of a pattern."""
+    name, password = pattern, "correct horse 1"
+    grants = [vtp.GrantPermission(what, pattern, name) for what in ("read", "write")]
     made = (vtp.CreateUser(name, password), vtp.CreateRole(name), vtp.GrantRole(name, name))
     with SocketClient((server.host, int(server.port))) as admin:
         admin.login(server.user, server.password)
@@ -41,8 +41,9 @@ def main() -> None:
             for target in targets.values():
                 put_load(binary, target, (8, 16), "fill", keys=KEYS, seconds=0)
             compare(binary, targets, SHAPES, options)
-            users = {"bench:*": add_user(plain), "administrator": plain}
-            compare(binary, users, SHAPES, options)
+            for pattern in ("*", "bench:*"):
+                users = {pattern: add_user(plain, pattern), "administrator": plain}
+                compare(binary, users, SHAPES[1:], options)
         finally:
             for process in (in_clear, encrypted):
                 process.terminate()

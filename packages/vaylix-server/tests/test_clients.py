@@ -33,6 +33,8 @@ async def test_each_client_is_shown_with_what_it_does(tmp_path: Path) -> None:
         slow.transport.pause_reading()
         slow.send(vtp.Get(b"k"))
         del stranger
+        # Replies reach their transports at the end of a turn.
+        await admin.ask(vtp.Ping())
         shown = await entries(admin, vtp.ShowClients())
         rows = {number: ENTRY.fullmatch(text) for number, text in shown.items()}
         facts = {number: row.group("user", "last") for number, row in rows.items() if row}
@@ -42,6 +44,7 @@ async def test_each_client_is_shown_with_what_it_does(tmp_path: Path) -> None:
             "3": ("vaylix", "GET"),
             "4": ("", "none"),
         }
+        assert [int(row["waiting"]) > 0 for row in rows.values()] == [False, False, True, False]
 
 
 async def test_a_client_can_be_closed_by_its_number(tmp_path: Path) -> None:
