@@ -33,6 +33,7 @@ from vaylix_replication.errors import (
     UnknownSemanticsError,
 )
 from vaylix_replication.messages import (
+    Append,
     PreVote,
     PreVoteReply,
     Vote,
@@ -222,6 +223,17 @@ def test_4_2_1_a_learner_stays_one() -> None:
     group.settle()
     group.tick(5)
     assert first.raft.status().configuration.voters == ("a", "b")
+
+
+def test_4_1_a_silent_member_is_asked_by_an_append_since_it_may_not_know_the_leader() -> None:
+    """It ignores the heartbeats of a stranger, and the entry that names this one may be lost."""
+    node = leader()
+    node.propose()
+    node.sent.clear()
+    for _ in range(2 * node.settings.election_ticks_max):
+        node.acknowledge("b", 2)
+        node.tick()
+    assert {peer for peer, message in node.sent if isinstance(message, Append)} == {"c"}
 
 
 def test_4_2_1_a_server_joins_that_does_not_speak_the_semantics_only_once_it_does() -> None:

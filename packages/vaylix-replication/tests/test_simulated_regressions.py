@@ -67,7 +67,7 @@ REMOVED_TOO_EARLY = next(bug for bug in BUGS if bug.name == "removed-too-early")
 LOST_PIECE = PlantedBug(
     "lost-piece",
     "a lost piece of a snapshot is sent again only to a member that answers heartbeats",
-    2,
+    19,
     ("liveness: the nodes do not converge",),
     (
         (_sending, "_is_overdue", lambda *_: False),
@@ -98,7 +98,7 @@ REGRESSIONS = (
     Regression(
         "a member that does not know the leader yet has lost the first piece of its snapshot",
         SimulationOptions(
-            seed=2,
+            seed=19,
             spares=2,
             loss=0.2,
             partition_interval_ms=150,

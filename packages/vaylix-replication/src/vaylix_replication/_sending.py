@@ -48,6 +48,9 @@ def broadcast_heartbeats(state: NodeState, leading: LeaderState) -> None:
             # membership that does not contain this leader ignores it.
             send_chunk(state, leading, peer, progress, ask=True)
             continue
+        if _is_stuck(state, progress):
+            # Likewise for lost appends: the entry that names this leader may be among them.
+            send_empty_append(state, leading, peer, progress)
         # A member may commit only what it has verified, which is what it has acknowledged.
         commit = min(state.commit, progress.match)
         term = state.log.term_at(commit)
@@ -178,6 +181,14 @@ def _append(
         commit=state.commit,
         round=leading.round,
         time_ms=state.time_ms,
+    )
+
+
+def _is_stuck(state: NodeState, progress: Progress) -> bool:
+    return (
+        progress.mode is ProgressMode.REPLICATE
+        and progress.next_index > progress.match + 1
+        and state.tick - progress.contact_tick >= state.settings.election_ticks_max
     )
 
 

@@ -333,7 +333,7 @@ BUGS = (
     _bug(
         "cut-by-short-append",
         "a short or late append cuts what follows it",
-        6,
+        7,
         ("fsync before message", "commit never falls", "leader completeness"),
         (_following, "_skip_present", _cut_behind_a_short_append),
     ),
@@ -410,7 +410,7 @@ BUGS = (
     _bug(
         "removed-too-early",
         "a node does not stand once its removal is appended",
-        165,
+        486,
         ("liveness: no leader",),
         (_elections, "may_stand", _voters_only),
     ),
