@@ -12,7 +12,7 @@ import trustme
 from vaylix_audit import read_records
 from vaylix_client import connect
 from vaylix_client.errors import PermissionDeniedError, UnsupportedCommandError
-from vaylix_server.app import compose
+from vaylix_server.app.server import compose
 from vaylix_server.settings import Settings
 from vaylix_server.testing import MemoryEngine
 from vaylix_tui.settings import ConsoleSettings

@@ -40,7 +40,7 @@ sys.addaudithook(interrupt)
 IMPORTS = [
     "vaylix_server.cli.command",
     "click",
-    "vaylix_server.app",
+    "vaylix_server.app.server",
     "asyncio",
     "vaylix_storage.errors",
     "vaylix_server.cli.tools.storage",

@@ -26,7 +26,7 @@ from vaylix_replication import (
     Write,
 )
 from vaylix_replication.testing import MemoryLog, MemorySnapshots
-from vaylix_server.cluster.log import ReplicationLog
+from vaylix_server.cluster.raft.log import ReplicationLog
 from vaylix_storage import Log, LogBase, LogOptions, SyncPolicy
 from vaylix_storage.errors import CorruptionError
 from vaylix_storage.testing import (

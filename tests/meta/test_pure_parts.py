@@ -26,11 +26,11 @@ LINTER = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["t
 # The front door of a package stands for the pure modules whose names it passes on, and the rules
 # take plain numbers out of settings that somebody else has read.
 EXCEPTIONS = {
-    ("vaylix_server.commands.rules", "vaylix_server.access"),
+    ("vaylix_server.commands.spec", "vaylix_server.access"),
     ("vaylix_server.state.machine", "vaylix_server.access"),
     ("vaylix_server.state.machine", "vaylix_storage"),
     ("vaylix_server.commands.translate", "vaylix_storage"),
-    ("vaylix_server.commands.rules", "vaylix_server.settings"),
+    ("vaylix_server.commands.spec", "vaylix_server.settings"),
 }
 
 

@@ -20,18 +20,18 @@ from vaylix_protocol.testing import ConnectedPair
 from vaylix_replication import Join, Leave, decode_message, encode_message
 from vaylix_replication.errors import RefusedError
 from vaylix_replication.testing.simulation.linearizability import Interval, is_linearizable
-from vaylix_server.cluster.clock import GroupClock, Times
-from vaylix_server.cluster.driver import Driver
-from vaylix_server.cluster.group import Group, GroupMember
-from vaylix_server.cluster.log import ReplicationLog
-from vaylix_server.cluster.transfers import Transfers
+from vaylix_server.cluster.members.state import Group, GroupMember
+from vaylix_server.cluster.raft.clock import GroupClock, Times
+from vaylix_server.cluster.raft.driver import Driver
+from vaylix_server.cluster.raft.log import ReplicationLog
+from vaylix_server.cluster.raft.transfers import Transfers
 from vaylix_server.commands.translate import is_write
 from vaylix_server.interfaces import AckMode
-from vaylix_server.metrics import Metrics
 from vaylix_server.plain_requests import take_plain
 from vaylix_server.state.machine import describe_batch
 from vaylix_server.state.recovery import replay, restore
 from vaylix_server.state.sections import StateSnapshot
+from vaylix_server.telemetry.metrics import Metrics
 from vaylix_server.write import run as run_module
 from vaylix_server.write.run import LoneOwner, Run
 from vaylix_server.write.write_path import WritePath

@@ -5,8 +5,8 @@ from __future__ import annotations
 import msgspec
 import pytest
 
-from vaylix_server.cluster.group import Applicant, Group, Key, judge
-from vaylix_server.cluster.wire import NONCE_BYTES, Hello, StreamError
+from vaylix_server.cluster.members.state import Applicant, Group, Key, judge
+from vaylix_server.cluster.network.wire import NONCE_BYTES, Hello, StreamError
 from vaylix_server.state.machine import SEMANTICS_VERSION
 
 FOUNDERS = {"c": "h:3", "a": "h:1", "b": "h:2"}

@@ -13,7 +13,7 @@ import pytest
 from support.simulated_cluster import YEAR_MS, simulate
 from vaylix_protocol import ErrorReply
 from vaylix_replication.messages import Append, AppendReply, PreVote
-from vaylix_server.cluster.backlog import BATCHES_BYTES_MAX, BATCHES_MAX, SPACING_SECONDS
+from vaylix_server.cluster.raft.backlog import BATCHES_BYTES_MAX, BATCHES_MAX, SPACING_SECONDS
 from vaylix_storage import commands as log
 
 

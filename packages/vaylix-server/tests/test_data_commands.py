@@ -208,7 +208,7 @@ async def test_a_data_command(
     command, reply, states = row
     now_ms = NOW_MS - pass_ms
     for clock in ("wall_ms", "boot_ms"):
-        monkeypatch.setattr(f"vaylix_server.composition.{clock}", lambda: now_ms)
+        monkeypatch.setattr(f"vaylix_server.app.composition.{clock}", lambda: now_ms)
     async with serve_in_memory(tmp_path, SETTINGS) as server:
         client = await server.greet()
         assert await client.ask_all(before) == [Ok()] * len(before)

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import vaylix_protocol as vtp
 from vaylix_server.connections.session import Session
-from vaylix_server.metrics import METRICS, Metrics
 from vaylix_server.settings import Settings
+from vaylix_server.telemetry.metrics import METRICS, Metrics
 from vaylix_server.testing import WireClient, serve_in_memory
 
 

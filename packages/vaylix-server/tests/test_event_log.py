@@ -6,7 +6,7 @@ import io
 import json
 from datetime import datetime
 
-from vaylix_server.event_log import EventLog
+from vaylix_server.telemetry.event_log import EventLog
 
 # What peers send must not pass for a line of the server.
 SENT = "name\n[INFO] [server] forged \x1b[31m\u20ac"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from vaylix_protocol import SetRun
-from vaylix_server.connections.express import payload_bytes, split_sets
+from vaylix_server.connections.fast_path import payload_bytes, split_sets
 from vaylix_server.connections.flow_control import WEIGHT_BYTES
 
 IDS = [bytes([number]) * 16 for number in range(3)]

@@ -19,9 +19,8 @@ from click.testing import CliRunner, Result
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorReply, Metadata, Ok, Value
-from vaylix_server.app import compose
+from vaylix_server.app.server import compose
 from vaylix_server.cli import command as cli
-from vaylix_server.event_log import EventLog
 from vaylix_server.settings import (
     Choice,
     Number,
@@ -33,6 +32,7 @@ from vaylix_server.settings import (
     settings_from_text,
     variable_of,
 )
+from vaylix_server.telemetry.event_log import EventLog
 from vaylix_server.testing import MemoryServer, SocketClient, serve_in_memory
 
 FIELDS = {setting.name: setting for setting in dataclasses.fields(Settings)}

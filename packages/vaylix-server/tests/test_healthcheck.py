@@ -12,10 +12,10 @@ import pytest
 import trustme
 from click.testing import CliRunner, Result
 
-from vaylix_server.app import Server, compose
+from vaylix_server.app.server import Server, compose
 from vaylix_server.cli.command import root_command
-from vaylix_server.event_log import EventLog
 from vaylix_server.settings import Settings
+from vaylix_server.telemetry.event_log import EventLog
 
 UNSET = dict.fromkeys(
     ("VAYLIX_DATA_DIR", "VAYLIX_LOCAL_SOCKET", "VAYLIX_PORT", "VAYLIX_USER", "VAYLIX_PASSWORD")

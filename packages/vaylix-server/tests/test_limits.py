@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from vaylix_server.access.lockout import LockoutPolicy, LockoutTable
-from vaylix_server.commands.rate_limit import TokenBucket
+from vaylix_server.limits.rate_limit import TokenBucket
 from vaylix_server.write.sync_gate import SyncGate
 
 

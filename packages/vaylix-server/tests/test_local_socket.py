@@ -32,9 +32,9 @@ from vaylix_protocol import (
     Value,
     WhoAmI,
 )
-from vaylix_server.app import compose
-from vaylix_server.event_log import EventLog
+from vaylix_server.app.server import compose
 from vaylix_server.settings import Settings
+from vaylix_server.telemetry.event_log import EventLog
 from vaylix_server.testing import WireClient
 
 

@@ -24,8 +24,8 @@ from vaylix_server.access.authenticator import VERIFICATIONS_AT_ONCE_MAX, Authen
 from vaylix_server.access.lockout import LockoutPolicy, LockoutTable
 from vaylix_server.access.passwords import verify_password
 from vaylix_server.connections.flow_control import presence_of, tune
-from vaylix_server.event_log import EventLog
-from vaylix_server.metrics import Metrics
+from vaylix_server.telemetry.event_log import EventLog
+from vaylix_server.telemetry.metrics import Metrics
 from vaylix_server.testing import serve_in_memory
 
 

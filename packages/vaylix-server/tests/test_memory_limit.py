@@ -8,7 +8,7 @@ import pytest
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorReply, Ok
-from vaylix_server.memory import container_limit, held_bytes
+from vaylix_server.limits.memory import container_limit, held_bytes
 from vaylix_server.settings import Settings
 from vaylix_server.testing import serve_in_memory
 
@@ -48,8 +48,8 @@ async def test_at_the_limit_data_shrinks_and_grows_back_and_reads_go_on(tmp_path
 def held(monkeypatch):
     """What the process seems to hold, in a container whose limit gives it 10 MiB."""
     held = [0]
-    monkeypatch.setattr("vaylix_server.composition.held_bytes", lambda: held[0])
-    monkeypatch.setattr("vaylix_server.composition.container_limit", lambda: 10 * MIB)
+    monkeypatch.setattr("vaylix_server.app.composition.held_bytes", lambda: held[0])
+    monkeypatch.setattr("vaylix_server.app.composition.container_limit", lambda: 10 * MIB)
     return held
 
 

@@ -6,8 +6,8 @@ import io
 import vaylix_protocol as vtp
 from support.reduced import Reduced
 from vaylix_server import Settings, compose, hookimpl
-from vaylix_server.event_log import EventLog
 from vaylix_server.interfaces import AckMode, StorageBackend, Transport
+from vaylix_server.telemetry.event_log import EventLog
 from vaylix_server.testing import SocketClient
 from vaylix_storage import Engine
 from vaylix_storage.backend import Storage, wal_storage

@@ -17,10 +17,10 @@ import vaylix_protocol as vtp
 from support.backends import OF_TEST, Backend, WrappedLog
 from vaylix_protocol import ErrorReply, Integer, Ok
 from vaylix_server.builtin.ack_modes import vaylix_ack_modes
-from vaylix_server.clock import TimeKeeper
 from vaylix_server.interfaces import StorageRequest
-from vaylix_server.metrics import Metrics
 from vaylix_server.state.machine import StateMachine
+from vaylix_server.system.clock import TimeKeeper
+from vaylix_server.telemetry.metrics import Metrics
 from vaylix_server.testing import serve_in_memory
 from vaylix_server.write.persist import INLINE_BYTES_MAX, OVERLAP_COMMANDS, LocalPersister
 from vaylix_server.write.run import Run

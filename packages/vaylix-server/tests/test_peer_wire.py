@@ -9,7 +9,7 @@ import pytest
 
 from vaylix_replication import Batch, encode_message
 from vaylix_replication.messages import Append, Heartbeat
-from vaylix_server.cluster.wire import (
+from vaylix_server.cluster.network.wire import (
     FRAME_BYTES_MAX,
     GREETING_BYTES_MAX,
     NONCE_BYTES,

@@ -6,9 +6,15 @@ import asyncio
 
 import vaylix_protocol as vtp
 from vaylix_replication.messages import Heartbeat
-from vaylix_server.cluster import peers as peers_module
-from vaylix_server.cluster.peers import LINK_BYTES_MAX, UNPROVEN_MAX, Peers
-from vaylix_server.cluster.wire import NONCE_BYTES, PEER_NAME, Hello, PeerStream, encode_frame
+from vaylix_server.cluster.network import peers as peers_module
+from vaylix_server.cluster.network.peers import LINK_BYTES_MAX, UNPROVEN_MAX, Peers
+from vaylix_server.cluster.network.wire import (
+    NONCE_BYTES,
+    PEER_NAME,
+    Hello,
+    PeerStream,
+    encode_frame,
+)
 
 KEY = b"k" * 32
 HEARTBEAT = Heartbeat(

@@ -186,7 +186,7 @@ def compare(
 ) -> None:
     native = asyncio.run(serve(requests, damage, size, frame_bytes))
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("vaylix_server.composition.take_plain", None)
+        patch.setattr("vaylix_server.app.composition.take_plain", None)
         assert asyncio.run(serve(requests, damage, size, frame_bytes)) == native
 
 

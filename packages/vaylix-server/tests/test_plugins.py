@@ -9,10 +9,10 @@ from typing import cast
 
 import pytest
 
+from vaylix_server.app.plugins import PluginInfo, load_plugins
 from vaylix_server.errors import PluginError, SettingsError
 from vaylix_server.hookspecs import hookimpl
 from vaylix_server.interfaces import AckMode, Progress, Transport
-from vaylix_server.plugins import PluginInfo, load_plugins
 
 
 def committed(progress: Progress) -> int:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from vaylix_server.connections.registry import SessionRegistry
-from vaylix_server.metrics import Metrics
+from vaylix_server.telemetry.metrics import Metrics
 
 
 class Session:

@@ -18,10 +18,9 @@ import uvloop
 
 from support.backends import OF_TEST, Backend
 from vaylix_protocol import Connection, ConnectionSettings, Role, ServerHello
-from vaylix_server.app import Server, compose
+from vaylix_server.app.server import Server, compose
 from vaylix_server.builtin.transport_tcp import TcpListener, vaylix_transports
 from vaylix_server.errors import StartupError
-from vaylix_server.event_log import EventLog
 from vaylix_server.hookspecs import hookimpl
 from vaylix_server.interfaces import (
     Listener,
@@ -31,6 +30,7 @@ from vaylix_server.interfaces import (
     Transport,
 )
 from vaylix_server.settings import Settings
+from vaylix_server.telemetry.event_log import EventLog
 from vaylix_storage.backend import Storage, memory_storage
 
 HOST = "127.0.0.1"

@@ -32,12 +32,12 @@ from vaylix_protocol import (
     Set,
     Value,
 )
-from vaylix_server import tls
-from vaylix_server.app import Server, compose
+from vaylix_server.app.server import Server, compose
 from vaylix_server.connections.outbox import WAITING_MAX
 from vaylix_server.errors import StartupError
-from vaylix_server.event_log import EventLog
 from vaylix_server.settings import Settings
+from vaylix_server.system import certificates as tls
+from vaylix_server.telemetry.event_log import EventLog
 from vaylix_server.testing import WireClient
 
 AUTHORITY = trustme.CA()

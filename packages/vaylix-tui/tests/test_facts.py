@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from vaylix_client.contexts import reads_only
 from vaylix_protocol.grammar import COMMANDS, command_phrase, parse_command
 from vaylix_server.access import Permission
-from vaylix_server.commands.rules import RULES
+from vaylix_server.commands.spec import RULES
 from vaylix_tui.facts.danger import consent_for
 from vaylix_tui.facts.history import SAMPLES_MAX, History, increase
 from vaylix_tui.facts.journal import LINES_MAX, Journal

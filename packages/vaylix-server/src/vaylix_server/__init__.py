@@ -8,11 +8,11 @@ from __future__ import annotations
 # Not imported from `typing`: that takes longer than all else before the command handles signals.
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from vaylix_server.app import Server, compose
-    from vaylix_server.build_info import IS_COMPILED
+    from vaylix_server.app.build_info import IS_COMPILED
+    from vaylix_server.app.process import run_server
+    from vaylix_server.app.server import Server, compose
     from vaylix_server.errors import PluginError, ServerError, SettingsError, StartupError
     from vaylix_server.hookspecs import hookimpl
-    from vaylix_server.process import run_server
     from vaylix_server.settings import Settings
 
     __version__: str
@@ -33,17 +33,17 @@ __all__ = [
 
 # Loaded when first asked for: the command has to be able to end well before it has them all.
 _HOMES = {
-    "IS_COMPILED": ("build_info", "IS_COMPILED"),
+    "IS_COMPILED": ("app.build_info", "IS_COMPILED"),
     "PluginError": ("errors", "PluginError"),
-    "Server": ("app", "Server"),
+    "Server": ("app.server", "Server"),
     "ServerError": ("errors", "ServerError"),
     "Settings": ("settings", "Settings"),
     "SettingsError": ("errors", "SettingsError"),
     "StartupError": ("errors", "StartupError"),
     "__version__": ("status.info", "SERVER_VERSION"),
-    "compose": ("app", "compose"),
+    "compose": ("app.server", "compose"),
     "hookimpl": ("hookspecs", "hookimpl"),
-    "run_server": ("process", "run_server"),
+    "run_server": ("app.process", "run_server"),
 }
 
 

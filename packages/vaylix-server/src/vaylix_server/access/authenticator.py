@@ -27,8 +27,8 @@ if TYPE_CHECKING:
 
     from vaylix_server.access import AccessState
     from vaylix_server.access.lockout import LockoutTable
-    from vaylix_server.event_log import EventLog
-    from vaylix_server.metrics import Metrics
+    from vaylix_server.telemetry.event_log import EventLog
+    from vaylix_server.telemetry.metrics import Metrics
 
 __all__ = ["Authenticator", "Presence"]
 

@@ -12,9 +12,9 @@ from vaylix_server.audit.trail import AuditTrail, Retention
 from vaylix_server.errors import StartupError
 
 if TYPE_CHECKING:
-    from vaylix_server.event_log import EventLog
-    from vaylix_server.problems import Problems
     from vaylix_server.settings import Settings
+    from vaylix_server.telemetry.event_log import EventLog
+    from vaylix_server.telemetry.problems import Problems
 
 __all__ = ["LOG_NAME", "open_trail"]
 

@@ -18,13 +18,13 @@ from typing import TYPE_CHECKING, Final
 from vaylix_audit import AuditEvent, AuditLog, EventTemplate, Occurrence, finished_logs
 from vaylix_audit.errors import AuditError
 from vaylix_server.audit.encoding import chain
-from vaylix_server.system_time import wall_ms
+from vaylix_server.system.system_time import wall_ms
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
     from pathlib import Path
 
-    from vaylix_server.problems import Problems
+    from vaylix_server.telemetry.problems import Problems
 
 __all__ = ["AuditTrail", "Retention"]
 

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, NoReturn
 
 import click
 
+from vaylix_server.app.process import run_server
 from vaylix_server.cli.entry import LATE_SIGNALS
 from vaylix_server.cli.healthcheck import healthcheck
 from vaylix_server.cli.options import EXIT_FAILURE, ServerCommand, server_options
@@ -30,7 +31,6 @@ from vaylix_server.cli.tools import (
     storage,
 )
 from vaylix_server.errors import refusal
-from vaylix_server.process import run_server
 from vaylix_server.settings import read_configuration
 
 if TYPE_CHECKING:

@@ -107,7 +107,7 @@ class _Options:
         if not self.ssl:
             return socket.create_connection(address, timeout_seconds)
         # It takes long to import.
-        from vaylix_server.tls import dialing_context  # noqa: PLC0415
+        from vaylix_server.system.certificates import dialing_context  # noqa: PLC0415
 
         context = dialing_context(self.tls_ca_cert, self.tls_client_cert, self.tls_client_key)
         plain = socket.create_connection(address, timeout_seconds)

@@ -9,13 +9,13 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, TypeVar
 
-from vaylix_server.cluster.clock import GroupClock, Times
-from vaylix_server.cluster.driver import Driver
-from vaylix_server.cluster.log import ReplicationLog
 from vaylix_server.cluster.node import ClusterNode
-from vaylix_server.cluster.recovery import log_members
-from vaylix_server.cluster.transfers import Transfers
-from vaylix_server.system_time import boot_ms, wall_ms
+from vaylix_server.cluster.raft.clock import GroupClock, Times
+from vaylix_server.cluster.raft.driver import Driver
+from vaylix_server.cluster.raft.log import ReplicationLog
+from vaylix_server.cluster.raft.recovery import log_members
+from vaylix_server.cluster.raft.transfers import Transfers
+from vaylix_server.system.system_time import boot_ms, wall_ms
 from vaylix_server.write.persist import INLINE_BYTES_MAX
 from vaylix_server.write.sync_gate import SyncGate
 from vaylix_storage import RealVfs
@@ -25,10 +25,10 @@ if TYPE_CHECKING:
     from concurrent.futures import Future
 
     from vaylix_server.access import AccessState
-    from vaylix_server.cluster.group import Applicant, Group
-    from vaylix_server.event_log import EventLog
+    from vaylix_server.cluster.members.state import Applicant, Group
     from vaylix_server.settings import Settings
-    from vaylix_server.tls import Certificates
+    from vaylix_server.system.certificates import Certificates
+    from vaylix_server.telemetry.event_log import EventLog
     from vaylix_storage.backend import Storage
 
 __all__ = ["assemble"]

@@ -21,11 +21,11 @@ from vaylix_replication import Role
 from vaylix_replication.errors import RefusedError
 from vaylix_replication.messages import Append, Heartbeat, InstallSnapshot, PreVote, Vote
 from vaylix_server.access import AccessState, ReconcileAdmin
-from vaylix_server.cluster.group import SECRET_BYTES, Applicant, Group, Key, judge
-from vaylix_server.cluster.membership import Membership
-from vaylix_server.cluster.peers import Peers
-from vaylix_server.cluster.secret import secret_entry
-from vaylix_server.cluster.wire import (
+from vaylix_server.cluster.members.membership import Membership
+from vaylix_server.cluster.members.secret import secret_entry
+from vaylix_server.cluster.members.state import SECRET_BYTES, Applicant, Group, Key, judge
+from vaylix_server.cluster.network.peers import Peers
+from vaylix_server.cluster.network.wire import (
     NONCE_BYTES,
     Dismissed,
     Founding,
@@ -47,11 +47,11 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from vaylix_replication import Configuration, Message
-    from vaylix_server.cluster.administrator import Administrator
-    from vaylix_server.cluster.clock import GroupClock
-    from vaylix_server.cluster.driver import Driver
-    from vaylix_server.event_log import EventLog
+    from vaylix_server.cluster.members.administrator import Administrator
+    from vaylix_server.cluster.raft.clock import GroupClock
+    from vaylix_server.cluster.raft.driver import Driver
     from vaylix_server.settings import Settings
+    from vaylix_server.telemetry.event_log import EventLog
     from vaylix_storage import Vfs
     from vaylix_storage.backend import Storage
 

@@ -26,7 +26,7 @@ from vaylix_protocol import ErrorCode, ErrorReply, InvalidPayload, Reply, Reques
 from vaylix_protocol.commands import CommandBase
 from vaylix_server.commands.actions import Action, Read, Start, Submit
 from vaylix_server.plain_requests import PlainRun
-from vaylix_server.system_time import wall_ms
+from vaylix_server.system.system_time import wall_ms
 from vaylix_storage import Answer, CommandFailure
 from vaylix_storage.commands import Get
 

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 from vaylix_protocol import ErrorCode, ErrorReply
 from vaylix_server.access import Permission, Rights
 from vaylix_server.access.authenticator import Presence
-from vaylix_server.event_log import trace_of
+from vaylix_server.telemetry.event_log import trace_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -14,16 +14,16 @@ import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply, InvalidPayload, Request, error_reply
 from vaylix_server.commands.actions import Action, End
 from vaylix_server.commands.audited import RequestAudit
-from vaylix_server.commands.engine import ENGINE_HANDLERS
-from vaylix_server.commands.handlers import HANDLERS, TRANSACTION_CONTROL
-from vaylix_server.commands.rate_limit import TokenBucket
-from vaylix_server.commands.rules import (
+from vaylix_server.commands.handlers.engine import ENGINE_HANDLERS
+from vaylix_server.commands.handlers.table import HANDLERS, TRANSACTION_CONTROL
+from vaylix_server.commands.spec import (
     GROWING,
     RULES,
     CommandRule,
     is_permitted,
     is_safe_in_maintenance,
 )
+from vaylix_server.limits.rate_limit import TokenBucket
 
 if TYPE_CHECKING:
     from vaylix_server.commands.caller import Caller

@@ -14,17 +14,17 @@ if TYPE_CHECKING:
     from vaylix_server.access.authenticator import Authenticator
     from vaylix_server.audit.trail import AuditTrail
     from vaylix_server.cluster.node import ClusterNode
-    from vaylix_server.commands.clients import Clients
-    from vaylix_server.commands.maintenance import Maintenance
-    from vaylix_server.commands.rules import Limits
-    from vaylix_server.event_log import EventLog
-    from vaylix_server.memory import MemoryLimit
-    from vaylix_server.metrics import Metrics
-    from vaylix_server.problems import Problems
+    from vaylix_server.commands.handlers.clients import Clients
+    from vaylix_server.commands.spec import Limits
+    from vaylix_server.limits.maintenance import Maintenance
+    from vaylix_server.limits.memory import MemoryLimit
     from vaylix_server.settings import Settings
     from vaylix_server.snapshots.backups import SlowCommands
     from vaylix_server.snapshots.snapshotter import Snapshotter
     from vaylix_server.status.info import Diagnostics
+    from vaylix_server.telemetry.event_log import EventLog
+    from vaylix_server.telemetry.metrics import Metrics
+    from vaylix_server.telemetry.problems import Problems
     from vaylix_server.write.engine import Engine
     from vaylix_server.write.run_path import RunPath
     from vaylix_server.write.write_path import WritePath

@@ -25,8 +25,8 @@ from vaylix_storage import commands as log
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-    from vaylix_server.metrics import Metrics
     from vaylix_server.state.machine import Outcome
+    from vaylix_server.telemetry.metrics import Metrics
 
 __all__ = [
     "PREPARE",

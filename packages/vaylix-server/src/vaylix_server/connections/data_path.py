@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final, cast
 import vaylix_protocol as vtp
 from vaylix_protocol import Event, GetRun, LocalProtocolError, SetRun
 from vaylix_server.commands.translate import bounded, send_result
-from vaylix_server.connections.express import (
+from vaylix_server.connections.fast_path import (
     GETS_AT_ONCE_MAX,
     OUT_BYTES_MAX,
     fits,

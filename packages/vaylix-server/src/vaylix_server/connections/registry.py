@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Protocol
 
-from vaylix_server.commands.clients import OpenConnection
+from vaylix_server.commands.handlers.clients import OpenConnection
 from vaylix_server.connections.outbox import Outbox
 
 if TYPE_CHECKING:
-    from vaylix_server.metrics import Metrics
+    from vaylix_server.telemetry.metrics import Metrics
 
 __all__ = ["Member", "SessionRegistry"]
 

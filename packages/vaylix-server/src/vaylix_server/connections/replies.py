@@ -27,8 +27,8 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from vaylix_protocol import Connection, Reply
-    from vaylix_server.metrics import Metrics
     from vaylix_server.state.machine import Outcome
+    from vaylix_server.telemetry.metrics import Metrics
     from vaylix_server.write.run import Run
     from vaylix_storage import Keyspace
 

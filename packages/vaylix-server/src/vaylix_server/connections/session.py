@@ -23,13 +23,13 @@ from typing import TYPE_CHECKING, Final, cast
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorReply, Event, GetRun, LocalProtocolError, Reply, Request, SetRun
 from vaylix_server.access.authenticator import Presence
-from vaylix_server.cluster.wire import PEER_NAME
+from vaylix_server.cluster.network.wire import PEER_NAME
 from vaylix_server.commands.actions import Action, End, HandOver, Read, Start, Submit
 from vaylix_server.commands.audited import name_of
-from vaylix_server.commands.clients import ClientStatus
 from vaylix_server.commands.dispatcher import Dispatcher
+from vaylix_server.commands.handlers.clients import ClientStatus
 from vaylix_server.connections.data_path import DataPath
-from vaylix_server.connections.express import GETS_AT_ONCE_MAX, OUT_BYTES_MAX
+from vaylix_server.connections.fast_path import GETS_AT_ONCE_MAX, OUT_BYTES_MAX
 from vaylix_server.connections.flow_control import (
     SESSION_WEIGHT_MAX,
     Hold,

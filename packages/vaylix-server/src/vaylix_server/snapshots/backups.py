@@ -34,9 +34,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Generator
 
     from vaylix_server.access import Principal
-    from vaylix_server.memory import MemoryLimit
+    from vaylix_server.limits.memory import MemoryLimit
+    from vaylix_server.snapshots.iteration_lock import WalkGuard
     from vaylix_server.snapshots.snapshotter import Snapshotter
-    from vaylix_server.snapshots.walk_lock import WalkGuard
     from vaylix_server.state.machine import Outcome, StateMachine
     from vaylix_server.write.run_path import RunPath
     from vaylix_server.write.write_path import WritePath

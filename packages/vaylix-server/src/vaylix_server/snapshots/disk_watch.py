@@ -16,9 +16,9 @@ if TYPE_CHECKING:
     import asyncio
     from collections.abc import Callable
 
-    from vaylix_server.metrics import Metrics
-    from vaylix_server.problems import Problems
     from vaylix_server.settings import Settings
+    from vaylix_server.telemetry.metrics import Metrics
+    from vaylix_server.telemetry.problems import Problems
     from vaylix_server.write.write_path import WritePath
     from vaylix_storage import DiskSpace
     from vaylix_storage.backend import DiskPort, Storage

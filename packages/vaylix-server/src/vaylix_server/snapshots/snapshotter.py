@@ -28,18 +28,18 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, TypeVar
 
 from vaylix_server.snapshots.disk_watch import DiskWatch
-from vaylix_server.snapshots.walk_lock import StateReplacedError
+from vaylix_server.snapshots.iteration_lock import StateReplacedError
 from vaylix_server.state.sections import StateSnapshot
 from vaylix_storage.errors import LogPoisonedError, StorageError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from vaylix_server.metrics import Metrics
-    from vaylix_server.problems import Problems
     from vaylix_server.settings import Settings
-    from vaylix_server.snapshots.walk_lock import WalkGuard
+    from vaylix_server.snapshots.iteration_lock import WalkGuard
     from vaylix_server.state.machine import StateMachine
+    from vaylix_server.telemetry.metrics import Metrics
+    from vaylix_server.telemetry.problems import Problems
     from vaylix_server.write.write_path import WritePath
     from vaylix_storage.backend import SnapshotSink, Storage
 

@@ -19,14 +19,14 @@ from prometheus_client.metrics_core import (
 )
 
 from vaylix_server.errors import StartupError
-from vaylix_server.metrics import MetricKind
+from vaylix_server.telemetry.metrics import MetricKind
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
-    from vaylix_server.histograms import Histogram
-    from vaylix_server.metrics import Metrics
     from vaylix_server.status.info import Diagnostics
+    from vaylix_server.telemetry.histograms import Histogram
+    from vaylix_server.telemetry.metrics import Metrics
 
 __all__ = ["HttpListener"]
 

@@ -15,13 +15,13 @@ if TYPE_CHECKING:
 
     from vaylix_server.access import Rights
     from vaylix_server.access.authenticator import Authenticator
-    from vaylix_server.clock import Clock
     from vaylix_server.cluster.node import ClusterNode
-    from vaylix_server.metrics import Metrics
-    from vaylix_server.problems import Problems
     from vaylix_server.settings import Settings
     from vaylix_server.snapshots.snapshotter import Snapshotter
-    from vaylix_server.tls import Certificates
+    from vaylix_server.system.certificates import Certificates
+    from vaylix_server.system.clock import Clock
+    from vaylix_server.telemetry.metrics import Metrics
+    from vaylix_server.telemetry.problems import Problems
     from vaylix_server.write.write_path import WritePath
     from vaylix_storage.backend import Storage
 

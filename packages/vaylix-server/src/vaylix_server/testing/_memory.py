@@ -29,10 +29,10 @@ from vaylix_protocol import (
     Role,
     ServerHello,
 )
-from vaylix_server.app import Server, compose
+from vaylix_server.app.server import Server, compose
 from vaylix_server.builtin.transport_memory import MemoryListener
-from vaylix_server.event_log import EventLog
 from vaylix_server.settings import Settings
+from vaylix_server.telemetry.event_log import EventLog
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Sequence

@@ -11,19 +11,19 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from vaylix_server.errors import SettingsError
-from vaylix_server.event_log import trace_of
 from vaylix_server.interfaces import EngineUnavailableError, OutcomeUnknownError
+from vaylix_server.telemetry.event_log import trace_of
 from vaylix_server.write.engine_path import EnginePath, reason_of
 from vaylix_storage import fetch_count, scan_position
 
 if TYPE_CHECKING:
     from vaylix_protocol import ErrorReply
     from vaylix_server.access import AccessState
-    from vaylix_server.event_log import EventLog
     from vaylix_server.interfaces import DataEngine
-    from vaylix_server.metrics import Metrics
-    from vaylix_server.problems import Problems
     from vaylix_server.settings import Settings
+    from vaylix_server.telemetry.event_log import EventLog
+    from vaylix_server.telemetry.metrics import Metrics
+    from vaylix_server.telemetry.problems import Problems
     from vaylix_storage import ScanPage
     from vaylix_storage.commands import Scan
 

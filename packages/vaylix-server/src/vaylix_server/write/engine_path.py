@@ -32,8 +32,8 @@ if TYPE_CHECKING:
 
     from vaylix_server.access import AccessState
     from vaylix_server.interfaces import EngineStore
-    from vaylix_server.metrics import Metrics
     from vaylix_server.state.machine import Outcome
+    from vaylix_server.telemetry.metrics import Metrics
     from vaylix_server.write.run import Run, RunOwner
     from vaylix_storage import Entry, ScanPage
     from vaylix_storage.commands import Scan

@@ -13,8 +13,8 @@ from vaylix_storage import Batch, BatchKind
 if TYPE_CHECKING:
     from vaylix_protocol import ErrorReply
     from vaylix_server.access import Principal
-    from vaylix_server.metrics import Metrics
     from vaylix_server.state.machine import StateMachine
+    from vaylix_server.telemetry.metrics import Metrics
     from vaylix_server.write.run import Run
     from vaylix_storage.commands import Command
 

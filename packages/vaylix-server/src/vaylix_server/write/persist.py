@@ -31,9 +31,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from vaylix_protocol import ErrorReply
-    from vaylix_server.clock import TimeKeeper
-    from vaylix_server.histograms import Histograms
     from vaylix_server.state.machine import StateMachine
+    from vaylix_server.system.clock import TimeKeeper
+    from vaylix_server.telemetry.histograms import Histograms
     from vaylix_server.write.read_gate import ReadGate
     from vaylix_server.write.sync_gate import SyncGate
     from vaylix_storage import Batch

@@ -51,10 +51,10 @@ from vaylix_server.write.run_path import RunPath
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from vaylix_server.clock import Clock
     from vaylix_server.interfaces import AckMode
-    from vaylix_server.metrics import Metrics
     from vaylix_server.state.machine import StateMachine
+    from vaylix_server.system.clock import Clock
+    from vaylix_server.telemetry.metrics import Metrics
     from vaylix_server.write.persist import Persister
     from vaylix_server.write.run import Run, RunOwner
     from vaylix_storage import Batch

@@ -18,9 +18,9 @@ from typing import TYPE_CHECKING
 import click
 
 from vaylix_protocol import ErrorCode
+from vaylix_server.app.plugins import load_plugins
 from vaylix_server.builtin.storage_wal import KEY_FILE_NAME, KEY_VARIABLE, vaylix_key_providers
 from vaylix_server.errors import refusal
-from vaylix_server.plugins import load_plugins
 from vaylix_storage.errors import CorruptionError, LostKeyringError, StorageError
 from vaylix_storage.offline import RateLimited
 

@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING
 
 import click
 
+from vaylix_server.app.plugins import load_plugins
 from vaylix_server.cli.tools._common import emit
-from vaylix_server.plugins import load_plugins
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from vaylix_replication import Configuration
-from vaylix_server.cluster.group import SECRET_BYTES, Group, GroupMember
+from vaylix_server.cluster.members.state import SECRET_BYTES, Group, GroupMember
 from vaylix_storage import Batch, BatchKind, Engine, HardState, replace_file_durably
 
 if TYPE_CHECKING:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply, Reply, Request
 from vaylix_server.commands.actions import Action, Handler, Start
-from vaylix_server.commands.handlers import HANDLERS
+from vaylix_server.commands.handlers.table import HANDLERS
 from vaylix_server.commands.translate import PREPARE, reply_of
 from vaylix_storage import commands as log
 

@@ -16,8 +16,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from vaylix_server.event_log import EventLog
-    from vaylix_server.metrics import Metrics
+    from vaylix_server.telemetry.event_log import EventLog
+    from vaylix_server.telemetry.metrics import Metrics
 
 __all__ = ["Problems"]
 

@@ -16,12 +16,12 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from vaylix_server.cluster.group import SECRET_BYTES
+from vaylix_server.cluster.members.state import SECRET_BYTES
 from vaylix_server.errors import StartupError
 from vaylix_storage import BatchKind
 
 if TYPE_CHECKING:
-    from vaylix_server.cluster.group import Group
+    from vaylix_server.cluster.members.state import Group
     from vaylix_server.state.machine import StateMachine
     from vaylix_storage.backend import Storage
 

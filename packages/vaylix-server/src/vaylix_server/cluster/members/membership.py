@@ -18,15 +18,15 @@ from vaylix_protocol import ErrorCode, ErrorReply, Ok, Reply
 from vaylix_replication import Join, JoinAsLearner, MemberKind
 from vaylix_replication import Leave as LeaveGroup
 from vaylix_replication.errors import ChangeInProgressError, NotReadyError, RefusedError
-from vaylix_server.cluster.group import judge_invited
-from vaylix_server.cluster.wire import Dismissed, Leave
+from vaylix_server.cluster.members.state import judge_invited
+from vaylix_server.cluster.network.wire import Dismissed, Leave
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from vaylix_replication import Configuration, Member, MembershipChange
+    from vaylix_server.cluster.network.wire import Hello, TakeIn
     from vaylix_server.cluster.node import ClusterNode
-    from vaylix_server.cluster.wire import Hello, TakeIn
 
 __all__ = ["Membership"]
 

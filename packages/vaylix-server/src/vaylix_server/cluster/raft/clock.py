@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from vaylix_server.clock import TimeKeeper
+from vaylix_server.system.clock import TimeKeeper
 
 if TYPE_CHECKING:
     from collections.abc import Callable

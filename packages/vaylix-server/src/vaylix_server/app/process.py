@@ -17,12 +17,12 @@ import sys
 import threading
 from typing import TYPE_CHECKING, NoReturn
 
-from vaylix_server.app import Server, compose
-from vaylix_server.descriptors import provide_descriptors
+from vaylix_server.app.server import Server, compose
 from vaylix_server.errors import SettingsError
-from vaylix_server.event_log import BackgroundLog
 from vaylix_server.snapshots.gc_tuning import settle_collector
-from vaylix_server.systemd import ServiceManager
+from vaylix_server.system.descriptors import provide_descriptors
+from vaylix_server.system.systemd import ServiceManager
+from vaylix_server.telemetry.event_log import BackgroundLog
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence

@@ -25,11 +25,11 @@ from vaylix_protocol import ErrorCode, ErrorReply, error_reply
 from vaylix_replication import BatchKind, RaftNode, Restored, Role, Settings, SnapshotMeta
 from vaylix_replication.errors import CorruptionError, RefusedError
 from vaylix_replication.messages import InstallSnapshot
-from vaylix_server.cluster.backlog import Backlog
-from vaylix_server.cluster.log import to_replication, to_storage
-from vaylix_server.cluster.questions import Questions
-from vaylix_server.cluster.transfers import PIECE_BYTES, PIECES_MAX
-from vaylix_server.cluster.writes import WriteQueue
+from vaylix_server.cluster.raft.backlog import Backlog
+from vaylix_server.cluster.raft.log import to_replication, to_storage
+from vaylix_server.cluster.raft.read_index import Questions
+from vaylix_server.cluster.raft.transfers import PIECE_BYTES, PIECES_MAX
+from vaylix_server.cluster.raft.writes import WriteQueue
 from vaylix_server.interfaces import Progress
 from vaylix_server.state.machine import SEMANTICS_VERSION
 from vaylix_server.write.gather import Position
@@ -47,13 +47,13 @@ if TYPE_CHECKING:
         Status,
         Write,
     )
-    from vaylix_server.clock import TimeKeeper
-    from vaylix_server.cluster.clock import GroupClock, Times
-    from vaylix_server.cluster.group import Group
-    from vaylix_server.cluster.log import ReplicationLog
-    from vaylix_server.cluster.transfers import Transfers
-    from vaylix_server.cluster.writes import Disk, Outgoing
+    from vaylix_server.cluster.members.state import Group
+    from vaylix_server.cluster.raft.clock import GroupClock, Times
+    from vaylix_server.cluster.raft.log import ReplicationLog
+    from vaylix_server.cluster.raft.transfers import Transfers
+    from vaylix_server.cluster.raft.writes import Disk, Outgoing
     from vaylix_server.state.machine import StateMachine
+    from vaylix_server.system.clock import TimeKeeper
     from vaylix_server.write.persist import GroupPipeline, Pipeline
     from vaylix_storage import Batch
 

@@ -14,14 +14,14 @@ from vaylix_protocol import (
     error_reply,
 )
 from vaylix_server.access import may_apply
-from vaylix_server.commands.access import ACCESS_HANDLERS
 from vaylix_server.commands.actions import Action, Handler, HandOver, Read, Start, Submit
-from vaylix_server.commands.clients import CLIENT_HANDLERS
-from vaylix_server.commands.files import FILE_HANDLERS
-from vaylix_server.commands.maintenance import MAINTENANCE_HANDLERS
-from vaylix_server.commands.rules import PEER_MESSAGES
+from vaylix_server.commands.handlers.clients import CLIENT_HANDLERS
+from vaylix_server.commands.handlers.files import FILE_HANDLERS
+from vaylix_server.commands.handlers.users import ACCESS_HANDLERS
+from vaylix_server.commands.spec import PEER_MESSAGES
 from vaylix_server.commands.transaction import Transaction
 from vaylix_server.commands.translate import PREPARE, is_write
+from vaylix_server.limits.maintenance import MAINTENANCE_HANDLERS
 from vaylix_server.snapshots.backups import SlowCommands
 from vaylix_storage.commands import Exec
 

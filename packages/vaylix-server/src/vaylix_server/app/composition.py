@@ -13,26 +13,26 @@ from vaylix_protocol import Compression, ConnectionSettings
 from vaylix_server.access.authenticator import Authenticator
 from vaylix_server.access.lockout import LockoutPolicy, LockoutTable
 from vaylix_server.audit.opening import open_trail
-from vaylix_server.clock import TimeKeeper
-from vaylix_server.cluster.administrator import Administrator
 from vaylix_server.cluster.assembly import assemble
-from vaylix_server.cluster.log import describe_state
+from vaylix_server.cluster.members.administrator import Administrator
+from vaylix_server.cluster.members.secret import with_secret
 from vaylix_server.cluster.node import choose_group, read_group
-from vaylix_server.cluster.secret import with_secret
-from vaylix_server.commands.maintenance import Maintenance
-from vaylix_server.commands.rules import Limits
+from vaylix_server.cluster.raft.log import describe_state
 from vaylix_server.commands.services import Services
+from vaylix_server.commands.spec import Limits
 from vaylix_server.errors import SettingsError, StartupError, refusal
-from vaylix_server.ids import uuid7
 from vaylix_server.interfaces import StorageRequest
-from vaylix_server.memory import MemoryLimit, container_limit, held_bytes
+from vaylix_server.limits.maintenance import Maintenance
+from vaylix_server.limits.memory import MemoryLimit, container_limit, held_bytes
 from vaylix_server.plain_requests import take_plain
 from vaylix_server.snapshots.backups import SlowCommands
+from vaylix_server.snapshots.iteration_lock import WalkGuard
 from vaylix_server.snapshots.snapshotter import Snapshotter
-from vaylix_server.snapshots.walk_lock import WalkGuard
 from vaylix_server.state.recovery import bootstrap, rebuild, replay, restore
 from vaylix_server.status.info import Diagnostics, StartFacts
-from vaylix_server.system_time import boot_ms, wall_ms
+from vaylix_server.system.clock import TimeKeeper
+from vaylix_server.system.ids import uuid7
+from vaylix_server.system.system_time import boot_ms, wall_ms
 from vaylix_server.write.engine import Engine
 from vaylix_server.write.persist import LocalPersister
 from vaylix_server.write.sync_gate import SyncGate
@@ -46,17 +46,17 @@ if TYPE_CHECKING:
     from contextlib import AsyncExitStack
     from pathlib import Path
 
-    from vaylix_server.clock import Clock
-    from vaylix_server.cluster.group import Group
+    from vaylix_server.cluster.members.state import Group
     from vaylix_server.cluster.node import ClusterNode
-    from vaylix_server.commands.clients import Clients
-    from vaylix_server.event_log import EventLog
+    from vaylix_server.commands.handlers.clients import Clients
     from vaylix_server.interfaces import AckMode, DataEngine, KeySource, StorageBackend
-    from vaylix_server.metrics import Metrics
-    from vaylix_server.problems import Problems
     from vaylix_server.settings import Settings
     from vaylix_server.state.machine import StateMachine
-    from vaylix_server.tls import Certificates
+    from vaylix_server.system.certificates import Certificates
+    from vaylix_server.system.clock import Clock
+    from vaylix_server.telemetry.event_log import EventLog
+    from vaylix_server.telemetry.metrics import Metrics
+    from vaylix_server.telemetry.problems import Problems
     from vaylix_server.write.persist import Persister
     from vaylix_server.write.run_path import RunPath
     from vaylix_storage.backend import Storage

@@ -17,7 +17,7 @@ from vaylix_protocol import ErrorCode, ErrorReply
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from vaylix_server.problems import Problems
+    from vaylix_server.telemetry.problems import Problems
     from vaylix_storage import Keyspace
 
 __all__ = ["MemoryLimit", "container_limit", "held_bytes"]

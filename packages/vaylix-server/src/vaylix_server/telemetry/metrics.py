@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from vaylix_server.histograms import Histograms
+    from vaylix_server.telemetry.histograms import Histograms
 
 __all__ = ["METRICS", "MetricKind", "MetricSpec", "Metrics"]
 

@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from vaylix_replication import Configuration, Member, MemberKind
-from vaylix_server.cluster.wire import Founding, Hello, StreamError
+from vaylix_server.cluster.network.wire import Founding, Hello, StreamError
 from vaylix_server.state.machine import SEMANTICS_VERSION
 
 if TYPE_CHECKING:

@@ -11,23 +11,23 @@ import contextlib
 import errno
 from typing import TYPE_CHECKING, Self, cast
 
-from vaylix_server.announcement import announce
+from vaylix_server.app.composition import Composition, Foundation
+from vaylix_server.app.housekeeping import Housekeeping
+from vaylix_server.app.plugins import Plugins, load_plugins
+from vaylix_server.app.startup_log import announce
 from vaylix_server.commands.caller import Caller
-from vaylix_server.composition import Composition, Foundation
 from vaylix_server.connections.listeners import Listeners
 from vaylix_server.connections.local_socket import open_local_socket
 from vaylix_server.connections.registry import SessionRegistry
 from vaylix_server.connections.session import Session
 from vaylix_server.connections.tls_stream import TlsInbox, TlsStream
 from vaylix_server.errors import ServerError, SettingsError, StartupError
-from vaylix_server.event_log import EventLog
-from vaylix_server.histograms import Histograms
-from vaylix_server.housekeeping import Housekeeping
-from vaylix_server.metrics import Metrics
-from vaylix_server.plugins import Plugins, load_plugins
-from vaylix_server.problems import Problems
 from vaylix_server.status.http import HttpListener
-from vaylix_server.tls import Certificates
+from vaylix_server.system.certificates import Certificates
+from vaylix_server.telemetry.event_log import EventLog
+from vaylix_server.telemetry.histograms import Histograms
+from vaylix_server.telemetry.metrics import Metrics
+from vaylix_server.telemetry.problems import Problems
 from vaylix_storage.errors import StorageError
 
 if TYPE_CHECKING:

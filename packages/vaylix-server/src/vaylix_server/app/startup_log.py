@@ -5,18 +5,18 @@ from __future__ import annotations
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
-from vaylix_server.build_info import ALL_IS_COMPILED
-from vaylix_server.commands.engine import REFUSED_NAMES
+from vaylix_server.app.build_info import ALL_IS_COMPILED
+from vaylix_server.commands.handlers.engine import REFUSED_NAMES
 from vaylix_server.status.info import SERVER_VERSION
 
 if TYPE_CHECKING:
+    from vaylix_server.app.composition import Composition
+    from vaylix_server.app.plugins import Plugins
     from vaylix_server.commands.services import Services
-    from vaylix_server.composition import Composition
     from vaylix_server.connections.listeners import Listeners
-    from vaylix_server.event_log import EventLog
     from vaylix_server.interfaces import StorageBackend
-    from vaylix_server.plugins import Plugins
     from vaylix_server.settings import Settings
+    from vaylix_server.telemetry.event_log import EventLog
     from vaylix_server.write.engine import Engine
 
 __all__ = ["announce"]

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, Protocol, cast
 import vaylix_protocol as vtp
 from vaylix_replication import encode_message
 from vaylix_replication.messages import Append, InstallSnapshot
-from vaylix_server.cluster.wire import (
+from vaylix_server.cluster.network.wire import (
     PEER_NAME,
     Founding,
     MemberRequest,
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Mapping
 
     from vaylix_replication import Message
-    from vaylix_server.cluster.wire import Hello, Request
+    from vaylix_server.cluster.network.wire import Hello, Request
 
 __all__ = ["Dial", "Owner", "Peers"]
 

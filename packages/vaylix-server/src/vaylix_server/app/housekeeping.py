@@ -8,7 +8,7 @@ if TYPE_CHECKING:
     import asyncio
 
     from vaylix_server.commands.services import Services
-    from vaylix_server.tls import Certificates
+    from vaylix_server.system.certificates import Certificates
 
 __all__ = ["Housekeeping"]
 

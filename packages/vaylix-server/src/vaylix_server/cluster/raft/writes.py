@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from vaylix_replication import Message, Write
-    from vaylix_server.cluster.log import ReplicationLog
+    from vaylix_server.cluster.raft.log import ReplicationLog
 
 __all__ = ["Disk", "Outgoing", "WriteQueue"]
 

@@ -1,0 +1,1 @@
+"""Who belongs to a cluster: its stored state, bootstrap and membership changes."""

@@ -1,0 +1,1 @@
+"""The peer protocol, and the connections between nodes."""

@@ -1,0 +1,1 @@
+"""What answers each command, once it has been admitted."""

@@ -1,0 +1,1 @@
+"""What makes the server refuse valid requests: maintenance, memory and rate limits."""

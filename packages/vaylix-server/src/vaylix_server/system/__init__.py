@@ -1,0 +1,1 @@
+"""What the server takes from its machine: clocks, descriptors, ids, certificates, systemd."""
