@@ -178,7 +178,7 @@ async def test_a_lost_connection_interrupts_every_call_on_it() -> None:
 async def test_reads_are_repeated_only_when_asked() -> None:
     async with ToyServer() as server:
         async with await connect(server.url) as client:
-            server.replies[Get] = error_reply(ErrorCode.SRV_012)
+            server.replies[Get] = error_reply(ErrorCode.RATE_LIMITED)
             with pytest.raises(RateLimitedError):
                 await client.get("a")
             assert [type(command) for command in server.received].count(Get) == 1
@@ -187,7 +187,7 @@ async def test_reads_are_repeated_only_when_asked() -> None:
             with pytest.raises(RateLimitedError):
                 await client.get("a")
             assert [type(command) for command in server.received].count(Get) == 3
-            server.replies[Set] = error_reply(ErrorCode.SRV_012)
+            server.replies[Set] = error_reply(ErrorCode.RATE_LIMITED)
             with pytest.raises(RateLimitedError):
                 await client.set("a", "1")
             assert [type(command) for command in server.received].count(Set) == 1

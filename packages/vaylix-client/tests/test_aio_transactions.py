@@ -143,7 +143,7 @@ async def test_all_or_nothing_when_a_command_fails_while_running() -> None:
 
 async def test_all_or_nothing_when_a_command_is_refused_while_queueing() -> None:
     async with ToyServer() as server, await connect(server.url) as client:
-        server.replies[Set] = error_reply(ErrorCode.SRV_017)
+        server.replies[Set] = error_reply(ErrorCode.PERMISSION_DENIED)
         tx = client.transaction()
         tx.incr("n")
         tx.set("secret", "v")
@@ -166,7 +166,7 @@ async def test_a_command_that_cannot_be_encoded_discards_the_transaction() -> No
 
 async def test_commands_do_not_run_alone_when_multi_is_refused() -> None:
     async with ToyServer() as server, await connect(server.url) as client:
-        server.replies[Multi] = error_reply(ErrorCode.SRV_012)
+        server.replies[Multi] = error_reply(ErrorCode.RATE_LIMITED)
         with pytest.raises(RateLimitedError):
             await _increment_twice(client)
         assert await client.get("n") is None
@@ -174,7 +174,7 @@ async def test_commands_do_not_run_alone_when_multi_is_refused() -> None:
 
 async def test_an_exec_that_leaves_the_transaction_open_is_followed_by_discard() -> None:
     async with ToyServer() as server, await connect(server.url) as client:
-        server.replies[Exec] = error_reply(ErrorCode.SRV_033)
+        server.replies[Exec] = error_reply(ErrorCode.MAINTENANCE_MODE)
         with pytest.raises(MaintenanceModeError):
             await _increment_twice(client)
         assert isinstance(server.received[-1], Discard)
@@ -184,7 +184,7 @@ async def test_an_exec_that_leaves_the_transaction_open_is_followed_by_discard()
 
 async def test_a_transaction_that_cannot_be_discarded_costs_the_connection() -> None:
     async with ToyServer() as server, await connect(server.url) as client:
-        refused = error_reply(ErrorCode.SRV_033)
+        refused = error_reply(ErrorCode.MAINTENANCE_MODE)
         server.replies |= {Exec: refused, Discard: refused}
         with pytest.raises(MaintenanceModeError):
             await _increment_twice(client)

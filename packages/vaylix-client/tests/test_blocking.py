@@ -156,8 +156,8 @@ def test_a_server_that_went_away_meanwhile_is_noticed_before_sending(server: Toy
 
 def test_reads_are_repeated_only_when_asked(server: ToyServer) -> None:
     server.replies |= {
-        Get: error_reply(ErrorCode.SRV_012),
-        Set: error_reply(ErrorCode.SRV_012),
+        Get: error_reply(ErrorCode.RATE_LIMITED),
+        Set: error_reply(ErrorCode.RATE_LIMITED),
     }
     with connect(server.url, retry_reads=2) as client:
         with pytest.raises(RateLimitedError):
@@ -478,7 +478,7 @@ def test_a_block_left_by_an_exception_applies_nothing(client: Client) -> None:
 
 
 def test_all_or_nothing_when_a_command_is_refused(server: ToyServer, client: Client) -> None:
-    server.replies[Set] = error_reply(ErrorCode.SRV_017)
+    server.replies[Set] = error_reply(ErrorCode.PERMISSION_DENIED)
     tx = client.transaction()
     tx.incr("n")
     tx.set("secret", "v")
@@ -491,7 +491,7 @@ def test_all_or_nothing_when_a_command_is_refused(server: ToyServer, client: Cli
 def test_a_transaction_that_cannot_be_discarded_costs_the_connection(
     server: ToyServer, client: Client
 ) -> None:
-    refused = error_reply(ErrorCode.SRV_033)
+    refused = error_reply(ErrorCode.MAINTENANCE_MODE)
     server.replies |= {Exec: refused, Discard: refused}
     with pytest.raises(MaintenanceModeError):
         _increment_twice(client)

@@ -158,7 +158,7 @@ async def incr_in_a_transaction(pool: Pool) -> None:
 
 async def test_a_refused_write_is_not_repeated_although_it_could_be() -> None:
     async with ToyServer() as server, Pool(server.url, retry_reads=3) as pool:
-        server.replies[Set] = error_reply(ErrorCode.SRV_012)
+        server.replies[Set] = error_reply(ErrorCode.RATE_LIMITED)
         with pytest.raises(RateLimitedError) as caught:
             await pool.set("a", "1")
         assert caught.value.retryable, "it is for the caller to repeat it"

@@ -50,8 +50,8 @@ async def test_it_is_the_error_of_one_call_and_names_size_and_limit():
     ("answer", "is_sent"),
     [
         (TELLS, True),
-        (error_reply(ErrorCode.SRV_017), False),
-        (error_reply(ErrorCode.SRV_016), True),
+        (error_reply(ErrorCode.PERMISSION_DENIED), False),
+        (error_reply(ErrorCode.UNSUPPORTED_COMMAND), True),
         (Entries(()), True),
     ],
     ids=["more than the default", "no permission to see it", "no INFO", "no limit"],

@@ -293,7 +293,7 @@ def test_a_rejection_is_told_in_the_words_of_the_server() -> None:
     session: Session[str] = Session(new_connection(Settings()), RequestIds(lambda: 0, seed=0))
     server = Connection(Role.SERVER, ConnectionSettings())
     server.receive_data(session.hello())
-    session.receive_data(server.reject(error_reply(ErrorCode.SRV_003)))
+    session.receive_data(server.reject(error_reply(ErrorCode.CONNECTION_SLOTS_CLOSED)))
     assert not session.is_ready
     assert session.lost == Cause(
         "SRV-003",

@@ -103,7 +103,7 @@ def test_a_dump_goes_into_a_file_and_comes_back(server):
 
 def test_a_dump_that_is_too_large_for_a_request_has_another_way(server):
     way = "restore from FILE"
-    server.replies = {Restore: error_reply(ErrorCode.SRV_013)}
+    server.replies = {Restore: error_reply(ErrorCode.QUOTA_EXCEEDED)}
     refused = on(server, "restore", stdin=b"{}")
     assert (refused.exit_code, way in refused.stderr) == (1, True)
     refused = on(server, "restore", stdin=b"x" * 9_000_000)
@@ -111,7 +111,9 @@ def test_a_dump_that_is_too_large_for_a_request_has_another_way(server):
 
 
 def test_the_name_of_a_dump_is_no_dump(server):
-    server.replies = {Restore: error_reply(ErrorCode.ENG_004, detail="Expecting value")}
+    server.replies = {
+        Restore: error_reply(ErrorCode.SNAPSHOT_DECODING_FAILED, detail="Expecting value")
+    }
     assert "takes the dump itself" in on(server, "restore", "nightly/all.json").stderr
     assert "takes the dump itself" not in on(server, "restore", "{}").stderr
 
@@ -136,9 +138,9 @@ def test_the_name_of_a_dump_is_no_dump(server):
 @pytest.mark.parametrize("way", ["arguments", "pipe"])
 def test_a_refusal_stops_with_a_code_for_its_kind(server, line, code, way):
     server.replies = {
-        Save: error_reply(ErrorCode.SRV_012),
-        DropUser: error_reply(ErrorCode.SRV_017),
-        ClusterJoin: error_reply(ErrorCode.SRV_036),
+        Save: error_reply(ErrorCode.RATE_LIMITED),
+        DropUser: error_reply(ErrorCode.PERMISSION_DENIED),
+        ClusterJoin: error_reply(ErrorCode.ACK_UNAVAILABLE),
     }
     server.faults = {Set: Fault.SWALLOW, Info: Fault.DROP}
     if way == "arguments":
@@ -275,7 +277,7 @@ def test_a_context_names_servers_and_forbids_writes(server, tmp_path):
 
 def test_a_write_that_a_follower_refuses_goes_to_the_leader():
     with toy_server_thread() as leader, toy_server_thread() as follower:
-        refusal = error_reply(ErrorCode.SRV_037)
+        refusal = error_reply(ErrorCode.NOT_LEADER)
         text = f"{refusal.message}; the leader is n2 at 127.0.0.1:{leader.port}"
         follower.replies[Set] = ErrorReply(refusal.code, refusal.name, text)
         hosts = f"127.0.0.1:{follower.port},127.0.0.1:{leader.port}"

@@ -90,7 +90,7 @@ ENTRIES: dict[str, type[Command]] = {
     "backup_verify_from": BackupVerifyFrom,
 }
 REPLIES: dict[str, dict[type[Command], Reply]] = {
-    "server_errors": {GrantPermission: error_reply(ErrorCode.SRV_018, name="fly")},
+    "server_errors": {GrantPermission: error_reply(ErrorCode.UNKNOWN_PERMISSION, name="fly")},
     "backup": {Restore: CountReply(0), BackupTo: Ok(), RestoreCheckFrom: CountReply(0)},
 }
 

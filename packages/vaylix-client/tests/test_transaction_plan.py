@@ -84,7 +84,7 @@ def test_results_that_do_not_fit_the_commands_are_an_unknown_outcome(
 
 def test_nothing_follows_a_refused_multi() -> None:
     plan = TransactionPlan(COMMANDS)
-    bursts = _play(plan, [error_reply(ErrorCode.SRV_012)])
+    bursts = _play(plan, [error_reply(ErrorCode.RATE_LIMITED)])
     assert bursts == [(Multi(),)]
     assert isinstance(plan.outcome, RateLimitedError)
     assert not plan.must_close
@@ -92,7 +92,7 @@ def test_nothing_follows_a_refused_multi() -> None:
 
 def test_a_refused_command_discards_the_others() -> None:
     plan = TransactionPlan(COMMANDS)
-    bursts = _play(plan, [Ok()], [Queued(), error_reply(ErrorCode.SRV_017)], [Ok()])
+    bursts = _play(plan, [Ok()], [Queued(), error_reply(ErrorCode.PERMISSION_DENIED)], [Ok()])
     assert bursts[-1] == (Discard(),)
     assert isinstance(plan.outcome, PermissionDeniedError)
     assert not plan.must_close
@@ -106,17 +106,19 @@ def test_a_command_that_cannot_be_encoded_discards_the_others() -> None:
     assert plan.outcome is broken
 
 
-@pytest.mark.parametrize("code", [ErrorCode.SRV_036, ErrorCode.SRV_033, ErrorCode.ENG_015])
+@pytest.mark.parametrize(
+    "code", [ErrorCode.ACK_UNAVAILABLE, ErrorCode.MAINTENANCE_MODE, ErrorCode.NOT_AN_INTEGER]
+)
 def test_discard_follows_a_failed_exec_whether_it_took_the_queue_or_not(code: ErrorCode) -> None:
-    for answer in (Ok(), error_reply(ErrorCode.SRV_015)):
+    for answer in (Ok(), error_reply(ErrorCode.NO_TRANSACTION)):
         plan = TransactionPlan(COMMANDS)
-        fields = {"key": "k", "value": "v"} if code is ErrorCode.ENG_015 else {}
+        fields = {"key": "k", "value": "v"} if code is ErrorCode.NOT_AN_INTEGER else {}
         bursts = _play(plan, [Ok()], QUEUED, [error_reply(code, **fields)], [answer])
         assert bursts[-1] == (Discard(),)
         assert isinstance(plan.outcome, ServerError)
         assert plan.outcome.code == code.code
         assert not plan.must_close
-        assert isinstance(plan.outcome, UnconfirmedError) == (code is ErrorCode.SRV_036)
+        assert isinstance(plan.outcome, UnconfirmedError) == (code is ErrorCode.ACK_UNAVAILABLE)
 
 
 def test_a_refused_discard_leaves_a_connection_that_must_be_closed() -> None:
@@ -125,8 +127,8 @@ def test_a_refused_discard_leaves_a_connection_that_must_be_closed() -> None:
         plan,
         [Ok()],
         QUEUED,
-        [error_reply(ErrorCode.SRV_033)],
-        [error_reply(ErrorCode.SRV_033)],
+        [error_reply(ErrorCode.MAINTENANCE_MODE)],
+        [error_reply(ErrorCode.MAINTENANCE_MODE)],
     )
     assert plan.must_close
 
@@ -157,7 +159,7 @@ def test_not_executed_is_said_only_where_nothing_can_have_run(
 def test_of_unanswered_commands_all_but_the_first_may_have_run() -> None:
     cases: list[list[Outcome]] = [
         [LOST, LOST],
-        [error_reply(ErrorCode.SRV_034, seconds=30), LOST],
+        [error_reply(ErrorCode.TRANSACTION_EXPIRED, seconds=30), LOST],
     ]
     for answers in cases:
         plan = TransactionPlan(COMMANDS)
@@ -199,8 +201,8 @@ def test_an_abandoned_transaction_is_discarded_unless_exec_has_left(bursts_befor
 
 
 def test_an_expired_transaction_is_refused_whole_or_its_outcome_unknown() -> None:
-    expired = error_reply(ErrorCode.SRV_034, seconds=30)
-    gone = error_reply(ErrorCode.SRV_015)
+    expired = error_reply(ErrorCode.TRANSACTION_EXPIRED, seconds=30)
+    gone = error_reply(ErrorCode.NO_TRANSACTION)
     plan = TransactionPlan(COMMANDS)
     _play(plan, [Ok()], [Queued(), expired], [gone])
     assert isinstance(plan.outcome, TransactionExpiredError)

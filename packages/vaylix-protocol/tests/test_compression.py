@@ -32,7 +32,7 @@ def check_harmless(payload: bytes) -> None:
         outcome: object = len(decompress(payload, 500)) <= 500
     except RemoteProtocolError as error:
         outcome = error.error_code
-    assert outcome in (True, ErrorCode.TRN_011, ErrorCode.TRN_017)
+    assert outcome in (True, ErrorCode.COMPRESSION_FAILED, ErrorCode.DECOMPRESSED_FRAME_TOO_LARGE)
 
 
 def skippable(content: bytes, nibble: int = 0) -> bytes:
@@ -82,7 +82,7 @@ def test_frames_and_skippable_frames_decode_to_their_concatenation(
     assert decompress(payload) == content
     assert decompress(payload, len(content)) == content
     if content:
-        assert code_of(payload, len(content) - 1) is ErrorCode.TRN_017
+        assert code_of(payload, len(content) - 1) is ErrorCode.DECOMPRESSED_FRAME_TOO_LARGE
 
 
 @given(st.lists(pieces, min_size=1, max_size=3), st.data())
@@ -93,12 +93,12 @@ def test_a_stream_cut_inside_a_frame_is_refused(
     last = parts[-1][0]
     cut = data.draw(st.integers(1, len(last) - 1))
 
-    assert code_of(payload + last[:cut]) is ErrorCode.TRN_011
+    assert code_of(payload + last[:cut]) is ErrorCode.COMPRESSION_FAILED
 
 
 @given(pieces, st.binary(min_size=1, max_size=10))
 def test_junk_behind_a_frame_is_refused(part: tuple[bytes, bytes], junk: bytes) -> None:
-    assert code_of(part[0] + junk) is ErrorCode.TRN_011
+    assert code_of(part[0] + junk) is ErrorCode.COMPRESSION_FAILED
 
 
 @given(pieces, st.integers(0, 400), st.integers(1, 255))
@@ -122,7 +122,10 @@ def test_the_limit_counts_to_the_byte(bytes_max: int) -> None:
 
     for size in (True, False):
         assert decompress(compress(at_limit, size=size), bytes_max) == at_limit
-        assert code_of(compress(beyond, size=size), bytes_max) is ErrorCode.TRN_017
+        assert (
+            code_of(compress(beyond, size=size), bytes_max)
+            is ErrorCode.DECOMPRESSED_FRAME_TOO_LARGE
+        )
 
 
 def test_too_much_content_is_reported_as_one_more_than_the_limit() -> None:
@@ -134,23 +137,23 @@ def test_a_huge_declared_size_costs_no_memory() -> None:
     # One block of one byte, and a content size of an exbibyte.
     lie = raw_frame(b"x", bytes([0xC0 | 0x00, 0x00]) + (2**60).to_bytes(8, "little"))
 
-    assert code_of(lie) is ErrorCode.TRN_011
+    assert code_of(lie) is ErrorCode.COMPRESSION_FAILED
 
 
 def test_a_wrong_content_size_is_refused() -> None:
     good = raw_frame(b"abc", bytes([0x20, 3]))
 
     assert decompress(good) == b"abc"
-    assert code_of(raw_frame(b"abc", bytes([0x20, 2]))) is ErrorCode.TRN_011
-    assert code_of(raw_frame(b"abc", bytes([0x20, 4]))) is ErrorCode.TRN_011
-    assert code_of(raw_frame(b"abc", bytes([0x20, 0]))) is ErrorCode.TRN_011
+    assert code_of(raw_frame(b"abc", bytes([0x20, 2]))) is ErrorCode.COMPRESSION_FAILED
+    assert code_of(raw_frame(b"abc", bytes([0x20, 4]))) is ErrorCode.COMPRESSION_FAILED
+    assert code_of(raw_frame(b"abc", bytes([0x20, 0]))) is ErrorCode.COMPRESSION_FAILED
 
 
 def test_a_wrong_content_checksum_is_refused() -> None:
     payload = compress(b"abc" * 50, checksum=True)
 
     assert decompress(payload) == b"abc" * 50
-    assert code_of(payload[:-1] + bytes([payload[-1] ^ 1])) is ErrorCode.TRN_011
+    assert code_of(payload[:-1] + bytes([payload[-1] ^ 1])) is ErrorCode.COMPRESSION_FAILED
 
 
 @pytest.mark.parametrize("descriptor", [0x21, 0x22, 0x23, 0x28])
@@ -158,7 +161,7 @@ def test_dictionaries_and_the_reserved_bit_are_refused(descriptor: int) -> None:
     dictionary_id = bytes([1, 0, 0, 0])[: (0, 1, 2, 4)[descriptor & 3]]
 
     assert code_of(raw_frame(b"abc", bytes([descriptor]) + dictionary_id + b"\x03")) is (
-        ErrorCode.TRN_011
+        ErrorCode.COMPRESSION_FAILED
     )
 
 
@@ -175,25 +178,25 @@ def test_windows_are_limited_to_128_mebibytes_before_any_output() -> None:
     bomb = single_segment + (((128 * 1024) << 3) | 2).to_bytes(3, "little") + b"x"
 
     assert decompress(at_limit) == b"abc"
-    assert code_of(beyond) is ErrorCode.TRN_011
-    assert code_of(beyond_with_size) is ErrorCode.TRN_011
-    assert code_of(bomb, 10) is ErrorCode.TRN_011
+    assert code_of(beyond) is ErrorCode.COMPRESSION_FAILED
+    assert code_of(beyond_with_size) is ErrorCode.COMPRESSION_FAILED
+    assert code_of(bomb, 10) is ErrorCode.COMPRESSION_FAILED
 
 
 def test_content_beyond_the_limit_wins_over_damage_behind_it() -> None:
     payload = compress(bytes(LIMIT + 1)) + b"junk"
 
-    assert code_of(payload) is ErrorCode.TRN_017
+    assert code_of(payload) is ErrorCode.DECOMPRESSED_FRAME_TOO_LARGE
 
 
 @pytest.mark.parametrize("payload", [b"", b"\x28", MAGIC, MAGIC + b"\x20", bytes(20)])
 def test_empty_and_headless_input_is_refused(payload: bytes) -> None:
-    assert code_of(payload) is ErrorCode.TRN_011
+    assert code_of(payload) is ErrorCode.COMPRESSION_FAILED
 
 
 def test_skippable_frames_alone_decode_to_nothing() -> None:
     assert decompress(skippable(b"abc") + skippable(b"", 15)) == b""
-    assert code_of(skippable(b"abc")[:-1]) is ErrorCode.TRN_011
+    assert code_of(skippable(b"abc")[:-1]) is ErrorCode.COMPRESSION_FAILED
 
 
 def test_own_frames_state_their_size_and_have_no_checksum() -> None:
@@ -212,12 +215,15 @@ def test_the_number_of_frames_and_blocks_is_bounded() -> None:
     beyond = MAGIC + bytes([0x00, 0x38]) + empty_block * (PIECES_MAX - 1) + last_block
 
     assert decompress(at_limit) == b""
-    assert code_of(beyond) is ErrorCode.TRN_011
+    assert code_of(beyond) is ErrorCode.COMPRESSION_FAILED
     assert decompress(skippable(b"") * PIECES_MAX) == b""
-    assert code_of(skippable(b"") * (PIECES_MAX + 1)) is ErrorCode.TRN_011
+    assert code_of(skippable(b"") * (PIECES_MAX + 1)) is ErrorCode.COMPRESSION_FAILED
 
 
 def test_a_bomb_of_many_blocks_is_too_large_rather_than_broken() -> None:
     rle_block = (((128 * 1024) << 3) | 2).to_bytes(3, "little") + b"x"
 
-    assert code_of(MAGIC + bytes([0x00, 0x58]) + rle_block * PIECES_MAX) is ErrorCode.TRN_017
+    assert (
+        code_of(MAGIC + bytes([0x00, 0x58]) + rle_block * PIECES_MAX)
+        is ErrorCode.DECOMPRESSED_FRAME_TOO_LARGE
+    )

@@ -124,7 +124,9 @@ def test_a_server_can_turn_a_client_away() -> None:
     (hello,) = server.receive_data(waiting_client_hello())
     assert isinstance(hello, ClientHello)
 
-    answer, broken = client.receive_data(server.reject(error_reply(ErrorCode.SRV_003)))
+    answer, broken = client.receive_data(
+        server.reject(error_reply(ErrorCode.CONNECTION_SLOTS_CLOSED))
+    )
 
     assert isinstance(answer, ServerHello)
     assert (answer.status, answer.error_code) == (Status.ERROR, "SRV-003")
@@ -217,7 +219,7 @@ def test_local_commands_cannot_be_sent(command: LocalCommand, what: str) -> None
     ) as caught:
         ConnectedPair().client.send_request(ONE, command)
 
-    assert caught.value.error_code is ErrorCode.TRN_004
+    assert caught.value.error_code is ErrorCode.UNSUPPORTED_BY_TRANSPORT
 
 
 def test_a_reply_with_another_id_breaks_the_connection() -> None:
@@ -227,7 +229,7 @@ def test_a_reply_with_another_id_breaks_the_connection() -> None:
     (broken,) = pair.client.receive_data(pair.server.send_value(TWO, b"PONG"))
 
     assert isinstance(broken, ConnectionBroken)
-    assert broken.error.error_code is ErrorCode.CLI_006
+    assert broken.error.error_code is ErrorCode.RESPONSE_ID_MISMATCH
     assert broken.error.message == (
         "mismatched response id: expected 01010101-0101-0101-0101-010101010101, "
         "got 02020202-0202-0202-0202-020202020202"
@@ -297,11 +299,11 @@ def test_a_stored_value_queued_is_a_value_outside_of_transactions() -> None:
     [
         (Discard(), Ok()),
         (Exec(), ExecResults((NotFound(),))),
-        (Exec(), error_reply(ErrorCode.ENG_016, key="k")),
-        (Exec(), error_reply(ErrorCode.SRV_035, n=1, mode="all")),
-        (Exec(), error_reply(ErrorCode.SRV_015)),
-        (Get(b"k"), error_reply(ErrorCode.SRV_034, seconds=30)),
-        (Discard(), error_reply(ErrorCode.SRV_034, seconds=30)),
+        (Exec(), error_reply(ErrorCode.NUMERIC_OVERFLOW, key="k")),
+        (Exec(), error_reply(ErrorCode.ACK_TIMEOUT, n=1, mode="all")),
+        (Exec(), error_reply(ErrorCode.NO_TRANSACTION)),
+        (Get(b"k"), error_reply(ErrorCode.TRANSACTION_EXPIRED, seconds=30)),
+        (Discard(), error_reply(ErrorCode.TRANSACTION_EXPIRED, seconds=30)),
     ],
 )
 def test_what_closes_a_transaction(closing: tuple[Command, Reply]) -> None:
@@ -312,12 +314,12 @@ def test_what_closes_a_transaction(closing: tuple[Command, Reply]) -> None:
     "harmless",
     [
         (Auth("u", "p"), Ok()),
-        (Multi(), error_reply(ErrorCode.SRV_014)),
-        (Get(b"k"), error_reply(ErrorCode.SRV_017)),
-        (Exec(), error_reply(ErrorCode.SRV_037)),
-        (Exec(), error_reply(ErrorCode.SRV_036)),
-        (Exec(), error_reply(ErrorCode.SRV_012)),
-        (Discard(), error_reply(ErrorCode.SRV_033)),
+        (Multi(), error_reply(ErrorCode.TRANSACTION_ALREADY_ACTIVE)),
+        (Get(b"k"), error_reply(ErrorCode.PERMISSION_DENIED)),
+        (Exec(), error_reply(ErrorCode.NOT_LEADER)),
+        (Exec(), error_reply(ErrorCode.ACK_UNAVAILABLE)),
+        (Exec(), error_reply(ErrorCode.RATE_LIMITED)),
+        (Discard(), error_reply(ErrorCode.MAINTENANCE_MODE)),
     ],
 )
 def test_what_leaves_a_transaction_open(harmless: tuple[Command, Reply]) -> None:
@@ -325,7 +327,7 @@ def test_what_leaves_a_transaction_open(harmless: tuple[Command, Reply]) -> None
 
 
 def test_a_refused_multi_opens_nothing() -> None:
-    assert exchange((Multi(), error_reply(ErrorCode.SRV_007)), GET)[-1] == QUEUED_TEXT
+    assert exchange((Multi(), error_reply(ErrorCode.AUTH_REQUIRED)), GET)[-1] == QUEUED_TEXT
 
 
 def test_not_found_and_errors_fit_any_command() -> None:

@@ -45,6 +45,13 @@ def test_the_catalogue_has_every_code_once() -> None:
     assert all(error_code.name == error_code.code.replace("-", "_") for error_code in ErrorCode)
 
 
+def test_every_code_has_one_readable_alias() -> None:
+    aliased = [code for name, code in ErrorCode.__members__.items() if name != code.name]
+
+    assert aliased == list(ErrorCode)
+    assert ErrorCode.NOT_LEADER is ErrorCode.SRV_037
+
+
 def test_the_contract_has_every_code_and_no_other(error_code_rows: list[Row]) -> None:
     complete = [row["code"] for row in error_code_rows if row["table"] in ("catalogue", "client")]
 
@@ -86,20 +93,20 @@ def test_every_message_can_be_filled_in(error_code: ErrorCode) -> None:
 
 
 def test_engine_failures_say_so_and_others_do_not() -> None:
-    assert error_reply(ErrorCode.ENG_016, key="n") == ErrorReply(
+    assert error_reply(ErrorCode.NUMERIC_OVERFLOW, key="n") == ErrorReply(
         "ENG-016", "Numeric Overflow", "engine failure: numeric overflow for key 'n'"
     )
-    assert error_reply(ErrorCode.SRV_034, seconds=30) == ErrorReply(
+    assert error_reply(ErrorCode.TRANSACTION_EXPIRED, seconds=30) == ErrorReply(
         "SRV-034", "Transaction Expired", "transaction expired after 30 seconds"
     )
 
 
 def test_numbers_are_written_as_users_know_them() -> None:
-    assert ErrorCode.TRN_009.message(expected=5, actual=0x3495003C) == (
+    assert ErrorCode.FRAME_CHECKSUM_MISMATCH.message(expected=5, actual=0x3495003C) == (
         "frame checksum mismatch: expected 0x00000005, got 0x3495003C"
     )
-    assert ErrorCode.TRN_002.message(opcode=0) == "unknown opcode: 0x00"
-    assert ErrorCode.TRN_010.message(flags=0x8A) == "unsupported frame flags: 0x8a"
+    assert ErrorCode.UNKNOWN_OPCODE.message(opcode=0) == "unknown opcode: 0x00"
+    assert ErrorCode.UNSUPPORTED_FRAME_FLAGS.message(flags=0x8A) == "unsupported frame flags: 0x8a"
 
 
 def test_what_may_be_retried_and_what_is_unknown() -> None:
@@ -129,16 +136,16 @@ def test_what_may_be_retried_and_what_is_unknown() -> None:
 
 def test_the_base_of_all_exceptions_is_abstract() -> None:
     with pytest.raises(TypeError, match="abstract"):
-        ProtocolError(ErrorCode.TRN_001, "invalid frame")
+        ProtocolError(ErrorCode.INVALID_FRAME, "invalid frame")
 
 
 @pytest.mark.parametrize("kind", [LocalProtocolError, RemoteProtocolError, CommandError])
 def test_exceptions_carry_their_code_and_survive_copying(kind: type[ProtocolError]) -> None:
-    error = kind.of(ErrorCode.TRN_018, detail="expected client hello")
+    error = kind.of(ErrorCode.PROTOCOL_STATE_VIOLATION, detail="expected client hello")
 
     for same in (error, copy.copy(error), pickle.loads(pickle.dumps(error))):
         assert type(same) is kind
-        assert same.error_code is ErrorCode.TRN_018
+        assert same.error_code is ErrorCode.PROTOCOL_STATE_VIOLATION
         assert str(same) == "protocol state violation: expected client hello"
         assert same.described == (
             "[TRN-018] Protocol State Violation: protocol state violation: expected client hello"
@@ -149,5 +156,5 @@ def test_the_table_for_the_documentation_has_a_row_for_each_code() -> None:
     lines = errors_markdown().splitlines()
 
     assert len(lines) == 2 + len(ErrorCode)
-    assert lines[2] == "| CMD-001 | Empty Command | `empty command` | final |"
-    assert all(line.count(" | ") == 3 for line in lines)
+    assert lines[2] == "| CMD-001 | Empty Command | `empty command` | final | `EMPTY_COMMAND` |"
+    assert all(line.count(" | ") == 4 for line in lines)

@@ -277,7 +277,10 @@ BINARY = b"\x00\xff\x10"
         (ScanPage(0, ()), "cursor=0, keys=[(empty)]"),
         (ExecResults(()), ""),
         (Json(b"{}"), "{}"),
-        (error_reply(ErrorCode.SRV_017), "ERROR [SRV-017] Permission Denied: permission denied"),
+        (
+            error_reply(ErrorCode.PERMISSION_DENIED),
+            "ERROR [SRV-017] Permission Denied: permission denied",
+        ),
         (
             ExecResults((ScanPage(0, ()), Entries(((b"k", b"v"), (b"a", BINARY))), Value(b"x"))),
             "cursor=0, keys=[]\nk=v, a=0x00ff10\nx",

@@ -173,7 +173,7 @@ MANY_NILS = pack(">I", NILS_MAX) + bytes(NILS_MAX)
 def test_replies_of_another_number_of_items_than_asked_for_are_refused_unread(
     payload: bytes, sent: list[Command]
 ) -> None:
-    assert refused_reply(payload, *sent).error.error_code is ErrorCode.TRN_008
+    assert refused_reply(payload, *sent).error.error_code is ErrorCode.CORRUPTED_PAYLOAD
 
 
 @pytest.mark.parametrize(
@@ -189,7 +189,7 @@ def test_replies_of_another_number_of_items_than_asked_for_are_refused_unread(
 def test_replies_of_more_items_than_there_are_bytes_for_are_refused_unread(
     payload: bytes, command: Command
 ) -> None:
-    assert refused_reply(payload, command).error.error_code is ErrorCode.TRN_007
+    assert refused_reply(payload, command).error.error_code is ErrorCode.UNEXPECTED_END_OF_FRAME
 
 
 def test_the_largest_page_that_can_be_asked_for_is_read() -> None:

@@ -284,7 +284,7 @@ RESPONSES = [
     (
         request_id(0x07),
         Get(b"name"),
-        error_reply(ErrorCode.SRV_007),
+        error_reply(ErrorCode.AUTH_REQUIRED),
         (
             "00 00000058 f95a1d37 0198c0de000070008000000000000007 01 0007 5352562d303037"
             "0017 41757468656e7469636174696f6e205265717569726564"

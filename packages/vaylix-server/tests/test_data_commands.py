@@ -144,11 +144,11 @@ MOST, LEAST = b"9223372036854775807", b"-9223372036854775808"
 
 
 def not_a_number(value: bytes, shown: str) -> tuple[bytes, vtp.Command, vtp.Reply, State]:
-    refusal = refused(vtp.ErrorCode.ENG_015, key="k", value=shown)
+    refusal = refused(vtp.ErrorCode.NOT_AN_INTEGER, key="k", value=shown)
     return value, vtp.Incr(K), refusal, (value, 100, 1)
 
 
-OVERFLOW = refused(vtp.ErrorCode.ENG_016, key="k")
+OVERFLOW = refused(vtp.ErrorCode.NUMERIC_OVERFLOW, key="k")
 ON_NUMBERS: list[tuple[bytes, vtp.Command, vtp.Reply, State]] = [
     (b"+007", vtp.Incr(K), Integer(8), (b"8", -1, 2)),
     (b"-0", vtp.Decr(K), Integer(-1), (b"-1", -1, 2)),

@@ -53,13 +53,13 @@ class Model:
     def reply(self, command: vtp.Command) -> vtp.Reply:
         if isinstance(command, vtp.Multi):
             if self.queue is not None:
-                return vtp.error_reply(vtp.ErrorCode.SRV_014)
+                return vtp.error_reply(vtp.ErrorCode.TRANSACTION_ALREADY_ACTIVE)
             self.queue = []
             return vtp.Ok()
         if isinstance(command, vtp.Exec | vtp.Discard):
             queue, self.queue = self.queue, None
             if queue is None:
-                return vtp.error_reply(vtp.ErrorCode.SRV_015)
+                return vtp.error_reply(vtp.ErrorCode.NO_TRANSACTION)
             if isinstance(command, vtp.Discard):
                 return vtp.Ok()
             prepared = Exec(tuple(PREPARE[type(part)](part) for part in queue))

@@ -107,8 +107,8 @@ async def test_what_a_server_refuses_is_not_asked_again():
     async with ToyServer(user="ada", password="ada") as server:
         server.replies |= {
             vtp.Health: vtp.Entries(((b"role", b"leader"), (b"ready", b"true"))),
-            vtp.Metrics: error_reply(ErrorCode.SRV_017),
-            vtp.ShowReplication: error_reply(ErrorCode.SRV_017),
+            vtp.Metrics: error_reply(ErrorCode.PERMISSION_DENIED),
+            vtp.ShowReplication: error_reply(ErrorCode.PERMISSION_DENIED),
         }
         async with watching(f"127.0.0.1:{server.port}") as fleet:
             facts = await fleet.until(lambda cluster: cluster.answering)

@@ -161,7 +161,9 @@ async def test_a_backup_that_cannot_be_verified_is_not_called_good():
         replies = toys.nodes["node-2"].replies
         replies |= {
             vtp.BackupTo: vtp.Ok(),
-            vtp.BackupVerifyFrom: vtp.error_reply(vtp.ErrorCode.SRV_029, detail="damaged"),
+            vtp.BackupVerifyFrom: vtp.error_reply(
+                vtp.ErrorCode.BACKUP_VERIFICATION_FAILED, detail="damaged"
+            ),
         }
         await hands.press("down", "b")
         await hands.see("y  go on")

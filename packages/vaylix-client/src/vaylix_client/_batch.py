@@ -43,7 +43,7 @@ class Batch(BatchExecutor):
             raise RuntimeError("the block of this batch has ended")
         if len(self._calls) >= BATCH_CALLS_MAX:
             why = f"more than {BATCH_CALLS_MAX} calls in one batch"
-            raise InvalidCallError.of(ErrorCode.SRV_013, why)
+            raise InvalidCallError.of(ErrorCode.QUOTA_EXCEEDED, why)
         pending = Pending(call)
         self._calls.append(pending)
         return pending

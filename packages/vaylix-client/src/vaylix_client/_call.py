@@ -69,7 +69,9 @@ class Call(Generic[T_co]):
 
 def _refused(command: Command, purpose: str) -> InvalidCallError:
     what = f"{type(command).__name__.upper()}, which is what {purpose} is for"
-    return InvalidCallError.of(ErrorCode.TRN_004, ErrorCode.TRN_004.message(what=what))
+    return InvalidCallError.of(
+        ErrorCode.UNSUPPORTED_BY_TRANSPORT, ErrorCode.UNSUPPORTED_BY_TRANSPORT.message(what=what)
+    )
 
 
 class Missing(Enum):

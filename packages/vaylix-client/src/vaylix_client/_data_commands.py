@@ -58,7 +58,7 @@ def _bytes(text: str | bytes) -> bytes:
             return text.encode()
         except UnicodeEncodeError:
             # A lone surrogate, which has no encoding.
-            raise unsendable(LocalProtocolError.of(ErrorCode.TRN_012)) from None
+            raise unsendable(LocalProtocolError.of(ErrorCode.INVALID_UTF8)) from None
     if isinstance(text, bytes):
         return text
     raise TypeError(f"expected str or bytes, got {type(text).__name__}")
@@ -66,7 +66,7 @@ def _bytes(text: str | bytes) -> bytes:
 
 def _u64(field: str, number: int, maximum: int = 2**64 - 1) -> int:
     if not 0 <= number <= maximum:
-        code = ErrorCode.CMD_004
+        code = ErrorCode.INVALID_INTEGER_ARGUMENT
         raise InvalidCallError.of(code, code.message(field=field, value=number))
     return number
 

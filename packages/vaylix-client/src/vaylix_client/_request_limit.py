@@ -71,7 +71,7 @@ def request_limit(info: Reply | ClientError) -> int | None:
     if isinstance(info, Entries):
         limit = dict(info.pairs).get(b"runtime.max_request_payload_bytes", b"")
         return int(limit) if limit.isdigit() else None
-    is_refused = isinstance(info, ErrorReply) and info.code == ErrorCode.SRV_017.code
+    is_refused = isinstance(info, ErrorReply) and info.code == ErrorCode.PERMISSION_DENIED.code
     return _DEFAULT_BYTES if is_refused else None
 
 

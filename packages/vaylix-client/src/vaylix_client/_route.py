@@ -70,7 +70,7 @@ class Route:
 
     def no_leader(self) -> ConnectError:
         """Return the error for a cluster in which no node leads."""
-        code = ErrorCode.SRV_037
+        code = ErrorCode.NOT_LEADER
         names = ", ".join(node.address for node in self._nodes)
         return ConnectError.of(code, f"none of {names} leads the cluster", retryable=True)
 
@@ -87,7 +87,7 @@ def named_leader(message: str, nodes: Sequence[Settings]) -> int | None:
 def concerns_one_node(error: ClientError) -> bool:
     """Whether the next node is worth a try; a refused password would only be refused again."""
     is_lost = isinstance(error, ConnectError | NotSentError | OutcomeUnknownError)
-    return is_lost or error.code == ErrorCode.SRV_003.code
+    return is_lost or error.code == ErrorCode.CONNECTION_SLOTS_CLOSED.code
 
 
 def leads(health: Outcome) -> bool:

@@ -114,14 +114,14 @@ class Cause:
     def violation(cls, error: RemoteProtocolError) -> Cause:
         """Say that the server broke the protocol, or that a message was cut short."""
         code = error.error_code
-        if code is ErrorCode.CLI_006:
+        if code is ErrorCode.RESPONSE_ID_MISMATCH:
             return cls(code.code, code.title, error.message)
         return cls(code.code, code.title, in_transport(error.message))
 
     @classmethod
     def rejection(cls, hello: ServerHello) -> Cause:
         """Say what the server gave as its reason to turn this client away."""
-        code = ErrorCode.TRN_014
+        code = ErrorCode.NEGOTIATION_FAILED
         reason = code.message(detail="server rejected startup")
         if hello.error_code is None:
             return cls(code.code, code.title, in_transport(reason))
@@ -131,19 +131,19 @@ class Cause:
     @classmethod
     def end_of_stream(cls) -> Cause:
         """Say that the server closed the connection between two messages."""
-        code = ErrorCode.TRN_007
+        code = ErrorCode.UNEXPECTED_END_OF_FRAME
         return cls(code.code, code.title, in_transport(code.message()))
 
     @classmethod
     def io_error(cls, text: str) -> Cause:
         """Say that the socket failed, or that this side gave the connection up."""
-        code = ErrorCode.TRN_013
+        code = ErrorCode.TRANSPORT_IO_FAILED
         return cls(code.code, code.title, in_transport(code.message(err=text)))
 
     @classmethod
     def timeout(cls, seconds: float) -> Cause:
         """Say that the time of the call ran out."""
-        code = ErrorCode.TRN_013
+        code = ErrorCode.TRANSPORT_IO_FAILED
         message = in_transport(code.message(err=f"no reply within {seconds:g} s"))
         return cls(code.code, code.title, message, timed_out=True)
 

@@ -213,10 +213,10 @@ class ToyStore:
         text = self.values.get(key, b"0")
         if not _NUMBER.fullmatch(text):
             shown = text.decode(errors="replace")
-            return error_reply(ErrorCode.ENG_015, key=key.decode(), value=shown)
+            return error_reply(ErrorCode.NOT_AN_INTEGER, key=key.decode(), value=shown)
         total = int(text) + delta
         if not -(2**63) <= total < 2**63:
-            return error_reply(ErrorCode.ENG_016, key=key.decode())
+            return error_reply(ErrorCode.NUMERIC_OVERFLOW, key=key.decode())
         self._put(key, str(total).encode())
         return Integer(total)
 

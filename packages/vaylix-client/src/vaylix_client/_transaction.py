@@ -135,7 +135,7 @@ class TransactionPlan:
             return results
         # Something ran, but the server does not say what we asked for.
         self.must_close = True
-        code = ErrorCode.TRN_008
+        code = ErrorCode.CORRUPTED_PAYLOAD
         return OutcomeUnknownError.of(code, in_transport(f"{code.message()} (outcome unknown)"))
 
     def _was_abandoned(self) -> bool:
@@ -145,7 +145,9 @@ class TransactionPlan:
     def _discard(self, outcome: ClientError) -> Steps:
         self.outcome = outcome
         (answer,) = yield (Discard(),)
-        already_gone = isinstance(answer, ErrorReply) and answer.code == ErrorCode.SRV_015.code
+        already_gone = (
+            isinstance(answer, ErrorReply) and answer.code == ErrorCode.NO_TRANSACTION.code
+        )
         self.must_close = not (isinstance(answer, Ok) or already_gone)
 
 
@@ -162,8 +164,8 @@ def _refused(answer: Outcome | None) -> ClientError:
         return answer
     cause = answer if isinstance(answer, ClientError) else None
     error = NotSentError(
-        cause.code if cause else ErrorCode.TRN_013.code,
-        cause.name if cause else ErrorCode.TRN_013.title,
+        cause.code if cause else ErrorCode.TRANSPORT_IO_FAILED.code,
+        cause.name if cause else ErrorCode.TRANSPORT_IO_FAILED.title,
         f"transaction not executed: {cause.message if cause else 'given up by the caller'}",
         retryable=True,
     )
@@ -179,14 +181,14 @@ def _ran_alone(queued: Sequence[Outcome]) -> OutcomeUnknownError | None:
     expired = False
     for answer in queued:
         if isinstance(answer, ErrorReply):
-            expired = expired or answer.code == ErrorCode.SRV_034.code
+            expired = expired or answer.code == ErrorCode.TRANSACTION_EXPIRED.code
         elif isinstance(answer, OutcomeUnknownError):
             if expired:
                 return answer
             # It may be the one that was lost to the expiry; only those behind it can have run.
             expired = True
         elif not isinstance(answer, Queued | ClientError):
-            code = ErrorCode.SRV_034
+            code = ErrorCode.TRANSACTION_EXPIRED
             return OutcomeUnknownError.of(
                 code, "commands ran outside of the transaction (outcome unknown)"
             )

@@ -218,42 +218,42 @@ class UnconfirmedError(ServerError, OutcomeUnknownError):
 
 _CLASSES: Final[Mapping[ErrorCode, type[ServerError]]] = MappingProxyType(
     {
-        ErrorCode.SRV_004: StorageError,
-        ErrorCode.SRV_005: UnconfirmedError,
-        ErrorCode.SRV_007: AuthenticationError,
-        ErrorCode.SRV_008: AuthenticationError,
-        ErrorCode.SRV_012: RateLimitedError,
-        ErrorCode.SRV_013: QuotaExceededError,
-        ErrorCode.SRV_014: TransactionStateError,
-        ErrorCode.SRV_015: TransactionStateError,
-        ErrorCode.SRV_016: UnsupportedCommandError,
-        ErrorCode.SRV_017: PermissionDeniedError,
-        ErrorCode.SRV_018: InvalidPermissionError,
-        ErrorCode.SRV_019: AlreadyExistsError,
-        ErrorCode.SRV_020: NotFoundError,
-        ErrorCode.SRV_021: AlreadyExistsError,
-        ErrorCode.SRV_022: NotFoundError,
-        ErrorCode.SRV_023: ProtectedRoleError,
-        ErrorCode.SRV_024: LastAdminError,
-        ErrorCode.SRV_025: StorageError,
-        ErrorCode.SRV_026: StorageError,
-        ErrorCode.SRV_027: BackupError,
-        ErrorCode.SRV_029: BackupError,
-        ErrorCode.SRV_031: AuthenticationLockedError,
-        ErrorCode.SRV_032: PasswordPolicyError,
-        ErrorCode.SRV_033: MaintenanceModeError,
-        ErrorCode.SRV_034: TransactionExpiredError,
-        ErrorCode.SRV_035: UnconfirmedError,
-        ErrorCode.SRV_036: UnconfirmedError,
-        ErrorCode.SRV_037: NotLeaderError,
-        ErrorCode.SRV_038: PromotionDeniedError,
-        ErrorCode.ENG_002: UnconfirmedError,
-        ErrorCode.ENG_004: BackupError,
-        ErrorCode.ENG_009: BackupError,
-        ErrorCode.ENG_011: StorageError,
-        ErrorCode.ENG_015: InvalidIntegerError,
-        ErrorCode.ENG_016: NumericOverflowError,
-        ErrorCode.ENG_017: UnsupportedCommandError,
+        ErrorCode.SERVER_IO_FAILED: StorageError,
+        ErrorCode.ENGINE_UNAVAILABLE: UnconfirmedError,
+        ErrorCode.AUTH_REQUIRED: AuthenticationError,
+        ErrorCode.AUTH_FAILED: AuthenticationError,
+        ErrorCode.RATE_LIMITED: RateLimitedError,
+        ErrorCode.QUOTA_EXCEEDED: QuotaExceededError,
+        ErrorCode.TRANSACTION_ALREADY_ACTIVE: TransactionStateError,
+        ErrorCode.NO_TRANSACTION: TransactionStateError,
+        ErrorCode.UNSUPPORTED_COMMAND: UnsupportedCommandError,
+        ErrorCode.PERMISSION_DENIED: PermissionDeniedError,
+        ErrorCode.UNKNOWN_PERMISSION: InvalidPermissionError,
+        ErrorCode.USER_EXISTS: AlreadyExistsError,
+        ErrorCode.USER_NOT_FOUND: NotFoundError,
+        ErrorCode.ROLE_EXISTS: AlreadyExistsError,
+        ErrorCode.ROLE_NOT_FOUND: NotFoundError,
+        ErrorCode.PROTECTED_ROLE: ProtectedRoleError,
+        ErrorCode.LAST_ADMIN: LastAdminError,
+        ErrorCode.AUTH_STORE_ENCODING_FAILED: StorageError,
+        ErrorCode.AUTH_STORE_DECODING_FAILED: StorageError,
+        ErrorCode.BACKUP_PATH_REJECTED: BackupError,
+        ErrorCode.BACKUP_VERIFICATION_FAILED: BackupError,
+        ErrorCode.LOCKED_OUT: AuthenticationLockedError,
+        ErrorCode.PASSWORD_POLICY_VIOLATED: PasswordPolicyError,
+        ErrorCode.MAINTENANCE_MODE: MaintenanceModeError,
+        ErrorCode.TRANSACTION_EXPIRED: TransactionExpiredError,
+        ErrorCode.ACK_TIMEOUT: UnconfirmedError,
+        ErrorCode.ACK_UNAVAILABLE: UnconfirmedError,
+        ErrorCode.NOT_LEADER: NotLeaderError,
+        ErrorCode.PROMOTION_DENIED: PromotionDeniedError,
+        ErrorCode.STORAGE_IO_FAILED: UnconfirmedError,
+        ErrorCode.SNAPSHOT_DECODING_FAILED: BackupError,
+        ErrorCode.UNSUPPORTED_STORAGE_FORMAT: BackupError,
+        ErrorCode.INVALID_STORAGE_OPERATION: StorageError,
+        ErrorCode.NOT_AN_INTEGER: InvalidIntegerError,
+        ErrorCode.NUMERIC_OVERFLOW: NumericOverflowError,
+        ErrorCode.UNSUPPORTED_IN_TRANSACTION: UnsupportedCommandError,
     }
 )
 
@@ -281,7 +281,10 @@ def in_transport(message: str) -> str:
 
 def configuration_error(why: str) -> ConfigurationError:
     """CLI-008 with `why` as the tail of its message."""
-    return ConfigurationError.of(ErrorCode.CLI_008, ErrorCode.CLI_008.message(detail=why))
+    return ConfigurationError.of(
+        ErrorCode.INVALID_CLIENT_CONFIGURATION,
+        ErrorCode.INVALID_CLIENT_CONFIGURATION.message(detail=why),
+    )
 
 
 def url_error(why: str) -> ConfigurationError:
@@ -289,35 +292,41 @@ def url_error(why: str) -> ConfigurationError:
 
     The catalogue's name for the code speaks of files.
     """
-    return ConfigurationError(ErrorCode.CLI_003.code, "Invalid Address", why)
+    return ConfigurationError(ErrorCode.CLIENT_IO_FAILED.code, "Invalid Address", why)
 
 
 def unusable_file(what: str, remedy: str | None = None) -> ConfigurationError:
     """CLI-003 for a file that the caller named: what is wrong with it, and what would help."""
     why = what if remedy is None else f"{what}; {remedy}"
-    return ConfigurationError.of(ErrorCode.CLI_003, ErrorCode.CLI_003.message(err=why))
+    return ConfigurationError.of(
+        ErrorCode.CLIENT_IO_FAILED, ErrorCode.CLIENT_IO_FAILED.message(err=why)
+    )
 
 
 def connect_error(address: str, why: str, remedy: str) -> ConnectError:
     """CLI-003: the system gave no connection to `address`."""
     message = f"cannot connect to {address}: {why}; {remedy}"
-    return ConnectError(ErrorCode.CLI_003.code, "Connection Failure", message, retryable=True)
+    return ConnectError(
+        ErrorCode.CLIENT_IO_FAILED.code, "Connection Failure", message, retryable=True
+    )
 
 
 def transport_error(why: str, *, retryable: bool = True) -> ConnectError:
     """TRN-013: the connection failed before it could be used, for the reason `why`."""
-    code = ErrorCode.TRN_013
+    code = ErrorCode.TRANSPORT_IO_FAILED
     return ConnectError.of(code, in_transport(code.message(err=why)), retryable=retryable)
 
 
 def option_conflict(command: str, why: Conflict) -> InvalidCallError:
     """CMD-006: options of one call that exclude each other."""
-    return InvalidCallError.of(ErrorCode.CMD_006, why.message(command))
+    return InvalidCallError.of(ErrorCode.CONFLICTING_OPTIONS, why.message(command))
 
 
 def unsendable(cause: Exception) -> InvalidCallError:
     """Return the error for a command that could not be encoded because of `cause`."""
-    code = cause.error_code if isinstance(cause, LocalProtocolError) else ErrorCode.TRN_008
+    code = (
+        cause.error_code if isinstance(cause, LocalProtocolError) else ErrorCode.CORRUPTED_PAYLOAD
+    )
     error = InvalidCallError.of(code, in_transport(f"{cause} (not sent)"))
     error.__cause__ = cause
     return error

@@ -287,26 +287,26 @@ class _ToySession(asyncio.Protocol):
             return fixed
         if isinstance(command, Auth):
             if (command.username, command.password) != self._server.credentials:
-                return error_reply(ErrorCode.SRV_008)
+                return error_reply(ErrorCode.AUTH_FAILED)
             self._is_authenticated = True
             return Ok()
         if not self._is_authenticated and not isinstance(command, Ping):
-            return error_reply(ErrorCode.SRV_007)
+            return error_reply(ErrorCode.AUTH_REQUIRED)
         return self._answer_in_transaction(command)
 
     def _answer_in_transaction(self, command: Command) -> Reply:
         if isinstance(command, Multi):
             if self._queue is not None:
-                return error_reply(ErrorCode.SRV_014)
+                return error_reply(ErrorCode.TRANSACTION_ALREADY_ACTIVE)
             self._queue = []
             return Ok()
         if isinstance(command, Exec | Discard):
             queue, self._queue = self._queue, None
             if queue is None:
-                return error_reply(ErrorCode.SRV_015)
+                return error_reply(ErrorCode.NO_TRANSACTION)
             return self._execute(queue) if isinstance(command, Exec) else Ok()
         if not isinstance(command, DATA_COMMANDS):
-            return error_reply(ErrorCode.SRV_016)
+            return error_reply(ErrorCode.UNSUPPORTED_COMMAND)
         if self._queue is not None:
             self._queue.append(command)
             return Value(b"QUEUED")

@@ -123,11 +123,13 @@ def _decompress_strictly(
             chunks.append(chunk)
             left_bytes -= len(chunk)
     except zstandard.ZstdError:
-        raise RemoteProtocolError.of(ErrorCode.TRN_011) from None
+        raise RemoteProtocolError.of(ErrorCode.COMPRESSION_FAILED) from None
     if left_bytes == 0:
-        raise RemoteProtocolError.of(ErrorCode.TRN_017, length=bytes_max + 1, maximum=bytes_max)
+        raise RemoteProtocolError.of(
+            ErrorCode.DECOMPRESSED_FRAME_TOO_LARGE, length=bytes_max + 1, maximum=bytes_max
+        )
     if well_formed_bytes != len(payload) or not payload:
-        raise RemoteProtocolError.of(ErrorCode.TRN_011)
+        raise RemoteProtocolError.of(ErrorCode.COMPRESSION_FAILED)
     return b"".join(chunks)
 
 

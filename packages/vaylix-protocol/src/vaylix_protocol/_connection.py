@@ -292,10 +292,12 @@ class Connection:
         events.append(hello)
         if hello.status is not Status.OK:
             self._rejected = True
-            raise RemoteProtocolError.of(ErrorCode.TRN_014, detail="server rejected startup")
+            raise RemoteProtocolError.of(
+                ErrorCode.NEGOTIATION_FAILED, detail="server rejected startup"
+            )
         if hello.protocol_version != PROTOCOL_VERSION:
             raise RemoteProtocolError.of(
-                ErrorCode.TRN_014, detail="unsupported server protocol version"
+                ErrorCode.NEGOTIATION_FAILED, detail="unsupported server protocol version"
             )
         # A server that claims more than we offered does not get it.
         compression = min(hello.compression, self._settings.compression)
@@ -315,7 +317,7 @@ class Connection:
             self._break(reader.failure, events)
         elif self._eof and not reader.has_more:
             if reader.buffered_bytes or self._incoming is _Incoming.HELLO:
-                self._break(RemoteProtocolError.of(ErrorCode.TRN_007), events)
+                self._break(RemoteProtocolError.of(ErrorCode.UNEXPECTED_END_OF_FRAME), events)
             else:
                 self._stop()
                 events.append(ConnectionClosed())
@@ -356,17 +358,17 @@ class Connection:
         assert self._role is Role.CLIENT
         if isinstance(command, Exit | Help):
             what = type(command).__name__.lower()
-            raise LocalProtocolError.of(ErrorCode.TRN_004, what=what)
+            raise LocalProtocolError.of(ErrorCode.UNSUPPORTED_BY_TRANSPORT, what=what)
         self._check_output()
         self._outstanding.check_room()
         body = encode_request(request_id, command, metadata)
         if body[_OPCODE_AT] >= EXTENSION_OPCODE_MIN and body[_OPCODE_AT] not in self.extensions:
             what = f"{command.opcode.name.lower()} (the server does not say that it knows it)"
-            raise LocalProtocolError.of(ErrorCode.TRN_004, what=what)
+            raise LocalProtocolError.of(ErrorCode.UNSUPPORTED_BY_TRANSPORT, what=what)
         payload_bytes = len(body) - _REQUEST_START_BYTES
         if payload_bytes > self.request_bytes_max:
             raise LocalProtocolError.of(
-                ErrorCode.TRN_006, length=payload_bytes, maximum=self.request_bytes_max
+                ErrorCode.FRAME_TOO_LARGE, length=payload_bytes, maximum=self.request_bytes_max
             )
         frame = self._writer.frame(body)
         self._outstanding.add(request_id, command)
@@ -382,7 +384,7 @@ class Connection:
         """
         if hello.protocol_version != PROTOCOL_VERSION:
             detail = "unsupported protocol version"
-            return self.reject(error_reply(ErrorCode.TRN_014, detail=detail))
+            return self.reject(error_reply(ErrorCode.NEGOTIATION_FAILED, detail=detail))
         negotiation = self._negotiation
         assert self._role is Role.SERVER
         assert negotiation is not None, "accept what receive_data has reported"
@@ -516,4 +518,4 @@ class Connection:
         """Raise LocalProtocolError unless both hellos are through."""
         opened = self._negotiation is not None and self._said_hello
         if not opened:
-            raise LocalProtocolError.of(ErrorCode.TRN_018, detail="hello first")
+            raise LocalProtocolError.of(ErrorCode.PROTOCOL_STATE_VIOLATION, detail="hello first")

@@ -88,7 +88,7 @@ def _read_expiration(reader: Reader) -> object:
     if unit == 0:
         return None
     if unit > TimeUnit.MILLISECONDS:
-        raise RemoteProtocolError.of(ErrorCode.TRN_008)
+        raise RemoteProtocolError.of(ErrorCode.CORRUPTED_PAYLOAD)
     return c.Expiration(TimeUnit(unit), reader.u64())
 
 
@@ -105,7 +105,7 @@ def _write_expiration(value: object) -> bytes:
 def _read_condition(reader: Reader) -> SetCondition:
     value = reader.u8()
     if value > SetCondition.XX:
-        raise RemoteProtocolError.of(ErrorCode.TRN_008)
+        raise RemoteProtocolError.of(ErrorCode.CORRUPTED_PAYLOAD)
     return SetCondition(value)
 
 
@@ -121,7 +121,7 @@ def _read_version(reader: Reader) -> object:
 def _read_cursor(reader: Reader) -> int:
     # The flags of pattern and count follow in any case; all three are asked for up front.
     if reader.left_bytes < 10:
-        raise RemoteProtocolError.of(ErrorCode.TRN_007)
+        raise RemoteProtocolError.of(ErrorCode.UNEXPECTED_END_OF_FRAME)
     return reader.u64()
 
 

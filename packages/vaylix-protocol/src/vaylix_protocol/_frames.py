@@ -158,7 +158,7 @@ class FrameReader:
             body = data[start:stop]
             if crc32(body) != checksum:
                 raise RemoteProtocolError.of(
-                    ErrorCode.TRN_009, expected=checksum, actual=crc32(body)
+                    ErrorCode.FRAME_CHECKSUM_MISMATCH, expected=checksum, actual=crc32(body)
                 )
             if mark == _ZSTD_MARK:
                 body = self._decompressor.decompress(body, limit)
@@ -172,15 +172,17 @@ def _check_header(mark: bytes, length: int, limit: int) -> None:
     """Raise for the first check that the header fails; return if there is none."""
     version, flags = mark[4], mark[5]
     if mark[:4] != _MAGIC:
-        raise RemoteProtocolError.of(ErrorCode.TRN_001)
+        raise RemoteProtocolError.of(ErrorCode.INVALID_FRAME)
     if version != _VERSION:
-        raise RemoteProtocolError.of(ErrorCode.TRN_005, expected=_VERSION, actual=version)
+        raise RemoteProtocolError.of(ErrorCode.VERSION_MISMATCH, expected=_VERSION, actual=version)
     if length > FRAME_BYTES_MAX:
-        raise RemoteProtocolError.of(ErrorCode.TRN_006, length=length, maximum=FRAME_BYTES_MAX)
+        raise RemoteProtocolError.of(
+            ErrorCode.FRAME_TOO_LARGE, length=length, maximum=FRAME_BYTES_MAX
+        )
     if flags & ~_ZSTD_FLAG:
-        raise RemoteProtocolError.of(ErrorCode.TRN_010, flags=flags)
+        raise RemoteProtocolError.of(ErrorCode.UNSUPPORTED_FRAME_FLAGS, flags=flags)
     if length > limit:
-        raise RemoteProtocolError.of(ErrorCode.TRN_006, length=length, maximum=limit)
+        raise RemoteProtocolError.of(ErrorCode.FRAME_TOO_LARGE, length=length, maximum=limit)
 
 
 class FrameWriter:
@@ -218,5 +220,5 @@ class FrameWriter:
     def _check_length(self, length: int) -> None:
         if length > self.frame_bytes_max:
             raise LocalProtocolError.of(
-                ErrorCode.TRN_006, length=length, maximum=self.frame_bytes_max
+                ErrorCode.FRAME_TOO_LARGE, length=length, maximum=self.frame_bytes_max
             )

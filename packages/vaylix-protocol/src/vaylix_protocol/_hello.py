@@ -128,14 +128,16 @@ def decode_client_hello(body: bytes) -> ClientHello:
     """Read the body of a client hello. The version is not judged here."""
     reader = Reader(body)
     if len(body) < 2:
-        raise RemoteProtocolError.of(ErrorCode.TRN_007)
+        raise RemoteProtocolError.of(ErrorCode.UNEXPECTED_END_OF_FRAME)
     if reader.u8() != _CLIENT_KIND:
-        raise RemoteProtocolError.of(ErrorCode.TRN_018, detail="expected client hello")
+        raise RemoteProtocolError.of(
+            ErrorCode.PROTOCOL_STATE_VIOLATION, detail="expected client hello"
+        )
     protocol_version = reader.u8()
     client_name = reader.text16()
     client_version = reader.text16()
     if reader.left_bytes < _CLIENT_TAIL_BYTES:
-        raise RemoteProtocolError.of(ErrorCode.TRN_007)
+        raise RemoteProtocolError.of(ErrorCode.UNEXPECTED_END_OF_FRAME)
     hello = ClientHello(
         protocol_version,
         client_name,
@@ -171,9 +173,11 @@ def decode_server_hello(body: bytes) -> ServerHello:
     """Read the body of a server hello. Status and version are not judged here."""
     reader = Reader(body)
     if len(body) < _SERVER_HELLO_BYTES_MIN:
-        raise RemoteProtocolError.of(ErrorCode.TRN_007)
+        raise RemoteProtocolError.of(ErrorCode.UNEXPECTED_END_OF_FRAME)
     if reader.u8() != _SERVER_KIND:
-        raise RemoteProtocolError.of(ErrorCode.TRN_018, detail="expected server hello")
+        raise RemoteProtocolError.of(
+            ErrorCode.PROTOCOL_STATE_VIOLATION, detail="expected server hello"
+        )
     hello = ServerHello(
         reader.u8(),
         Capabilities(reader.u64() & Capabilities.ALL),
@@ -192,14 +196,16 @@ def decode_server_hello(body: bytes) -> ServerHello:
 def _compression(reader: Reader) -> Compression:
     value = reader.u8()
     if value > Compression.ZSTD:
-        raise RemoteProtocolError.of(ErrorCode.TRN_015, detail="unknown compression mode")
+        raise RemoteProtocolError.of(
+            ErrorCode.CAPABILITY_MISMATCH, detail="unknown compression mode"
+        )
     return Compression(value)
 
 
 def _status(reader: Reader) -> Status:
     value = reader.u8()
     if value > Status.NOT_FOUND:
-        raise RemoteProtocolError.of(ErrorCode.TRN_003, status=value)
+        raise RemoteProtocolError.of(ErrorCode.UNKNOWN_STATUS, status=value)
     return Status(value)
 
 

@@ -42,22 +42,22 @@ from vaylix_protocol.errors import ErrorCode, LocalProtocolError, RemoteProtocol
 __all__ = ["Outstanding"]
 
 _TRANSACTION_IS_GONE: Final = frozenset(
-    error_code.code for error_code in (ErrorCode.SRV_015, ErrorCode.SRV_034)
+    error_code.code for error_code in (ErrorCode.NO_TRANSACTION, ErrorCode.TRANSACTION_EXPIRED)
 )
 # EXEC was refused before it took the queue.
 _EXEC_REFUSED: Final = frozenset(
     error_code.code
     for error_code in (
-        ErrorCode.SRV_007,
-        ErrorCode.SRV_012,
-        ErrorCode.SRV_013,
-        ErrorCode.SRV_033,
-        ErrorCode.SRV_036,
-        ErrorCode.SRV_037,
-        ErrorCode.TRN_007,
-        ErrorCode.TRN_008,
-        ErrorCode.TRN_016,
-        ErrorCode.TRN_018,
+        ErrorCode.AUTH_REQUIRED,
+        ErrorCode.RATE_LIMITED,
+        ErrorCode.QUOTA_EXCEEDED,
+        ErrorCode.MAINTENANCE_MODE,
+        ErrorCode.ACK_UNAVAILABLE,
+        ErrorCode.NOT_LEADER,
+        ErrorCode.UNEXPECTED_END_OF_FRAME,
+        ErrorCode.CORRUPTED_PAYLOAD,
+        ErrorCode.DEADLINE_EXCEEDED,
+        ErrorCode.PROTOCOL_STATE_VIOLATION,
     )
 )
 
@@ -82,7 +82,7 @@ class Outstanding:
         """Raise LocalProtocolError if no further request may be added."""
         if len(self._queue) >= self._count_max:
             raise LocalProtocolError.of(
-                ErrorCode.TRN_018, detail="too many requests wait for a response"
+                ErrorCode.PROTOCOL_STATE_VIOLATION, detail="too many requests wait for a response"
             )
 
     def add(self, request_id: bytes, command: Command) -> None:
@@ -105,11 +105,13 @@ class Outstanding:
     def _match_any(self, body: bytes) -> Response:
         request_id, status, reader = split_response(body)
         if not self._queue:
-            raise RemoteProtocolError.of(ErrorCode.TRN_018, detail="response without a request")
+            raise RemoteProtocolError.of(
+                ErrorCode.PROTOCOL_STATE_VIOLATION, detail="response without a request"
+            )
         expected_id, command = self._queue[0]
         if request_id != expected_id:
             raise RemoteProtocolError.of(
-                ErrorCode.CLI_006,
+                ErrorCode.RESPONSE_ID_MISMATCH,
                 expected=UUID(bytes=expected_id),
                 actual=UUID(bytes=request_id),
             )

@@ -45,7 +45,7 @@ def _decode(data: bytes) -> str:
     try:
         return data.decode()
     except UnicodeDecodeError:
-        raise RemoteProtocolError.of(ErrorCode.TRN_012) from None
+        raise RemoteProtocolError.of(ErrorCode.INVALID_UTF8) from None
 
 
 class Reader:
@@ -76,7 +76,7 @@ class Reader:
         start = self._position
         stop = start + length
         if stop > len(self._body):
-            raise RemoteProtocolError.of(ErrorCode.TRN_007)
+            raise RemoteProtocolError.of(ErrorCode.UNEXPECTED_END_OF_FRAME)
         self._position = stop
         return self._body[start:stop]
 
@@ -87,7 +87,7 @@ class Reader:
     def end(self) -> None:
         """Check that nothing is left."""
         if self._position != len(self._body):
-            raise RemoteProtocolError.of(ErrorCode.TRN_008)
+            raise RemoteProtocolError.of(ErrorCode.CORRUPTED_PAYLOAD)
 
     def u8(self) -> int:
         """Take a number of 8 bits."""
@@ -113,7 +113,7 @@ class Reader:
         """Take a boolean; also tells whether an optional field is present."""
         value = self.u8()
         if value > 1:
-            raise RemoteProtocolError.of(ErrorCode.TRN_008)
+            raise RemoteProtocolError.of(ErrorCode.CORRUPTED_PAYLOAD)
         return value == 1
 
     def key16(self) -> bytes:
@@ -164,7 +164,7 @@ def _pack(layout: struct.Struct, value: int) -> bytes:
         # Callers without a type checker hand over a float or a str as well.
         if not isinstance(value, int):
             raise TypeError(f"expected int, got {type(value).__name__}") from None
-        raise LocalProtocolError.of(ErrorCode.TRN_008) from None
+        raise LocalProtocolError.of(ErrorCode.CORRUPTED_PAYLOAD) from None
 
 
 def write_bool(value: bool) -> bytes:  # noqa: FBT001 - the flag is the datum
@@ -206,7 +206,7 @@ def encode_text(text: str) -> bytes:
     try:
         return text.encode()
     except UnicodeEncodeError:
-        raise LocalProtocolError.of(ErrorCode.TRN_012) from None
+        raise LocalProtocolError.of(ErrorCode.INVALID_UTF8) from None
 
 
 def _check_own_utf8(key: bytes) -> None:
@@ -215,4 +215,4 @@ def _check_own_utf8(key: bytes) -> None:
     try:
         key.decode()
     except UnicodeDecodeError:
-        raise LocalProtocolError.of(ErrorCode.TRN_012) from None
+        raise LocalProtocolError.of(ErrorCode.INVALID_UTF8) from None

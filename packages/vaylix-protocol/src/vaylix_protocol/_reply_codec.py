@@ -85,10 +85,10 @@ _NOT_FOUND: Final = NotFound()
 def split_response(body: bytes) -> tuple[bytes, Status, Reader]:
     """Return request id, status and a reader at the payload; raise TRN-007 or TRN-003."""
     if len(body) < _PREFIX_BYTES:
-        raise RemoteProtocolError.of(ErrorCode.TRN_007)
+        raise RemoteProtocolError.of(ErrorCode.UNEXPECTED_END_OF_FRAME)
     status = body[REQUEST_ID_BYTES]
     if status >= len(_STATUSES):
-        raise RemoteProtocolError.of(ErrorCode.TRN_003, status=status)
+        raise RemoteProtocolError.of(ErrorCode.UNKNOWN_STATUS, status=status)
     return body[:REQUEST_ID_BYTES], _STATUSES[status], Reader(body, _PREFIX_BYTES)
 
 
@@ -114,7 +114,7 @@ def _read_count(reader: Reader, item_bytes_min: int) -> int:
     """Take the number of items of a list that there are bytes for."""
     count = reader.u32()
     if count * item_bytes_min > reader.left_bytes:
-        raise RemoteProtocolError.of(ErrorCode.TRN_007)
+        raise RemoteProtocolError.of(ErrorCode.UNEXPECTED_END_OF_FRAME)
     return count
 
 
@@ -126,17 +126,17 @@ def _read_entries(reader: Reader, _: Expected) -> Entries:
 def _read_strings(reader: Reader, expected: Expected) -> Strings:
     count = _read_count(reader, _STRING_BYTES_MIN)
     if expected is not None and count != expected[0]:
-        raise RemoteProtocolError.of(ErrorCode.TRN_008)
+        raise RemoteProtocolError.of(ErrorCode.CORRUPTED_PAYLOAD)
     return Strings(tuple([reader.value() if reader.flag() else None for _ in range(count)]))
 
 
 def _read_scan_page(reader: Reader, _: Expected) -> ScanPage:
     if reader.left_bytes < 12:
-        raise RemoteProtocolError.of(ErrorCode.TRN_007)
+        raise RemoteProtocolError.of(ErrorCode.UNEXPECTED_END_OF_FRAME)
     cursor = reader.u64()
     count = _read_count(reader, _KEY_BYTES_MIN)
     if count > U16_MAX:
-        raise RemoteProtocolError.of(ErrorCode.TRN_008)
+        raise RemoteProtocolError.of(ErrorCode.CORRUPTED_PAYLOAD)
     return ScanPage(cursor, tuple([reader.key16() for _ in range(count)]))
 
 
@@ -145,21 +145,21 @@ def _read_exec_results(reader: Reader, expected: Expected) -> ExecResults:
     if expected is None:
         return ExecResults(tuple([_read_exec_result(reader, None) for _ in range(count)]))
     if count != len(expected):
-        raise RemoteProtocolError.of(ErrorCode.TRN_008)
+        raise RemoteProtocolError.of(ErrorCode.CORRUPTED_PAYLOAD)
     return ExecResults(tuple([_read_exec_result(reader, (keys,)) for keys in expected]))
 
 
 def _read_exec_result(reader: Reader, expected: Expected) -> Reply:
     tag = reader.u8()
     if tag >= len(_EXEC_READERS):
-        raise RemoteProtocolError.of(ErrorCode.TRN_008)
+        raise RemoteProtocolError.of(ErrorCode.CORRUPTED_PAYLOAD)
     return _EXEC_READERS[tag](reader, expected)
 
 
 def _read_lone_bool(reader: Reader, _: Expected) -> Bool:
     # A missing byte is TRN-008 here and not TRN-007: an empty payload is that of OK.
     if reader.left_bytes == 0:
-        raise RemoteProtocolError.of(ErrorCode.TRN_008)
+        raise RemoteProtocolError.of(ErrorCode.CORRUPTED_PAYLOAD)
     return Bool(reader.flag())
 
 
@@ -208,7 +208,7 @@ def _write_error(reply: ErrorReply) -> bytes:
         return write_text16(reply.code) + write_text16(reply.name) + write_text32(reply.message)
     except LocalProtocolError:
         return (
-            write_text16(ErrorCode.TRN_011.code)
+            write_text16(ErrorCode.COMPRESSION_FAILED.code)
             + write_text16("Remote Error Encoding Failure")
             + write_text32("failed to encode structured error payload")
         )
@@ -250,5 +250,5 @@ def _write_nullable(value: bytes | None) -> bytes:
 def _write_exec_result(reply: Reply) -> bytes:
     tag = _EXEC_TAGS.get(reply.kind)
     if tag is None:
-        raise LocalProtocolError.of(ErrorCode.TRN_008)
+        raise LocalProtocolError.of(ErrorCode.CORRUPTED_PAYLOAD)
     return bytes((tag,)) + _write_payload(reply)

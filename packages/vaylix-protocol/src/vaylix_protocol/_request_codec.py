@@ -126,13 +126,13 @@ def decode_requests(  # noqa: C901, PLR0912 - one flat loop, as calls for each c
 def decode_request(body: bytes) -> Request:
     """Decode one request of any kind; raise RemoteProtocolError for a broken prefix."""
     if len(body) < _PREFIX_BYTES:
-        raise RemoteProtocolError.of(ErrorCode.TRN_007)
+        raise RemoteProtocolError.of(ErrorCode.UNEXPECTED_END_OF_FRAME)
     flags, opcode = body[0], body[17]
     if flags & ~_KNOWN_FLAGS:
-        raise RemoteProtocolError.of(ErrorCode.TRN_008)
+        raise RemoteProtocolError.of(ErrorCode.CORRUPTED_PAYLOAD)
     decoder = _DECODERS[opcode]
     if decoder is None:
-        raise RemoteProtocolError.of(ErrorCode.TRN_002, opcode=opcode)
+        raise RemoteProtocolError.of(ErrorCode.UNKNOWN_OPCODE, opcode=opcode)
     reader = Reader(body, _PREFIX_BYTES)
     metadata = _read_metadata(reader, flags) if flags else NO_METADATA
     payload_bytes = reader.left_bytes

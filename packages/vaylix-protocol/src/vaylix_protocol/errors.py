@@ -48,7 +48,7 @@ class ErrorCode(enum.Enum):
     """Every code that a server, a client or the command language can report.
 
     `code` is the text on the wire, `title` the name that goes with it, `template` the message
-    with its fields in braces.
+    with its fields in braces. Each has a readable alias: `NOT_LEADER` is `SRV_037`.
     """
 
     code: str
@@ -282,6 +282,96 @@ class ErrorCode(enum.Enum):
     CLI_007 = ("CLI-007", "Local Command Response", "local command should not receive a response")
     CLI_008 = ("CLI-008", "Invalid Client Configuration", "invalid client configuration: {detail}")
 
+    # Readable aliases. `name` stays the numbered one, on which released programs rely.
+    EMPTY_COMMAND = CMD_001
+    UNKNOWN_COMMAND = CMD_002
+    WRONG_ARITY = CMD_003
+    INVALID_INTEGER_ARGUMENT = CMD_004
+    INVALID_OPTION = CMD_005
+    CONFLICTING_OPTIONS = CMD_006
+    EXPECTED_QUOTE = CMD_007
+    UNTERMINATED_STRING = CMD_008
+    STORAGE_DIRECTORIES_UNAVAILABLE = ENG_001
+    STORAGE_IO_FAILED = ENG_002
+    SNAPSHOT_ENCODING_FAILED = ENG_003
+    SNAPSHOT_DECODING_FAILED = ENG_004
+    MANIFEST_ENCODING_FAILED = ENG_005
+    MANIFEST_DECODING_FAILED = ENG_006
+    STORAGE_CHECKSUM_MISMATCH = ENG_007
+    STORAGE_ENCRYPTION_FAILED = ENG_008
+    UNSUPPORTED_STORAGE_FORMAT = ENG_009
+    MIGRATION_REQUIRED = ENG_010
+    INVALID_STORAGE_OPERATION = ENG_011
+    RESTORE_POINT_UNAVAILABLE = ENG_012
+    WAL_ENCODING_FAILED = ENG_013
+    WAL_DECODING_FAILED = ENG_014
+    NOT_AN_INTEGER = ENG_015
+    NUMERIC_OVERFLOW = ENG_016
+    UNSUPPORTED_IN_TRANSACTION = ENG_017
+    INVALID_FRAME = TRN_001
+    UNKNOWN_OPCODE = TRN_002
+    UNKNOWN_STATUS = TRN_003
+    UNSUPPORTED_BY_TRANSPORT = TRN_004
+    VERSION_MISMATCH = TRN_005
+    FRAME_TOO_LARGE = TRN_006
+    UNEXPECTED_END_OF_FRAME = TRN_007
+    CORRUPTED_PAYLOAD = TRN_008
+    FRAME_CHECKSUM_MISMATCH = TRN_009
+    UNSUPPORTED_FRAME_FLAGS = TRN_010
+    COMPRESSION_FAILED = TRN_011
+    INVALID_UTF8 = TRN_012
+    TRANSPORT_IO_FAILED = TRN_013
+    NEGOTIATION_FAILED = TRN_014
+    CAPABILITY_MISMATCH = TRN_015
+    DEADLINE_EXCEEDED = TRN_016
+    DECOMPRESSED_FRAME_TOO_LARGE = TRN_017
+    PROTOCOL_STATE_VIOLATION = TRN_018
+    BIND_FAILED = SRV_001
+    ACCEPT_FAILED = SRV_002
+    CONNECTION_SLOTS_CLOSED = SRV_003
+    SERVER_IO_FAILED = SRV_004
+    ENGINE_UNAVAILABLE = SRV_005
+    ENGINE_LOCK_POISONED = SRV_006
+    AUTH_REQUIRED = SRV_007
+    AUTH_FAILED = SRV_008
+    INVALID_AUTH_CONFIGURATION = SRV_009
+    INVALID_TLS_CONFIGURATION = SRV_010
+    TLS_HANDSHAKE_FAILED = SRV_011
+    RATE_LIMITED = SRV_012
+    QUOTA_EXCEEDED = SRV_013
+    TRANSACTION_ALREADY_ACTIVE = SRV_014
+    NO_TRANSACTION = SRV_015
+    UNSUPPORTED_COMMAND = SRV_016
+    PERMISSION_DENIED = SRV_017
+    UNKNOWN_PERMISSION = SRV_018
+    USER_EXISTS = SRV_019
+    USER_NOT_FOUND = SRV_020
+    ROLE_EXISTS = SRV_021
+    ROLE_NOT_FOUND = SRV_022
+    PROTECTED_ROLE = SRV_023
+    LAST_ADMIN = SRV_024
+    AUTH_STORE_ENCODING_FAILED = SRV_025
+    AUTH_STORE_DECODING_FAILED = SRV_026
+    BACKUP_PATH_REJECTED = SRV_027
+    AUDIT_VERIFICATION_FAILED = SRV_028
+    BACKUP_VERIFICATION_FAILED = SRV_029
+    INVALID_ARGUMENTS = SRV_030
+    LOCKED_OUT = SRV_031
+    PASSWORD_POLICY_VIOLATED = SRV_032
+    MAINTENANCE_MODE = SRV_033
+    TRANSACTION_EXPIRED = SRV_034
+    ACK_TIMEOUT = SRV_035
+    ACK_UNAVAILABLE = SRV_036
+    NOT_LEADER = SRV_037
+    PROMOTION_DENIED = SRV_038
+    HEALTHCHECK_FAILED = SRV_039
+    CLIENT_IO_FAILED = CLI_003
+    LINE_EDITOR_FAILED = CLI_004
+    CLIENT_DIRECTORIES_UNAVAILABLE = CLI_005
+    RESPONSE_ID_MISMATCH = CLI_006
+    LOCAL_COMMAND_RESPONSE = CLI_007
+    INVALID_CLIENT_CONFIGURATION = CLI_008
+
     @property
     def retryable(self) -> bool:
         """Whether the same request can succeed later, or elsewhere, without doing harm."""
@@ -350,11 +440,12 @@ def error_reply(error_code: ErrorCode, **fields: object) -> ErrorReply:
 
 def errors_markdown() -> str:
     """Render the catalogue as a Markdown table, for the documentation."""
-    rows = ["| Code | Name | Message | Aftermath |", "| --- | --- | --- | --- |"]
+    aliases = {code: name for name, code in ErrorCode.__members__.items() if name != code.name}
+    rows = ["| Code | Name | Message | Aftermath | In Python |", "| --- | --- | --- | --- | --- |"]
     for error_code in ErrorCode:
         template = error_code.template.replace("|", "\\|")
         rows.append(
             f"| {error_code.code} | {error_code.title} | `{template}` "
-            f"| {error_code.aftermath.value} |"
+            f"| {error_code.aftermath.value} | `{aliases[error_code]}` |"
         )
     return "\n".join(rows) + "\n"

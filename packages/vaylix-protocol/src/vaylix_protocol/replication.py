@@ -332,7 +332,7 @@ def decode_request(command: WithBody) -> Request:
         text = command.json.decode()
         return msgspec.json.decode(text, type=_BODIES[type(command)])
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
-        raise RemoteProtocolError.of(ErrorCode.SRV_030, detail=str(error)) from None
+        raise RemoteProtocolError.of(ErrorCode.INVALID_ARGUMENTS, detail=str(error)) from None
 
 
 def encode(message: msgspec.Struct) -> bytes:

@@ -80,7 +80,7 @@ class ShellConnection:
         if self._ask is not None and self._settings.names_user:
             self._ask_for_password(self._ask)
         reply = self.exchange(self._login)
-        is_wrong = isinstance(reply, ErrorReply) and reply.code == ErrorCode.SRV_008.code
+        is_wrong = isinstance(reply, ErrorReply) and reply.code == ErrorCode.AUTH_FAILED.code
         if is_wrong and self._ask is not None:
             # The default password was only a guess.
             self._ask_for_password(self._ask)
@@ -127,7 +127,7 @@ class ShellConnection:
         while (
             len(nodes) > 1
             and isinstance(reply, ErrorReply)
-            and reply.code == ErrorCode.SRV_037.code
+            and reply.code == ErrorCode.NOT_LEADER.code
             and time.monotonic() < end
         ):
             position = named_leader(reply.message, nodes)

@@ -40,7 +40,10 @@ def data_directory(platform: str, environment: Mapping[str, str]) -> Path:
     else:
         base, tail = environment.get("HOME"), Path(".local", "share", "vaylix")
     if not base:
-        raise ConfigurationError.of(ErrorCode.CLI_005, ErrorCode.CLI_005.message())
+        raise ConfigurationError.of(
+            ErrorCode.CLIENT_DIRECTORIES_UNAVAILABLE,
+            ErrorCode.CLIENT_DIRECTORIES_UNAVAILABLE.message(),
+        )
     return Path(base) / tail
 
 

@@ -119,7 +119,7 @@ class _Shell:
         try:
             line = self._lines.read_line()
         except UnreadableLineError as error:
-            code = ErrorCode.CLI_004
+            code = ErrorCode.LINE_EDITOR_FAILED
             self._refuse_line("", code.describe(code.message(err=error)), USAGE)
             return
         except InputInterruptedError:
@@ -174,7 +174,7 @@ class _Shell:
             if self._transaction.take(command, reply, self._fault(line)):
                 self._discard()
         except InvalidCallError as error:
-            is_large = error.code == ErrorCode.TRN_006.code
+            is_large = error.code == ErrorCode.FRAME_TOO_LARGE.code
             self._refuse_line(line, str(error) + _remedy(command, is_large=is_large), REFUSED)
         except ClientError as error:
             if not self._lines.is_interactive:
@@ -210,7 +210,9 @@ class _Shell:
             if isinstance(command, ClusterRemove):
                 self._tell_quorum(command.node_id)
             return
-        is_large = isinstance(reply, ErrorReply) and reply.message == ErrorCode.SRV_013.message()
+        is_large = (
+            isinstance(reply, ErrorReply) and reply.message == ErrorCode.QUOTA_EXCEEDED.message()
+        )
         text = format_reply(reply) + _remedy(command, is_large=is_large)
         self._refuse(self._placed(line, text), exit_code)
 

@@ -82,4 +82,4 @@ def drop_output() -> None:
 
 
 def _stream_error(why: str) -> StreamError:
-    return StreamError.of(ErrorCode.CLI_003, ErrorCode.CLI_003.message(err=why))
+    return StreamError.of(ErrorCode.CLIENT_IO_FAILED, ErrorCode.CLIENT_IO_FAILED.message(err=why))

@@ -35,22 +35,22 @@ class Conflict(enum.Enum):
 
     def message(self, command: str) -> str:
         """Return the message of CMD-006 for `command`."""
-        return ErrorCode.CMD_006.message(command=command, detail=self.value)
+        return ErrorCode.CONFLICTING_OPTIONS.message(command=command, detail=self.value)
 
 
 def wrong_arity(usage: str) -> CommandError:
     """CMD-003 with the usage of a command or of its family."""
-    return CommandError.of(ErrorCode.CMD_003, usage=usage)
+    return CommandError.of(ErrorCode.WRONG_ARITY, usage=usage)
 
 
 def bad_option(command: str, option: str) -> CommandError:
     """CMD-005 for an option, or a second keyword, that `command` does not have."""
-    return CommandError.of(ErrorCode.CMD_005, command=command, option=option)
+    return CommandError.of(ErrorCode.INVALID_OPTION, command=command, option=option)
 
 
 def conflict(command: str, why: Conflict) -> CommandError:
     """CMD-006 for options that exclude each other."""
-    return CommandError(ErrorCode.CMD_006, why.message(command))
+    return CommandError(ErrorCode.CONFLICTING_OPTIONS, why.message(command))
 
 
 def parse_number(field: str, text: str, maximum: int = U64_MAX) -> int:
@@ -59,4 +59,4 @@ def parse_number(field: str, text: str, maximum: int = U64_MAX) -> int:
         digits = text.lstrip("+").lstrip("0") or "0"
         if len(digits) <= _SIGNIFICANT_DIGITS_MAX and int(digits) <= maximum:
             return int(digits)
-    raise CommandError.of(ErrorCode.CMD_004, field=field, value=text)
+    raise CommandError.of(ErrorCode.INVALID_INTEGER_ARGUMENT, field=field, value=text)

@@ -48,7 +48,7 @@ def tokenize(line: str, *, is_liberal: bool = False) -> list[str]:
             quoted = _QUOTED.match(line, position)
             if quoted is None:
                 start = len(line[:position].encode(errors="surrogatepass"))
-                raise CommandError.of(ErrorCode.CMD_008, start=start)
+                raise CommandError.of(ErrorCode.UNTERMINATED_STRING, start=start)
             tokens.append(_ESCAPE.sub(_unescape, quoted[1]))
             position = quoted.end()
         else:

@@ -56,11 +56,11 @@ def parse_typed_line(line: str) -> ParsedCommand:
 
 def _parse_tokens(tokens: Tokens) -> ParsedCommand:
     if not tokens:
-        raise CommandError.of(ErrorCode.CMD_001)
+        raise CommandError.of(ErrorCode.EMPTY_COMMAND)
     root = fold(tokens[0])
     parser = _PARSERS.get(root)
     if parser is None:
-        raise CommandError.of(ErrorCode.CMD_002, command=root)
+        raise CommandError.of(ErrorCode.UNKNOWN_COMMAND, command=root)
     return parser(tokens)
 
 

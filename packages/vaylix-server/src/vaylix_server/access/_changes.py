@@ -40,7 +40,7 @@ def carry_out(command: c.UserCommand, users: Users, roles: Roles) -> ErrorReply 
 
 def _create_user(command: c.CreateUser, users: Users, _roles: Roles) -> ErrorReply | None:
     if command.username in users:
-        return error_reply(ErrorCode.SRV_019, name=command.username)
+        return error_reply(ErrorCode.USER_EXISTS, name=command.username)
     users[command.username] = User(command.password_hash, frozenset())
     return None
 
@@ -48,32 +48,32 @@ def _create_user(command: c.CreateUser, users: Users, _roles: Roles) -> ErrorRep
 def _set_password(command: c.SetPassword, users: Users, _roles: Roles) -> ErrorReply | None:
     user = users.get(command.username)
     if user is None:
-        return error_reply(ErrorCode.SRV_020, name=command.username)
+        return error_reply(ErrorCode.USER_NOT_FOUND, name=command.username)
     users[command.username] = replace(user, password_hash=command.password_hash)
     return None
 
 
 def _drop_user(command: c.DropUser, users: Users, _roles: Roles) -> ErrorReply | None:
     if command.username not in users:
-        return error_reply(ErrorCode.SRV_020, name=command.username)
+        return error_reply(ErrorCode.USER_NOT_FOUND, name=command.username)
     if _is_last_admin(command.username, users):
-        return error_reply(ErrorCode.SRV_024)
+        return error_reply(ErrorCode.LAST_ADMIN)
     del users[command.username]
     return None
 
 
 def _create_role(command: c.CreateRole, _users: Users, roles: Roles) -> ErrorReply | None:
     if command.role in roles:
-        return error_reply(ErrorCode.SRV_021, name=command.role)
+        return error_reply(ErrorCode.ROLE_EXISTS, name=command.role)
     roles[command.role] = Role(frozenset())
     return None
 
 
 def _drop_role(command: c.DropRole, users: Users, roles: Roles) -> ErrorReply | None:
     if command.role == ADMIN_ROLE:
-        return error_reply(ErrorCode.SRV_023, name=command.role)
+        return error_reply(ErrorCode.PROTECTED_ROLE, name=command.role)
     if command.role not in roles:
-        return error_reply(ErrorCode.SRV_022, name=command.role)
+        return error_reply(ErrorCode.ROLE_NOT_FOUND, name=command.role)
     del roles[command.role]
     for name, user in users.items():
         if command.role in user.roles:
@@ -83,20 +83,20 @@ def _drop_role(command: c.DropRole, users: Users, roles: Roles) -> ErrorReply | 
 
 def _grant_role(command: c.GrantRole, users: Users, roles: Roles) -> ErrorReply | None:
     if command.role not in roles:
-        return error_reply(ErrorCode.SRV_022, name=command.role)
+        return error_reply(ErrorCode.ROLE_NOT_FOUND, name=command.role)
     user = users.get(command.username)
     if user is None:
-        return error_reply(ErrorCode.SRV_020, name=command.username)
+        return error_reply(ErrorCode.USER_NOT_FOUND, name=command.username)
     users[command.username] = replace(user, roles=user.roles | {command.role})
     return None
 
 
 def _revoke_role(command: c.RevokeRole, users: Users, _roles: Roles) -> ErrorReply | None:
     if command.role == ADMIN_ROLE and _is_last_admin(command.username, users):
-        return error_reply(ErrorCode.SRV_024)
+        return error_reply(ErrorCode.LAST_ADMIN)
     user = users.get(command.username)
     if user is None:
-        return error_reply(ErrorCode.SRV_020, name=command.username)
+        return error_reply(ErrorCode.USER_NOT_FOUND, name=command.username)
     users[command.username] = replace(user, roles=user.roles - {command.role})
     return None
 
@@ -104,7 +104,7 @@ def _revoke_role(command: c.RevokeRole, users: Users, _roles: Roles) -> ErrorRep
 def _grant_permission(command: c.GrantPermission, _users: Users, roles: Roles) -> ErrorReply | None:
     role = roles.get(command.role)
     if role is None:
-        return error_reply(ErrorCode.SRV_022, name=command.role)
+        return error_reply(ErrorCode.ROLE_NOT_FOUND, name=command.role)
     roles[command.role] = Role(role.grants | {Grant(command.permission, command.pattern)})
     return None
 
@@ -114,10 +114,10 @@ def _revoke_permission(
 ) -> ErrorReply | None:
     grant = Grant(command.permission, command.pattern)
     if command.role == ADMIN_ROLE and grant == _EVERYTHING:
-        return error_reply(ErrorCode.SRV_023, name=command.role)
+        return error_reply(ErrorCode.PROTECTED_ROLE, name=command.role)
     role = roles.get(command.role)
     if role is None:
-        return error_reply(ErrorCode.SRV_022, name=command.role)
+        return error_reply(ErrorCode.ROLE_NOT_FOUND, name=command.role)
     roles[command.role] = Role(role.grants - {grant})
     return None
 

@@ -111,7 +111,7 @@ class AccessState:
                 if isinstance(rights, ErrorReply):
                     refusal = rights
                 elif not may_change(command, rights):
-                    refusal = error_reply(ErrorCode.SRV_017)
+                    refusal = error_reply(ErrorCode.PERMISSION_DENIED)
                 else:
                     refusal = carry_out(command, self._users, self._roles)
                 if refusal is None and isinstance(command, CreateUser):
@@ -141,7 +141,7 @@ class AccessState:
         if principal == "":
             return Rights.everything()
         rights = self._logged_rights(principal or "")
-        return error_reply(ErrorCode.SRV_007) if rights is None else rights
+        return error_reply(ErrorCode.AUTH_REQUIRED) if rights is None else rights
 
     def _reconcile_admin(self, command: ReconcileAdmin) -> None:
         predecessor = self._managed_admin

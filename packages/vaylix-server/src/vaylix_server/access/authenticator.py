@@ -102,13 +102,13 @@ class Authenticator:
         interim = self._access.interim_admin
         if interim is not None and self._access.is_empty and username != interim[0]:
             # No failed login: clients turn to another node, and nobody is locked out here.
-            code = ErrorCode.SRV_003
+            code = ErrorCode.CONNECTION_SLOTS_CLOSED
             reason = "this node has not received the users of its cluster yet"
             self._loop.call_soon(done, ErrorReply(code.code, code.title, reason))
             return
         if self._lockouts.is_locked(username, client.address, self._now_ms()):
             self._metrics.auth_locked_attempts += 1
-            refusal = error_reply(ErrorCode.SRV_031, username=username)
+            refusal = error_reply(ErrorCode.LOCKED_OUT, username=username)
             self._loop.call_soon(done, refusal)
             return
         self._waiting.append(_Check(username, password, client, done))
@@ -184,7 +184,7 @@ class Authenticator:
         if self._lockouts.is_locked(username, address, self._now_ms()):
             # Guesses that were in line together must not get past the lock that one of them set.
             self._metrics.auth_locked_attempts += 1
-            return error_reply(ErrorCode.SRV_031, username=username)
+            return error_reply(ErrorCode.LOCKED_OUT, username=username)
         if accepted:
             self._lockouts.record_success(username, address)
             self._metrics.auth_successes += 1
@@ -199,4 +199,4 @@ class Authenticator:
                 f"user {username} is locked out from {locked} until {end:%Y-%m-%d %H:%M:%S} UTC: "
                 f"too many failed logins, the last from {address}",
             )
-        return error_reply(ErrorCode.SRV_008)
+        return error_reply(ErrorCode.AUTH_FAILED)

@@ -349,7 +349,7 @@ class ClusterNode:
         """Make this node the leader: by a transfer, or without a leader by an election."""
         status = self.driver.status
         if status is None or status.role is Role.LEADER or self._promotion is not None:
-            answer(error_reply(ErrorCode.SRV_038, detail="only followers may be promoted"))
+            answer(error_reply(ErrorCode.PROMOTION_DENIED, detail="only followers may be promoted"))
             return
 
         def end(reply: Reply) -> None:
@@ -358,7 +358,8 @@ class ClusterNode:
             answer(reply)
 
         failure = error_reply(
-            ErrorCode.SRV_038, detail="this node was not elected; SHOW CLUSTER shows the leader"
+            ErrorCode.PROMOTION_DENIED,
+            detail="this node was not elected; SHOW CLUSTER shows the leader",
         )
         patience = 2 * self._election_seconds
         timer = asyncio.get_running_loop().call_later(patience, end, failure)
@@ -369,7 +370,7 @@ class ClusterNode:
         try:
             self.driver.campaign()
         except RefusedError as error:
-            end(error_reply(ErrorCode.SRV_038, detail=str(error)))
+            end(error_reply(ErrorCode.PROMOTION_DENIED, detail=str(error)))
 
     # Called now and then
 

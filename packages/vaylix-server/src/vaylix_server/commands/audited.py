@@ -66,9 +66,11 @@ _NAMED: Final[Mapping[type[object], tuple[str, Mapping[str, str]]]] = MappingPro
     }
 )
 # Refusals that are recorded whatever the command was.
-_ALWAYS: Final = frozenset((ErrorCode.SRV_012.code, ErrorCode.SRV_013.code))
+_ALWAYS: Final = frozenset((ErrorCode.RATE_LIMITED.code, ErrorCode.QUOTA_EXCEEDED.code))
 # Refusals for the metadata of a request, whose command was not looked at.
-_NEVER: Final = frozenset((ErrorCode.TRN_016.code, ErrorCode.TRN_018.code))
+_NEVER: Final = frozenset(
+    (ErrorCode.DEADLINE_EXCEEDED.code, ErrorCode.PROTOCOL_STATE_VIOLATION.code)
+)
 _MODES: Final[Mapping[type[object], str]] = MappingProxyType(
     {vtp.MaintenanceOn: "true", vtp.MaintenanceOnFor: "true", vtp.MaintenanceOff: "false"}
 )
@@ -150,7 +152,7 @@ class RequestAudit:
             if isinstance(request.command, (vtp.Ping, vtp.Health)):
                 # A failed probe would restart the server, and lose the events that wait.
                 return self._probe(request, decide(request))
-            return error_reply(ErrorCode.SRV_004, err="the audit log cannot be written")
+            return error_reply(ErrorCode.SERVER_IO_FAILED, err="the audit log cannot be written")
         action = decide(request)
         if isinstance(action, Start):
             return Start(lambda answer: action.begin(self._told(request, started, answer)))
@@ -223,7 +225,7 @@ class RequestAudit:
             return
         command = request.command
         opcode = "DECODE" if isinstance(command, InvalidPayload) else command.opcode.name
-        if code == ErrorCode.SRV_012.code:
+        if code == ErrorCode.RATE_LIMITED.code:
             opcode = "RATE_LIMIT"
         latency_ms = round((time.monotonic() - started) * 1000)
 
@@ -282,7 +284,7 @@ def _status_of_reply(reply: Reply | Exception) -> tuple[AuditStatus, str | None]
     if isinstance(reply, ErrorReply):
         return AuditStatus.ERROR, reply.code
     if isinstance(reply, Exception):
-        return AuditStatus.ERROR, ErrorCode.SRV_005.code
+        return AuditStatus.ERROR, ErrorCode.ENGINE_UNAVAILABLE.code
     return (AuditStatus.NOT_FOUND if isinstance(reply, vtp.NotFound) else AuditStatus.OK), None
 
 

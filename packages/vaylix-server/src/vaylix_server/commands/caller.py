@@ -83,7 +83,7 @@ class Caller:
         self.services.log.error(
             "server.connection", f"{self.label} a request failed: {trace_of(error)}"
         )
-        code = ErrorCode.SRV_005
+        code = ErrorCode.ENGINE_UNAVAILABLE
         return ErrorReply(
             code.code, code.title, "the request failed; the log of the server says why"
         )

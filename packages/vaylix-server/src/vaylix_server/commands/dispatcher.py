@@ -61,7 +61,7 @@ class Dispatcher:
         if refusal is not None:
             return refusal
         if request.payload_bytes > self._payload_bytes_max:
-            return End(f"{ErrorCode.SRV_013.code}: {request.payload_bytes} payload bytes")
+            return End(f"{ErrorCode.QUOTA_EXCEEDED.code}: {request.payload_bytes} payload bytes")
         services.metrics.requests += 1
         if services.settings.log_requests:
             self._log_request(request)
@@ -69,7 +69,7 @@ class Dispatcher:
             return error_reply(command.error_code)
         rule = RULES[type(command)]
         if not rule.fits(command, services.limits):
-            return error_reply(ErrorCode.SRV_013)
+            return error_reply(ErrorCode.QUOTA_EXCEEDED)
         if not isinstance(command, vtp.Auth):
             refusal = self._refuse_session(rule, command) or self._refuse_command(rule, request)
             if refusal is not None:
@@ -79,14 +79,14 @@ class Dispatcher:
     def _refuse_before_decoding(self, request: Request) -> ErrorReply | None:
         metadata = request.metadata
         if metadata.deadline_ms == 0:
-            return error_reply(ErrorCode.TRN_016)
+            return error_reply(ErrorCode.DEADLINE_EXCEEDED)
         if self._caller.transaction is not None and metadata.sequence is not None:
             return error_reply(
-                ErrorCode.TRN_018,
+                ErrorCode.PROTOCOL_STATE_VIOLATION,
                 detail="pipelined requests are not supported inside transactions",
             )
         if self._bucket is not None and not self._bucket.take(self._services.loop.time()):
-            return error_reply(ErrorCode.SRV_012)
+            return error_reply(ErrorCode.RATE_LIMITED)
         return None
 
     def _refuse_session(self, rule: CommandRule, command: vtp.Command) -> ErrorReply | None:
@@ -94,14 +94,14 @@ class Dispatcher:
         services, caller = self._services, self._caller
         if not caller.is_known and not isinstance(command, vtp.Ping | vtp.OpenPeerStream):
             services.metrics.auth_failures += 1
-            return error_reply(ErrorCode.SRV_007)
+            return error_reply(ErrorCode.AUTH_REQUIRED)
         lifetime = services.settings.transaction_max_seconds
         transaction = caller.transaction
         if transaction is not None and transaction.is_older_than(lifetime, services.loop.time()):
             caller.set_transaction(None)
             services.metrics.transactions_discarded += 1
             services.metrics.transactions_timed_out += 1
-            return error_reply(ErrorCode.SRV_034, seconds=lifetime)
+            return error_reply(ErrorCode.TRANSACTION_EXPIRED, seconds=lifetime)
         if services.maintenance.is_on and not is_safe_in_maintenance(rule, command):
             return services.maintenance.refuse()
         return None
@@ -112,14 +112,14 @@ class Dispatcher:
         assert not isinstance(command, InvalidPayload)
         if transaction is not None and type(command) not in TRANSACTION_CONTROL:
             if not transaction.has_room_for(request.payload_bytes):
-                return error_reply(ErrorCode.SRV_013)
+                return error_reply(ErrorCode.QUOTA_EXCEEDED)
             if not rule.in_transaction:
-                return error_reply(ErrorCode.SRV_016)
+                return error_reply(ErrorCode.UNSUPPORTED_COMMAND)
         if type(command) in GROWING and self._services.memory.is_full:
             return self._services.memory.refuse()
         rights = self._caller.rights
         if rights is not None and not is_permitted(rule, command, rights):
-            return error_reply(ErrorCode.SRV_017)
+            return error_reply(ErrorCode.PERMISSION_DENIED)
         return None
 
     def _log_request(self, request: Request) -> None:

@@ -223,11 +223,11 @@ _COUNTING = (log.Del, log.DbSize, log.Count)
 def _failure(failure: CommandFailure) -> vtp.ErrorReply:
     key = failure.key.decode()
     if failure.code is FailureCode.REPLY_TOO_LARGE:
-        quota = ErrorCode.SRV_013
+        quota = ErrorCode.QUOTA_EXCEEDED
         return vtp.ErrorReply(quota.code, quota.title, failure.message)
     if failure.code is FailureCode.NOT_AN_INTEGER:
         value = failure.value.decode(errors="replace")
-        return error_reply(ErrorCode.ENG_015, key=key, value=value)
+        return error_reply(ErrorCode.NOT_AN_INTEGER, key=key, value=value)
     if failure.code is FailureCode.NO_SUCH_RESTORE:
-        return error_reply(ErrorCode.ENG_011, detail=failure.message)
-    return error_reply(ErrorCode.ENG_016, key=key)
+        return error_reply(ErrorCode.INVALID_STORAGE_OPERATION, detail=failure.message)
+    return error_reply(ErrorCode.NUMERIC_OVERFLOW, key=key)

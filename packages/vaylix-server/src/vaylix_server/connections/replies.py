@@ -34,10 +34,10 @@ if TYPE_CHECKING:
 
 __all__ = ["ReplyQueue"]
 
-_NOT_LEADING: Final = error_reply(ErrorCode.SRV_037)
+_NOT_LEADING: Final = error_reply(ErrorCode.NOT_LEADER)
 _IN_DOUBT: Final = ErrorReply(
-    ErrorCode.SRV_035.code,
-    ErrorCode.SRV_035.title,
+    ErrorCode.ACK_TIMEOUT.code,
+    ErrorCode.ACK_TIMEOUT.title,
     "the leader has changed; whether the transaction was executed is not known",
 )
 # Constants, since the enum would be searched for each reply.
@@ -76,7 +76,7 @@ class ReplyQueue:
         except LocalProtocolError as error:
             if isinstance(reply, ErrorReply):
                 raise
-            quota = ErrorCode.SRV_013
+            quota = ErrorCode.QUOTA_EXCEEDED
             too_large = ErrorReply(quota.code, quota.title, f"no reply: {error.message}")
             return self._connection.send_reply(request_id, too_large)
 

@@ -362,7 +362,7 @@ class Session:
             self._welcome(event)
         elif isinstance(event, vtp.ConnectionBroken):
             # Clients often leave in the middle of a frame; that is not logged.
-            left = event.error.error_code is vtp.ErrorCode.TRN_007
+            left = event.error.error_code is vtp.ErrorCode.UNEXPECTED_END_OF_FRAME
             self.end("" if left else event.error.described)
         else:
             assert isinstance(event, vtp.ConnectionClosed)
@@ -374,7 +374,9 @@ class Session:
         needs_none = is_peer or self._caller.is_local or self._connection.is_rejected
         has_place = needs_none or self._registry.admit(self)
         if not has_place:
-            self.replies.put(self._connection.reject(vtp.error_reply(vtp.ErrorCode.SRV_003)))
+            self.replies.put(
+                self._connection.reject(vtp.error_reply(vtp.ErrorCode.CONNECTION_SLOTS_CLOSED))
+            )
             self.end("refused: all connections are in use")
             return
         self.replies.put(self._connection.accept(hello, services.new_server_id()))

@@ -234,7 +234,7 @@ class TlsStream:
         if isinstance(error, ssl.SSLCertVerificationError):
             reason = f"{reason}: {error.verify_message}"
         what = "TLS failed" if self._is_established else "TLS handshake failed"
-        self._session.end(ErrorCode.SRV_011.describe(f"{what}: {reason}"))
+        self._session.end(ErrorCode.TLS_HANDSHAKE_FAILED.describe(f"{what}: {reason}"))
         if self._transport is not None:
             self._transport.close()
 

@@ -43,7 +43,7 @@ class Maintenance:
 
     def refuse(self) -> ErrorReply:
         """Return the error for a request that maintenance does not allow."""
-        code = ErrorCode.SRV_033
+        code = ErrorCode.MAINTENANCE_MODE
         why = f": {self.reason}" if self.reason else ""
         return ErrorReply(code.code, code.title, error_reply(code).message + why)
 
@@ -81,7 +81,7 @@ class Maintenance:
         try:
             await asyncio.get_running_loop().run_in_executor(None, change)
         except OSError as error:
-            return error_reply(ErrorCode.SRV_004, err=error)
+            return error_reply(ErrorCode.SERVER_IO_FAILED, err=error)
         return None
 
 

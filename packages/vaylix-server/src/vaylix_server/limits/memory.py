@@ -72,7 +72,7 @@ class MemoryLimit:
 
     def refuse(self) -> ErrorReply:
         """Return the answer to a command that would let the data grow."""
-        code = ErrorCode.SRV_013
+        code = ErrorCode.QUOTA_EXCEEDED
         why = f"the memory limit of {self._limit_bytes} bytes is reached; remove keys, or wait"
         return ErrorReply(code.code, code.title, why)
 
@@ -81,7 +81,7 @@ class MemoryLimit:
         needed = content_bytes + _ENTRY_BYTES * entry_count
         if self._limit_bytes is None or self._held() + needed <= self._limit_bytes:
             return None
-        code = ErrorCode.SRV_013
+        code = ErrorCode.QUOTA_EXCEEDED
         why = (
             f"this needs some {needed} bytes more, beyond the memory limit of {self._limit_bytes} "
             f"bytes; raise --max-memory-bytes, or use an empty server"

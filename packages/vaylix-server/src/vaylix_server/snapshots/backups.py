@@ -164,7 +164,7 @@ class SlowCommands:
         """Answer with the dump, unless it cannot fit into a frame."""
         del command, principal
         if not await self._is_current():
-            return error_reply(ErrorCode.SRV_037)
+            return error_reply(ErrorCode.NOT_LEADER)
         pieces: list[bytes] = []
         size_bytes = self._machine.keyspace.table.content_bytes
         if size_bytes > vtp.FRAME_BYTES_MAX:
@@ -187,7 +187,7 @@ class SlowCommands:
         assert isinstance(command, vtp.BackupTo)
         path = command.path
         if not await self._is_current():
-            return error_reply(ErrorCode.SRV_037)
+            return error_reply(ErrorCode.NOT_LEADER)
         async with self._walk.alone():
             file = await self._in_thread(lambda: self._backups.create(path))
             writer, document = self._begin_dump()
@@ -279,7 +279,7 @@ class SlowCommands:
                     return result
                 if isinstance(result, CommandFailure):
                     detail = "the restore was given up before it was complete; try again"
-                    return error_reply(ErrorCode.ENG_011, detail=detail)
+                    return error_reply(ErrorCode.INVALID_STORAGE_OPERATION, detail=detail)
         assert isinstance(result, int)
         return vtp.CountReply(result)
 
@@ -317,7 +317,7 @@ class SlowCommands:
 
 
 def _too_large(size_bytes: int) -> ErrorReply:
-    reply = error_reply(ErrorCode.SRV_013)
+    reply = error_reply(ErrorCode.QUOTA_EXCEEDED)
     detail = f"the dump has {size_bytes} bytes or more, a frame {vtp.FRAME_BYTES_MAX} at most"
     return ErrorReply(reply.code, reply.name, f"{reply.message}: {detail}; use BACKUP TO")
 

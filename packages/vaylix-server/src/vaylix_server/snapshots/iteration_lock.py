@@ -21,8 +21,8 @@ __all__ = ["StateReplacedError", "WalkGuard"]
 class StateReplacedError(StorageError):
     """A snapshot of the leader has ended a walk. Clients know this code as one to retry."""
 
-    code = ErrorCode.SRV_037.code
-    name = ErrorCode.SRV_037.title
+    code = ErrorCode.NOT_LEADER.code
+    name = ErrorCode.NOT_LEADER.title
 
 
 class WalkGuard:

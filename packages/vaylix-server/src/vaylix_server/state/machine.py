@@ -175,7 +175,7 @@ class StateMachine:
                 elif may_apply(command, rights):
                     outcomes += self.keyspace.apply((command,), now_ms, want_results=True)
                 else:
-                    outcomes.append(error_reply(ErrorCode.SRV_017))
+                    outcomes.append(error_reply(ErrorCode.PERMISSION_DENIED))
             start += count
         assert len(outcomes) == len(commands), "each command has a principal"
         return outcomes

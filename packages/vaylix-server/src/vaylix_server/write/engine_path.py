@@ -207,7 +207,7 @@ class EnginePath(RunPath):
 
     def unavailable(self, error: BaseException) -> ErrorReply:
         """Return the answer to a command that was not carried out."""
-        code = ErrorCode.SRV_003
+        code = ErrorCode.CONNECTION_SLOTS_CLOSED
         return ErrorReply(
             code.code,
             code.title,
@@ -312,7 +312,7 @@ class EnginePath(RunPath):
                 if isinstance(rights, ErrorReply):
                     refusals.append((len(commands), rights))
                 elif not may_apply(command, rights):
-                    code = ErrorCode.SRV_017
+                    code = ErrorCode.PERMISSION_DENIED
                     refusal = ErrorReply(code.code, code.title, code.message())
                     refusals.append((len(commands), refusal))
                 else:
@@ -361,7 +361,7 @@ class EnginePath(RunPath):
         lane.refusal, lane.retry_at = refusal, self._loop.time() + _PAUSE_SECONDS
         outcomes: list[Outcome] = [refusal] * _command_count(batch.runs)
         if batch.has_changes and not isinstance(error, EngineUnavailableError):
-            code = ErrorCode.SRV_005
+            code = ErrorCode.ENGINE_UNAVAILABLE
             why = f"data engine {self._name}: {reason_of(error)}"
             doubt = ErrorReply(
                 code.code, code.title, f"{why}; whether this was carried out is not known"

@@ -245,7 +245,7 @@ class WritePath(RunPath):
         in_flight, self._in_flight = self._in_flight, deque()
         for proposal in in_flight:
             is_read = proposal.batch is None
-            refusal = proposal.refusal or error_reply(ErrorCode.SRV_037)
+            refusal = proposal.refusal or error_reply(ErrorCode.NOT_LEADER)
             self._reject(proposal.runs, refusal if is_read else self._timeout())
 
     def progressed(self) -> None:
@@ -277,7 +277,7 @@ class WritePath(RunPath):
             if proposal.batch is None and not kept:
                 # The write before it may wait for as long as this node is cut off.
                 self._in_flight.remove(proposal)
-            self._reject(dropped, proposal.refusal or error_reply(ErrorCode.SRV_037))
+            self._reject(dropped, proposal.refusal or error_reply(ErrorCode.NOT_LEADER))
         self._release_reads()
 
     def give_up(self, started_before: float) -> None:
@@ -361,7 +361,7 @@ class WritePath(RunPath):
 
         def answered(time_ms: int | None) -> None:
             if time_ms is None:
-                proposal.refusal = error_reply(ErrorCode.SRV_037)
+                proposal.refusal = error_reply(ErrorCode.NOT_LEADER)
             else:
                 # Not later than its own time, since the batches behind it are stamped from there.
                 proposal.timestamp_ms = min(proposal.timestamp_ms, time_ms)
@@ -399,7 +399,7 @@ class WritePath(RunPath):
         if term != batch.term:
             # Another leader has replaced it, and the rest of its term. This node may lead again.
             while in_flight and ((first := in_flight[0].batch) is None or first.term == term):
-                self._reject(in_flight.popleft().runs, error_reply(ErrorCode.SRV_037))
+                self._reject(in_flight.popleft().runs, error_reply(ErrorCode.NOT_LEADER))
             return self._take_committed(batch)
         while in_flight[0] is not own:
             # A batch that came later is committed, so these reads are confirmed.
@@ -449,7 +449,7 @@ class WritePath(RunPath):
 
     def _give_up_unanswered(self) -> None:
         """Answer what the ack mode holds back as being in doubt."""
-        self._fail(self._applier.take_unanswered(), error_reply(ErrorCode.SRV_036))
+        self._fail(self._applier.take_unanswered(), error_reply(ErrorCode.ACK_UNAVAILABLE))
         if self.is_full:
             self._make_room()
 
@@ -462,7 +462,7 @@ class WritePath(RunPath):
         self._on_failure(self.failure)
         # There will be no batch any more that could release them.
         self._give_up_unanswered()
-        self._fail(runs, error_reply(ErrorCode.ENG_002, err=str(cause)))
+        self._fail(runs, error_reply(ErrorCode.STORAGE_IO_FAILED, err=str(cause)))
         self._finish(len(runs))
         self._after_batch()
 
@@ -477,14 +477,14 @@ class WritePath(RunPath):
         self._after_batch()
 
     def _timeout(self) -> ErrorReply:
-        return error_reply(ErrorCode.SRV_035, n=self.commit_index + 1, mode=self._applier.mode)
+        return error_reply(ErrorCode.ACK_TIMEOUT, n=self.commit_index + 1, mode=self._applier.mode)
 
     def _refuse(self, runs: list[Run]) -> None:
         """Answer what came after the failure and was never written."""
         if self.is_full:
             self._make_room()
         # In a cluster another node takes them.
-        self._fail(runs, self._persister.refusal() or error_reply(ErrorCode.SRV_005))
+        self._fail(runs, self._persister.refusal() or error_reply(ErrorCode.ENGINE_UNAVAILABLE))
         self._finish(len(runs))
         self._after_batch()
 

@@ -62,7 +62,7 @@ class OutputError(Exception):
     """Standard output cannot be written; `exit_code` is what the tool ends with."""
 
     def __init__(self, cause: OSError) -> None:
-        code = ErrorCode.CLI_003
+        code = ErrorCode.CLIENT_IO_FAILED
         what = (
             f"standard output cannot be written: {cause.strerror}; "
             "make room, or send it somewhere else"

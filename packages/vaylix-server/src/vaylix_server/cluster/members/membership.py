@@ -332,5 +332,5 @@ class Membership:
 
 
 def _refuse(reason: str, what: str = "the members are not changed") -> ErrorReply:
-    code = ErrorCode.SRV_030
+    code = ErrorCode.INVALID_ARGUMENTS
     return ErrorReply(code.code, code.title, f"{what}: {reason}")

@@ -230,7 +230,7 @@ class Driver:
         """Return why no batch can begin here, None on a leader."""
         if self._led_term:
             return None
-        reply = error_reply(ErrorCode.SRV_037)
+        reply = error_reply(ErrorCode.NOT_LEADER)
         leader = self.leader
         if self._has_stopped:
             message = f"{reply.message}; this one has left the cluster, and HEALTH says why"

@@ -28,7 +28,7 @@ REFUSED_NAMES: Final = "DBSIZE, COUNT, LIST, CLEAR, SAVE, BACKUP and RESTORE"
 
 
 def _refuse(why: str) -> ErrorReply:
-    code = ErrorCode.SRV_016
+    code = ErrorCode.UNSUPPORTED_COMMAND
     return ErrorReply(code.code, code.title, why)
 
 

@@ -31,7 +31,7 @@ def _show_audit(caller: Caller, request: Request) -> Action:
     assert isinstance(command, vtp.ShowAudit)
     audit = services.audit
     if audit is None:
-        return error_reply(ErrorCode.SRV_016)
+        return error_reply(ErrorCode.UNSUPPORTED_COMMAND)
     count = min(_RECORDS if command.count is None else command.count, _RECORDS_MAX)
 
     async def read() -> Reply:
@@ -40,7 +40,7 @@ def _show_audit(caller: Caller, request: Request) -> Action:
                 read_records, audit.path, after=command.after, count=count
             )
         except AuditError as error:
-            return error_reply(ErrorCode.SRV_004, err=error.what)
+            return error_reply(ErrorCode.SERVER_IO_FAILED, err=error.what)
         return _entries(
             (b"%d" % record.sequence, encode_record(record).rstrip(b"\n")) for record in records
         )
@@ -56,7 +56,7 @@ def _show_backups(caller: Caller, _request: Request) -> Action:
         try:
             backups = await asyncio.to_thread(list_backups, directory, RealVfs())
         except OSError as error:
-            return error_reply(ErrorCode.SRV_004, err=str(error))
+            return error_reply(ErrorCode.SERVER_IO_FAILED, err=str(error))
         return _entries((backup.name.encode(), _described(backup)) for backup in backups)
 
     return Start(lambda answer: services.slow_commands.start(read(), answer))

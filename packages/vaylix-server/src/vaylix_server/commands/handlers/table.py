@@ -70,7 +70,7 @@ def _ping(caller: Caller, request: Request) -> Action:
 def _multi(caller: Caller, _request: Request) -> Action:
     services = caller.services
     if caller.transaction is not None:
-        return error_reply(ErrorCode.SRV_014)
+        return error_reply(ErrorCode.TRANSACTION_ALREADY_ACTIVE)
     queue_max = services.settings.max_transaction_queue_len
     caller.set_transaction(Transaction(started=services.loop.time(), queue_max=queue_max))
     services.metrics.transactions_begun += 1
@@ -79,7 +79,7 @@ def _multi(caller: Caller, _request: Request) -> Action:
 
 def _discard(caller: Caller, _request: Request) -> Action:
     if caller.transaction is None:
-        return error_reply(ErrorCode.SRV_015)
+        return error_reply(ErrorCode.NO_TRANSACTION)
     caller.set_transaction(None)
     caller.services.metrics.transactions_discarded += 1
     return vtp.Ok()
@@ -89,7 +89,7 @@ def _exec(caller: Caller, _request: Request) -> Action:
     """End the transaction, even if its commands fail."""
     transaction = caller.transaction
     if transaction is None:
-        return error_reply(ErrorCode.SRV_015)
+        return error_reply(ErrorCode.NO_TRANSACTION)
     refusal = caller.services.run_path.refusal() if transaction.has_writes else None
     if refusal is not None:
         # The transaction stays open.
@@ -98,7 +98,7 @@ def _exec(caller: Caller, _request: Request) -> Action:
     command = Exec(tuple(transaction.commands))
     if caller.rights is not None and not may_apply(command, caller.rights):
         # Users or roles may have changed since the commands were queued.
-        return error_reply(ErrorCode.SRV_017)
+        return error_reply(ErrorCode.PERMISSION_DENIED)
     return Submit(command, transaction.queued_bytes) if transaction.has_writes else Read(command)
 
 
@@ -109,7 +109,7 @@ def _auth(caller: Caller, request: Request) -> Action:
     services, command = caller.services, request.command
     assert isinstance(command, vtp.Auth)
     if not caller.may_log_in:
-        denied = ErrorCode.SRV_017
+        denied = ErrorCode.PERMISSION_DENIED
         why = "this socket only tells the health; use the port, or name it with --local-socket"
         return ErrorReply(denied.code, denied.title, f"{denied.message()}: {why}")
     if services.settings.disable_auth:
@@ -131,7 +131,7 @@ def _auth(caller: Caller, request: Request) -> Action:
 
 def _whoami(caller: Caller, _request: Request) -> Action:
     if caller.username is None or caller.rights is None:
-        return error_reply(ErrorCode.SRV_007)
+        return error_reply(ErrorCode.AUTH_REQUIRED)
     return caller.services.diagnostics.whoami(caller.username, caller.rights)
 
 
@@ -166,7 +166,7 @@ def _backup(work: _Work) -> Handler:
 def _old_peer(_caller: Caller, _request: Request) -> Action:
     """Refuse a message between nodes of version 0.9."""
     return error_reply(
-        ErrorCode.SRV_030,
+        ErrorCode.INVALID_ARGUMENTS,
         detail="the other node replicates as version 0.9 does; nodes from version 0.10 on form a "
         "cluster only among themselves",
     )
@@ -174,7 +174,11 @@ def _old_peer(_caller: Caller, _request: Request) -> Action:
 
 def _open_peer_stream(caller: Caller, _request: Request) -> Action:
     cluster = caller.services.cluster
-    return error_reply(ErrorCode.SRV_016) if cluster is None else HandOver(cluster.peers.accept)
+    return (
+        error_reply(ErrorCode.UNSUPPORTED_COMMAND)
+        if cluster is None
+        else HandOver(cluster.peers.accept)
+    )
 
 
 def _start(caller: Caller, begin: Callable[[Callable[[Reply], None]], None]) -> Action:
@@ -193,7 +197,7 @@ def _promote(caller: Caller, _request: Request) -> Action:
     """Make this node the leader."""
     cluster = caller.services.cluster
     if cluster is None:
-        return error_reply(ErrorCode.SRV_038, detail="only followers may be promoted")
+        return error_reply(ErrorCode.PROMOTION_DENIED, detail="only followers may be promoted")
     return _start(caller, cluster.promote)
 
 
@@ -202,7 +206,7 @@ def _change_members(caller: Caller, request: Request) -> Action:
     cluster, command = caller.services.cluster, request.command
     if cluster is None:
         return error_reply(
-            ErrorCode.SRV_030,
+            ErrorCode.INVALID_ARGUMENTS,
             detail="this server stands alone; with --node-id, --replication-role leader and "
             "--replication-advertise-addr it goes on as a cluster that others can join",
         )
@@ -219,7 +223,7 @@ def _pause(caller: Caller, request: Request) -> Action:
     """Let a node that reads along stand still, or go on."""
     cluster = caller.services.cluster
     if cluster is None:
-        return error_reply(ErrorCode.SRV_030, detail="this server stands alone")
+        return error_reply(ErrorCode.INVALID_ARGUMENTS, detail="this server stands alone")
     return cluster.membership.pause(is_paused=isinstance(request.command, vtp.PauseReplication))
 
 

@@ -37,7 +37,7 @@ def _change(prepare: Callable[[Principal, vtp.Command], UserCommand | ErrorReply
         services, command, principal = caller.services, request.command, caller.principal
         assert not isinstance(command, vtp.InvalidPayload)
         if services.settings.disable_auth:
-            return error_reply(ErrorCode.SRV_016)
+            return error_reply(ErrorCode.UNSUPPORTED_COMMAND)
 
         async def carry_out() -> Reply:
             # Hashing a password takes 30 ms by design.
@@ -62,7 +62,7 @@ def _change(prepare: Callable[[Principal, vtp.Command], UserCommand | ErrorReply
 
 def _with_password(principal: Principal, command: vtp.Command) -> UserCommand | ErrorReply:
     assert isinstance(command, vtp.CreateUser | vtp.AlterUserPassword)
-    refusal = error_reply(ErrorCode.SRV_032)
+    refusal = error_reply(ErrorCode.PASSWORD_POLICY_VIOLATED)
     if not is_acceptable(command.password):
         return refusal
     if len((command.username + command.password).encode()) > CREDENTIALS_BYTES_MAX:
@@ -95,7 +95,7 @@ def _on_grant(principal: Principal, command: vtp.Command) -> UserCommand | Error
     try:
         permission = Permission(command.permission.lower())
     except ValueError:
-        return error_reply(ErrorCode.SRV_018, name=command.permission)
+        return error_reply(ErrorCode.UNKNOWN_PERMISSION, name=command.permission)
     gives = isinstance(command, vtp.GrantPermission)
     change = access.GrantPermission if gives else access.RevokePermission
     return change(principal, permission, command.pattern, command.role)
@@ -108,7 +108,7 @@ def _show(listing: Callable[[AccessState, vtp.Command], Reply]) -> Handler:
         command = request.command
         assert not isinstance(command, vtp.InvalidPayload)
         if caller.services.settings.disable_auth:
-            return error_reply(ErrorCode.SRV_016)
+            return error_reply(ErrorCode.UNSUPPORTED_COMMAND)
         return listing(caller.services.access, command)
 
     return handle
@@ -135,7 +135,7 @@ def _grants_for_user(state: AccessState, command: vtp.Command) -> Reply:
 def _grants_of(state: AccessState, username: str) -> Reply:
     user = state.user(username)
     if user is None:
-        return error_reply(ErrorCode.SRV_020, name=username)
+        return error_reply(ErrorCode.USER_NOT_FOUND, name=username)
     roles = sorted(user.roles)
     texts = [f"role={role} {text}" for role in roles for text in _texts(state, role)]
     pairs = _numbered(f"user.{username}", texts)
@@ -145,13 +145,13 @@ def _grants_of(state: AccessState, username: str) -> Reply:
 def _grants_for_role(state: AccessState, command: vtp.Command) -> Reply:
     assert isinstance(command, vtp.ShowGrantsForRole)
     if command.role not in state.roles:
-        return error_reply(ErrorCode.SRV_022, name=command.role)
+        return error_reply(ErrorCode.ROLE_NOT_FOUND, name=command.role)
     return _entries(_numbered(f"role.{command.role}", _texts(state, command.role)))
 
 
 def _own_grants(caller: Caller, _request: Request) -> Action:
     if caller.username is None or caller.rights is None:
-        return error_reply(ErrorCode.SRV_007)
+        return error_reply(ErrorCode.AUTH_REQUIRED)
     if not (caller.is_local or caller.services.settings.disable_auth):
         return _grants_of(caller.services.access, caller.username)
     return _entries([("grants", ",".join(f"{name} on *" for name in Permission))])
