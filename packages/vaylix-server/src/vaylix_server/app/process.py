@@ -21,6 +21,7 @@ from vaylix_server.app.server import Server, compose
 from vaylix_server.errors import SettingsError
 from vaylix_server.snapshots.gc_tuning import settle_collector
 from vaylix_server.system.descriptors import provide_descriptors
+from vaylix_server.system.signals import DEFERRED_SIGNALS
 from vaylix_server.system.systemd import ServiceManager
 from vaylix_server.telemetry.event_log import BackgroundLog
 
@@ -148,7 +149,7 @@ def _handle_signals(
     loop.add_signal_handler(
         signal.SIGUSR1, log.info, "server.signal", "SIGUSR1 has no meaning here: ignored"
     )
-    signal.pthread_sigmask(signal.SIG_UNBLOCK, (signal.SIGHUP, signal.SIGUSR1))
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, DEFERRED_SIGNALS)
 
 
 def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:

@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, NoReturn
 import click
 
 from vaylix_server.app.process import run_server
-from vaylix_server.cli.entry import LATE_SIGNALS
 from vaylix_server.cli.healthcheck import healthcheck
 from vaylix_server.cli.options import EXIT_FAILURE, ServerCommand, server_options
 from vaylix_server.cli.tools import (
@@ -32,6 +31,7 @@ from vaylix_server.cli.tools import (
 )
 from vaylix_server.errors import refusal
 from vaylix_server.settings import read_configuration
+from vaylix_server.system.signals import DEFERRED_SIGNALS
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -61,7 +61,7 @@ def _serve(
             if config is not None or not _OF_THE_LOG.issuperset(flags):
                 raise click.UsageError("flags of the server have no meaning for this tool")
             read_configuration(flags, {})
-        signal.pthread_sigmask(signal.SIG_UNBLOCK, LATE_SIGNALS)
+        signal.pthread_sigmask(signal.SIG_UNBLOCK, DEFERRED_SIGNALS)
         ctx.obj = partial(read_configuration, flags, os.environ, config)
         return
     configuration = read_configuration(flags, os.environ, config)

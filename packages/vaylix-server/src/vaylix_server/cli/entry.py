@@ -15,21 +15,19 @@ import sys
 from contextlib import suppress
 
 from vaylix_server.errors import EXIT_INTERRUPTED
+from vaylix_server.system.signals import DEFERRED_SIGNALS
 
 # Not imported from `typing`, which takes longer than all other imports of this module together.
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from types import FrameType
 
-__all__ = ["LATE_SIGNALS", "main"]
-
-# Blocked until it is known whether a server or a tool was asked for; both unblock them.
-LATE_SIGNALS = (signal.SIGHUP, signal.SIGUSR1)
+__all__ = ["main"]
 
 
 def main() -> None:
     """Run the command with the arguments of the process. Always raises SystemExit."""
-    signal.pthread_sigmask(signal.SIG_BLOCK, LATE_SIGNALS)
+    signal.pthread_sigmask(signal.SIG_BLOCK, DEFERRED_SIGNALS)
     signal.signal(signal.SIGTERM, _terminate)
     # Ignored in a background job of a shell; then it stays ignored.
     is_interruptible = signal.getsignal(signal.SIGINT) is signal.default_int_handler

@@ -1,1 +1,1 @@
-"""What the server takes from its machine: clocks, descriptors, ids, certificates, systemd."""
+"""Operating system services: clocks, descriptors, ids, certificates, signals, systemd."""
