@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from vaylix_tui.hookspecs import hookimpl
-    from vaylix_tui.panels import Panel, PanelContext
     from vaylix_tui.screens.acts import Act
+    from vaylix_tui.screens.panel import Panel, PanelContext
     from vaylix_tui.screens.table import TableScreen
     from vaylix_tui.widgets.rows import Column, Row
 
@@ -32,8 +32,8 @@ __all__ = [
 _HOMES = {
     "Act": "vaylix_tui.screens.acts",
     "Column": "vaylix_tui.widgets.rows",
-    "Panel": "vaylix_tui.panels",
-    "PanelContext": "vaylix_tui.panels",
+    "Panel": "vaylix_tui.screens.panel",
+    "PanelContext": "vaylix_tui.screens.panel",
     "Row": "vaylix_tui.widgets.rows",
     "TableScreen": "vaylix_tui.screens.table",
     "hookimpl": "vaylix_tui.hookspecs",

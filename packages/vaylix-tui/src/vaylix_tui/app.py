@@ -28,7 +28,7 @@ from vaylix_tui.screens.audit import AuditScreen
 from vaylix_tui.screens.backups import BackupsScreen
 from vaylix_tui.screens.base import ConsoleScreen
 from vaylix_tui.screens.cluster import ClusterScreen
-from vaylix_tui.screens.dialogs import Choice, LoginDialog, Reader
+from vaylix_tui.screens.dialogs import Choice, Confirm, LoginDialog, Reader
 from vaylix_tui.screens.keys import KeysScreen
 from vaylix_tui.screens.server import ServerScreen
 from vaylix_tui.screens.users import UsersScreen
@@ -37,11 +37,12 @@ from vaylix_tui.widgets.lines import DIM, GRADES, HEAD, KEY, Lines, line
 from vaylix_tui.widgets.rows import Row
 
 if TYPE_CHECKING:
-    from collections.abc import Coroutine
+    from collections.abc import Coroutine, Sequence
 
     from rich.text import Text
 
     from vaylix_protocol import Command
+    from vaylix_tui.facts.danger import Consent
     from vaylix_tui.facts.node import NodeFacts
     from vaylix_tui.settings import ConsoleSettings
 
@@ -56,7 +57,10 @@ _MESSAGE_SECONDS: Final = 20.0
 
 
 class Console(App[None]):
-    """Shows a cluster until the user quits. It never quits by itself."""
+    """Shows a cluster until the user quits. It never quits by itself.
+
+    Operations see it as a `ConsoleContext`, screens and panels as a `ScreenContext`.
+    """
 
     CSS_PATH = "console.tcss"
     ENABLE_COMMAND_PALETTE = False
@@ -211,6 +215,18 @@ class Console(App[None]):
         elif self.tabs[digit] is not self.screen:
             self.message = line()
             self.switch_screen(digit)
+
+    def open_tab_by_title(self, title: str) -> bool:
+        """Switch to the screen with this title, ignoring case; return whether there is one."""
+        for digit, screen in self.tabs.items():
+            if screen.title_text.lower() == title.lower():
+                self.open_tab(digit)
+                return True
+        return False
+
+    async def confirm(self, title: str, lines: Sequence[str], consent: Consent) -> bool:
+        """Show a confirmation dialog and return whether the user confirmed. Call it in `work`."""
+        return await self.push_screen_wait(Confirm(title, lines, consent))
 
     def ask_anew(self) -> None:
         """Let the screen that is shown ask for its contents again."""

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import pluggy
 
 if TYPE_CHECKING:
-    from vaylix_tui.panels import Panel
+    from vaylix_tui.screens.panel import Panel
 
 __all__ = ["PROJECT_NAME", "hookimpl", "hookspec"]
 

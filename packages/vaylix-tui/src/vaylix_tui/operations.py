@@ -18,12 +18,11 @@ from vaylix_protocol.grammar import (
 )
 from vaylix_tui.facts.danger import Consent, consent_for
 from vaylix_tui.facts.text import Grade, fit
-from vaylix_tui.screens.dialogs import Confirm
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from vaylix_tui.app import Console
+    from vaylix_tui.context import ConsoleContext
     from vaylix_tui.facts.node import NodeFacts
 
 __all__ = ["Operations"]
@@ -35,7 +34,7 @@ _QUEUE_MAX: Final = 127
 class Operations:
     """Actions on the selected node. Each runs in a worker, so the screens go on."""
 
-    def __init__(self, console: Console) -> None:
+    def __init__(self, console: ConsoleContext) -> None:
         self._console = console
         self._queue: list[vtp.Command] | None = None
 
@@ -67,7 +66,7 @@ class Operations:
         )
         if not consent.is_needed:
             return True
-        return await console.push_screen_wait(Confirm(title, lines, consent))
+        return await console.confirm(title, lines, consent)
 
     def _is_kept_from_changes(self) -> bool:
         settings = self._console.settings
@@ -183,13 +182,8 @@ class Operations:
 
     def take_line(self, line: str) -> None:
         """Do what a line of the shell's language says."""
-        if not line.strip():
+        if not line.strip() or self._console.open_tab_by_title(line.strip()):
             return
-        tabs = self._console.tabs
-        for digit, screen in tabs.items():
-            if line.strip().lower() == screen.title_text.lower():
-                self._console.open_tab(digit)
-                return
         try:
             command = parse_typed_line(line.strip())
         except (vtp.CommandError, vtp.LocalProtocolError) as error:
@@ -257,9 +251,7 @@ class Operations:
         if not all(map(reads_only, commands)):
             lines = [type(command).__name__.upper() for command in commands[:8]]
             consent = Consent(is_needed=True, word=console.settings.name)
-            if self._is_kept_from_changes() or not await console.push_screen_wait(
-                Confirm(title, lines, consent)
-            ):
+            if self._is_kept_from_changes() or not await console.confirm(title, lines, consent):
                 return
         try:
             replies = await console.runner.run_as_one(node.address, commands)

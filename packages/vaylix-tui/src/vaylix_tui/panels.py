@@ -1,4 +1,4 @@
-"""Screens of others: what a panel is and gets, and how panels are found."""
+"""Discovery of the panels that installed plugins provide."""
 
 from __future__ import annotations
 
@@ -9,58 +9,14 @@ from typing import TYPE_CHECKING, Final
 import pluggy
 
 from vaylix_tui import hookspecs
+from vaylix_tui.screens.panel import Panel, PanelContext
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Iterable, Sequence
-
-    from vaylix_protocol import Command, Reply
-    from vaylix_tui.app import Console
-    from vaylix_tui.facts.cluster import ClusterFacts
-    from vaylix_tui.screens.base import ConsoleScreen
+    from collections.abc import Callable, Iterable
 
 __all__ = ["ENTRY_POINT_GROUP", "Panel", "PanelContext", "Panels", "load_panels"]
 
 ENTRY_POINT_GROUP: Final = "vaylix.tui"
-
-
-class PanelContext:
-    """What a panel works with. It has no connection of its own, so consent cannot be skipped."""
-
-    def __init__(self, console: Console) -> None:
-        self._console = console
-
-    @property
-    def cluster(self) -> ClusterFacts:
-        """The facts of the moment."""
-        return self._console.fleet.cluster
-
-    def say(self, text: str) -> None:
-        """Show a message above the keys."""
-        self._console.say(text)
-
-    def work(self, coroutine: Coroutine[None, None, None]) -> None:
-        """Do something beside the screens. An error in it is shown, and ends nothing else."""
-        self._console.work(coroutine)
-
-    async def run(self, command: Command, title: str, lines: Sequence[str] = ()) -> Reply | None:
-        """Run a command where the console would, after the consent that it needs.
-
-        `title` and `lines` say what it does. Call it in a worker, as it waits for the user. Return
-        `None` if it was not run, or refused; then the user has been told.
-        """
-        node = self._console.place_of(command)
-        if node is None:
-            return None
-        return await self._console.operations.carry_out(node, command, title, lines)
-
-
-@dataclass(frozen=True, kw_only=True)
-class Panel:
-    """A screen that a digit opens. `permission` is what a user needs for it."""
-
-    name: str
-    screen: Callable[[PanelContext], ConsoleScreen]
-    permission: str | None = None
 
 
 @dataclass(frozen=True, kw_only=True)

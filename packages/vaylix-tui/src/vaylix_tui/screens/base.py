@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import time
 from abc import abstractmethod
-from typing import TYPE_CHECKING, ClassVar, cast
+from typing import TYPE_CHECKING, ClassVar, Protocol, cast
 
 from textual.containers import Horizontal
 from textual.screen import Screen
 
+from vaylix_tui.context import ConsoleContext
 from vaylix_tui.screens.acts import COMMON, MOVES, Act
 from vaylix_tui.screens.prompt import Prompt
 from vaylix_tui.widgets.cluster_view import clock
@@ -23,11 +24,49 @@ if TYPE_CHECKING:
     from textual.app import ComposeResult
     from textual.widget import Widget
 
-    from vaylix_tui.app import Console
     from vaylix_tui.facts.cluster import ClusterFacts
     from vaylix_tui.facts.node import NodeFacts
+    from vaylix_tui.operations import Operations
 
-__all__ = ["ConsoleScreen"]
+__all__ = ["ConsoleScreen", "ScreenContext"]
+
+
+class ScreenContext(ConsoleContext, Protocol):
+    """What screens need from the application: also operations, the other screens and pagers."""
+
+    operations: Operations
+    tabs: dict[str, ConsoleScreen]
+    message: Text
+
+    def open_tab(self, digit: str) -> None:
+        """Switch to the screen with this digit."""
+
+    def take_line(self, text: str) -> None:
+        """Run a command line in the syntax of the shell."""
+
+    def info_of(self, node: NodeFacts) -> dict[str, str]:
+        """Return the cached INFO of a node, and refresh it in the background if it is stale."""
+
+    def report_mistake(self, error: BaseException | None) -> None:
+        """Report an unexpected exception of the console or of a panel."""
+
+    def copy(self, text: str) -> None:
+        """Copy to the clipboard of the terminal."""
+
+    def read_value(self, title: str, value: bytes, *, as_hex: bool = False) -> None:
+        """Show a value in a pager."""
+
+    def ask_for_login(self) -> None:
+        """Show the login dialog."""
+
+    def show_node(self) -> None:
+        """Show the details of the selected node, with troubleshooting advice."""
+
+    def show_help(self, screen: ConsoleScreen) -> None:
+        """Show the key bindings of a screen that this user may use."""
+
+    def show_palette(self, screen: ConsoleScreen) -> None:
+        """Show the command palette of a screen."""
 
 
 class ConsoleScreen(Screen[None]):
@@ -67,9 +106,9 @@ class ConsoleScreen(Screen[None]):
         return self.has_parts and self.prompt.is_open
 
     @property
-    def console(self) -> Console:
-        """The program."""
-        return cast("Console", self.app)
+    def console(self) -> ScreenContext:
+        """The application, as far as screens depend on it."""
+        return cast("ScreenContext", self.app)
 
     @property
     def rows(self) -> Rows:
