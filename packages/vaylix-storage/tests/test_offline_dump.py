@@ -7,7 +7,6 @@ from collections.abc import Sequence
 import msgspec
 import pytest
 
-from support.sample import NOW_MS, Sample
 from vaylix_storage import Batch
 from vaylix_storage.commands import Expire, Set, SetOptions
 from vaylix_storage.errors import DirectoryLockedError, FileSystemError
@@ -21,6 +20,7 @@ from vaylix_storage.offline import (
     describe,
     dump_log,
 )
+from vaylix_storage.offline.testing import NOW_MS, Sample
 
 
 @pytest.fixture

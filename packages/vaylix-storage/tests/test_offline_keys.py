@@ -7,7 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from support.past import (
+from vaylix_storage import EnvKeyProvider, FileKeyProvider, KeyProvider
+from vaylix_storage.errors import DirectoryLockedError, KeyringError, StorageError
+from vaylix_storage.offline import Point, inspect, key_status, rewrap_keys, rotate_keys, window_of
+from vaylix_storage.offline.past_testing import (
     ARCHIVE,
     SOURCE,
     TARGET,
@@ -18,9 +21,6 @@ from support.past import (
     small_history,
     state_of,
 )
-from vaylix_storage import EnvKeyProvider, FileKeyProvider, KeyProvider
-from vaylix_storage.errors import DirectoryLockedError, KeyringError, StorageError
-from vaylix_storage.offline import Point, inspect, key_status, rewrap_keys, rotate_keys, window_of
 from vaylix_storage.testing import MemoryVfs, SimulatedCrash, Survival, counting_random_bytes
 
 ELSEWHERE = Path("/keys/vaylix.key")

@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from support.sample import Sample
 from vaylix_storage.offline import (
     DumpDamage,
     DumpEntry,
@@ -17,6 +16,7 @@ from vaylix_storage.offline import (
     verify_directory,
 )
 from vaylix_storage.offline._read_only import ReadOnlyVfs
+from vaylix_storage.offline.testing import Sample
 from vaylix_storage.testing import MemoryVfs
 
 if TYPE_CHECKING:

@@ -9,7 +9,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from support.past import (
+from vaylix_storage import Batch, BatchKind, HardState
+from vaylix_storage.errors import CorruptionError, DirectoryLockedError, RestorePointError
+from vaylix_storage.offline import Point, RestoreOptions, Window, inspect, restore, window_of
+from vaylix_storage.offline.past_testing import (
     ARCHIVE,
     SOURCE,
     TARGET,
@@ -21,9 +24,6 @@ from support.past import (
     small_history,
     state_of,
 )
-from vaylix_storage import Batch, BatchKind, HardState
-from vaylix_storage.errors import CorruptionError, DirectoryLockedError, RestorePointError
-from vaylix_storage.offline import Point, RestoreOptions, Window, inspect, restore, window_of
 from vaylix_storage.offline.pitr.history import History
 from vaylix_storage.testing import MemoryVfs
 

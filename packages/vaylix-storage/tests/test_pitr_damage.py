@@ -11,7 +11,13 @@ from pathlib import Path
 
 import pytest
 
-from support.past import (
+from vaylix_storage.errors import (
+    CorruptionError,
+    RestorePointError,
+    StorageError,
+)
+from vaylix_storage.offline import Point, inspect, window_of
+from vaylix_storage.offline.past_testing import (
     ARCHIVE,
     SOURCE,
     TARGET,
@@ -22,12 +28,6 @@ from support.past import (
     restore_to,
     state_of,
 )
-from vaylix_storage.errors import (
-    CorruptionError,
-    RestorePointError,
-    StorageError,
-)
-from vaylix_storage.offline import Point, inspect, window_of
 from vaylix_storage.offline.pitr.history import History
 from vaylix_storage.testing import MemoryVfs
 

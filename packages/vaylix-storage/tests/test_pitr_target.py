@@ -6,7 +6,16 @@ from pathlib import Path
 
 import pytest
 
-from support.past import (
+from vaylix_storage import Batch
+from vaylix_storage.errors import (
+    CorruptionError,
+    DirectoryLockedError,
+    FileSystemError,
+    RestoreTargetError,
+    StorageError,
+)
+from vaylix_storage.offline import Point, RestoreOptions, pitr, restore
+from vaylix_storage.offline.past_testing import (
     ARCHIVE,
     SOURCE,
     TARGET,
@@ -18,15 +27,6 @@ from support.past import (
     small_history,
     state_of,
 )
-from vaylix_storage import Batch
-from vaylix_storage.errors import (
-    CorruptionError,
-    DirectoryLockedError,
-    FileSystemError,
-    RestoreTargetError,
-    StorageError,
-)
-from vaylix_storage.offline import Point, RestoreOptions, pitr, restore
 from vaylix_storage.testing import SURVIVALS, MemoryVfs, SimulatedCrash, Survival
 
 STAGING = Path("/node/restored.restoring")

@@ -9,7 +9,10 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from support.batch_list import (
+from vaylix_storage import Batch, Engine, EngineOptions, RetentionPolicy, list_archive
+from vaylix_storage.errors import CorruptionError, LogPoisonedError
+from vaylix_storage.testing import MemoryVfs
+from vaylix_storage.testing.batch_list import (
     ARCHIVE,
     NOW_MS,
     PATH,
@@ -18,9 +21,6 @@ from support.batch_list import (
     state_of,
     take_snapshot,
 )
-from vaylix_storage import Batch, Engine, EngineOptions, RetentionPolicy, list_archive
-from vaylix_storage.errors import CorruptionError, LogPoisonedError
-from vaylix_storage.testing import MemoryVfs
 
 MIB = 1024 * 1024
 # All history is kept as long as there is room.
