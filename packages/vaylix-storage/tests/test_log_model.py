@@ -237,7 +237,7 @@ def test_the_model_finds_what_only_a_stop_within_a_step_shows(
     def remove_first(chain: SegmentChain, sealed: list[SegmentInfo], *rest: object) -> None:
         kept = {info.path for info in sealed}
         gone = [info.path for info in (*chain.sealed, chain.active) if info.path not in kept]
-        chain._files.tidy((), gone, DIRECTORY)
+        chain.files.tidy((), gone, DIRECTORY)
         real_replace(chain, sealed, *rest)  # type: ignore[arg-type]
 
     monkeypatch.setattr(SegmentChain, "_replace", remove_first)

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import time
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final, Self
 
 from vaylix_audit._chain import ChainHead
@@ -103,14 +103,20 @@ class AuditLog:
 
     def __init__(
         self,
-        site: _Site,
-        file: File,
-        checkpoints: _CheckpointWriter,
-        report: OpenReport,
-        checkpoint_every: int,
+        path: Path | None = None,
+        file: File | None = None,
+        checkpoints: _CheckpointWriter | None = None,
+        report: OpenReport | None = None,
+        checkpoint_every: int = CHECKPOINT_EVERY,
+        *,
+        site: Path | None = None,
     ) -> None:
+        # `site` is an alias of `path`. Only for its sake do the others have defaults.
+        path = site if path is None else path
+        if path is None or file is None or checkpoints is None or report is None:
+            raise TypeError("path, file, checkpoints and report are required; use AuditLog.open")
         self.report = report
-        self._site = site
+        self._site = replace(checkpoints.site, path=path)
         self._file = file
         self._checkpoints = checkpoints
         self._checkpoint_every = checkpoint_every
@@ -128,7 +134,7 @@ class AuditLog:
         checkpoint_every: int = CHECKPOINT_EVERY,
         file_system: FileSystem | None = None,
         now_ms: Callable[[], int] = _wall_clock_ms,
-    ) -> AuditLog:
+    ) -> Self:
         """Verify the log at `path`, repair its end after a crash, and return it ready to append.
 
         The checkpoints are beside it, see `checkpoints_path`. `expected` is a head that the log
@@ -162,12 +168,12 @@ class AuditLog:
                 if checkpoints is None:
                     checkpoints = _create(names, file_system, stack)
                 repair_checkpoints(checkpoints, inspection.checkpoints)
-                writer = _CheckpointWriter(checkpoints, inspection.checkpoints, signer, now_ms)
+                writer = _CheckpointWriter(checkpoints, inspection.checkpoints, site)
                 writer.write_if_due(inspection.check.head, 1)
             except OSError as error:
                 raise FileSystemError(str(error), path=path, remedy=REPAIR_REMEDY) from error
             stack.pop_all()
-        return cls(site, log, writer, OpenReport(inspection.check, kept), checkpoint_every)
+        return cls(path, log, writer, OpenReport(inspection.check, kept), checkpoint_every)
 
     # Properties
 
@@ -387,7 +393,7 @@ class _Site:
 
     def writer(self, checkpoints: File) -> _CheckpointWriter:
         """Return what appends to the file of checkpoints."""
-        return _CheckpointWriter(checkpoints, self._scan(), self.signer, self.now_ms)
+        return _CheckpointWriter(checkpoints, self._scan(), self)
 
     def _scan(self) -> CheckpointScan:
         path = checkpoints_path(self.path)
@@ -401,16 +407,13 @@ class _Site:
 class _CheckpointWriter:
     """Appends to the file of checkpoints, once it has been repaired."""
 
-    __slots__ = ("_end", "_file", "_newest", "_now_ms", "_signer")
+    __slots__ = ("_end", "_file", "_newest", "site")
 
-    def __init__(
-        self, file: File, scan: CheckpointScan, signer: Signer, now_ms: Callable[[], int]
-    ) -> None:
+    def __init__(self, file: File, scan: CheckpointScan, site: _Site) -> None:
         self._file = file
         self._end = scan.end
         self._newest = scan.newest
-        self._signer = signer
-        self._now_ms = now_ms
+        self.site = site
 
     @property
     def last(self) -> Checkpoint:
@@ -425,7 +428,7 @@ class _CheckpointWriter:
         """
         if self._newest is not None and head.sequence - self._newest.head.sequence < every:
             return
-        checkpoint = sign_checkpoint(head, max(0, self._now_ms()), self._signer)
+        checkpoint = sign_checkpoint(head, max(0, self.site.now_ms()), self.site.signer)
         line = encode_checkpoint(checkpoint)
         write_whole(self._file, self._end, line)
         self._file.sync()

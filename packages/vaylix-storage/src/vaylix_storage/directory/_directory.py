@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import os
 import zlib
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Final, Self
 
 import msgspec
 
@@ -104,10 +104,10 @@ class _IdentityFile(NodeIdentity, frozen=True):
     """The content of `node.json`.
 
     The checksum is the CRC-32 of format, cluster id, node id and timeline, each followed by a line
-    end.
+    end. It is always written, but a file without one is accepted.
     """
 
-    checksum: str
+    checksum: str | None = None
 
 
 class DataDirectory:
@@ -130,7 +130,7 @@ class DataDirectory:
         random_bytes: Callable[[int], bytes] = os.urandom,
         is_being_built: bool = False,
         known: Iterable[Path] = (),
-    ) -> DataDirectory:
+    ) -> Self:
         """Lock the directory, and create it and its identity if it is new.
 
         `known` are paths that may lie in a new one, such as a key file. Raises
@@ -392,7 +392,7 @@ def _parse_identity(content: bytes, path: Path) -> NodeIdentity:
             path=path,
             remedy="start the release that wrote it",
         )
-    if file.checksum != _checksum(identity):
+    if file.checksum not in (None, _checksum(identity)):
         raise _damaged(path, "the checksum does not fit")
     return identity
 

@@ -21,12 +21,13 @@ from __future__ import annotations
 import os
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Self
 
 import msgspec
 
 from vaylix_storage._names import KEY_NAME, MANIFEST_NAME, SNAPSHOTS_NAME, STAGING_SUFFIX
 from vaylix_storage._real_vfs import RealVfs
+from vaylix_storage._subclasses import construct
 from vaylix_storage._vfs import disk_space
 from vaylix_storage.directory._archive import Archiver
 from vaylix_storage.directory._directory import DataDirectory
@@ -116,8 +117,10 @@ class Engine:
         vfs: Vfs,
         options: EngineOptions,
         random_bytes: Callable[[int], bytes],
-        archiver: Archiver,
+        archiver: Archiver | None = None,
     ) -> None:
+        if archiver is None:
+            archiver = Archiver(options.archive_directory, vfs=vfs, timeline=directory.timeline)
         self._archiver = archiver
         self.directory = directory
         self.keyring = keyring
@@ -142,7 +145,7 @@ class Engine:
         options: EngineOptions | None = None,
         now_ms: int,
         random_bytes: Callable[[int], bytes] = os.urandom,
-    ) -> Engine:
+    ) -> Self:
         """Lock and recover a directory, or make a new one.
 
         Without a provider the wrapping key is kept in `storage.key` inside. What the files say is
@@ -169,10 +172,14 @@ class Engine:
         except BaseException:
             directory.close()
             raise
-        engine = cls(directory, keyring, manifest, log, vfs, options, random_bytes, archiver)
+        engine = construct(
+            cls, directory, keyring, manifest, log, vfs, options, random_bytes, optional=archiver
+        )
+        # The log archives through the same one, under its lock.
+        engine._archiver = archiver  # noqa: SLF001
         try:
             directory.mark_log_begun()
-            engine._prepare()
+            engine._prepare()  # noqa: SLF001
         except BaseException:
             engine.abandon()
             raise

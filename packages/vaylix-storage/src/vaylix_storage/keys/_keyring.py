@@ -18,7 +18,7 @@ import hmac
 import os
 import struct
 import zlib
-from typing import TYPE_CHECKING, Annotated, Final
+from typing import TYPE_CHECKING, Annotated, Final, Self
 
 import msgspec
 
@@ -130,7 +130,7 @@ class Keyring:
         provider: KeyProvider,
         created_at_ms: int,
         random_bytes: Callable[[int], bytes] = os.urandom,
-    ) -> Keyring:
+    ) -> Self:
         """Make a keyring with one new storage key and write it durably to `path`."""
         provider.prepare()
         key_id, key = random_bytes(KEY_ID_BYTES), random_bytes(KEY_BYTES)
@@ -143,7 +143,7 @@ class Keyring:
         return cls(key_id, {key_id: key}, (entry,))
 
     @classmethod
-    def load(cls, path: Path, *, vfs: Vfs, provider: KeyProvider) -> Keyring:
+    def load(cls, path: Path, *, vfs: Vfs, provider: KeyProvider) -> Self:
         """Read a keyring and unwrap its keys. Changes nothing.
 
         Raises KeyringError for a missing file, a wrong wrapping key, or one of another provider;
@@ -151,7 +151,8 @@ class Keyring:
         """
         content = read_keyring(path, vfs)
         body = decode_keyring(content, path)
-        return open_keyring(content, body, provider, path)[0]
+        keyring, _ = open_keyring(content, body, provider, path)
+        return cls(keyring.active_key_id, keyring._keys, body.keys)  # noqa: SLF001
 
 
 def open_keyring(

@@ -22,10 +22,11 @@ from __future__ import annotations
 import errno
 import os
 from itertools import chain
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Self
 
 import msgspec
 
+from vaylix_storage._subclasses import construct
 from vaylix_storage._vfs import NO_ROOM
 from vaylix_storage.errors import (
     CorruptionError,
@@ -101,13 +102,13 @@ class Log:
         hard_state: HardState,
         recovery: RecoveryReport,
         kept: KeptBatches,
-        room: RoomMaker,
+        room: RoomMaker | None = None,
     ) -> None:
         self.recovery = recovery
         # For the first read; None once there was one, or once the log has changed.
         self._kept: KeptBatches | None = kept
         self._chain = chain
-        self._room = room
+        self._room = RoomMaker(chain.files, lambda _: None) if room is None else room
         self._options = options
         self._base_index = 0 if options.base is None else options.base.index
         self._terms = terms
@@ -129,7 +130,7 @@ class Log:
         random_bytes: Callable[[int], bytes] = os.urandom,
         before_change: Callable[[], None] = lambda: None,
         archive: Callable[[Path], None] = lambda _: None,
-    ) -> Log:
+    ) -> Self:
         """Recover the log in `directory` (usually `<data>/wal`), creating it if it is new.
 
         Every byte that counts is read and checked before anything is changed; between the two
@@ -179,7 +180,7 @@ class Log:
         key_id: bytes,
         room: RoomMaker,
         before_change: Callable[[], None],
-    ) -> Log:
+    ) -> Self:
         """Start the segment that this process will append to."""
         sealed = [info for info in recovered.segments if info.has_entries]
         # The last one is needed to start the next.
@@ -202,9 +203,12 @@ class Log:
         emptied = [info.path for info in recovered.segments if not info.has_entries]
         files.tidy(sealed, recovered.superseded + emptied, info.path)
         chain = SegmentChain(files, sealed, info, writer)
-        return cls(
-            chain, options, recovered.terms, recovered.hard_state, report, recovered.kept, room
+        terms, hard_state = recovered.terms, recovered.hard_state
+        log = construct(
+            cls, chain, options, terms, hard_state, report, recovered.kept, optional=room
         )
+        log._room = room  # noqa: SLF001
+        return log
 
     # Properties
 

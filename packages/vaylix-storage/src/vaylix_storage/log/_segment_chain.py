@@ -36,7 +36,7 @@ __all__ = ["SegmentChain"]
 class SegmentChain:
     """The segments of an open log, oldest first, and the writer of the last. Raises OSError."""
 
-    __slots__ = ("_files", "active", "sealed", "writer")
+    __slots__ = ("active", "files", "sealed", "writer")
 
     def __init__(
         self,
@@ -45,7 +45,7 @@ class SegmentChain:
         active: SegmentInfo,
         writer: SegmentWriter,
     ) -> None:
-        self._files = files
+        self.files = files
         # Each of them has entries.
         self.sealed = sealed
         self.active = active
@@ -70,12 +70,12 @@ class SegmentChain:
         """End the active segment, which has entries; all of them are on the disk then."""
         old_info, old_writer = self.active, self.writer
         old_writer.finish()
-        self.active, self.writer = self._files.start(
+        self.active, self.writer = self.files.start(
             old_info, old_info.last_index + 1, hard_state, ()
         )
         old_writer.close()
         self.sealed.append(old_info)
-        self._files.tidy((old_info,), (), self.active.path)
+        self.files.tidy((old_info,), (), self.active.path)
 
     def cut(self, index: int, hard_state: HardState) -> None:
         """Start a segment after `index`, which is before the last index, durably.
@@ -112,28 +112,28 @@ class SegmentChain:
         old_writer = self.writer
         infos = [*self.sealed, self.active]
         predecessor = sealed[-1] if sealed else None
-        self.active, self.writer = self._files.start(
+        self.active, self.writer = self.files.start(
             predecessor, first_index, hard_state, [carried] if carried else ()
         )
         old_writer.close()
         self.sealed = sealed
         kept = {info.path for info in sealed}
         superseded = [info.path for info in infos if info.path not in kept]
-        self._files.tidy(sealed, superseded, self.active.path)
+        self.files.tidy(sealed, superseded, self.active.path)
 
     def remove_before(self, index: int) -> list[Path]:
         """Remove the sealed segments without an entry from `index` on; return their paths."""
         removed = []
         while self.sealed and self.sealed[0].last_index < index:
             info = self.sealed.pop(0)
-            self._files.remove(info)
+            self.files.remove(info)
             removed.append(info.path)
         return removed
 
     def close_cleanly(self) -> None:
         """Give the active segment, which has got its closing frame, the name of a clean stop."""
         self.writer.finish()
-        self._files.name_closed(self.active)
+        self.files.name_closed(self.active)
 
     def read(self, first_index: int, last_index: int) -> Iterator[Batch]:
         """Yield the batches that hold entries between two indexes of the log, of now."""
@@ -142,12 +142,12 @@ class SegmentChain:
             for info in (*self.sealed, self.active)
             if info.last_index >= first_index and last_index >= info.first_index
         ]
-        return _read(self._files, infos, first_index, last_index)
+        return _read(self.files, infos, first_index, last_index)
 
     def _find_cut(self, info: SegmentInfo, index: int) -> tuple[Mark, list[Batch]]:
         """Return where a segment stops to count, and which batches of the next frame still do."""
         before = info.mark_before(index)
-        for start, end, batches in self._files.read_frames(info, before.position, info.end):
+        for start, end, batches in self.files.read_frames(info, before.position, info.end):
             if not batches:
                 continue
             last = batches[-1]

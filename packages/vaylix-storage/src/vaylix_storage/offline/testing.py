@@ -110,7 +110,7 @@ class Sample:
         index = engine.log.last_index
         writer = engine.create_snapshot(SnapshotMeta(index, 1, NOW_MS + index, NOW_MS + 500))
         writer.begin_section("keyspace")
-        dump = KeyspaceDump(keyspace_of(engine).begin_walk())
+        dump = KeyspaceDump(self.keyspace(engine).begin_walk())
         while (chunk := dump.next_chunk()) is not None:
             writer.add(*chunk)
         dump.close()
@@ -118,11 +118,15 @@ class Sample:
         engine.commit_snapshot(info)
         return info
 
+    def keyspace(self, engine: Engine) -> Keyspace:
+        """Return `keyspace_of(engine)`."""
+        return keyspace_of(engine)
+
     def contents(self, path: Path | None = None) -> dict[bytes, bytes]:
         """Open the directory as a node does and return all keys; closes it by a kill."""
         engine = self.open(path)
         try:
-            keyspace = keyspace_of(engine)
+            keyspace = self.keyspace(engine)
             pairs = keyspace.apply([List()], NOW_MS, want_results=True)[0]
             assert isinstance(pairs, list)
             return dict(pairs)

@@ -11,7 +11,7 @@ import hashlib
 import os
 from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, Self
 
 import msgspec
 
@@ -139,7 +139,7 @@ class SnapshotWriter:
         keyring: Keyring,
         timeline: bytes,
         random_bytes: Callable[[int], bytes] = os.urandom,
-    ) -> SnapshotWriter:
+    ) -> Self:
         """Start to write `path`, which must not exist before `finish`, in a directory that does."""
         key_id = keyring.active_key_id
         header = SnapshotHeader(meta, timeline, key_id, random_bytes(_SALT_BYTES))
@@ -329,7 +329,7 @@ class SnapshotReader:
         keyring: Keyring,
         timeline: bytes | None,
         end_tag: bytes | None = None,
-    ) -> SnapshotReader:
+    ) -> Self:
         """Open a snapshot and check its header; `timeline` None accepts every history.
 
         With an `end_tag`, `chunks` fails at the end unless the snapshot is the one that has it.
@@ -353,7 +353,7 @@ class SnapshotReader:
         keyring: Keyring,
         timeline: bytes | None,
         end_tag: bytes | None,
-    ) -> SnapshotReader:
+    ) -> Self:
         try:
             reader = cls(path, file, keyring, end_tag)
         except VersionError as error:
