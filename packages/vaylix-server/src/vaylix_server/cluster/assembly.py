@@ -9,11 +9,11 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, TypeVar
 
+from vaylix_server.cluster.members.recovery import log_members
 from vaylix_server.cluster.node import ClusterNode
 from vaylix_server.cluster.raft.clock import GroupClock, Times
 from vaylix_server.cluster.raft.driver import Driver
 from vaylix_server.cluster.raft.log import ReplicationLog
-from vaylix_server.cluster.raft.recovery import log_members
 from vaylix_server.cluster.raft.transfers import Transfers
 from vaylix_server.system.system_time import boot_ms, wall_ms
 from vaylix_server.write.persist import INLINE_BYTES_MAX

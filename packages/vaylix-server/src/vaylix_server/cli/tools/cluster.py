@@ -17,8 +17,8 @@ from vaylix_server.cli.tools._common import (
     progress,
     provider_of,
 )
+from vaylix_server.cluster.members.recovery import describe_price, recover
 from vaylix_server.cluster.node import STATE_NAME, read_group
-from vaylix_server.cluster.raft.recovery import describe_price, recover
 from vaylix_server.errors import StartupError
 from vaylix_storage import RealVfs
 from vaylix_storage.offline import State, verify_directory
