@@ -36,10 +36,8 @@ from vaylix_protocol import (
     SetRun,
     Strings,
     Value,
-    commands,
     reply_kind_of,
 )
-from vaylix_protocol._fields import LAYOUTS
 from vaylix_protocol._frames import FrameReader, FrameWriter
 from vaylix_protocol._reply_codec import decode_reply, encode_response, split_response
 from vaylix_protocol._request_codec import decode_request, decode_requests
@@ -154,15 +152,6 @@ def test_senders_of_many_take_no_wrong_request_id(id_bytes: int) -> None:
         server.send_values(wrong, [b"v", b"v"])
     with pytest.raises(AssertionError):
         server.send_values([bytes(16)], [b"v", b"v"])
-
-
-def test_every_opcode_has_one_command_and_one_layout() -> None:
-    opcodes = [command.opcode for command in LAYOUTS]
-
-    assert sorted(opcodes) == [*range(0x01, 0x4A), *range(0xE0, 0xE7), 0xF0]
-    for command, fields in LAYOUTS.items():
-        assert getattr(commands, command.__name__) is command
-        assert len(command.__struct_fields__) == len(fields)
 
 
 def test_json_fills_the_whole_payload() -> None:

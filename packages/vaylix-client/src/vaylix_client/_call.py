@@ -35,9 +35,11 @@ if TYPE_CHECKING:
     from vaylix_client._session import Outcome
     from vaylix_protocol import Command, Reply
 
-__all__ = ["MISSING", "Call", "Missing", "Page"]
+__all__ = ["MISSING", "Call", "Missing", "Page", "call_of"]
 
 T_co = TypeVar("T_co", covariant=True)
+
+_TRANSACTION_CONTROL: Final = (Multi, Exec, Discard)
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,7 +56,7 @@ class Call(Generic[T_co]):
 
     def __post_init__(self) -> None:
         # Sent as single calls these would let other calls slip into the transaction.
-        if isinstance(self.command, Multi | Exec | Discard):
+        if isinstance(self.command, _TRANSACTION_CONTROL):
             raise _refused(self.command, "transaction()")
         # A client has to know who it is: it logs in again, and a pool must not lend the identity.
         if isinstance(self.command, Auth):
@@ -65,6 +67,11 @@ class Call(Generic[T_co]):
         if isinstance(outcome, ClientError):
             raise outcome
         return self.decode(outcome)
+
+
+def call_of(command: Command, decode: Callable[[Reply], T_co]) -> Call[T_co]:
+    """Return a call that may be retried if the record of its command says that it only reads."""
+    return Call(command, decode, command.reads_only)
 
 
 def _refused(command: Command, purpose: str) -> InvalidCallError:

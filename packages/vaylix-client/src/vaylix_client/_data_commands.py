@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, TypeAlias
 
 from vaylix_client import _call as reply
-from vaylix_client._call import Call, Missing, Page
+from vaylix_client._call import Call, Missing, Page, call_of
 from vaylix_client._command import command
 from vaylix_client.errors import InvalidCallError, option_conflict, unsendable
 from vaylix_protocol import (
@@ -113,19 +113,19 @@ class DataCommands:
     @staticmethod
     def ping(message: str | None = None) -> Call[str]:
         """Return `message`, or `PONG`."""
-        return Call(Ping(None if message is None else _bytes(message)), reply.text, reads_only=True)
+        return call_of(Ping(None if message is None else _bytes(message)), reply.text)
 
     @command
     @staticmethod
     def get(key: Key) -> Call[bytes | None]:
         """Return the value of `key`, or `None` if there is none."""
-        return Call(Get(_bytes(key)), reply.optional_value, reads_only=True)
+        return call_of(Get(_bytes(key)), reply.optional_value)
 
     @command
     @staticmethod
     def getdel(key: Key) -> Call[bytes | None]:
         """Delete `key` and return the value that it had, or `None`."""
-        return Call(GetDel(_bytes(key)), reply.optional_value)
+        return call_of(GetDel(_bytes(key)), reply.optional_value)
 
     @command
     @staticmethod
@@ -139,8 +139,7 @@ class DataCommands:
         expiration = _expiration("getex", ex, px)
         if persist and expiration is not None:
             raise option_conflict("getex", Conflict.PERSIST_WITH_EXPIRATION)
-        changes_nothing = expiration is None and not persist
-        return Call(GetEx(_bytes(key), expiration, persist), reply.optional_value, changes_nothing)
+        return call_of(GetEx(_bytes(key), expiration, persist), reply.optional_value)
 
     @command
     @staticmethod
@@ -156,7 +155,7 @@ class DataCommands:
 
         It expires in `ex` seconds or `px` milliseconds; 0 leaves no key behind.
         """
-        return Call(_set(key, value, ex=ex, px=px, keep_ttl=keep_ttl), reply.nothing)
+        return call_of(_set(key, value, ex=ex, px=px, keep_ttl=keep_ttl), reply.nothing)
 
     @command
     @staticmethod
@@ -164,7 +163,7 @@ class DataCommands:
         key: Key, value: Value, *, ex: int | None = None, px: int | None = None
     ) -> Call[bool]:
         """SET NX: write only if there is no `key`. Return whether it was written."""
-        return Call(
+        return call_of(
             _set(key, value, SetCondition.NX, ex=ex, px=px, keep_ttl=False),
             reply.flag,
         )
@@ -180,7 +179,9 @@ class DataCommands:
         keep_ttl: bool = False,
     ) -> Call[bool]:
         """SET XX: write only if `key` exists. Return whether it was written."""
-        return Call(_set(key, value, SetCondition.XX, ex=ex, px=px, keep_ttl=keep_ttl), reply.flag)
+        return call_of(
+            _set(key, value, SetCondition.XX, ex=ex, px=px, keep_ttl=keep_ttl), reply.flag
+        )
 
     @command
     @staticmethod
@@ -197,7 +198,7 @@ class DataCommands:
 
         A new key has version 1 and every write adds 1.
         """
-        return Call(
+        return call_of(
             _set(key, value, ex=ex, px=px, keep_ttl=keep_ttl, if_version=version), reply.flag
         )
 
@@ -227,25 +228,25 @@ class DataCommands:
             return_previous=True,
             if_version=if_version,
         )
-        return Call(request, reply.optional_value)
+        return call_of(request, reply.optional_value)
 
     @command
     @staticmethod
     def setnx(key: Key, value: Value) -> Call[bool]:
         """Write only if there is no `key`. Return whether it was written."""
-        return Call(SetNx(_bytes(key), _bytes(value)), reply.flag)
+        return call_of(SetNx(_bytes(key), _bytes(value)), reply.flag)
 
     @command
     @staticmethod
     def mget(*keys: Key) -> Call[list[bytes | None]]:
         """Return one value, or `None`, for each key in order."""
-        return Call(MGet(tuple(map(_bytes, keys))), reply.values, reads_only=True)
+        return call_of(MGet(tuple(map(_bytes, keys))), reply.values)
 
     @command
     @staticmethod
     def mset(pairs: Mapping[str, Value]) -> Call[None]:
         """Write all pairs, atomically. Expiries of the keys are dropped."""
-        return Call(
+        return call_of(
             MSet(tuple((_bytes(key), _bytes(value)) for key, value in pairs.items())),
             reply.nothing,
         )
@@ -254,13 +255,13 @@ class DataCommands:
     @staticmethod
     def delete(*keys: Key) -> Call[int]:
         """DEL: delete keys. Return how many there were."""
-        return Call(Del(tuple(map(_bytes, keys))), reply.count)
+        return call_of(Del(tuple(map(_bytes, keys))), reply.count)
 
     @command
     @staticmethod
     def exists(key: Key) -> Call[bool]:
         """Return whether `key` exists."""
-        return Call(Exists(_bytes(key)), reply.flag, reads_only=True)
+        return call_of(Exists(_bytes(key)), reply.flag)
 
     @command
     @staticmethod
@@ -269,19 +270,19 @@ class DataCommands:
 
         Raise `InvalidIntegerError` or `NumericOverflowError`.
         """
-        return Call(Incr(_bytes(key)), reply.integer)
+        return call_of(Incr(_bytes(key)), reply.integer)
 
     @command
     @staticmethod
     def decr(key: Key) -> Call[int]:
         """Subtract 1; otherwise like `incr`."""
-        return Call(Decr(_bytes(key)), reply.integer)
+        return call_of(Decr(_bytes(key)), reply.integer)
 
     @command
     @staticmethod
     def expire(key: Key, seconds: int) -> Call[bool]:
         """Let `key` expire in `seconds`; 0 deletes it. Return whether the key exists."""
-        return Call(Expire(_bytes(key), _u64("seconds", seconds)), reply.flag)
+        return call_of(Expire(_bytes(key), _u64("seconds", seconds)), reply.flag)
 
     @command
     @staticmethod
@@ -290,25 +291,25 @@ class DataCommands:
 
         `None` means that it does not expire, `MISSING` that there is no such key.
         """
-        return Call(Ttl(_bytes(key)), reply.remaining_seconds, reads_only=True)
+        return call_of(Ttl(_bytes(key)), reply.remaining_seconds)
 
     @command
     @staticmethod
     def persist(key: Key) -> Call[bool]:
         """Take the expiry of `key` away. Return whether there was one."""
-        return Call(Persist(_bytes(key)), reply.flag)
+        return call_of(Persist(_bytes(key)), reply.flag)
 
     @command
     @staticmethod
     def rename(source: Key, destination: Key) -> Call[bool]:
         """Move value and expiry, replacing `destination`. Return whether `source` existed."""
-        return Call(Rename(_bytes(source), _bytes(destination)), reply.flag)
+        return call_of(Rename(_bytes(source), _bytes(destination)), reply.flag)
 
     @command
     @staticmethod
     def renamenx(source: Key, destination: Key) -> Call[bool]:
         """Like `rename`, but only if there is no `destination`. Return whether it was moved."""
-        return Call(RenameNx(_bytes(source), _bytes(destination)), reply.flag)
+        return call_of(RenameNx(_bytes(source), _bytes(destination)), reply.flag)
 
     @command
     @staticmethod
@@ -322,28 +323,28 @@ class DataCommands:
         _u64("cursor", cursor)
         if count is not None:
             _u64("count", count, maximum=0xFFFF)
-        return Call(Scan(cursor, pattern, count), reply.page, reads_only=True)
+        return call_of(Scan(cursor, pattern, count), reply.page)
 
     @command
     @staticmethod
     def dbsize() -> Call[int]:
         """Return the number of keys."""
-        return Call(DbSize(), reply.count, reads_only=True)
+        return call_of(DbSize(), reply.count)
 
     @command
     @staticmethod
     def count() -> Call[int]:
         """Return the number of keys (the same as `dbsize`)."""
-        return Call(Count(), reply.count, reads_only=True)
+        return call_of(Count(), reply.count)
 
     @command
     @staticmethod
     def list_all() -> Call[dict[str, bytes]]:
         """LIST: return all keys and values. Everything travels in one message; see `scan`."""
-        return Call(List(), reply.entries, reads_only=True)
+        return call_of(List(), reply.entries)
 
     @command
     @staticmethod
     def clear() -> Call[None]:
         """Delete all keys."""
-        return Call(Clear(), reply.nothing)
+        return call_of(Clear(), reply.nothing)

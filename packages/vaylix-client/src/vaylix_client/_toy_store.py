@@ -6,6 +6,7 @@ import re
 from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import (
+    COMMAND_TYPES,
     Bool,
     Clear,
     Command,
@@ -55,31 +56,7 @@ __all__ = ["DATA_COMMANDS", "ToyStore"]
 
 _NUMBER = re.compile(rb"[+-]?[0-9]+")
 
-
-DATA_COMMANDS: Final = (
-    Ping,
-    Get,
-    GetDel,
-    GetEx,
-    Set,
-    SetNx,
-    Del,
-    Exists,
-    MGet,
-    MSet,
-    Incr,
-    Decr,
-    Expire,
-    Ttl,
-    Persist,
-    Rename,
-    RenameNx,
-    Scan,
-    DbSize,
-    Count,
-    List,
-    Clear,
-)
+DATA_COMMANDS: Final = tuple(kind for kind in COMMAND_TYPES.values() if kind.spec.queueable)
 
 
 class ToyStore:

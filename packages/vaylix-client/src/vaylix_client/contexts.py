@@ -20,62 +20,24 @@ import os
 import tomllib
 from dataclasses import dataclass, field, fields
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from vaylix_client._os_errors import describe_os_error
 from vaylix_client.errors import configuration_error, unusable_file
 from vaylix_client.url import parse_url
-from vaylix_protocol import commands as c
 from vaylix_protocol.text_files import TextFileError, decode_text
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from vaylix_protocol import Command
+
 __all__ = ["Context", "Contexts", "config_file", "read_contexts", "reads_only"]
 
-_READING: Final = frozenset(
-    (
-        c.Auth,
-        c.Backup,
-        c.BackupVerify,
-        c.BackupVerifyFrom,
-        c.Count,
-        c.DbSize,
-        c.Exists,
-        c.Get,
-        c.Health,
-        c.Info,
-        c.List,
-        c.MGet,
-        c.MaintenanceStatus,
-        c.Metrics,
-        c.MetricsProm,
-        c.Ping,
-        c.RestoreCheck,
-        c.RestoreCheckFrom,
-        c.Scan,
-        c.ShowAudit,
-        c.ShowBackups,
-        c.ShowClients,
-        c.ShowCluster,
-        c.ShowGrants,
-        c.ShowGrantsForRole,
-        c.ShowGrantsForUser,
-        c.ShowLocks,
-        c.ShowReplication,
-        c.ShowRoles,
-        c.ShowUsers,
-        c.Ttl,
-        c.WhoAmI,
-    )
-)
 
-
-def reads_only(command: c.Command) -> bool:
+def reads_only(command: Command) -> bool:
     """Whether a command certainly changes nothing on the server."""
-    if isinstance(command, c.GetEx):
-        return command.expiration is None and not command.persist
-    return type(command) in _READING
+    return command.reads_only
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -1,18 +1,16 @@
-"""The payload of every opcode as a row of fields, read and written by the same table.
+"""The field types that payloads consist of.
 
-A field reads its value from a reader and writes it, so each layout is stated once. `LAYOUTS` has
-the fields of a command in the order of the wire, which is also the order of the attributes of its
-class.
+A field both reads and writes its value, so the layout in the record of a command serves the decoder
+and the encoder.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
-from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from vaylix_protocol import commands as c
 from vaylix_protocol._constants import SetCondition, TimeUnit
+from vaylix_protocol._expiration import Expiration
 from vaylix_protocol._primitives import (
     Reader,
     write_bool,
@@ -27,22 +25,46 @@ from vaylix_protocol._primitives import (
 from vaylix_protocol.errors import ErrorCode, RemoteProtocolError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
+    from collections.abc import Callable
 
-__all__ = ["LAYOUTS", "Field"]
+__all__ = [
+    "ADDRESS",
+    "BOOL",
+    "CONDITION",
+    "CURSOR",
+    "EXPIRATION",
+    "JSON",
+    "KEY",
+    "KEY32",
+    "KEYS",
+    "NAME",
+    "OPTIONAL_KEY32",
+    "OPTIONAL_NAME",
+    "OPTIONAL_U16",
+    "OPTIONAL_U64",
+    "PAIRS",
+    "TEXT",
+    "U64",
+    "VALUE",
+    "VERSION",
+    "Field",
+]
 
 T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
 class Field:
-    """How one attribute of a command travels."""
+    """How one attribute of a command is encoded. `name` identifies the encoding."""
 
+    name: str
     read: Callable[[Reader], object]
     write: Callable[[object], bytes]
 
 
-def _field(kind: type[T], read: Callable[[Reader], T], write: Callable[[T], bytes]) -> Field:
+def _field(
+    name: str, kind: type[T], read: Callable[[Reader], T], write: Callable[[T], bytes]
+) -> Field:
     """Make a field whose writer raises TypeError for anything but a `kind`."""
 
     def write_checked(value: object) -> bytes:
@@ -50,7 +72,7 @@ def _field(kind: type[T], read: Callable[[Reader], T], write: Callable[[T], byte
             raise TypeError(f"expected {kind.__name__}, got {type(value).__name__}")
         return write(value)
 
-    return Field(read, write_checked)
+    return Field(name, read, write_checked)
 
 
 def _optional(field: Field) -> Field:
@@ -62,7 +84,7 @@ def _optional(field: Field) -> Field:
     def write(value: object) -> bytes:
         return b"\x00" if value is None else b"\x01" + field.write(value)
 
-    return Field(read, write)
+    return Field(f"optional {field.name}", read, write)
 
 
 def _read_keys(reader: Reader) -> tuple[bytes, ...]:
@@ -71,7 +93,7 @@ def _read_keys(reader: Reader) -> tuple[bytes, ...]:
 
 
 def _write_keys(keys: tuple[bytes, ...]) -> bytes:
-    return write_u16(len(keys)) + b"".join([_KEY.write(key) for key in keys])
+    return write_u16(len(keys)) + b"".join([KEY.write(key) for key in keys])
 
 
 def _read_pairs(reader: Reader) -> tuple[tuple[bytes, bytes], ...]:
@@ -79,7 +101,7 @@ def _read_pairs(reader: Reader) -> tuple[tuple[bytes, bytes], ...]:
 
 
 def _write_pairs(pairs: tuple[tuple[bytes, bytes], ...]) -> bytes:
-    parts = [_KEY.write(key) + _VALUE.write(value) for key, value in pairs]
+    parts = [KEY.write(key) + VALUE.write(value) for key, value in pairs]
     return write_u16(len(pairs)) + b"".join(parts)
 
 
@@ -89,13 +111,13 @@ def _read_expiration(reader: Reader) -> object:
         return None
     if unit > TimeUnit.MILLISECONDS:
         raise RemoteProtocolError.of(ErrorCode.CORRUPTED_PAYLOAD)
-    return c.Expiration(TimeUnit(unit), reader.u64())
+    return Expiration(TimeUnit(unit), reader.u64())
 
 
 def _write_expiration(value: object) -> bytes:
     if value is None:
         return b"\x00"
-    if not isinstance(value, c.Expiration):
+    if not isinstance(value, Expiration):
         raise TypeError(f"expected Expiration, got {type(value).__name__}")
     if not isinstance(value.unit, TimeUnit):
         raise TypeError(f"expected TimeUnit, got {type(value.unit).__name__}")
@@ -115,7 +137,7 @@ def _write_condition(condition: SetCondition) -> bytes:
 
 def _read_version(reader: Reader) -> object:
     # Older encoders ended the payload before this field.
-    return _OPTIONAL_U64.read(reader) if reader.left_bytes else None
+    return OPTIONAL_U64.read(reader) if reader.left_bytes else None
 
 
 def _read_cursor(reader: Reader) -> int:
@@ -140,107 +162,22 @@ def _is_short(reader: Reader) -> bool:
     return left_bytes < 4 or reader.rewound(left_bytes).u32() != left_bytes - 4
 
 
-_KEY: Final = _field(bytes, Reader.key16, write_key16)
-_KEY32: Final = _field(bytes, Reader.key32, write_key32)
-_NAME: Final = _field(str, Reader.text16, write_text16)
-_TEXT: Final = _field(str, Reader.text32, write_text32)
-_VALUE: Final = _field(bytes, Reader.value, write_value)
-_BOOL: Final = _field(bool, Reader.flag, write_bool)
-_U64: Final = _field(int, Reader.u64, write_u64)
-_OPTIONAL_U64: Final = _optional(_U64)
-_KEYS: Final = _field(tuple, _read_keys, _write_keys)
-_PAIRS: Final = _field(tuple, _read_pairs, _write_pairs)
-_EXPIRATION: Final = Field(_read_expiration, _write_expiration)
-_CONDITION: Final = _field(SetCondition, _read_condition, _write_condition)
-_VERSION: Final = Field(_read_version, _OPTIONAL_U64.write)
-_CURSOR: Final = _field(int, _read_cursor, write_u64)
-_PATTERN: Final = _optional(_NAME)
-_PAGE_SIZE: Final = _optional(_field(int, Reader.u16, write_u16))
-_ADDRESS: Final = _field(str, _read_address, write_text32)
-_JSON: Final = _field(bytes, Reader.rest, bytes)
-
-LAYOUTS: Final[Mapping[type[c.CommandBase], tuple[Field, ...]]] = MappingProxyType(
-    {
-        c.Auth: (_NAME, _TEXT),
-        c.Ping: (_optional(_KEY32),),
-        c.Get: (_KEY,),
-        c.GetDel: (_KEY,),
-        c.GetEx: (_KEY, _EXPIRATION, _BOOL),
-        c.Set: (_KEY, _VALUE, _CONDITION, _EXPIRATION, _BOOL, _BOOL, _VERSION),
-        c.SetNx: (_KEY, _VALUE),
-        c.Del: (_KEYS,),
-        c.Exists: (_KEY,),
-        c.MGet: (_KEYS,),
-        c.MSet: (_PAIRS,),
-        c.Incr: (_KEY,),
-        c.Decr: (_KEY,),
-        c.Expire: (_KEY, _U64),
-        c.Ttl: (_KEY,),
-        c.Persist: (_KEY,),
-        c.Rename: (_KEY, _KEY32),
-        c.RenameNx: (_KEY, _KEY32),
-        c.Scan: (_CURSOR, _PATTERN, _PAGE_SIZE),
-        c.DbSize: (),
-        c.Info: (),
-        c.Metrics: (),
-        c.List: (),
-        c.Clear: (),
-        c.Count: (),
-        c.Save: (),
-        c.Snapshot: (),
-        c.Multi: (),
-        c.Exec: (),
-        c.Discard: (),
-        c.Backup: (),
-        c.Restore: (_TEXT,),
-        c.CreateUser: (_NAME, _TEXT),
-        c.DropUser: (_NAME,),
-        c.CreateRole: (_NAME,),
-        c.DropRole: (_NAME,),
-        c.GrantRole: (_NAME, _TEXT),
-        c.RevokeRole: (_NAME, _TEXT),
-        c.GrantPermission: (_NAME, _NAME, _NAME),
-        c.RevokePermission: (_NAME, _NAME, _NAME),
-        c.ShowUsers: (),
-        c.ShowRoles: (),
-        c.WhoAmI: (),
-        c.BackupTo: (_NAME,),
-        c.RestoreFrom: (_NAME,),
-        c.RestoreCheck: (_TEXT,),
-        c.RestoreCheckFrom: (_NAME,),
-        c.AlterUserPassword: (_NAME, _TEXT),
-        c.MetricsProm: (),
-        c.BackupVerify: (_TEXT,),
-        c.BackupVerifyFrom: (_NAME,),
-        c.ShowGrants: (),
-        c.ShowGrantsForUser: (_NAME,),
-        c.ShowGrantsForRole: (_NAME,),
-        c.MaintenanceOn: (),
-        c.MaintenanceOff: (),
-        c.MaintenanceStatus: (),
-        c.Health: (),
-        c.ShowCluster: (),
-        c.ClusterJoin: (_NAME, _ADDRESS),
-        c.ClusterRemove: (_NAME,),
-        c.ShowReplication: (),
-        c.PromoteFollower: (),
-        c.PauseReplication: (),
-        c.ResumeReplication: (),
-        c.ReplicationStatus: (_JSON,),
-        c.ReplicationSnapshot: (_JSON,),
-        c.ReplicationFetch: (_JSON,),
-        c.ReplicationAck: (_JSON,),
-        c.ReplicationVote: (_JSON,),
-        c.ReplicationHeartbeat: (_JSON,),
-        c.ReplicationAppend: (_JSON,),
-        c.ReplicationInstallSnapshot: (_JSON,),
-        c.OpenPeerStream: (),
-        c.MaintenanceOnFor: (_NAME,),
-        c.ShowLocks: (),
-        c.UnlockUser: (_NAME,),
-        c.ShowClients: (),
-        c.CloseClient: (_U64,),
-        c.ShowAudit: (_OPTIONAL_U64, _OPTIONAL_U64),
-        c.ShowBackups: (),
-    }
-)
+KEY: Final = _field("key16", bytes, Reader.key16, write_key16)
+KEY32: Final = _field("key32", bytes, Reader.key32, write_key32)
+NAME: Final = _field("text16", str, Reader.text16, write_text16)
+TEXT: Final = _field("text32", str, Reader.text32, write_text32)
+VALUE: Final = _field("value", bytes, Reader.value, write_value)
+BOOL: Final = _field("bool", bool, Reader.flag, write_bool)
+U64: Final = _field("u64", int, Reader.u64, write_u64)
+OPTIONAL_KEY32: Final = _optional(KEY32)
+OPTIONAL_NAME: Final = _optional(NAME)
+OPTIONAL_U16: Final = _optional(_field("u16", int, Reader.u16, write_u16))
+OPTIONAL_U64: Final = _optional(U64)
+KEYS: Final = _field("keys", tuple, _read_keys, _write_keys)
+PAIRS: Final = _field("pairs", tuple, _read_pairs, _write_pairs)
+EXPIRATION: Final = Field("expiration", _read_expiration, _write_expiration)
+CONDITION: Final = _field("condition", SetCondition, _read_condition, _write_condition)
+VERSION: Final = Field("version", _read_version, OPTIONAL_U64.write)
+CURSOR: Final = _field("cursor", int, _read_cursor, write_u64)
+ADDRESS: Final = _field("address", str, _read_address, write_text32)
+JSON: Final = _field("json", bytes, Reader.rest, bytes)

@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol._constants import REQUEST_ID_BYTES, U16_MAX, Opcode
 from vaylix_protocol._events import NO_METADATA, Event, GetRun, Metadata, Request, SetRun
-from vaylix_protocol._fields import LAYOUTS, Field
 from vaylix_protocol._primitives import Reader, write_u64, write_value
 from vaylix_protocol.commands import (
+    COMMAND_TYPES,
     Command,
     CommandBase,
     Get,
@@ -30,6 +30,8 @@ from vaylix_protocol.errors import ErrorCode, RemoteProtocolError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
+
+    from vaylix_protocol._fields import Field
 
 __all__ = ["decode_request", "decode_requests", "encode_request"]
 
@@ -55,8 +57,8 @@ _SET_TAIL_BYTES: Final = _LENGTH_BYTES + _OPTIONS_BYTES
 
 def _decoders() -> Sequence[tuple[Callable[..., Command], tuple[Field, ...]] | None]:
     table: list[tuple[Callable[..., Command], tuple[Field, ...]] | None] = [None] * 256
-    for command_class, fields in LAYOUTS.items():
-        table[command_class.opcode] = (command_class, fields)  # type: ignore[assignment]
+    for opcode, kind in COMMAND_TYPES.items():
+        table[opcode] = (kind, kind.spec.layout)
     return tuple(table)
 
 
@@ -210,6 +212,6 @@ def _write_payload(command: CommandBase) -> bytes:
     return b"".join(
         [
             field.write(getattr(command, name))
-            for name, field in zip(command.__struct_fields__, LAYOUTS[type(command)], strict=True)
+            for name, field in zip(command.__struct_fields__, command.spec.layout, strict=True)
         ]
     )

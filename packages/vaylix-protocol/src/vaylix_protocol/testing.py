@@ -10,6 +10,7 @@ from typing import Final, TypeVar
 
 from hypothesis import strategies as st
 
+from vaylix_protocol import _fields as fields
 from vaylix_protocol import commands as c
 from vaylix_protocol._connection import Connection
 from vaylix_protocol._constants import (
@@ -104,12 +105,14 @@ def metadata() -> st.SearchStrategy[Metadata]:
 
 def commands() -> st.SearchStrategy[c.Command]:
     """Any command that has an opcode."""
+    values = _field_values()
     return st.one_of(
-        _data_commands(),
-        _operations_commands(),
-        _access_commands(),
-        _cluster_commands(),
-        _extension_commands(),
+        # SET without options has a codec of its own, and random options would rarely reach it.
+        st.builds(c.Set, values[fields.KEY], values[fields.VALUE]),
+        *[
+            st.builds(kind, *[values[field] for field in kind.spec.layout])
+            for kind in c.COMMAND_TYPES.values()
+        ],
     )
 
 
@@ -150,137 +153,29 @@ def _plain_replies() -> dict[ReplyKind, st.SearchStrategy[Reply]]:
     }
 
 
-def _data_commands() -> st.SearchStrategy[c.Command]:
-    key, value = _keys(), st.binary(max_size=80)
-    expiration = st.none() | st.builds(c.Expiration, st.sampled_from(TimeUnit), _u64())
-    return st.one_of(
-        *[
-            st.builds(command, key)
-            for command in (c.Get, c.GetDel, c.Exists, c.Incr, c.Decr, c.Ttl, c.Persist)
-        ],
-        st.builds(c.Set, key, value),
-        st.builds(
-            c.Set,
-            key,
-            value,
-            st.sampled_from(SetCondition),
-            expiration,
-            st.booleans(),
-            st.booleans(),
-            st.none() | _u64(),
-        ),
-        st.builds(c.SetNx, key, value),
-        st.builds(c.GetEx, key, expiration, st.booleans()),
-        st.builds(c.Del, _tuples(key)),
-        st.builds(c.MGet, _tuples(key)),
-        st.builds(c.MSet, _tuples(st.tuples(key, value))),
-        st.builds(c.Expire, key, _u64()),
-        st.builds(c.Rename, key, key),
-        st.builds(c.RenameNx, key, key),
-        st.builds(c.Scan, _u64(), st.none() | _text(), st.none() | st.integers(0, U16_MAX)),
-        st.sampled_from([c.DbSize(), c.Count(), c.List(), c.Clear()]),
-    )
-
-
-def _operations_commands() -> st.SearchStrategy[c.Command]:
-    text = _text()
-    return st.one_of(
-        st.builds(c.Auth, text, text),
-        st.builds(c.Ping, st.none() | _keys()),
-        *[
-            st.builds(command, text)
-            for command in (
-                c.BackupTo,
-                c.BackupVerify,
-                c.BackupVerifyFrom,
-                c.Restore,
-                c.RestoreFrom,
-                c.RestoreCheck,
-                c.RestoreCheckFrom,
-            )
-        ],
-        st.sampled_from(
-            [
-                c.Multi(),
-                c.Exec(),
-                c.Discard(),
-                c.Info(),
-                c.Metrics(),
-                c.MetricsProm(),
-                c.Health(),
-                c.MaintenanceOn(),
-                c.MaintenanceOff(),
-                c.MaintenanceStatus(),
-                c.Save(),
-                c.Snapshot(),
-                c.Backup(),
-            ]
-        ),
-    )
-
-
-def _access_commands() -> st.SearchStrategy[c.Command]:
-    text = _text()
-    return st.one_of(
-        *[
-            st.builds(command, text)
-            for command in (
-                c.DropUser,
-                c.CreateRole,
-                c.DropRole,
-                c.ShowGrantsForUser,
-                c.ShowGrantsForRole,
-            )
-        ],
-        *[
-            st.builds(command, text, text)
-            for command in (c.CreateUser, c.AlterUserPassword, c.GrantRole, c.RevokeRole)
-        ],
-        st.builds(c.GrantPermission, text, text, text),
-        st.builds(c.RevokePermission, text, text, text),
-        st.sampled_from([c.ShowUsers(), c.ShowRoles(), c.ShowGrants(), c.WhoAmI()]),
-    )
-
-
-def _cluster_commands() -> st.SearchStrategy[c.Command]:
-    text = _text()
-    return st.one_of(
-        st.builds(c.ClusterJoin, text, text),
-        st.builds(c.ClusterRemove, text),
-        *[
-            st.builds(command, st.binary(max_size=40))
-            for command in (
-                c.ReplicationStatus,
-                c.ReplicationSnapshot,
-                c.ReplicationFetch,
-                c.ReplicationAck,
-                c.ReplicationVote,
-                c.ReplicationHeartbeat,
-                c.ReplicationAppend,
-                c.ReplicationInstallSnapshot,
-            )
-        ],
-        st.sampled_from(
-            [
-                c.ShowCluster(),
-                c.ShowReplication(),
-                c.PromoteFollower(),
-                c.PauseReplication(),
-                c.ResumeReplication(),
-                c.OpenPeerStream(),
-            ]
-        ),
-    )
-
-
-def _extension_commands() -> st.SearchStrategy[c.Command]:
-    return st.one_of(
-        st.builds(c.MaintenanceOnFor, _text()),
-        st.builds(c.UnlockUser, _text()),
-        st.builds(c.CloseClient, _u64()),
-        st.builds(c.ShowAudit, st.none() | _u64(), st.none() | _u64()),
-        st.sampled_from([c.ShowLocks(), c.ShowClients(), c.ShowBackups()]),
-    )
+def _field_values() -> dict[fields.Field, st.SearchStrategy[object]]:
+    key, value, text, number = _keys(), st.binary(max_size=80), _text(), _u64()
+    return {
+        fields.ADDRESS: text,
+        fields.BOOL: st.booleans(),
+        fields.CONDITION: st.sampled_from(SetCondition),
+        fields.CURSOR: number,
+        fields.EXPIRATION: st.none() | st.builds(c.Expiration, st.sampled_from(TimeUnit), number),
+        fields.JSON: st.binary(max_size=40),
+        fields.KEY: key,
+        fields.KEY32: key,
+        fields.KEYS: _tuples(key),
+        fields.NAME: text,
+        fields.OPTIONAL_KEY32: st.none() | key,
+        fields.OPTIONAL_NAME: st.none() | text,
+        fields.OPTIONAL_U16: st.none() | st.integers(0, U16_MAX),
+        fields.OPTIONAL_U64: st.none() | number,
+        fields.PAIRS: _tuples(st.tuples(key, value)),
+        fields.TEXT: text,
+        fields.U64: number,
+        fields.VALUE: value,
+        fields.VERSION: st.none() | number,
+    }
 
 
 def _u64() -> st.SearchStrategy[int]:

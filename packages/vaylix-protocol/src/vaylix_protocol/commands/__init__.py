@@ -1,10 +1,12 @@
-"""One immutable value class for each command of VTP2."""
+"""One immutable value class for each command of VTP2, each with its record (`Spec`)."""
 
 from __future__ import annotations
 
-from typing import TypeAlias
+from types import MappingProxyType
+from typing import TYPE_CHECKING, Final, TypeAlias, get_args
 
-from vaylix_protocol._constants import ReplyKind, SetCondition
+from vaylix_protocol._constants import Opcode, ReplyKind, SetCondition
+from vaylix_protocol._expiration import Expiration
 from vaylix_protocol.commands._access import (
     AlterUserPassword,
     CreateRole,
@@ -22,7 +24,7 @@ from vaylix_protocol.commands._access import (
     ShowUsers,
     WhoAmI,
 )
-from vaylix_protocol.commands._base import CommandBase, Expiration
+from vaylix_protocol.commands._base import CommandBase
 from vaylix_protocol.commands._cluster import (
     ClusterJoin,
     ClusterRemove,
@@ -99,7 +101,11 @@ from vaylix_protocol.commands._operations import (
     Snapshot,
 )
 
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
 __all__ = [
+    "COMMAND_TYPES",
     "AlterUserPassword",
     "Auth",
     "Backup",
@@ -191,90 +197,97 @@ __all__ = [
     "reply_kind_of",
 ]
 
-# What can be sent to a server.
+# What can be sent to a server, in the order of HELP.
 Command: TypeAlias = (
-    AlterUserPassword
-    | Auth
+    Auth
+    | Ping
+    | Get
+    | Set
+    | SetNx
+    | GetDel
+    | GetEx
+    | MGet
+    | MSet
+    | Del
+    | Exists
+    | Incr
+    | Decr
+    | Expire
+    | Ttl
+    | Persist
+    | Rename
+    | RenameNx
+    | Scan
+    | DbSize
+    | Count
+    | Info
+    | Metrics
+    | MetricsProm
+    | List
+    | Clear
+    | Save
+    | Snapshot
     | Backup
     | BackupTo
     | BackupVerify
     | BackupVerifyFrom
-    | Clear
-    | ClusterJoin
-    | ClusterRemove
-    | Count
-    | CreateRole
-    | CreateUser
-    | DbSize
-    | Decr
-    | Del
-    | Discard
-    | DropRole
-    | DropUser
-    | Exec
-    | Exists
-    | Expire
-    | Get
-    | GetDel
-    | GetEx
-    | GrantPermission
-    | GrantRole
-    | Health
-    | Incr
-    | Info
-    | List
-    | MGet
-    | MSet
-    | MaintenanceOff
-    | MaintenanceOn
-    | MaintenanceStatus
-    | Metrics
-    | MetricsProm
-    | Multi
-    | OpenPeerStream
-    | PauseReplication
-    | Persist
-    | Ping
-    | PromoteFollower
-    | Rename
-    | RenameNx
-    | ReplicationAck
-    | ReplicationAppend
-    | ReplicationFetch
-    | ReplicationHeartbeat
-    | ReplicationInstallSnapshot
-    | ReplicationSnapshot
-    | ReplicationStatus
-    | ReplicationVote
     | Restore
+    | RestoreFrom
     | RestoreCheck
     | RestoreCheckFrom
-    | RestoreFrom
-    | ResumeReplication
-    | RevokePermission
+    | AlterUserPassword
+    | CreateUser
+    | CreateRole
+    | DropUser
+    | DropRole
+    | GrantRole
+    | GrantPermission
     | RevokeRole
-    | Save
-    | Scan
-    | Set
-    | SetNx
-    | ShowCluster
-    | ShowGrants
-    | ShowGrantsForRole
-    | ShowGrantsForUser
-    | ShowReplication
-    | ShowRoles
+    | RevokePermission
     | ShowUsers
-    | Snapshot
-    | Ttl
+    | ShowRoles
+    | ShowGrants
+    | ShowGrantsForUser
+    | ShowGrantsForRole
     | WhoAmI
-    | UnlockUser
+    | Multi
+    | Exec
+    | Discard
+    | MaintenanceOn
+    | MaintenanceOnFor
+    | MaintenanceOff
+    | MaintenanceStatus
+    | Health
+    | ShowCluster
+    | ClusterJoin
+    | ClusterRemove
+    | ShowReplication
+    | PromoteFollower
+    | PauseReplication
+    | ResumeReplication
     | ShowLocks
+    | UnlockUser
+    | ShowClients
+    | CloseClient
     | ShowAudit
     | ShowBackups
-    | ShowClients
-    | MaintenanceOnFor
-    | CloseClient
+    | ReplicationStatus
+    | ReplicationSnapshot
+    | ReplicationFetch
+    | ReplicationAck
+    | ReplicationVote
+    | ReplicationHeartbeat
+    | ReplicationAppend
+    | ReplicationInstallSnapshot
+    | OpenPeerStream
 )
+
+COMMAND_TYPES: Final[Mapping[Opcode, type[Command]]] = MappingProxyType(
+    {kind.opcode: kind for kind in get_args(Command)}
+)
+"""The class of each opcode, in the order of `Command`."""
+
+assert len(COMMAND_TYPES) == len(get_args(Command)) == len(Opcode), "one class for each opcode"
 
 # What a client answers itself.
 LocalCommand: TypeAlias = Exit | Help

@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
-from typing import ClassVar
+from typing import ClassVar, Final
 
 from vaylix_protocol._constants import Opcode, ReplyKind
+from vaylix_protocol._fields import NAME, TEXT
+from vaylix_protocol._spec import Change, Spec, Syntax, Target
 from vaylix_protocol.commands._base import CommandBase
 
 __all__ = [
@@ -25,12 +27,24 @@ __all__ = [
     "WhoAmI",
 ]
 
+# A server refuses other passwords without saying why.
+_PASSWORD_POLICY: Final = "The password needs 12 bytes, a letter and a digit"  # noqa: S105
+
 
 class CreateUser(CommandBase, frozen=True, gc=False):
     """Create a user without roles."""
 
     opcode: ClassVar[Opcode] = Opcode.CREATE_USER
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.OK
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax(
+            "create user <username> password <password>", "Create a user", remark=_PASSWORD_POLICY
+        ),
+        layout=(NAME, TEXT),
+        reply=ReplyKind.OK,
+        permission="user_admin",
+        queueable=False,
+        change=Change(Target.DATA, reversible=True, subject="username"),
+    )
 
     username: str
     password: str
@@ -43,7 +57,18 @@ class AlterUserPassword(CommandBase, frozen=True, gc=False):
     """Change the password of a user."""
 
     opcode: ClassVar[Opcode] = Opcode.ALTER_USER_PASSWORD
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.OK
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax(
+            "alter user <username> password <password>",
+            "Change a password",
+            remark=_PASSWORD_POLICY,
+        ),
+        layout=(NAME, TEXT),
+        reply=ReplyKind.OK,
+        permission="user_admin",
+        queueable=False,
+        change=Change(Target.DATA, reversible=False, subject="username"),
+    )
 
     username: str
     password: str
@@ -56,7 +81,14 @@ class DropUser(CommandBase, frozen=True, gc=False):
     """Delete a user."""
 
     opcode: ClassVar[Opcode] = Opcode.DROP_USER
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.OK
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("drop user <username>", "Delete a user"),
+        layout=(NAME,),
+        reply=ReplyKind.OK,
+        permission="user_admin",
+        queueable=False,
+        change=Change(Target.DATA, reversible=False, subject="username"),
+    )
 
     username: str
 
@@ -65,7 +97,14 @@ class CreateRole(CommandBase, frozen=True, gc=False):
     """Create a role without permissions."""
 
     opcode: ClassVar[Opcode] = Opcode.CREATE_ROLE
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.OK
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("create role <role>", "Create a role"),
+        layout=(NAME,),
+        reply=ReplyKind.OK,
+        permission="role_admin",
+        queueable=False,
+        change=Change(Target.DATA, reversible=True, subject="role"),
+    )
 
     role: str
 
@@ -74,7 +113,14 @@ class DropRole(CommandBase, frozen=True, gc=False):
     """Delete a role."""
 
     opcode: ClassVar[Opcode] = Opcode.DROP_ROLE
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.OK
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("drop role <role>", "Delete a role"),
+        layout=(NAME,),
+        reply=ReplyKind.OK,
+        permission="role_admin",
+        queueable=False,
+        change=Change(Target.DATA, reversible=False, subject="role"),
+    )
 
     role: str
 
@@ -83,7 +129,14 @@ class GrantRole(CommandBase, frozen=True, gc=False):
     """Give a role to a user."""
 
     opcode: ClassVar[Opcode] = Opcode.GRANT_ROLE
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.OK
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("grant role <role> to <username>", "Give a user a role"),
+        layout=(NAME, TEXT),
+        reply=ReplyKind.OK,
+        permission="role_admin",
+        queueable=False,
+        change=Change(Target.DATA, reversible=True, subject="username"),
+    )
 
     role: str
     username: str
@@ -93,7 +146,14 @@ class RevokeRole(CommandBase, frozen=True, gc=False):
     """Take a role from a user."""
 
     opcode: ClassVar[Opcode] = Opcode.REVOKE_ROLE
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.OK
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("revoke role <role> from <username>", "Take a role from a user"),
+        layout=(NAME, TEXT),
+        reply=ReplyKind.OK,
+        permission="role_admin",
+        queueable=False,
+        change=Change(Target.DATA, reversible=False, subject="username"),
+    )
 
     role: str
     username: str
@@ -103,7 +163,19 @@ class GrantPermission(CommandBase, frozen=True, gc=False):
     """Give a role a permission on the keys that match a pattern."""
 
     opcode: ClassVar[Opcode] = Opcode.GRANT_PERMISSION
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.OK
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax(
+            "grant permission <permission> [on <pattern>] to <role>",
+            "Give a role a permission",
+            options=(("on <pattern>", "only for keys like this; * stands for any characters"),),
+            example="grant permission read on app:* to reader",
+        ),
+        layout=(NAME, NAME, NAME),
+        reply=ReplyKind.OK,
+        permission="role_admin",
+        queueable=False,
+        change=Change(Target.DATA, reversible=True, subject="role"),
+    )
 
     permission: str
     pattern: str
@@ -114,7 +186,19 @@ class RevokePermission(CommandBase, frozen=True, gc=False):
     """Take a permission on a pattern from a role."""
 
     opcode: ClassVar[Opcode] = Opcode.REVOKE_PERMISSION
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.OK
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax(
+            "revoke permission <permission> [on <pattern>] from <role>",
+            "Take a permission from a role",
+            options=(("on <pattern>", "only for keys like this; * stands for any characters"),),
+            example="revoke permission read on app:* from reader",
+        ),
+        layout=(NAME, NAME, NAME),
+        reply=ReplyKind.OK,
+        permission="role_admin",
+        queueable=False,
+        change=Change(Target.DATA, reversible=False, subject="role"),
+    )
 
     permission: str
     pattern: str
@@ -125,28 +209,56 @@ class ShowUsers(CommandBase, frozen=True, gc=False):
     """List the users."""
 
     opcode: ClassVar[Opcode] = Opcode.SHOW_USERS
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.ENTRIES
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("show users", "List the users"),
+        layout=(),
+        reply=ReplyKind.ENTRIES,
+        permission="user_admin",
+        queueable=False,
+        change=None,
+    )
 
 
 class ShowRoles(CommandBase, frozen=True, gc=False):
     """List the roles."""
 
     opcode: ClassVar[Opcode] = Opcode.SHOW_ROLES
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.ENTRIES
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("show roles", "List the roles"),
+        layout=(),
+        reply=ReplyKind.ENTRIES,
+        permission="role_admin",
+        queueable=False,
+        change=None,
+    )
 
 
 class ShowGrants(CommandBase, frozen=True, gc=False):
     """List the grants of the session."""
 
     opcode: ClassVar[Opcode] = Opcode.SHOW_GRANTS
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.ENTRIES
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("show grants", "List your own grants"),
+        layout=(),
+        reply=ReplyKind.ENTRIES,
+        permission=None,
+        queueable=False,
+        change=None,
+    )
 
 
 class ShowGrantsForUser(CommandBase, frozen=True, gc=False):
     """List the grants of a user."""
 
     opcode: ClassVar[Opcode] = Opcode.SHOW_GRANTS_FOR_USER
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.ENTRIES
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("show grants for user <username>", "List the grants of a user"),
+        layout=(NAME,),
+        reply=ReplyKind.ENTRIES,
+        permission="user_admin",
+        queueable=False,
+        change=None,
+    )
 
     username: str
 
@@ -155,7 +267,14 @@ class ShowGrantsForRole(CommandBase, frozen=True, gc=False):
     """List the grants of a role."""
 
     opcode: ClassVar[Opcode] = Opcode.SHOW_GRANTS_FOR_ROLE
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.ENTRIES
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("show grants for role <role>", "List the grants of a role"),
+        layout=(NAME,),
+        reply=ReplyKind.ENTRIES,
+        permission="role_admin",
+        queueable=False,
+        change=None,
+    )
 
     role: str
 
@@ -164,4 +283,11 @@ class WhoAmI(CommandBase, frozen=True, gc=False):
     """Ask for the name and the permissions of the session."""
 
     opcode: ClassVar[Opcode] = Opcode.WHOAMI
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.ENTRIES
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("whoami", "Show your name and permissions"),
+        layout=(),
+        reply=ReplyKind.ENTRIES,
+        permission=None,
+        queueable=False,
+        change=None,
+    )

@@ -6,20 +6,14 @@ from typing import ClassVar
 
 import msgspec
 
-from vaylix_protocol._constants import Opcode, ReplyKind, TimeUnit
+from vaylix_protocol._constants import Opcode, ReplyKind
+from vaylix_protocol._spec import Spec
 
-__all__ = ["CommandBase", "Expiration"]
-
-
-class Expiration(msgspec.Struct, frozen=True, gc=False):
-    """A time to live of `amount` times `unit`; 0 means that the key is gone at once."""
-
-    unit: TimeUnit
-    amount: int
+__all__ = ["CommandBase"]
 
 
 class CommandBase(msgspec.Struct, frozen=True, gc=False):
-    """Base of all commands that have an opcode.
+    """Base of all commands that have an opcode. A subclass must set `opcode` and `spec`.
 
     Commands hold nothing but numbers, text, bytes and tuples of these, so they cannot be part of
     a reference cycle. That is why the garbage collector need not know them (`gc=False`), which
@@ -27,4 +21,17 @@ class CommandBase(msgspec.Struct, frozen=True, gc=False):
     """
 
     opcode: ClassVar[Opcode]
+    spec: ClassVar[Spec]
+    # A copy of `spec.reply`, which is read for every request.
     reply_kind: ClassVar[ReplyKind]
+
+    def __init_subclass__(cls) -> None:
+        if not (hasattr(cls, "opcode") and hasattr(cls, "spec")):
+            raise TypeError(f"the command {cls.__name__} needs an opcode and a spec")
+        if "spec" in vars(cls):
+            cls.reply_kind = cls.spec.reply
+
+    @property
+    def reads_only(self) -> bool:
+        """Whether this request certainly changes nothing on the server."""
+        return self.spec.change is None

@@ -8,6 +8,8 @@ from __future__ import annotations
 from typing import ClassVar
 
 from vaylix_protocol._constants import Opcode, ReplyKind
+from vaylix_protocol._fields import ADDRESS, JSON, NAME
+from vaylix_protocol._spec import Change, Spec, Syntax, Target
 from vaylix_protocol.commands._base import CommandBase
 
 __all__ = [
@@ -34,14 +36,28 @@ class ShowCluster(CommandBase, frozen=True, gc=False):
     """List the members of the cluster."""
 
     opcode: ClassVar[Opcode] = Opcode.SHOW_CLUSTER
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.ENTRIES
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("show cluster", "List the members of the cluster"),
+        layout=(),
+        reply=ReplyKind.ENTRIES,
+        permission="admin",
+        queueable=False,
+        change=None,
+    )
 
 
 class ClusterJoin(CommandBase, frozen=True, gc=False):
     """Add a node to the cluster."""
 
     opcode: ClassVar[Opcode] = Opcode.CLUSTER_JOIN
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.OK
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("cluster join <node-id> <host:port>", "Add a node"),
+        layout=(NAME, ADDRESS),
+        reply=ReplyKind.OK,
+        permission="admin",
+        queueable=False,
+        change=Change(Target.CLUSTER, reversible=False, subject="node_id"),
+    )
 
     node_id: str
     address: str
@@ -51,7 +67,14 @@ class ClusterRemove(CommandBase, frozen=True, gc=False):
     """Remove a node from the cluster."""
 
     opcode: ClassVar[Opcode] = Opcode.CLUSTER_REMOVE
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.OK
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("cluster remove <node-id>", "Remove a node"),
+        layout=(NAME,),
+        reply=ReplyKind.OK,
+        permission="admin",
+        queueable=False,
+        change=Change(Target.CLUSTER, reversible=False, subject="node_id"),
+    )
 
     node_id: str
 
@@ -60,35 +83,70 @@ class ShowReplication(CommandBase, frozen=True, gc=False):
     """Ask for the state of replication."""
 
     opcode: ClassVar[Opcode] = Opcode.SHOW_REPLICATION
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.ENTRIES
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("show replication", "Show the state of replication"),
+        layout=(),
+        reply=ReplyKind.ENTRIES,
+        permission="admin",
+        queueable=False,
+        change=None,
+    )
 
 
 class PromoteFollower(CommandBase, frozen=True, gc=False):
     """Make this follower the leader."""
 
     opcode: ClassVar[Opcode] = Opcode.PROMOTE_FOLLOWER
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.OK
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("promote follower", "Make this follower the leader"),
+        layout=(),
+        reply=ReplyKind.OK,
+        permission="admin",
+        queueable=False,
+        change=Change(Target.NODE, reversible=False, subject=None),
+    )
 
 
 class PauseReplication(CommandBase, frozen=True, gc=False):
     """Stop following the leader for a while."""
 
     opcode: ClassVar[Opcode] = Opcode.PAUSE_REPLICATION
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.OK
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("pause replication", "Stop following the leader"),
+        layout=(),
+        reply=ReplyKind.OK,
+        permission="admin",
+        queueable=False,
+        change=Change(Target.NODE, reversible=False, subject=None),
+    )
 
 
 class ResumeReplication(CommandBase, frozen=True, gc=False):
     """Follow the leader again."""
 
     opcode: ClassVar[Opcode] = Opcode.RESUME_REPLICATION
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.OK
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("resume replication", "Follow the leader again"),
+        layout=(),
+        reply=ReplyKind.OK,
+        permission="admin",
+        queueable=False,
+        change=Change(Target.NODE, reversible=True, subject=None),
+    )
 
 
 class ReplicationStatus(CommandBase, frozen=True, gc=False):
     """Ask a node for its state; the payload is not read."""
 
     opcode: ClassVar[Opcode] = Opcode.REPLICATION_STATUS
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.JSON
+    spec: ClassVar[Spec] = Spec(
+        syntax=None,
+        layout=(JSON,),
+        reply=ReplyKind.JSON,
+        permission="admin",
+        queueable=False,
+        change=Change(Target.CLUSTER, reversible=False, subject=None),
+    )
 
     json: bytes = b""
 
@@ -97,7 +155,14 @@ class ReplicationSnapshot(CommandBase, frozen=True, gc=False):
     """Ask a node for its snapshot; the payload is not read."""
 
     opcode: ClassVar[Opcode] = Opcode.REPLICATION_SNAPSHOT
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.JSON
+    spec: ClassVar[Spec] = Spec(
+        syntax=None,
+        layout=(JSON,),
+        reply=ReplyKind.JSON,
+        permission="admin",
+        queueable=False,
+        change=Change(Target.CLUSTER, reversible=False, subject=None),
+    )
 
     json: bytes = b""
 
@@ -106,7 +171,14 @@ class ReplicationFetch(CommandBase, frozen=True, gc=False):
     """Ask a node for log entries."""
 
     opcode: ClassVar[Opcode] = Opcode.REPLICATION_FETCH
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.JSON
+    spec: ClassVar[Spec] = Spec(
+        syntax=None,
+        layout=(JSON,),
+        reply=ReplyKind.JSON,
+        permission="admin",
+        queueable=False,
+        change=Change(Target.CLUSTER, reversible=False, subject=None),
+    )
 
     json: bytes
 
@@ -115,7 +187,14 @@ class ReplicationAck(CommandBase, frozen=True, gc=False):
     """Tell the leader what a follower has applied."""
 
     opcode: ClassVar[Opcode] = Opcode.REPLICATION_ACK
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.OK
+    spec: ClassVar[Spec] = Spec(
+        syntax=None,
+        layout=(JSON,),
+        reply=ReplyKind.OK,
+        permission="admin",
+        queueable=False,
+        change=Change(Target.CLUSTER, reversible=False, subject=None),
+    )
 
     json: bytes
 
@@ -124,7 +203,14 @@ class ReplicationVote(CommandBase, frozen=True, gc=False):
     """Ask for a vote."""
 
     opcode: ClassVar[Opcode] = Opcode.REPLICATION_VOTE
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.JSON
+    spec: ClassVar[Spec] = Spec(
+        syntax=None,
+        layout=(JSON,),
+        reply=ReplyKind.JSON,
+        permission="admin",
+        queueable=False,
+        change=Change(Target.CLUSTER, reversible=False, subject=None),
+    )
 
     json: bytes
 
@@ -133,7 +219,14 @@ class ReplicationHeartbeat(CommandBase, frozen=True, gc=False):
     """Keep followers from electing another leader."""
 
     opcode: ClassVar[Opcode] = Opcode.REPLICATION_HEARTBEAT
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.JSON
+    spec: ClassVar[Spec] = Spec(
+        syntax=None,
+        layout=(JSON,),
+        reply=ReplyKind.JSON,
+        permission="admin",
+        queueable=False,
+        change=Change(Target.CLUSTER, reversible=False, subject=None),
+    )
 
     json: bytes
 
@@ -142,7 +235,14 @@ class ReplicationAppend(CommandBase, frozen=True, gc=False):
     """Send log entries to a follower."""
 
     opcode: ClassVar[Opcode] = Opcode.REPLICATION_APPEND
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.JSON
+    spec: ClassVar[Spec] = Spec(
+        syntax=None,
+        layout=(JSON,),
+        reply=ReplyKind.JSON,
+        permission="admin",
+        queueable=False,
+        change=Change(Target.CLUSTER, reversible=False, subject=None),
+    )
 
     json: bytes
 
@@ -151,7 +251,14 @@ class ReplicationInstallSnapshot(CommandBase, frozen=True, gc=False):
     """Send a snapshot to a follower."""
 
     opcode: ClassVar[Opcode] = Opcode.REPLICATION_INSTALL_SNAPSHOT
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.JSON
+    spec: ClassVar[Spec] = Spec(
+        syntax=None,
+        layout=(JSON,),
+        reply=ReplyKind.JSON,
+        permission="admin",
+        queueable=False,
+        change=Change(Target.CLUSTER, reversible=False, subject=None),
+    )
 
     json: bytes
 
@@ -160,4 +267,11 @@ class OpenPeerStream(CommandBase, frozen=True, gc=False):
     """Turn the connection into the stream of another node of the group, once OK is answered."""
 
     opcode: ClassVar[Opcode] = Opcode.OPEN_PEER_STREAM
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.OK
+    spec: ClassVar[Spec] = Spec(
+        syntax=None,
+        layout=(),
+        reply=ReplyKind.OK,
+        permission=None,
+        queueable=False,
+        change=Change(Target.CONNECTION, reversible=False, subject=None),
+    )

@@ -5,7 +5,24 @@ from __future__ import annotations
 from typing import ClassVar
 
 from vaylix_protocol._constants import Opcode, ReplyKind, SetCondition
-from vaylix_protocol.commands._base import CommandBase, Expiration
+from vaylix_protocol._expiration import Expiration  # noqa: TC001 - msgspec evaluates it
+from vaylix_protocol._fields import (
+    BOOL,
+    CONDITION,
+    CURSOR,
+    EXPIRATION,
+    KEY,
+    KEY32,
+    KEYS,
+    OPTIONAL_NAME,
+    OPTIONAL_U16,
+    PAIRS,
+    U64,
+    VALUE,
+    VERSION,
+)
+from vaylix_protocol._spec import Change, Spec, Syntax, Target
+from vaylix_protocol.commands._base import CommandBase
 
 __all__ = [
     "Clear",
@@ -36,7 +53,14 @@ class Get(CommandBase, frozen=True, gc=False):
     """Read the value of a key."""
 
     opcode: ClassVar[Opcode] = Opcode.GET
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.VALUE
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("get <key>", "Read a value"),
+        layout=(KEY,),
+        reply=ReplyKind.VALUE,
+        permission="read",
+        queueable=True,
+        change=None,
+    )
 
     key: bytes
 
@@ -45,7 +69,14 @@ class GetDel(CommandBase, frozen=True, gc=False):
     """Read the value of a key and delete the key."""
 
     opcode: ClassVar[Opcode] = Opcode.GETDEL
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.VALUE
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("getdel <key>", "Read a value and delete its key"),
+        layout=(KEY,),
+        reply=ReplyKind.VALUE,
+        permission="write",
+        queueable=True,
+        change=Change(Target.DATA, reversible=False, subject="key"),
+    )
 
     key: bytes
 
@@ -54,11 +85,33 @@ class GetEx(CommandBase, frozen=True, gc=False):
     """Read the value of a key and set or drop its expiration; an expiration beats `persist`."""
 
     opcode: ClassVar[Opcode] = Opcode.GETEX
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.VALUE
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax(
+            "getex <key> [ex <seconds>|px <millis>|persist]",
+            "Read a value and change its expiration",
+            options=(
+                (
+                    "ex <seconds>|px <millis>|persist",
+                    "let the key expire after this time, or never",
+                ),
+            ),
+            example="getex greeting ex 60",
+        ),
+        layout=(KEY, EXPIRATION, BOOL),
+        reply=ReplyKind.VALUE,
+        permission="write",
+        queueable=True,
+        change=Change(Target.DATA, reversible=False, subject="key"),
+    )
 
     key: bytes
     expiration: Expiration | None = None
     persist: bool = False
+
+    @property
+    def reads_only(self) -> bool:
+        """Whether it has no option, and is therefore a GET."""
+        return self.expiration is None and not self.persist
 
 
 class Set(CommandBase, frozen=True, gc=False):
@@ -70,7 +123,26 @@ class Set(CommandBase, frozen=True, gc=False):
     """
 
     opcode: ClassVar[Opcode] = Opcode.SET
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.OK
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax(
+            "set <key> <value> [nx|xx] [if version <version>] [ex <seconds>|px <millis>]"
+            " [keepttl] [get]",
+            "Write a value",
+            options=(
+                ("nx|xx", "only if the key does not exist (nx), or only if it exists (xx)"),
+                ("if version <version>", "only if the key has this version"),
+                ("ex <seconds>|px <millis>", "let the key expire after this time"),
+                ("keepttl", "keep the expiration that the key has"),
+                ("get", "answer with the value from before"),
+            ),
+            example="set greeting hello ex 60",
+        ),
+        layout=(KEY, VALUE, CONDITION, EXPIRATION, BOOL, BOOL, VERSION),
+        reply=ReplyKind.OK,
+        permission="write",
+        queueable=True,
+        change=Change(Target.DATA, reversible=False, subject="key"),
+    )
 
     key: bytes
     value: bytes
@@ -85,7 +157,14 @@ class SetNx(CommandBase, frozen=True, gc=False):
     """Write a value unless the key exists."""
 
     opcode: ClassVar[Opcode] = Opcode.SETNX
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.BOOL
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("setnx <key> <value>", "Write a value unless the key exists"),
+        layout=(KEY, VALUE),
+        reply=ReplyKind.BOOL,
+        permission="write",
+        queueable=True,
+        change=Change(Target.DATA, reversible=True, subject="key"),
+    )
 
     key: bytes
     value: bytes
@@ -95,7 +174,14 @@ class Del(CommandBase, frozen=True, gc=False):
     """Delete keys; the reply counts those that existed."""
 
     opcode: ClassVar[Opcode] = Opcode.DEL
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.COUNT
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("del <key> [key ...]", "Delete keys", aliases=("delete",)),
+        layout=(KEYS,),
+        reply=ReplyKind.COUNT,
+        permission="write",
+        queueable=True,
+        change=Change(Target.DATA, reversible=False, subject="keys"),
+    )
 
     keys: tuple[bytes, ...]
 
@@ -104,7 +190,14 @@ class Exists(CommandBase, frozen=True, gc=False):
     """Say whether a key exists."""
 
     opcode: ClassVar[Opcode] = Opcode.EXISTS
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.BOOL
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("exists <key>", "Say whether a key exists"),
+        layout=(KEY,),
+        reply=ReplyKind.BOOL,
+        permission="read",
+        queueable=True,
+        change=None,
+    )
 
     key: bytes
 
@@ -113,7 +206,16 @@ class MGet(CommandBase, frozen=True, gc=False):
     """Read several values; the reply has one for each key, in order."""
 
     opcode: ClassVar[Opcode] = Opcode.MGET
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.STRINGS
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax(
+            "mget <key> [key ...]", "Read several values", example="mget greeting visits"
+        ),
+        layout=(KEYS,),
+        reply=ReplyKind.STRINGS,
+        permission="read",
+        queueable=True,
+        change=None,
+    )
 
     keys: tuple[bytes, ...]
 
@@ -122,7 +224,18 @@ class MSet(CommandBase, frozen=True, gc=False):
     """Write several pairs of key and value."""
 
     opcode: ClassVar[Opcode] = Opcode.MSET
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.OK
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax(
+            "mset <key> <value> [key value ...]",
+            "Write several values",
+            example="mset greeting hello visits 1",
+        ),
+        layout=(PAIRS,),
+        reply=ReplyKind.OK,
+        permission="write",
+        queueable=True,
+        change=Change(Target.DATA, reversible=False, subject=None),
+    )
 
     pairs: tuple[tuple[bytes, bytes], ...]
 
@@ -131,7 +244,14 @@ class Incr(CommandBase, frozen=True, gc=False):
     """Add one to the decimal number at a key."""
 
     opcode: ClassVar[Opcode] = Opcode.INCR
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.INTEGER
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("incr <key>", "Add one to a number"),
+        layout=(KEY,),
+        reply=ReplyKind.INTEGER,
+        permission="write",
+        queueable=True,
+        change=Change(Target.DATA, reversible=True, subject="key"),
+    )
 
     key: bytes
 
@@ -140,7 +260,14 @@ class Decr(CommandBase, frozen=True, gc=False):
     """Subtract one from the decimal number at a key."""
 
     opcode: ClassVar[Opcode] = Opcode.DECR
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.INTEGER
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("decr <key>", "Subtract one from a number"),
+        layout=(KEY,),
+        reply=ReplyKind.INTEGER,
+        permission="write",
+        queueable=True,
+        change=Change(Target.DATA, reversible=True, subject="key"),
+    )
 
     key: bytes
 
@@ -149,7 +276,14 @@ class Expire(CommandBase, frozen=True, gc=False):
     """Let a key expire after `seconds`."""
 
     opcode: ClassVar[Opcode] = Opcode.EXPIRE
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.BOOL
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("expire <key> <seconds>", "Let a key expire"),
+        layout=(KEY, U64),
+        reply=ReplyKind.BOOL,
+        permission="write",
+        queueable=True,
+        change=Change(Target.DATA, reversible=False, subject="key"),
+    )
 
     key: bytes
     seconds: int
@@ -159,7 +293,14 @@ class Ttl(CommandBase, frozen=True, gc=False):
     """Ask for the remaining seconds of a key: -1 without expiration, -2 if it is missing."""
 
     opcode: ClassVar[Opcode] = Opcode.TTL
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.INTEGER
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("ttl <key>", "Show how long a key has to live"),
+        layout=(KEY,),
+        reply=ReplyKind.INTEGER,
+        permission="read",
+        queueable=True,
+        change=None,
+    )
 
     key: bytes
 
@@ -168,7 +309,14 @@ class Persist(CommandBase, frozen=True, gc=False):
     """Drop the expiration of a key."""
 
     opcode: ClassVar[Opcode] = Opcode.PERSIST
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.BOOL
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("persist <key>", "Drop the expiration of a key"),
+        layout=(KEY,),
+        reply=ReplyKind.BOOL,
+        permission="write",
+        queueable=True,
+        change=Change(Target.DATA, reversible=True, subject="key"),
+    )
 
     key: bytes
 
@@ -177,7 +325,14 @@ class Rename(CommandBase, frozen=True, gc=False):
     """Rename a key, replacing the destination."""
 
     opcode: ClassVar[Opcode] = Opcode.RENAME
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.BOOL
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("rename <source> <destination>", "Rename a key"),
+        layout=(KEY, KEY32),
+        reply=ReplyKind.BOOL,
+        permission="write",
+        queueable=True,
+        change=Change(Target.DATA, reversible=False, subject="source"),
+    )
 
     source: bytes
     destination: bytes
@@ -187,7 +342,16 @@ class RenameNx(CommandBase, frozen=True, gc=False):
     """Rename a key unless the destination exists."""
 
     opcode: ClassVar[Opcode] = Opcode.RENAMENX
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.BOOL
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax(
+            "renamenx <source> <destination>", "Rename a key unless the destination exists"
+        ),
+        layout=(KEY, KEY32),
+        reply=ReplyKind.BOOL,
+        permission="write",
+        queueable=True,
+        change=Change(Target.DATA, reversible=True, subject="source"),
+    )
 
     source: bytes
     destination: bytes
@@ -197,7 +361,22 @@ class Scan(CommandBase, frozen=True, gc=False):
     """Ask for a page of keys; cursor 0 starts, and a next cursor of 0 ends the walk."""
 
     opcode: ClassVar[Opcode] = Opcode.SCAN
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.SCAN
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax(
+            "scan <cursor> [match <pattern>] [count <n>]",
+            "Walk the keys",
+            options=(
+                ("match <pattern>", "only keys like this; * stands for any characters"),
+                ("count <n>", "how many keys to look at in one step"),
+            ),
+            example="scan 0 match app:* count 100",
+        ),
+        layout=(CURSOR, OPTIONAL_NAME, OPTIONAL_U16),
+        reply=ReplyKind.SCAN,
+        permission="read",
+        queueable=True,
+        change=None,
+    )
 
     cursor: int
     pattern: str | None = None
@@ -208,25 +387,53 @@ class DbSize(CommandBase, frozen=True, gc=False):
     """Count the keys."""
 
     opcode: ClassVar[Opcode] = Opcode.DBSIZE
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.COUNT
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("dbsize", "Count the keys"),
+        layout=(),
+        reply=ReplyKind.COUNT,
+        permission="read",
+        queueable=True,
+        change=None,
+    )
 
 
 class Count(CommandBase, frozen=True, gc=False):
     """Count the keys; the same as `DbSize` under another opcode."""
 
     opcode: ClassVar[Opcode] = Opcode.COUNT
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.COUNT
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("count", "Count the keys"),
+        layout=(),
+        reply=ReplyKind.COUNT,
+        permission="read",
+        queueable=True,
+        change=None,
+    )
 
 
 class List(CommandBase, frozen=True, gc=False):
     """Ask for all pairs of key and value, ordered by key."""
 
     opcode: ClassVar[Opcode] = Opcode.LIST
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.ENTRIES
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("list", "Show all keys and values"),
+        layout=(),
+        reply=ReplyKind.ENTRIES,
+        permission="read",
+        queueable=True,
+        change=None,
+    )
 
 
 class Clear(CommandBase, frozen=True, gc=False):
     """Delete all keys (CLEAR, FLUSHDB)."""
 
     opcode: ClassVar[Opcode] = Opcode.CLEAR
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.OK
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("clear", "Delete all keys", aliases=("flushdb",)),
+        layout=(),
+        reply=ReplyKind.OK,
+        permission="clear",
+        queueable=True,
+        change=Change(Target.DATA, reversible=False, subject=None),
+    )

@@ -8,6 +8,8 @@ from __future__ import annotations
 from typing import ClassVar
 
 from vaylix_protocol._constants import Opcode, ReplyKind
+from vaylix_protocol._fields import NAME, OPTIONAL_U64, U64
+from vaylix_protocol._spec import Change, Spec, Syntax, Target
 from vaylix_protocol.commands._base import CommandBase
 
 __all__ = [
@@ -25,7 +27,15 @@ class MaintenanceOnFor(CommandBase, frozen=True, gc=False):
     """Refuse writes until maintenance is over, with a reason that every refusal names."""
 
     opcode: ClassVar[Opcode] = Opcode.MAINTENANCE_ON_FOR
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.OK
+    spec: ClassVar[Spec] = Spec(
+        # Typed as the optional reason of "maintenance on".
+        syntax=None,
+        layout=(NAME,),
+        reply=ReplyKind.OK,
+        permission="admin",
+        queueable=False,
+        change=Change(Target.NODE, reversible=False, subject=None),
+    )
 
     reason: str
 
@@ -34,14 +44,28 @@ class ShowLocks(CommandBase, frozen=True, gc=False):
     """List the users that are locked out after failed logins."""
 
     opcode: ClassVar[Opcode] = Opcode.SHOW_LOCKS
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.ENTRIES
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("show locks", "List the users that are locked out"),
+        layout=(),
+        reply=ReplyKind.ENTRIES,
+        permission="admin",
+        queueable=False,
+        change=None,
+    )
 
 
 class UnlockUser(CommandBase, frozen=True, gc=False):
     """Forget the failed logins of a user; the reply says how many locks that ended."""
 
     opcode: ClassVar[Opcode] = Opcode.UNLOCK_USER
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.COUNT
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("unlock user <username>", "Let a user log in again"),
+        layout=(NAME,),
+        reply=ReplyKind.COUNT,
+        permission="admin",
+        queueable=False,
+        change=Change(Target.NODE, reversible=True, subject="username"),
+    )
 
     username: str
 
@@ -50,14 +74,28 @@ class ShowClients(CommandBase, frozen=True, gc=False):
     """List the connections of the server."""
 
     opcode: ClassVar[Opcode] = Opcode.SHOW_CLIENTS
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.ENTRIES
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("show clients", "List the connections"),
+        layout=(),
+        reply=ReplyKind.ENTRIES,
+        permission="admin",
+        queueable=False,
+        change=None,
+    )
 
 
 class CloseClient(CommandBase, frozen=True, gc=False):
     """Close a connection; the reply says whether there was one of that number."""
 
     opcode: ClassVar[Opcode] = Opcode.CLOSE_CLIENT
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.BOOL
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("close client <id>", "Close a connection"),
+        layout=(U64,),
+        reply=ReplyKind.BOOL,
+        permission="admin",
+        queueable=False,
+        change=Change(Target.NODE, reversible=False, subject="number"),
+    )
 
     number: int
 
@@ -66,7 +104,14 @@ class ShowAudit(CommandBase, frozen=True, gc=False):
     """List records of the audit log by their numbers: those behind `after`, else the newest."""
 
     opcode: ClassVar[Opcode] = Opcode.SHOW_AUDIT
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.ENTRIES
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("show audit [AFTER number] [COUNT count]", "List records of the audit log"),
+        layout=(OPTIONAL_U64, OPTIONAL_U64),
+        reply=ReplyKind.ENTRIES,
+        permission="admin",
+        queueable=False,
+        change=None,
+    )
 
     after: int | None = None
     count: int | None = None
@@ -76,4 +121,11 @@ class ShowBackups(CommandBase, frozen=True, gc=False):
     """List the files of the server's backup directory."""
 
     opcode: ClassVar[Opcode] = Opcode.SHOW_BACKUPS
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.ENTRIES
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("show backups", "List the dumps on the server"),
+        layout=(),
+        reply=ReplyKind.ENTRIES,
+        permission="backup",
+        queueable=False,
+        change=None,
+    )

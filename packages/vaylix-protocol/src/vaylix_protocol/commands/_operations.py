@@ -5,6 +5,8 @@ from __future__ import annotations
 from typing import ClassVar
 
 from vaylix_protocol._constants import Opcode, ReplyKind
+from vaylix_protocol._fields import NAME, OPTIONAL_KEY32, TEXT
+from vaylix_protocol._spec import Change, Spec, Syntax, Target
 from vaylix_protocol.commands._base import CommandBase
 
 __all__ = [
@@ -37,7 +39,14 @@ class Auth(CommandBase, frozen=True, gc=False):
     """Log in."""
 
     opcode: ClassVar[Opcode] = Opcode.AUTH
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.OK
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("auth <username> <password>", "Log in"),
+        layout=(NAME, TEXT),
+        reply=ReplyKind.OK,
+        permission=None,
+        queueable=False,
+        change=None,
+    )
 
     username: str
     password: str
@@ -50,7 +59,14 @@ class Ping(CommandBase, frozen=True, gc=False):
     """Check that the server answers: the reply is the message, or `PONG`."""
 
     opcode: ClassVar[Opcode] = Opcode.PING
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.VALUE
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("ping [message]", "Check that the server answers", example="ping hello"),
+        layout=(OPTIONAL_KEY32,),
+        reply=ReplyKind.VALUE,
+        permission=None,
+        queueable=True,
+        change=None,
+    )
 
     message: bytes | None = None
 
@@ -59,98 +75,196 @@ class Multi(CommandBase, frozen=True, gc=False):
     """Open a transaction."""
 
     opcode: ClassVar[Opcode] = Opcode.MULTI
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.OK
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("multi", "Open a transaction"),
+        layout=(),
+        reply=ReplyKind.OK,
+        permission=None,
+        queueable=False,
+        change=Change(Target.CONNECTION, reversible=False, subject=None),
+    )
 
 
 class Exec(CommandBase, frozen=True, gc=False):
     """Run what the transaction has queued, atomically."""
 
     opcode: ClassVar[Opcode] = Opcode.EXEC
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.EXEC_RESULTS
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("exec", "Run the transaction"),
+        layout=(),
+        reply=ReplyKind.EXEC_RESULTS,
+        permission=None,
+        queueable=False,
+        change=Change(Target.DATA, reversible=False, subject=None),
+    )
 
 
 class Discard(CommandBase, frozen=True, gc=False):
     """Drop the transaction."""
 
     opcode: ClassVar[Opcode] = Opcode.DISCARD
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.OK
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("discard", "Drop the transaction"),
+        layout=(),
+        reply=ReplyKind.OK,
+        permission=None,
+        queueable=False,
+        change=Change(Target.CONNECTION, reversible=False, subject=None),
+    )
 
 
 class Info(CommandBase, frozen=True, gc=False):
     """Ask for facts about the server."""
 
     opcode: ClassVar[Opcode] = Opcode.INFO
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.ENTRIES
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("info", "Show facts about the server"),
+        layout=(),
+        reply=ReplyKind.ENTRIES,
+        permission="metrics",
+        queueable=False,
+        change=None,
+    )
 
 
 class Metrics(CommandBase, frozen=True, gc=False):
     """Ask for the counters of the server."""
 
     opcode: ClassVar[Opcode] = Opcode.METRICS
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.ENTRIES
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("metrics", "Show the counters of the server"),
+        layout=(),
+        reply=ReplyKind.ENTRIES,
+        permission="metrics",
+        queueable=False,
+        change=None,
+    )
 
 
 class MetricsProm(CommandBase, frozen=True, gc=False):
     """Ask for the counters in the text format of Prometheus."""
 
     opcode: ClassVar[Opcode] = Opcode.METRICS_PROM
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.VALUE
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("metrics prom", "Show the counters as Prometheus text"),
+        layout=(),
+        reply=ReplyKind.VALUE,
+        permission="metrics",
+        queueable=False,
+        change=None,
+    )
 
 
 class Health(CommandBase, frozen=True, gc=False):
     """Ask whether the node is ready, and why not."""
 
     opcode: ClassVar[Opcode] = Opcode.HEALTH
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.ENTRIES
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("health", "Say whether the node is ready"),
+        layout=(),
+        reply=ReplyKind.ENTRIES,
+        permission=None,
+        queueable=False,
+        change=None,
+    )
 
 
 class MaintenanceOn(CommandBase, frozen=True, gc=False):
     """Refuse writes until maintenance is over."""
 
     opcode: ClassVar[Opcode] = Opcode.MAINTENANCE_ON
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.OK
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("maintenance on [reason]", "Start to refuse writes"),
+        layout=(),
+        reply=ReplyKind.OK,
+        permission="admin",
+        queueable=False,
+        change=Change(Target.NODE, reversible=False, subject=None),
+    )
 
 
 class MaintenanceOff(CommandBase, frozen=True, gc=False):
     """End maintenance."""
 
     opcode: ClassVar[Opcode] = Opcode.MAINTENANCE_OFF
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.OK
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("maintenance off", "Accept writes again"),
+        layout=(),
+        reply=ReplyKind.OK,
+        permission="admin",
+        queueable=False,
+        change=Change(Target.NODE, reversible=True, subject=None),
+    )
 
 
 class MaintenanceStatus(CommandBase, frozen=True, gc=False):
     """Ask whether maintenance is on."""
 
     opcode: ClassVar[Opcode] = Opcode.MAINTENANCE_STATUS
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.ENTRIES
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("maintenance status", "Say whether writes are refused"),
+        layout=(),
+        reply=ReplyKind.ENTRIES,
+        permission=None,
+        queueable=False,
+        change=None,
+    )
 
 
 class Save(CommandBase, frozen=True, gc=False):
     """Take a snapshot now; the same as `Snapshot` under another opcode."""
 
     opcode: ClassVar[Opcode] = Opcode.SAVE
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.OK
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("save", "Take a snapshot"),
+        layout=(),
+        reply=ReplyKind.OK,
+        permission="snapshot",
+        queueable=False,
+        change=Change(Target.NODE, reversible=True, subject=None),
+    )
 
 
 class Snapshot(CommandBase, frozen=True, gc=False):
     """Take a snapshot now."""
 
     opcode: ClassVar[Opcode] = Opcode.SNAPSHOT
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.OK
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("snapshot", "Take a snapshot"),
+        layout=(),
+        reply=ReplyKind.OK,
+        permission="snapshot",
+        queueable=False,
+        change=Change(Target.NODE, reversible=True, subject=None),
+    )
 
 
 class Backup(CommandBase, frozen=True, gc=False):
     """Ask for a logical dump."""
 
     opcode: ClassVar[Opcode] = Opcode.BACKUP
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.VALUE
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("backup", "Show a logical dump"),
+        layout=(),
+        reply=ReplyKind.VALUE,
+        permission="backup",
+        queueable=False,
+        change=None,
+    )
 
 
 class BackupTo(CommandBase, frozen=True, gc=False):
     """Write a logical dump to a file of the server."""
 
     opcode: ClassVar[Opcode] = Opcode.BACKUP_TO
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.OK
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("backup to <path>", "Write a logical dump to a file"),
+        layout=(NAME,),
+        reply=ReplyKind.OK,
+        permission="backup",
+        queueable=False,
+        change=Change(Target.NODE, reversible=True, subject=None),
+    )
 
     path: str
 
@@ -159,7 +273,14 @@ class BackupVerify(CommandBase, frozen=True, gc=False):
     """Check a logical dump."""
 
     opcode: ClassVar[Opcode] = Opcode.BACKUP_VERIFY
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.ENTRIES
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("backup verify <logical-dump-json>", "Check a dump"),
+        layout=(TEXT,),
+        reply=ReplyKind.ENTRIES,
+        permission="backup",
+        queueable=False,
+        change=None,
+    )
 
     dump: str
 
@@ -168,7 +289,14 @@ class BackupVerifyFrom(CommandBase, frozen=True, gc=False):
     """Check a logical dump in a file of the server."""
 
     opcode: ClassVar[Opcode] = Opcode.BACKUP_VERIFY_FROM
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.ENTRIES
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("backup verify from <path>", "Check a dump in a file"),
+        layout=(NAME,),
+        reply=ReplyKind.ENTRIES,
+        permission="backup",
+        queueable=False,
+        change=None,
+    )
 
     path: str
 
@@ -177,7 +305,14 @@ class Restore(CommandBase, frozen=True, gc=False):
     """Replace all keys by those of a logical dump."""
 
     opcode: ClassVar[Opcode] = Opcode.RESTORE
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.COUNT
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("restore <logical-dump-json>", "Replace all keys by a dump"),
+        layout=(TEXT,),
+        reply=ReplyKind.COUNT,
+        permission="restore",
+        queueable=False,
+        change=Change(Target.DATA, reversible=False, subject=None),
+    )
 
     dump: str
 
@@ -186,7 +321,14 @@ class RestoreFrom(CommandBase, frozen=True, gc=False):
     """Replace all keys by those of a logical dump in a file of the server."""
 
     opcode: ClassVar[Opcode] = Opcode.RESTORE_FROM
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.COUNT
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("restore from <path>", "Replace all keys by a dump in a file"),
+        layout=(NAME,),
+        reply=ReplyKind.COUNT,
+        permission="restore",
+        queueable=False,
+        change=Change(Target.DATA, reversible=False, subject=None),
+    )
 
     path: str
 
@@ -195,7 +337,14 @@ class RestoreCheck(CommandBase, frozen=True, gc=False):
     """Say how many entries a dump would restore."""
 
     opcode: ClassVar[Opcode] = Opcode.RESTORE_CHECK
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.COUNT
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("restore check <logical-dump-json>", "Count what a dump would restore"),
+        layout=(TEXT,),
+        reply=ReplyKind.COUNT,
+        permission="restore",
+        queueable=False,
+        change=None,
+    )
 
     dump: str
 
@@ -204,6 +353,13 @@ class RestoreCheckFrom(CommandBase, frozen=True, gc=False):
     """Say how many entries a dump in a file of the server would restore."""
 
     opcode: ClassVar[Opcode] = Opcode.RESTORE_CHECK_FROM
-    reply_kind: ClassVar[ReplyKind] = ReplyKind.COUNT
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("restore check from <path>", "Count what a dump in a file would restore"),
+        layout=(NAME,),
+        reply=ReplyKind.COUNT,
+        permission="restore",
+        queueable=False,
+        change=None,
+    )
 
     path: str

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol.grammar._format import format_table
 from vaylix_protocol.grammar._lexer import fold
-from vaylix_protocol.grammar._table import COMMANDS
+from vaylix_protocol.grammar._table import COMMANDS, SYNTAX
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -16,34 +16,9 @@ if TYPE_CHECKING:
 
 __all__ = ["help_text"]
 
-_OPTION: Final = re.compile(r" \[([^\]]*)\]")
+_OPTION: Final = re.compile(r" \[[^\]]*\]")
 _OPERAND: Final = re.compile(r"<([^>]*)>")
-# What an option of a usage means.
-_OPTIONS: Final[Mapping[str, str]] = {
-    "nx|xx": "only if the key does not exist (nx), or only if it exists (xx)",
-    "if version <version>": "only if the key has this version",
-    "ex <seconds>|px <millis>": "let the key expire after this time",
-    "ex <seconds>|px <millis>|persist": "let the key expire after this time, or never",
-    "keepttl": "keep the expiration that the key has",
-    "get": "answer with the value from before",
-    "match <pattern>": "only keys like this; * stands for any characters",
-    "count <n>": "how many keys to look at in one step",
-    "on <pattern>": "only for keys like this; * stands for any characters",
-}
-# Examples that show more than the required operands.
-_EXAMPLES: Final[Mapping[str, str]] = {
-    "ping": "ping hello",
-    "set": "set greeting hello ex 60",
-    "getex": "getex greeting ex 60",
-    "mget": "mget greeting visits",
-    "mset": "mset greeting hello visits 1",
-    "scan": "scan 0 match app:* count 100",
-    "grant permission": "grant permission read on app:* to reader",
-    "revoke permission": "revoke permission read on app:* from reader",
-}
-# A server refuses other passwords without saying why.
-_NEEDS: Final = "The password needs 12 bytes, a letter and a digit"
-_REMARKS: Final[Mapping[str, str]] = {"alter user": _NEEDS, "create user": _NEEDS}
+# What an example has for an operand; any other is 1.
 _SAMPLES: Final[Mapping[str, str]] = {
     "key": "greeting",
     "value": "hello",
@@ -78,11 +53,11 @@ def help_text(topic: str = "") -> str:
 
 
 def _explained(spec: CommandSpec) -> str:
-    options = [option for option in _OPTION.findall(spec.usage) if option in _OPTIONS]
-    width = max(map(len, options), default=0)
-    example = _EXAMPLES.get(spec.name) or _example(spec.usage)
-    lines = [f"  {text}." for text in (spec.summary, _REMARKS.get(spec.name)) if text]
-    lines += [f"    {option:{width}}  {_OPTIONS[option]}" for option in options]
+    syntax = SYNTAX[spec.alias_of or spec.name]
+    width = max((len(option) for option, _ in syntax.options), default=0)
+    example = spec.name + (syntax.example or _example(syntax.usage)).removeprefix(syntax.name)
+    lines = [f"  {text}." for text in (spec.summary, syntax.remark) if text]
+    lines += [f"    {option:{width}}  {meaning}" for option, meaning in syntax.options]
     if example != spec.usage:
         lines.append(f"  Example: {example}")
     return "\n".join([spec.usage, *lines])

@@ -1,23 +1,28 @@
 """From a line to a command.
 
 `parse_command` looks at the first token and hands all of them to the function of that root word.
-The order of the checks in each function is part of the contract: the first problem met is the one
-that is reported.
+The order of the checks in each function is visible to users: the first problem met is the one that
+is reported. A command with fixed operands and a root word of its own needs no function here: its
+parser is built from its record.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from types import MappingProxyType
-from typing import Final, TypeAlias
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 from vaylix_protocol import commands as c
+from vaylix_protocol._fields import KEY, KEY32, NAME, TEXT, U64, VALUE, Field
 from vaylix_protocol._primitives import encode_text
 from vaylix_protocol.errors import CommandError, ErrorCode, LocalProtocolError
 from vaylix_protocol.grammar._errors import bad_option, parse_number, wrong_arity
 from vaylix_protocol.grammar._lexer import fold, tokenize
 from vaylix_protocol.grammar._options import parse_getex, parse_scan, parse_set, parse_show_audit
-from vaylix_protocol.grammar._table import FAMILY_USAGE, USAGE
+from vaylix_protocol.grammar._table import COMMANDS, FAMILY_USAGE, USAGE
+
+if TYPE_CHECKING:
+    from vaylix_protocol.grammar._table import CommandSpec
 
 __all__ = ["ROOT_WORDS", "parse_command", "parse_typed_line"]
 
@@ -64,54 +69,32 @@ def _parse_tokens(tokens: Tokens) -> ParsedCommand:
     return parser(tokens)
 
 
-def _bare(name: str, command: ParsedCommand) -> Parser:
-    """Parse a command of one word."""
+# From the name of an operand and its token to the value of a field.
+_OPERANDS: Final[Mapping[Field, Callable[[str, str], object]]] = MappingProxyType(
+    {
+        **dict.fromkeys((KEY, KEY32, VALUE), lambda _, token: encode_text(token)),
+        **dict.fromkeys((NAME, TEXT), lambda _, token: token),
+        U64: parse_number,
+    }
+)
+
+
+def _positional(
+    usage: str, build: Callable[..., ParsedCommand], layout: Sequence[Field] = ()
+) -> Parser:
+    """Return the parser of a usage of only keywords and operands, one operand for each field."""
+    words = usage.split()
+    # The root word has chosen the parser, and may be an alias.
+    keywords = [(index, word) for index, word in enumerate(words) if index and word[0] != "<"]
+    names = [(index, word.strip("<>")) for index, word in enumerate(words) if word[0] == "<"]
+    operands = [(*name, _OPERANDS[field]) for name, field in zip(names, layout, strict=True)]
 
     def parse(tokens: Tokens) -> ParsedCommand:
-        if len(tokens) != 1:
-            raise wrong_arity(USAGE[name])
-        return command
+        if len(tokens) != len(words) or any(fold(tokens[i]) != word for i, word in keywords):
+            raise wrong_arity(usage)
+        return build(*[convert(name, tokens[index]) for index, name, convert in operands])
 
     return parse
-
-
-def _keyed(name: str, build: Callable[[bytes], c.Command]) -> Parser:
-    """Parse a command of one word and one key."""
-
-    def parse(tokens: Tokens) -> ParsedCommand:
-        if len(tokens) != 2:
-            raise wrong_arity(USAGE[name])
-        return build(encode_text(tokens[1]))
-
-    return parse
-
-
-def _paired(name: str, build: Callable[[bytes, bytes], c.Command]) -> Parser:
-    """Parse a command of one word and two operands that become bytes."""
-
-    def parse(tokens: Tokens) -> ParsedCommand:
-        if len(tokens) != 3:
-            raise wrong_arity(USAGE[name])
-        return build(encode_text(tokens[1]), encode_text(tokens[2]))
-
-    return parse
-
-
-def _two_words(name: str, command: ParsedCommand) -> Parser:
-    """Parse a command of two fixed words."""
-
-    def parse(tokens: Tokens) -> ParsedCommand:
-        if len(tokens) != 2 or [fold(token) for token in tokens] != name.split():
-            raise wrong_arity(USAGE[name])
-        return command
-
-    return parse
-
-
-def _auth(tokens: Tokens) -> ParsedCommand:
-    if len(tokens) != 3:
-        raise wrong_arity(USAGE["auth"])
-    return c.Auth(tokens[1], tokens[2])
 
 
 def _ping(tokens: Tokens) -> ParsedCommand:
@@ -137,12 +120,6 @@ def _mset(tokens: Tokens) -> ParsedCommand:
         raise wrong_arity(USAGE["mset"])
     data = [encode_text(token) for token in tokens[1:]]
     return c.MSet(tuple(zip(data[::2], data[1::2], strict=True)))
-
-
-def _expire(tokens: Tokens) -> ParsedCommand:
-    if len(tokens) != 3:
-        raise wrong_arity(USAGE["expire"])
-    return c.Expire(encode_text(tokens[1]), parse_number("seconds", tokens[2]))
 
 
 def _metrics(tokens: Tokens) -> ParsedCommand:
@@ -194,18 +171,6 @@ def _maintenance(tokens: Tokens) -> ParsedCommand:
     raise wrong_arity(FAMILY_USAGE["maintenance"])
 
 
-def _unlock(tokens: Tokens) -> ParsedCommand:
-    if len(tokens) != 3 or fold(tokens[1]) != "user":
-        raise wrong_arity(USAGE["unlock user"])
-    return c.UnlockUser(tokens[2])
-
-
-def _close(tokens: Tokens) -> ParsedCommand:
-    if len(tokens) != 3 or fold(tokens[1]) != "client":
-        raise wrong_arity(USAGE["close client"])
-    return c.CloseClient(parse_number("id", tokens[2]))
-
-
 def _cluster(tokens: Tokens) -> ParsedCommand:
     if len(tokens) < 2:
         raise wrong_arity(FAMILY_USAGE["cluster"])
@@ -219,13 +184,6 @@ def _cluster(tokens: Tokens) -> ParsedCommand:
             raise wrong_arity(USAGE["cluster remove"])
         return c.ClusterRemove(tokens[2])
     raise bad_option("cluster", keyword)
-
-
-def _alter(tokens: Tokens) -> ParsedCommand:
-    match [fold(token) for token in tokens[1:]]:
-        case ["user", _, "password", _]:
-            return c.AlterUserPassword(tokens[2], tokens[4])
-    raise wrong_arity(USAGE["alter user"])
 
 
 def _create(tokens: Tokens) -> ParsedCommand:
@@ -287,7 +245,7 @@ def _show(tokens: Tokens) -> ParsedCommand:
         raise wrong_arity(FAMILY_USAGE["show"])
     keyword = fold(tokens[1])
     if len(tokens) == 2 and keyword in _SHOWN:
-        return _SHOWN[keyword]
+        return _SHOWN[keyword]()
     match [fold(token) for token in tokens[1:]]:
         case ["grants", "for", "user", _]:
             return c.ShowGrantsForUser(tokens[4])
@@ -296,75 +254,56 @@ def _show(tokens: Tokens) -> ParsedCommand:
     raise bad_option("show", keyword)
 
 
-_SHOWN: Final[Mapping[str, ParsedCommand]] = MappingProxyType(
+# The SHOW commands without operands, by their second word.
+_SHOWN: Final[Mapping[str, Callable[..., c.Command]]] = MappingProxyType(
     {
-        "backups": c.ShowBackups(),
-        "clients": c.ShowClients(),
-        "cluster": c.ShowCluster(),
-        "grants": c.ShowGrants(),
-        "locks": c.ShowLocks(),
-        "replication": c.ShowReplication(),
-        "roles": c.ShowRoles(),
-        "users": c.ShowUsers(),
+        row.keywords[1]: c.COMMAND_TYPES[row.opcode]
+        for row in COMMANDS
+        if row.opcode is not None and row.keywords[0] == "show" and row.usage == row.name
     }
 )
 
-
-_PARSERS: Final[Mapping[str, Parser]] = MappingProxyType(
+# The root words that have options, repeated operands or several commands, and the local ones.
+_CUSTOM: Final[Mapping[str, Parser]] = MappingProxyType(
     {
-        "alter": _alter,
-        "auth": _auth,
         "backup": _backup,
-        "clear": _bare("clear", c.Clear()),
-        "close": _close,
         "cluster": _cluster,
-        "count": _bare("count", c.Count()),
         "create": _create,
-        "dbsize": _bare("dbsize", c.DbSize()),
-        "decr": _keyed("decr", c.Decr),
         "del": _del,
         "delete": _del,
-        "discard": _bare("discard", c.Discard()),
         "drop": _drop,
-        "exec": _bare("exec", c.Exec()),
-        "exists": _keyed("exists", c.Exists),
-        "exit": _bare("exit", c.Exit()),
-        "expire": _expire,
-        "flushdb": _bare("flushdb", c.Clear()),
-        "get": _keyed("get", c.Get),
-        "getdel": _keyed("getdel", c.GetDel),
+        "exit": _positional("exit", c.Exit),
         "getex": parse_getex,
         "grant": _grant,
-        "health": _bare("health", c.Health()),
-        "help": _bare("help", c.Help()),
-        "incr": _keyed("incr", c.Incr),
-        "info": _bare("info", c.Info()),
-        "list": _bare("list", c.List()),
+        "help": _positional("help", c.Help),
         "maintenance": _maintenance,
         "metrics": _metrics,
         "mget": _mget,
         "mset": _mset,
-        "multi": _bare("multi", c.Multi()),
-        "pause": _two_words("pause replication", c.PauseReplication()),
-        "persist": _keyed("persist", c.Persist),
         "ping": _ping,
-        "promote": _two_words("promote follower", c.PromoteFollower()),
-        "quit": _bare("exit", c.Exit()),
-        "rename": _paired("rename", c.Rename),
-        "renamenx": _paired("renamenx", c.RenameNx),
+        "quit": _positional("exit", c.Exit),
         "restore": _restore,
-        "resume": _two_words("resume replication", c.ResumeReplication()),
         "revoke": _revoke,
-        "save": _bare("save", c.Save()),
         "scan": parse_scan,
         "set": parse_set,
-        "setnx": _paired("setnx", c.SetNx),
         "show": _show,
-        "snapshot": _bare("snapshot", c.Snapshot()),
-        "unlock": _unlock,
-        "ttl": _keyed("ttl", c.Ttl),
-        "whoami": _bare("whoami", c.WhoAmI()),
     }
+)
+
+
+def _parser_of(row: CommandSpec) -> Parser:
+    root = row.keywords[0]
+    if root in _CUSTOM:
+        return _CUSTOM[root]
+    is_shared = any(other.keywords[0] == root for other in COMMANDS if other is not row)
+    if row.opcode is None or is_shared or "[" in row.usage:
+        raise TypeError(f"the command {row.name} needs a parser of its own")
+    kind = c.COMMAND_TYPES[row.opcode]
+    return _positional(row.usage, kind, kind.spec.layout)
+
+
+_PARSERS: Final[Mapping[str, Parser]] = MappingProxyType(
+    {row.keywords[0]: _parser_of(row) for row in COMMANDS}
 )
 
 # Every word that a command can begin with.

@@ -6,6 +6,8 @@ import re
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
+import vaylix_protocol as vtp
+
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
@@ -13,21 +15,12 @@ __all__ = ["Rights"]
 
 # WHOAMI names only what is held on all keys; these two are of use on some keys, too.
 _ON_SOME_KEYS: Final = re.compile(r"role=.+? (read|write) on ")
-# For each permission, the commands that only read and those that change something. A phrase also
-# stands for the longer ones that begin with it and are not listed.
-_COMMANDS: Final = {
-    "read": ("get,mget,exists,ttl,scan,dbsize,count,list", ""),
-    "write": ("getex", "set,setnx,getdel,mset,del,incr,decr,expire,persist,rename,renamenx"),
-    "metrics": ("info,metrics", ""),
-    "clear": ("", "clear"),
-    "snapshot": ("", "save,snapshot"),
-    "backup": ("backup,show backups", "backup to"),
-    "restore": ("restore check", "restore"),
-    "user_admin": ("show users,show grants for user", "create user,alter user,drop user"),
-    "role_admin": ("show roles,show grants for role", "create role,drop role,grant,revoke"),
-    "admin": ("show", "maintenance,cluster,promote,pause,resume,unlock,close"),
-    None: ("show grants,maintenance status", ""),
+_TYPES_BY_NAME: Final = {
+    row.name: vtp.COMMAND_TYPES[row.opcode] for row in vtp.COMMANDS if row.opcode is not None
 }
+# A read-only context is offered these although their records name a change: GETEX without options
+# only reads, and a transaction changes no more than the commands in it.
+_MAY_ONLY_READ: Final = frozenset((vtp.GetEx, vtp.Multi, vtp.Exec, vtp.Discard))
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,10 +49,8 @@ class Rights:
 
     def allow_command(self, name: str) -> bool:
         """Whether the command of this name in the shell's language is worth offering."""
-        while name:
-            for permission, (reading, changing) in _COMMANDS.items():
-                changes = name in changing.split(",")
-                if changes or name in reading.split(","):
-                    return self.allow(permission, changes=changes)
-            name = name.rpartition(" ")[0]
-        return True
+        kind = _TYPES_BY_NAME.get(name)
+        if kind is None:
+            return True
+        changes = kind.spec.change is not None and kind not in _MAY_ONLY_READ
+        return self.allow(kind.spec.permission, changes=changes)

@@ -1,0 +1,90 @@
+"""The record of every command is complete, and agrees with its class and with the grammar."""
+
+import dataclasses
+from typing import ClassVar
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+
+import vaylix_protocol as vtp
+from vaylix_protocol.testing import commands as any_command
+
+KINDS = list(vtp.COMMAND_TYPES.values())
+TYPED = [kind for kind in KINDS if kind.spec.syntax is not None]
+
+
+def name_of(kind):
+    return kind.__name__
+
+
+def test_every_opcode_has_one_exported_class():
+    assert sorted(vtp.COMMAND_TYPES) == [*range(0x01, 0x4A), *range(0xE0, 0xE7), 0xF0]
+    for opcode, kind in vtp.COMMAND_TYPES.items():
+        assert kind.opcode is opcode
+        assert kind.__name__ in vtp.__all__
+        assert getattr(vtp, kind.__name__) is kind
+
+
+def test_a_command_without_a_record_cannot_be_defined():
+    with pytest.raises(TypeError, match="Forgotten needs an opcode and a spec"):
+
+        class Forgotten(vtp.CommandBase, frozen=True):
+            opcode: ClassVar[vtp.Opcode] = vtp.Opcode.GET
+
+
+@pytest.mark.parametrize("record", [vtp.Spec, vtp.Change], ids=name_of)
+def test_a_record_has_no_defaults(record):
+    for field in dataclasses.fields(record):
+        assert field.default is field.default_factory is dataclasses.MISSING
+
+
+def test_every_record_describes_the_attributes_of_its_class():
+    for kind in KINDS:
+        spec = vars(kind)["spec"]
+        assert len(spec.layout) == len(kind.__struct_fields__), kind
+        assert kind.reply_kind is spec.reply, kind
+        if spec.change is not None:
+            assert spec.change.subject in {None, *kind.__struct_fields__}, kind
+
+
+def test_every_permission_agrees_with_what_the_command_changes():
+    for kind in KINDS:
+        spec = kind.spec
+        if spec.permission in {"write", "clear"}:
+            assert spec.writes, kind
+        if spec.permission in {"read", "metrics"}:
+            assert spec.change is None, kind
+        # EXEC is authorized command by command.
+        if spec.permission is None and kind is not vtp.Exec:
+            assert spec.change is None or spec.change.target is vtp.Target.CONNECTION, kind
+
+
+def test_only_node_to_node_commands_and_one_variant_have_no_syntax():
+    untyped = {kind for kind in KINDS if kind not in TYPED}
+    peers = {kind for kind in KINDS if kind.opcode.name.startswith("REPLICATION_")}
+    assert untyped == {*peers, vtp.OpenPeerStream, vtp.MaintenanceOnFor}
+
+
+@pytest.mark.parametrize("kind", TYPED, ids=name_of)
+def test_the_example_in_help_parses_to_its_command_under_every_name(kind):
+    syntax = kind.spec.syntax
+    assert all(f"[{option}]" in syntax.usage for option, _ in syntax.options)
+    for name in (syntax.name, *syntax.aliases):
+        text = vtp.help_text(name).split("\n\n")[0]
+        example = text.partition("Example: ")[2] or name
+        assert type(vtp.grammar.parse_typed_line(example)) is kind
+
+
+def test_getex_reads_only_without_options():
+    assert vtp.GetEx.spec.writes
+    assert vtp.GetEx(b"k").reads_only
+    assert not vtp.GetEx(b"k", persist=True).reads_only
+    assert not vtp.GetEx(b"k", vtp.Expiration(vtp.TimeUnit.SECONDS, 1)).reads_only
+
+
+@settings(max_examples=1)
+@given(st.data())
+def test_the_strategy_builds_every_command(data):
+    drawn = {type(data.draw(branch)) for branch in any_command().element_strategies}
+    assert drawn == set(KINDS)
