@@ -144,16 +144,16 @@ VAYLIX_SSL=True                  => VAYLIX_SSL: expected true or false
 VAYLIX_MAX_KEY_BYTES=            => VAYLIX_MAX_KEY_BYTES
 --requests-per-second 0          => --requests-per-second
 --snapshot-interval-seconds 0    => --snapshot-interval-seconds
---tls-client-ca ca.pem           => --tls-client-ca has no meaning without --ssl
+--tls-client-ca ca.pem           => --tls-client-ca requires --ssl
 --node-id a --cluster-peers a:1  => cluster peers must use node_id@host:port form
 --node-id a --cluster-peers a@   => cluster peer entries must include both node_id and host:port
 --transport quic                 => 'quic' for --transport: expected one of memory, tcp
 --transport memory               => memory is for clients in the same process only
 storage verify                   => --data-dir
 --wal-sync no pitr inspect --data-dir a    => expected one of buffered, flush, sync
---port 0 storage verify --data-dir a       => have no meaning for this tool
-pitr restore --source-dir a --target-dir b => say one of --to-sequence
-pitr restore --source-dir a --target-dir b --to-sequence 1 --to-timestamp-ms 1 => say one of
+--port 0 storage verify --data-dir a       => cannot be used with this command
+pitr restore --source-dir a --target-dir b => exactly one of --to-sequence
+pitr restore --source-dir a --target-dir b --to-sequence 1 --to-timestamp-ms 1 => exactly one of
 """
 
 

@@ -178,6 +178,6 @@ def test_a_disk_that_does_not_answer_ends_a_stop_with_1_and_nothing_is_lost(tmp_
         with server.admin() as client:
             assert client.ask(vtp.Set(b"k", b"v")) == Ok()
         assert server.stop() == 1
-    assert "not stopped within --stop-timeout-seconds 1" in server.lines[-1]
+    assert "shutdown exceeded --stop-timeout-seconds 1" in server.lines[-1]
     with ServerProcess(data) as server, server.admin() as client:
         assert client.ask(vtp.Get(b"k")) == Value(b"v")

@@ -26,7 +26,7 @@ SECONDS_MAX = 60
 VAYLIX = [sys.executable, "-m", "vaylix_server"]
 FULL = (
     "[CLI-003] Filesystem I/O Failure: filesystem I/O failed: standard output cannot be written: "
-    "No space left on device; make room, or send it somewhere else\n"
+    "No space left on device; free up space, or redirect it elsewhere\n"
 )
 
 
@@ -171,6 +171,6 @@ def test_a_log_that_is_not_read_delays_nobody_and_says_what_is_missing(tmp_path:
             assert server.wait(SECONDS_MAX) == 0
         finally:
             server.kill()
-    (lost,) = (int(line.split()[2]) for line in lines if "lines are missing here" in line)
+    (lost,) = (int(line.split()[2]) for line in lines if "lines were dropped here" in line)
     assert lost
     assert sum("opcode=Ping" in line for line in lines) + lost >= 15_000

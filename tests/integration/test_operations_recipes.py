@@ -496,7 +496,7 @@ def keep_keys(recipe: Recipe) -> None:
 def check_status(recipe: Recipe, key: Path) -> None:
     status = recipe.sh()
     assert (status.returncode, status.stderr) == (0, "")
-    assert re.search(r"active .* 0 days ago, .* named by \d+ files", status.stdout)
+    assert re.search(r"active .* 0 days ago, .* used by \d+ files", status.stdout)
     key.chmod(0o644)
     assert f"chmod 600 {key}" in recipe.again().stderr
     key.chmod(0o600)

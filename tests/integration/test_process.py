@@ -27,7 +27,7 @@ def test_what_lets_others_in_is_closed_at_a_start_and_named(tmp_path: Path) -> N
     with ServerProcess(data, f"--key-file={key}") as server:
         for path in loose:
             assert stat.S_IMODE(path.stat().st_mode) == (0o700 if path.is_dir() else 0o600), path
-            said = f"other users are kept out of {path} now"
+            said = f"removed other users' access to {path}"
             assert any(line.endswith(said) for line in server.lines), path
     with ServerProcess(data, f"--key-file={key}") as server:
         assert not any("other users" in line for line in server.lines)

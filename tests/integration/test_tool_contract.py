@@ -224,7 +224,7 @@ def test_a_restore_does_without_a_lost_snapshot_and_says_so(data: Path, run: Run
         f"--to-sequence={lost.stem}",
     )
     assert result.code == 0, result.err
-    assert f"not of use: {lost}: the snapshot is missing" in result.err
+    assert f"unusable: {lost}: the snapshot is missing" in result.err
     assert values(result.out)["newest_sequence"] == lost.stem
 
 
@@ -239,14 +239,14 @@ def test_without_its_only_snapshot_inspect_says_that_there_is_no_window(
     found = values(text.out)
     ends = ("earliest_sequence", "earliest_timestamp_ms", "latest_sequence", "latest_timestamp_ms")
     assert [found[name] for name in ends] == ["none"] * 4
-    assert f"not of use: {snapshot}" in text.err
+    assert f"unusable: {snapshot}" in text.err
     assert "window: none, no point can be restored" in text.err
     assert "bring back" in text.err
     # What the manifest and the log still prove.
     assert f"lost snapshot {snapshot.stem} of 20" in text.err
     last = int(found["newest_sequence"])
     assert f"entries up to {last}" in text.err
-    assert f"segment from {last + 1} on, without entries" in text.err
+    assert f"segment from {last + 1}, empty" in text.err
     details = json.loads(run("pitr", "inspect", f"--data-dir={data}", "--output=json").out)
     assert details["window"] is None
     assert [part["meta"]["index"] for part in details["lost_snapshots"]] == [int(snapshot.stem)]

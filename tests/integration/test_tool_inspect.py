@@ -159,5 +159,5 @@ def test_without_the_archive_the_window_begins_with_the_oldest_snapshot(
     begin = int(found["earliest_sequence"])
     assert begin in {file.last for file in written.snapshots if not file.is_archived}
     assert found["earliest_timestamp_ms"] == str(written.times[begin])
-    earlier = f"earlier, behind a gap: {oldest.last} to {oldest.last}, "
+    earlier = f"earlier, before a gap: {oldest.last} to {oldest.last}, "
     assert (earlier in err) == (begin != oldest.last)

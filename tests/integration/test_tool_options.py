@@ -112,7 +112,7 @@ def test_a_variable_can_contradict_a_flag_as_well(
     monkeypatch.setenv("VAYLIX_KEY_PROVIDER", "env")
     result = run(*call(tool, data))
     assert result.code == 2
-    assert "--key-file has no meaning" in result.err
+    assert "--key-file cannot be used" in result.err
 
 
 PATHS = [
@@ -152,7 +152,7 @@ def test_a_key_in_a_variable_can_be_changed_for_another_one(
     monkeypatch.setenv(NEW_KEY, first)
     moved = run("keys", "rewrap", f"--data-dir={data}", "--new-key-provider=env")
     assert moved.code == 0, moved.err
-    assert f"--key-provider env, and in {OLD_KEY}" in moved.err
+    assert f"--key-provider env, and {OLD_KEY} set to" in moved.err
     monkeypatch.setenv(OLD_KEY, first)
     monkeypatch.setenv(NEW_KEY, second)
     both = ("keys", "rewrap", f"--data-dir={data}", "--key-provider=env", "--new-key-provider=env")
@@ -205,7 +205,7 @@ def test_the_present_key_file_is_no_new_one(
     before = contents(data)
     result = run("keys", "rewrap", f"--data-dir={data}", f"--new-key-file={key}", *flags)
     assert result.code == 2
-    assert "--new-key-file is the present key file" in result.err
+    assert "--new-key-file is the current key file" in result.err
     assert contents(data) == before
 
 
@@ -273,7 +273,7 @@ def check_target(tool: str, data: Path, key: Path, result: Ended, run: Run) -> N
     targets = list(data.parent.glob("target*"))
     assert len(targets) == (tool in {"storage copy", "pitr restore"})
     if tool == "storage copy":
-        assert "the key lies elsewhere and was not copied" in result.err
+        assert "the key is stored elsewhere and was not copied" in result.err
         assert not (targets[0] / "storage.key").exists()
         assert run("storage", "verify", f"--data-dir={targets[0]}", f"--key-file={key}").code == 0
     if tool == "pitr restore":

@@ -166,7 +166,7 @@ def test_keys_are_rotated_and_dropped_when_nothing_needs_them(data: Path) -> Non
     assert "--no-wal-archive" in second.stderr
     mistyped = run("keys", "rotate", "--data-dir", data, "--wal-archive-dir", data / "typo")
     assert mistyped.stdout.count("dropped") == 0
-    assert "that exists" in mistyped.stderr
+    assert "an existing archive" in mistyped.stderr
     third = run("keys", "rotate", "--data-dir", data, "--no-wal-archive")
     # The keys of the two rotations before were never used.
     assert third.stdout.count("dropped") == needed.count(False) + 2

@@ -137,9 +137,13 @@ TEMPLATES = st.builds(
     st.sampled_from([0, 8, 99, 2**63]),
     st.sampled_from([0.0, 1.0]),
 )
-def test_the_encoder_of_the_server_writes_the_lines_of_the_library(occurrences, sequence, patience):
+def test_the_encoder_of_the_server_writes_the_lines_of_the_library(
+    occurrences, sequence, yield_seconds
+):
     head = (sequence, "0123456789abcdef" * 4)
-    assert chain(occurrences, *head, patience=patience) == chain_occurrences(occurrences, *head)
+    assert chain(occurrences, *head, yield_seconds=yield_seconds) == chain_occurrences(
+        occurrences, *head
+    )
 
 
 async def test_replies_do_not_wait_for_a_disk_that_hangs(tmp_path, monkeypatch):
@@ -183,7 +187,7 @@ async def test_events_beyond_the_bound_are_counted_in_the_log(tmp_path, monkeypa
     settings = replace(QUIET, audit_commands=True, disable_auth=True)
     monkeypatch.setattr("vaylix_server.audit.trail.GATHER_SECONDS", 1000)
     async with serve_in_memory(tmp_path, settings) as server:
-        await (await server.greet()).ask_all([vtp.Ping()] * 10)
+        await (await server.handshake()).ask_all([vtp.Ping()] * 10)
     *kept, last = events(tmp_path)
     assert len(kept) == 3
     assert (last["event_type"], last["details"]) == ("audit_events_lost", {"count": "7"})
@@ -193,7 +197,7 @@ async def test_the_policy_block_records_every_write_that_it_admits(tmp_path, mon
     monkeypatch.setattr("vaylix_server.audit.trail.WAITING_EVENTS_MAX", 3)
     settings = replace(QUIET, audit_commands=True, disable_auth=True, audit_fail_policy="block")
     async with serve_in_memory(tmp_path, settings) as server:
-        replies = await (await server.greet()).ask_all([vtp.Set(b"k", b"v")] * 10)
+        replies = await (await server.handshake()).ask_all([vtp.Set(b"k", b"v")] * 10)
     assert len(events(tmp_path)) == replies.count(Ok()) == 10
 
 
@@ -436,7 +440,7 @@ async def test_a_log_that_is_taken_away_degrades_health_and_costs_no_event(tmp_p
 
 async def test_checkpoints_are_written_while_events_never_pause(tmp_path, monkeypatch):
     monkeypatch.setattr("vaylix_server.audit.trail.SYNC_SECONDS", 0.0)
-    monkeypatch.setattr("vaylix_server.audit.trail.EVENTS_A_WRITE", 1)
+    monkeypatch.setattr("vaylix_server.audit.trail.EVENTS_PER_WRITE", 1)
     append, unprotected = AuditLog.append_occurrences, []
 
     def watched(log, batch, **options):

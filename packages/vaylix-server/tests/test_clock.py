@@ -33,7 +33,7 @@ class Clocks:
             elapsed_ms=lambda: self.elapsed,
             start_ms=start_ms,
             jump_ms_max=60_000,
-            patience_ms=300_000,
+            jump_confirm_ms=300_000,
         )
 
     def advance(self, milliseconds: int, *, wall: int | None = None) -> None:

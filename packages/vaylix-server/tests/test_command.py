@@ -31,7 +31,7 @@ def test_it_tells_its_version() -> None:
 def test_help_has_a_group_for_each_kind_of_settings() -> None:
     lines = run("--help").output.splitlines()
     titles = [line for line in lines if line.endswith(":") and not line.startswith(" ")]
-    assert titles[0] == "Addresses, connections and their time limits:"
+    assert titles[0] == "Listeners, connections and timeouts:"
     assert titles[-2:] == ["Other options:", "Commands:"]
     assert len(titles) == len(set(titles)) >= 8
 
@@ -66,9 +66,7 @@ def test_the_settings_are_shown_with_their_origin_as_a_file_for_the_next_start(
 def test_settings_that_no_server_would_start_with_are_refused_when_shown() -> None:
     result = run("--request-burst=5", "config", "show")
     assert result.exit_code == 2
-    assert result.output == (
-        "Error: --request-burst has no meaning without --requests-per-second\n"
-    )
+    assert result.output == ("Error: --request-burst requires --requests-per-second\n")
 
 
 def test_the_plugins_are_listed_with_their_state_and_the_names_that_they_add() -> None:

@@ -316,7 +316,7 @@ def test_numbers_are_taken_up_to_their_bounds(name: str) -> None:
         ([*MEMBER, "--cluster-peers=n1"], ["must use node_id@host:port form", "'n1'"]),
         ([*MEMBER, "--cluster-peers=n1@"], ["must include both node_id and host:port"]),
         ([*MEMBER, "--cluster-peers=n1@h"], ["'h' is not host:port"]),
-        ([*MEMBER, "--cluster-peers=n1@h:1,n1@h:2"], ["'n1' stands twice"]),
+        ([*MEMBER, "--cluster-peers=n1@h:1,n1@h:2"], ["'n1' appears twice"]),
         ([*MEMBER, "--cluster-peers=n2@h:1"], ["n1", "--replication-advertise-addr"]),
         (
             [*MEMBER, "--replication-role=follower", "--replication-upstream=h"],
@@ -347,7 +347,7 @@ def test_flags_that_contradict_each_other_are_refused(
 
 def test_cluster_peers_may_be_repeated(command: CommandLine) -> None:
     settings = command.settings_of(*MEMBER, "--cluster-peers=n1@a:1", "--cluster-peers=n2@b:2")
-    assert settings.founders == {"n1": "a:1", "n2": "b:2"}
+    assert settings.initial_members == settings.founders == {"n1": "a:1", "n2": "b:2"}
 
 
 @pytest.mark.parametrize("name", ["transport", "storage_backend", "write_ack_mode"])
@@ -372,7 +372,7 @@ def code(reply: vtp.Reply) -> str | None:
 
 async def try_login(server: MemoryServer, password: str) -> str | None:
     """Return the code of the refusal, None when it was none."""
-    client = await server.greet()
+    client = await server.handshake()
     return code(await client.ask(vtp.Auth("vaylix", password)))
 
 

@@ -105,7 +105,7 @@ class Numbers:
         (HalfRight, "no_such_argument"),
         (Asynchronous, "must not be a coroutine function"),
         (Raising, "vaylix_ack_modes failed: RuntimeError: out of order"),
-        (Numbers, "5 is no AckMode"),
+        (Numbers, "5 is not of type AckMode"),
     ],
 )
 def test_a_broken_guest_is_left_out_and_named(load: Callable[[], object], problem: str) -> None:

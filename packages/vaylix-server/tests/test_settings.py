@@ -64,9 +64,9 @@ def test_a_burst_needs_a_rate() -> None:
 )
 def test_what_only_a_disk_has_a_use_for_is_refused_beside_memory(name: str, text: str) -> None:
     memory = {"storage_backend": "memory"}
-    with pytest.raises(SettingsError, match=f"{flag_of(name)} has no meaning.*memory"):
+    with pytest.raises(SettingsError, match=f"{flag_of(name)} cannot be used with.*memory"):
         settings_from_text(memory | {name: text}, {})
-    with pytest.raises(SettingsError, match=f"{variable_of(name)} has no meaning.*memory"):
+    with pytest.raises(SettingsError, match=f"{variable_of(name)} cannot be used with.*memory"):
         settings_from_text(memory, {variable_of(name): text})
     settings_from_text({name: text}, {})
     settings_from_text(memory | {"snapshot_wal_bytes": "1", "backup_dir": "b"}, {})
@@ -79,7 +79,7 @@ def test_an_archive_must_not_lie_among_the_live_files(tmp_path: Path, place: str
     data = tmp_path / "data"
     (data / "wal").mkdir(parents=True)
     (tmp_path / "link").symlink_to(data)
-    with pytest.raises(SettingsError, match="--wal-archive-dir must not lie among"):
+    with pytest.raises(SettingsError, match="--wal-archive-dir must not be among"):
         Settings(data_dir=data, wal_archive_dir=data / place)
 
 
@@ -95,7 +95,7 @@ def test_passwords_are_not_shown() -> None:
     with pytest.raises(SettingsError) as caught:
         settings_from_text({"password": "secret", "password_file": "also"}, {})
     assert "secret" not in str(caught.value)
-    assert "--password and --password-file exclude each other" in str(caught.value)
+    assert "--password and --password-file are mutually exclusive" in str(caught.value)
 
 
 @pytest.mark.parametrize(
@@ -142,7 +142,7 @@ def test_a_space_around_the_password_counts_and_is_named(tmp_path: Path) -> None
     assert configuration.settings.password == "correct horse "
     (note,) = configuration.notes
     assert str(file) in note
-    assert "white space" in note
+    assert "whitespace" in note
 
 
 def test_a_password_and_its_file_give_way_to_the_one_of_higher_rank(tmp_path: Path) -> None:
@@ -217,15 +217,15 @@ def test_a_file_gives_settings_and_variables_and_flags_win_over_it(tmp_path: Pat
     ("text", "said"),
     [
         ("port = ", "is not TOML"),
-        ("prot = 1", "there is no setting 'prot'"),
-        ("[network]\nport = 1", "there is no setting 'network'"),
+        ("prot = 1", "unknown setting 'prot'"),
+        ("[network]\nport = 1", "unknown setting 'network'"),
         ('port = "1"', "port in .* must be a whole number"),
         ("port = true", "port in .* must be a whole number"),
         ("port = 65536", "'65536' for port in .*: expected a whole number from 0 to 65535"),
         ("disable-auth = 1", "disable-auth in .* must be true or false"),
-        ("password = 1234", "password in .* must be a text in quotes"),
+        ("password = 1234", "password in .* must be a quoted string"),
         ('password = ""', r"invalid value \*\*\* for password in"),
-        ('password = "p"\npassword-file = "f"', "exclude each other"),
+        ('password = "p"\npassword-file = "f"', "are mutually exclusive"),
     ],
 )
 def test_a_file_with_a_fault_is_refused_with_its_place(

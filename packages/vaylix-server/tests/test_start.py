@@ -243,7 +243,7 @@ async def hints(settings: Settings) -> tuple[str, list[str]]:
     output = io.StringIO()
     async with compose(settings, log=EventLog(output)) as server:
         address = server.address
-    return address, [line for line in output.getvalue().splitlines() if "talk to it" in line]
+    return address, [line for line in output.getvalue().splitlines() if "connect with" in line]
 
 
 def has_ipv6() -> bool:
@@ -294,7 +294,7 @@ async def test_the_log_tells_how_to_talk_to_the_server(bind: str, host: str) -> 
     address, told = await hints(Settings(bind=bind, port=0, storage_backend="memory"))
     port = address.removeprefix(f"{bind}:")
     assert told == [
-        f"[INFO] [server.startup] talk to it: vaylix-client --host {host} --port {port}"
+        f"[INFO] [server.startup] connect with: vaylix-client --host {host} --port {port}"
     ]
 
 

@@ -337,10 +337,10 @@ async def test_a_bad_new_certificate_leaves_the_old_one_in_service(files: Files)
 async def test_changed_files_are_loaded_without_a_signal(
     files: Files, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(tls, "LOOK_SECONDS", 0.0)
+    monkeypatch.setattr(tls, "POLL_SECONDS", 0.0)
     async with serve(files.settings()) as running:
         serial = serial_of(await running.connect())
         files.issue()
         while serial_of(await running.connect()) == serial:
             await asyncio.sleep(0.05)
-        assert "new files: the certificate is valid" in running.output.getvalue()
+        assert "files changed: the certificate is valid" in running.output.getvalue()

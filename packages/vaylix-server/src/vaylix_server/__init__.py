@@ -5,7 +5,7 @@
 
 from __future__ import annotations
 
-# Not imported from `typing`: that takes longer than all else before the command handles signals.
+# Not imported from `typing`, which would delay the command's signal handlers: see `cli.entry`.
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from vaylix_server.app.build_info import IS_COMPILED
@@ -31,8 +31,8 @@ __all__ = [
     "run_server",
 ]
 
-# Loaded when first asked for: the command has to be able to end well before it has them all.
-_HOMES = {
+# Imported lazily: the command installs its signal handlers before the slow imports.
+_LAZY_EXPORTS = {
     "IS_COMPILED": ("app.build_info", "IS_COMPILED"),
     "PluginError": ("errors", "PluginError"),
     "Server": ("app.server", "Server"),
@@ -49,11 +49,11 @@ _HOMES = {
 
 def __getattr__(name: str) -> object:
     """Return a public name."""
-    if name not in _HOMES:
+    if name not in _LAZY_EXPORTS:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
     from importlib import import_module  # noqa: PLC0415  # As above.
 
-    module, attribute = _HOMES[name]
+    module, attribute = _LAZY_EXPORTS[name]
     found: object = getattr(import_module(f"{__name__}.{module}"), attribute)
     globals()[name] = found
     return found

@@ -20,7 +20,7 @@ __all__ = [
     "refusal",
 ]
 
-# What shells make of a process that SIGINT has ended.
+# The exit code that shells report for a process killed by SIGINT.
 EXIT_INTERRUPTED = 130
 
 

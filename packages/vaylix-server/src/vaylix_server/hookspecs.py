@@ -2,7 +2,7 @@
 
 Rules for all of them: they are called once, at start-up, on the main thread, before anything is
 opened; they are synchronous and return a list of records, never None; what they return is sorted
-by name, and a name that is taken stops the start. A record may carry coroutine functions; a hook
+by name, and a duplicate name aborts startup. A record may carry coroutine functions; a hook
 itself may not be one.
 """
 
@@ -31,7 +31,7 @@ hookimpl = pluggy.HookimplMarker(PROJECT_NAME)
 
 @hookspec
 def vaylix_transports() -> list[Transport]:  # type: ignore[empty-body]
-    """Yield ways for clients to come in; `--transport` chooses one by its name.
+    """Return client transports; `--transport` chooses one by its name.
 
     Since 0.10. Example:
 
@@ -43,7 +43,7 @@ def vaylix_transports() -> list[Transport]:  # type: ignore[empty-body]
 
 @hookspec
 def vaylix_storage_backends() -> list[StorageBackend]:  # type: ignore[empty-body]
-    """Yield places to keep the log; `--storage-backend` chooses one by its name.
+    """Return storage backends for the log; `--storage-backend` chooses one by its name.
 
     Since 0.10. Example:
 
@@ -55,7 +55,7 @@ def vaylix_storage_backends() -> list[StorageBackend]:  # type: ignore[empty-bod
 
 @hookspec
 def vaylix_ack_modes() -> list[AckMode]:  # type: ignore[empty-body]
-    """Yield policies that say when a write is answered; `--write-ack-mode` chooses one by name.
+    """Return policies for acknowledging writes; `--write-ack-mode` chooses one by name.
 
     Since 0.10. Example:
 
@@ -67,7 +67,7 @@ def vaylix_ack_modes() -> list[AckMode]:  # type: ignore[empty-body]
 
 @hookspec
 def vaylix_key_providers() -> list[KeySource]:  # type: ignore[empty-body]
-    """Yield ways to wrap the storage keys; `--key-provider` chooses one by its name.
+    """Return ways to wrap the storage keys; `--key-provider` chooses one by its name.
 
     Since 0.10. Example:
 
@@ -79,7 +79,7 @@ def vaylix_key_providers() -> list[KeySource]:  # type: ignore[empty-body]
 
 @hookspec
 def vaylix_data_engines() -> list[DataEngine]:  # type: ignore[empty-body]
-    """Yield databases that keep the keys of clients; `--data-engine` chooses one by its name.
+    """Return external databases for client data; `--data-engine` chooses one by its name.
 
     Since 0.10. Example:
 

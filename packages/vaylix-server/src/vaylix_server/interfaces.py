@@ -59,15 +59,15 @@ class ListenCallable(Protocol):
     """Opens a listener."""
 
     async def __call__(self, host: str, port: int, session_factory: SessionFactory) -> Listener:
-        """Take `host` and `port`, but accept no client yet; raises OSError when they are taken.
+        """Bind `host` and `port`, but accept no client yet; raises OSError if they are in use.
 
-        From then on no other process can take them. Early clients wait or are refused.
+        From then on no other process can bind them. Early clients wait or are refused.
         """
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Transport:
-    """A way in: `name` is its URL scheme, each accepted connection gets a new session."""
+    """A client transport: `name` is its URL scheme, each accepted connection gets a new session."""
 
     name: str
     listen: ListenCallable
@@ -94,13 +94,13 @@ class StorageRequest:
     settings: Settings
     # That of `--key-provider`; None stands for one of the server's own.
     key_source: KeySource | None = None
-    # For a node of a group: its followers may need the whole log.
+    # For a cluster node: its followers may need the whole log.
     keeps_history: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class StorageBackend:
-    """A place to keep log and snapshots; see `vaylix_storage.backend` for what it must do.
+    """Stores the log and snapshots; see `vaylix_storage.backend` for what it must do.
 
     `open` may block; it raises `StartupError` when it cannot be opened. One that is not durable
     keeps nothing beyond its process; the server says so instead of promising anything.
@@ -113,7 +113,7 @@ class StorageBackend:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Progress:
-    """How far the group is: for each voter the last index that it has durably, and the commit."""
+    """Replication progress: the last durable index of each voter, and the commit index."""
 
     own_id: str
     match: Mapping[str, int]
@@ -122,24 +122,24 @@ class Progress:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class AckMode:
-    """Decides up to which index writes may be answered. It never changes what is committed."""
+    """Decides up to which index writes are acknowledged. It never changes what is committed."""
 
     name: str
     acknowledged: Callable[[Progress], int]
 
 
 class BuiltinAckMode(AckMode):
-    """A standalone server need not ask these for each batch: they all answer with its commit."""
+    """A standalone server skips these for each batch: they all return its commit index."""
 
     __slots__ = ()
 
 
 class EngineUnavailableError(Exception):
-    """A data engine could not do it, and nothing was changed. The text says why, and no secret."""
+    """A data engine call failed and changed nothing. The message says why, without secrets."""
 
 
 class OutcomeUnknownError(Exception):
-    """A data engine does not know whether it has changed what it was told to change."""
+    """A data engine does not know whether its transaction committed."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -166,13 +166,13 @@ class EngineStore(Protocol):
     async def read(self, keys: Sequence[bytes]) -> EngineView:
         """Return the entries that exist under `keys`, all of one moment since the call.
 
-        Entries whose time is up may be among them.
+        Expired entries may be among them.
         """
 
     async def transact(self, keys: Sequence[bytes], change: Change) -> None:
         """Read `keys`, call `change`, and write what it returns, as one serializable transaction.
 
-        After a conflict with another transaction begin again, and after nothing else. When the
+        Retry after a conflict with another transaction, and after nothing else. When the
         connection breaks during the commit, raise `OutcomeUnknownError`.
         """
 
@@ -183,7 +183,7 @@ class EngineStore(Protocol):
         """
 
     async def tend(self) -> int:
-        """Write something that is no key, so that a failure shows, and remove some dead entries.
+        """Do maintenance: probe that writes work, touching no key, and remove expired entries.
 
         Called every few seconds. Return how many were removed, 0 when none is left.
         """
@@ -202,7 +202,7 @@ class DataEngine:
 
     name: str
     open: Callable[[str], EngineStore]
-    # How an operator does there what clients cannot do through the server; a part of an error.
+    # For error messages: how to do directly in the database what the server refuses to do.
     how_to_count: str
     how_to_clear: str
     how_to_back_up: str

@@ -15,7 +15,7 @@ import pluggy
 
 from vaylix_server import hookspecs
 from vaylix_server.builtin import BUILTIN_PLUGINS
-from vaylix_server.builtin.ack_modes import group_ack_modes
+from vaylix_server.builtin.ack_modes import replaceable_ack_modes
 from vaylix_server.errors import EXIT_INTERRUPTED, PluginError, SettingsError
 from vaylix_server.interfaces import AckMode, DataEngine, KeySource, StorageBackend, Transport
 
@@ -27,7 +27,7 @@ __all__ = ["ENTRY_POINT_GROUP", "PluginInfo", "Plugins", "load_plugins"]
 
 ENTRY_POINT_GROUP = "vaylix.server"
 _GIVEN = "given by the caller"
-# A failure of these ends the start; other plugins are left out when they fail.
+# A failure of these aborts startup; other plugins are skipped when they fail.
 _OURS = ("vaylix-server", _GIVEN)
 
 
@@ -60,7 +60,7 @@ class Plugins:
     found: tuple[PluginInfo, ...]
 
     def transport(self, name: str) -> Transport:
-        """Return the transport of that name; raises `SettingsError` with the names there are."""
+        """Return the transport of that name; raises `SettingsError` with the valid names."""
         return _choose("--transport", name, self.transports)
 
     def storage_backend(self, name: str) -> StorageBackend:
@@ -117,7 +117,7 @@ def load_plugins(
     return Plugins(
         transports=collect("vaylix_transports", Transport),
         storage_backends=collect("vaylix_storage_backends", StorageBackend),
-        ack_modes=dict(sorted((group_ack_modes() | ack_modes).items())),
+        ack_modes=dict(sorted((replaceable_ack_modes() | ack_modes).items())),
         key_sources=collect("vaylix_key_providers", KeySource),
         data_engines=collect("vaylix_data_engines", DataEngine),
         found=tuple(replace(info, problem=problems.get(info.name, info.problem)) for info in found),
@@ -138,9 +138,9 @@ def _records(
             records = list(implementation.function())
             for record in records:
                 if not isinstance(record, kind):
-                    raise TypeError(f"{record!r} is no {kind.__name__}")  # noqa: TRY301
+                    raise TypeError(f"{record!r} is not of type {kind.__name__}")  # noqa: TRY301
         except BaseException as error:
-            _pass_on_interruption(error)
+            _reraise_interrupt(error)
             problem = f"{hook} failed: {type(error).__name__}: {error}"
             if name in trusted:
                 raise PluginError(f"plugin {name}: {problem}") from error
@@ -158,7 +158,7 @@ def _load_entry(
     try:
         _register(manager, entry.name, entry.load())
     except BaseException as error:  # A plugin may fail in any way.
-        _pass_on_interruption(error)
+        _reraise_interrupt(error)
         problem = f"{type(error).__name__}: {error}"
         if strict:
             raise PluginError(
@@ -169,7 +169,7 @@ def _load_entry(
     return PluginInfo(entry.name, distribution)
 
 
-def _pass_on_interruption(error: BaseException) -> None:
+def _reraise_interrupt(error: BaseException) -> None:
     """Raise the error again if it comes from Ctrl-C, which can interrupt the import of a plugin."""
     ends_us = isinstance(error, SystemExit) and error.code == EXIT_INTERRUPTED
     if ends_us or isinstance(error, KeyboardInterrupt):
@@ -208,6 +208,6 @@ def _by_name(records: Iterable[Record], kind: str) -> dict[str, Record]:
 
 def _choose(flag: str, name: str, table: dict[str, Record]) -> Record:
     if name not in table:
-        expected = f"expected one of {', '.join(table)}" if table else "no plugin brings one"
+        expected = f"expected one of {', '.join(table)}" if table else "no plugin provides one"
         raise SettingsError(f"invalid value {name!r} for {flag}: {expected}")
     return table[name]

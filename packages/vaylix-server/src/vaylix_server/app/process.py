@@ -2,8 +2,8 @@
 
 | signal | meaning |
 | --- | --- |
-| SIGTERM, SIGINT | stop; during the start, end at once |
-| SIGHUP | read again what can be read again: `Server.reload` |
+| SIGTERM, SIGINT | shut down; during startup, exit immediately |
+| SIGHUP | reload what can change at run time: `Server.reload` |
 | SIGUSR1 | nothing, but it is logged: some tools send it after they have moved a log file |
 """
 
@@ -33,11 +33,11 @@ if TYPE_CHECKING:
 
 __all__ = ["run_server"]
 
-# How long a thread that comes back from the disk waits for a busy loop to let it say so. The 5 ms
-# of the interpreter are the time of twenty batches, and a request would wait as long for a thread.
+# How long a thread that returns from disk I/O waits for a busy loop to release the GIL. The default
+# of 5 ms is the time of twenty batches, and a request would wait as long for a thread.
 THREAD_SWITCH_SECONDS = 0.000_05
-# How long the end of the process waits for a reader of its last lines.
-LOG_PATIENCE_SECONDS = 0.5
+# How long an exiting process waits for its last log lines to be read.
+LOG_DRAIN_SECONDS = 0.5
 EXIT_FAILURE = 1
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 _OUT_OF_RESOURCES = frozenset((errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM))
@@ -56,37 +56,37 @@ def run_server(settings: Settings, *, notes: Sequence[str] = ()) -> int:
     for note in (*notes, *([missing] if missing else [])):
         log.warning("server.configuration", note)
     sys.setswitchinterval(THREAD_SWITCH_SECONDS)
-    limit = _stop_limit(log, settings.stop_timeout_seconds)
+    timer = _shutdown_timer(log, settings.stop_timeout_seconds)
     try:
         with asyncio.Runner(loop_factory=_loop_factory()) as runner:
-            return runner.run(_serve(server, log, limit))
+            return runner.run(_serve(server, log, timer))
     finally:
-        limit.cancel()
-        log.drain(LOG_PATIENCE_SECONDS)
+        timer.cancel()
+        log.drain(LOG_DRAIN_SECONDS)
 
 
-def _end_at_once(log: BackgroundLog, code: int) -> NoReturn:
-    log.drain(LOG_PATIENCE_SECONDS)
+def _exit_immediately(log: BackgroundLog, code: int) -> NoReturn:
+    log.drain(LOG_DRAIN_SECONDS)
     os._exit(code)
 
 
-def _stop_limit(log: BackgroundLog, seconds: int) -> threading.Timer:
-    """Return a timer that ends the process if a disk that does not answer delays its stop."""
+def _shutdown_timer(log: BackgroundLog, seconds: int) -> threading.Timer:
+    """Return a timer that ends the process if a hung disk delays the shutdown."""
 
     def end() -> None:
         log.error(
             "server.shutdown",
-            f"not stopped within --stop-timeout-seconds {seconds}: ended; everything "
-            f"acknowledged is kept, and the next start recovers it",
+            f"shutdown exceeded --stop-timeout-seconds {seconds}: exiting; all acknowledged "
+            f"writes are kept, and the next start recovers them",
         )
-        _end_at_once(log, EXIT_FAILURE)
+        _exit_immediately(log, EXIT_FAILURE)
 
     timer = threading.Timer(seconds, end)
     timer.daemon = True
     return timer
 
 
-async def _serve(server: Server, log: BackgroundLog, limit: threading.Timer) -> int:
+async def _serve(server: Server, log: BackgroundLog, timer: threading.Timer) -> int:
     loop = asyncio.get_running_loop()
     stopping = asyncio.Event()
     broken: list[str] = []
@@ -112,7 +112,7 @@ async def _serve(server: Server, log: BackgroundLog, limit: threading.Timer) -> 
         manager.feed_watchdog(loop)
         await stopping.wait()
         manager.stopping()
-        limit.start()
+        timer.start()
     return EXIT_FAILURE if broken or server.has_failed else 0
 
 
@@ -122,17 +122,17 @@ def _handle_signals(
     """Give each signal its meaning, also for those that came while the process was loading."""
     loop = asyncio.get_running_loop()
 
-    def end_start(number: int, frame: FrameType | None) -> None:
-        """End at once unless clients are served; then the callback of the loop does the rest.
+    def abort_startup(number: int, frame: FrameType | None) -> None:
+        """Exit immediately during startup; afterwards the loop's callback handles the signal.
 
-        Recovery holds the loop, for minutes if the log is long, and acknowledges nothing. A
+        Recovery blocks the loop, for minutes if the log is long, and acknowledges nothing. A
         crash at any moment leaves the directory recoverable.
         """
         del frame
         if not server.is_started:
             name = signal.Signals(number).name
-            log.info("server.shutdown", f"{name} during the start: ended")
-            _end_at_once(log, 0)
+            log.info("server.shutdown", f"{name} during startup: exiting")
+            _exit_immediately(log, 0)
 
     def reload() -> None:
         if server.is_started:
@@ -143,12 +143,10 @@ def _handle_signals(
 
     for number in STOP_SIGNALS:
         loop.add_signal_handler(number, stopping.set)
-        # The loop is told of the signal in another way and calls its callback all the same.
-        signal.signal(number, end_start)
+        # The loop learns of the signal through its wakeup descriptor, so its callback still runs.
+        signal.signal(number, abort_startup)
     loop.add_signal_handler(signal.SIGHUP, reload)
-    loop.add_signal_handler(
-        signal.SIGUSR1, log.info, "server.signal", "SIGUSR1 has no meaning here: ignored"
-    )
+    loop.add_signal_handler(signal.SIGUSR1, log.info, "server.signal", "SIGUSR1 ignored")
     signal.pthread_sigmask(signal.SIG_UNBLOCK, DEFERRED_SIGNALS)
 
 

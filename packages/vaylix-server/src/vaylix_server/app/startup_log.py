@@ -1,4 +1,4 @@
-"""The lines of a start: what an operator should know, and how to reach the server."""
+"""The startup log: what an operator should know, and how to reach the server."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def announce(
         log.info("server.startup", note)
     _warn_of_risks(composition, listeners)
     if services.engine is not None:
-        _tell_of_engine(services, services.engine)
+        _log_engine(services, services.engine)
     build = " (compiled)" if ALL_IS_COMPILED else ""
     where = settings.data_dir if backend.is_durable else "memory only"
     log.info(
@@ -53,7 +53,7 @@ def announce(
         # Brackets belong to an address with a port; as a host the client cannot look it up.
         host = host.removeprefix("[").removesuffix("]")
         ssl = " --ssl" if settings.ssl else ""
-        log.info("server.startup", f"talk to it: vaylix-client --host {host} --port {port}{ssl}")
+        log.info("server.startup", f"connect with: vaylix-client --host {host} --port {port}{ssl}")
 
 
 def _warn_of_plugins(log: EventLog, settings: Settings, plugins: Plugins) -> None:
@@ -74,19 +74,19 @@ def _warn_of_plugins(log: EventLog, settings: Settings, plugins: Plugins) -> Non
             )
 
 
-def _tell_of_engine(services: Services, engine: Engine) -> None:
+def _log_engine(services: Services, engine: Engine) -> None:
     name = engine.record.name
     services.log.info(
         "server.startup",
-        f"--data-engine {name} keeps the keys, this server users and roles; {REFUSED_NAMES} are "
-        f"refused: {engine.record.how_to_count}; {engine.record.how_to_clear}; "
-        f"{engine.record.how_to_back_up}",
+        f"data is stored in --data-engine {name}, users and roles on this server; "
+        f"{REFUSED_NAMES} are refused: {engine.record.how_to_count}; "
+        f"{engine.record.how_to_clear}; {engine.record.how_to_back_up}",
     )
     if services.keyspace.table.entry_count:
         services.log.warning(
             "server.startup",
             f"{services.keyspace.table.entry_count} keys in {services.settings.data_dir} are not "
-            f"served with --data-engine {name}; they are there again without it",
+            f"served with --data-engine {name}; they are served again without it",
         )
 
 
@@ -96,9 +96,9 @@ def _warn_of_clock(composition: Composition) -> None:
     if problem is not None:
         services.log.warning(
             "server.startup",
-            f"{problem}, by which keys expire. If the wall clock is wrong, set it. If it is "
-            f"right, it was wrong when the log was written: take a dump with BACKUP TO, and "
-            f"RESTORE FROM it in a new --data-dir",
+            f"{problem}, which decides key expiry. If the wall clock is wrong, correct it. If it "
+            f"is right, it was wrong when the log was written: run BACKUP TO, then RESTORE FROM "
+            f"that dump in a new --data-dir",
         )
 
 
@@ -113,7 +113,7 @@ def _warn_of_risks(composition: Composition, listeners: Listeners) -> None:
         log.info(
             "server.security",
             "the administrator keeps the password that was set earlier; "
-            "give it with --password-file, or set another one that way",
+            "pass it, or a new one, with --password-file",
         )
     elif settings.uses_default_credentials:
         warn(
@@ -131,11 +131,11 @@ def _warn_of_risks(composition: Composition, listeners: Listeners) -> None:
 
 
 def _explain_durability(log: EventLog, settings: Settings) -> None:
-    """Tell where a member of a cluster is safer than it was asked to be."""
+    """Log where a cluster member gives more durability than its settings ask for."""
     if settings.write_ack_mode == "local":
         log.info(
             "server.cluster",
-            "--write-ack-mode local: in a cluster, a write is answered once a majority has it",
+            "--write-ack-mode local: in a cluster, a write is acknowledged once a majority has it",
         )
     if settings.wal_sync != "sync":
         log.info(

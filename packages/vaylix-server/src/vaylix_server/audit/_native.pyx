@@ -1,8 +1,8 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, cdivision=True
-"""`vaylix_audit.chain_occurrences` without the interpreter, which the event loop needs meanwhile.
+"""`vaylix_audit.chain_occurrences` without the GIL, which the event loop needs meanwhile.
 
-The Python form stays the reference. SHA-256 is that of OpenSSL, from the library that `hashlib` has
-loaded: `hashlib` itself keeps the interpreter for anything as short as a line.
+The Python version is the reference. SHA-256 comes from the OpenSSL library that `hashlib` has
+loaded: `hashlib` itself holds the GIL for inputs as short as a line.
 """
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
@@ -27,8 +27,8 @@ cdef enum:
     HASH_FIELD_BYTES = 16 + HASH_DIGITS
     # What a line holds beside its template and its numbers: two hashes, a UUID and the newline.
     FIXED_BYTES = HASH_DIGITS + HASH_FIELD_BYTES + 36 + 1
-    # Some 10 us: so long waits a thread that the kernel has woken on this core.
-    EVENTS_A_TURN = 16
+    # About 10 us of work: the longest that another runnable thread waits for this core.
+    EVENTS_PER_YIELD = 16
 
 cdef const char *HASH_FIELD = b'","event_hash":"'
 cdef const char *HEX = b"0123456789abcdef"
@@ -46,8 +46,8 @@ cdef struct Event:
     uint64_t latency_ms
 
 
-cdef void *_of_openssl(const char *function) except NULL:
-    # Where `_hashlib` is a part of the interpreter, that may hide its own OpenSSL.
+cdef void *_openssl_symbol(const char *function) except NULL:
+    # An interpreter with `_hashlib` built in may not export its own OpenSSL.
     name = os.fsencode(getattr(_hashlib, "__file__", "libcrypto.so.3"))
     cdef void *library = dlopen(name, RTLD_NOW)
     cdef void *found = NULL if library is NULL else dlsym(library, function)
@@ -57,20 +57,20 @@ cdef void *_of_openssl(const char *function) except NULL:
 
 
 # Not `SHA256`, which spends half of its time on looking the algorithm up. These cannot fail.
-cdef Init sha256_init = <Init>_of_openssl(b"SHA256_Init")
-cdef Update sha256_update = <Update>_of_openssl(b"SHA256_Update")
-cdef Final sha256_final = <Final>_of_openssl(b"SHA256_Final")
+cdef Init sha256_init = <Init>_openssl_symbol(b"SHA256_Init")
+cdef Update sha256_update = <Update>_openssl_symbol(b"SHA256_Update")
+cdef Final sha256_final = <Final>_openssl_symbol(b"SHA256_Final")
 
 
-def chain(list occurrences not None, uint64_t sequence, str event_hash, *, double patience):
+def chain(list occurrences not None, uint64_t sequence, str event_hash, *, double yield_seconds):
     """Return the lines that follow a record, and sequence and hash of the last one.
 
-    Nothing may change the list meanwhile. For `patience` seconds other threads go first.
+    Nothing may change the list meanwhile. For the first `yield_seconds`, yield to other threads.
     """
-    cdef Py_ssize_t count = len(occurrences), place
+    cdef Py_ssize_t count = len(occurrences), index
     cdef Py_ssize_t size = 0
     cdef char[HASH_DIGITS] digits
-    cdef double deadline = _seconds() + patience
+    cdef double deadline = _seconds() + yield_seconds
     cdef char *start
     cdef char *at
     cdef bytes previous = event_hash.encode()
@@ -81,14 +81,14 @@ def chain(list occurrences not None, uint64_t sequence, str event_hash, *, doubl
     if events is NULL:
         raise MemoryError
     try:
-        for place in range(count):
-            size += _take(occurrences[place], &events[place]) + _digits_of(sequence + place + 1)
+        for index in range(count):
+            size += _parse(occurrences[index], &events[index]) + _digits_of(sequence + index + 1)
         lines = PyBytes_FromStringAndSize(NULL, size)
         start = at = PyBytes_AS_STRING(lines)
         with nogil:
-            for place in range(count):
-                at = _write_line(at, &events[place], sequence + place + 1, digits)
-                if place % EVENTS_A_TURN == 0 and _seconds() < deadline:
+            for index in range(count):
+                at = _write_line(at, &events[index], sequence + index + 1, digits)
+                if index % EVENTS_PER_YIELD == 0 and _seconds() < deadline:
                     sched_yield()
     finally:
         PyMem_Free(events)
@@ -102,33 +102,33 @@ cdef double _seconds() noexcept nogil:
     return now.tv_sec + now.tv_nsec / 1e9
 
 
-cdef Py_ssize_t _take(tuple occurrence, Event *event) except -1:
-    """Point into an occurrence, and return the size of its line but for the sequence."""
+cdef Py_ssize_t _parse(tuple occurrence, Event *event) except -1:
+    """Point into an occurrence, and return the size of its line without the sequence number."""
     cdef bytes request_id
-    cdef Py_ssize_t place, size = FIXED_BYTES
+    cdef Py_ssize_t index, size = FIXED_BYTES
     template, event.timestamp_ms, request_id, event.latency_ms = occurrence
     cdef tuple parts = template.parts
     if len(request_id) != ID_BYTES or len(parts) != PARTS:
         raise ValueError("an occurrence needs a template and an id of 16 bytes")
     event.request_id = <const uint8_t *>PyBytes_AS_STRING(request_id)
-    for place in range(PARTS):
-        event.parts[place] = PyUnicode_AsUTF8AndSize(parts[place], &event.sizes[place])
-        size += event.sizes[place]
+    for index in range(PARTS):
+        event.parts[index] = PyUnicode_AsUTF8AndSize(parts[index], &event.sizes[index])
+        size += event.sizes[index]
     return size + _digits_of(event.timestamp_ms) + _digits_of(event.latency_ms)
 
 
 cdef char *_write_line(char *line, Event *event, uint64_t sequence, char *digits) noexcept nogil:
-    """Write a line behind the hash in `digits`, which becomes its own; return its end."""
+    """Write a line chained to the hash in `digits`, store its hash there, and return its end."""
     cdef uint8_t[HASH_BYTES] digest
     cdef uint64_t[32] state  # A `SHA256_CTX` has 112 bytes.
-    cdef int place
+    cdef int index
     cdef char *at = _number(_part(line, event, 0), sequence)
     cdef char *field = _text(_part(at, event, 1), digits, HASH_DIGITS)
     at = _part(_number(_part(field, event, 2), event.timestamp_ms), event, 3)
-    for place in range(ID_BYTES):
-        if place in (4, 6, 8, 10):
+    for index in range(ID_BYTES):
+        if index in (4, 6, 8, 10):
             at = _text(at, b"-", 1)
-        at = _hex(at, event.request_id + place, 1)
+        at = _hex(at, event.request_id + index, 1)
     at = _part(_number(_part(at, event, 4), event.latency_ms), event, 5)
     sha256_init(state)
     sha256_update(state, line, at - line)
@@ -145,21 +145,21 @@ cdef inline char *_text(char *at, const char *text, size_t size) noexcept nogil:
     return at + size
 
 
-cdef inline char *_part(char *at, const Event *event, int place) noexcept nogil:
-    return _text(at, event.parts[place], event.sizes[place])
+cdef inline char *_part(char *at, const Event *event, int index) noexcept nogil:
+    return _text(at, event.parts[index], event.sizes[index])
 
 
 cdef inline char *_hex(char *at, const uint8_t *data, int size) noexcept nogil:
-    cdef int place
-    for place in range(size):
-        at[2 * place], at[2 * place + 1] = HEX[data[place] >> 4], HEX[data[place] & 15]
+    cdef int index
+    for index in range(size):
+        at[2 * index], at[2 * index + 1] = HEX[data[index] >> 4], HEX[data[index] & 15]
     return at + 2 * size
 
 
 cdef char *_number(char *at, uint64_t number) noexcept nogil:
-    cdef int place, count = _digits_of(number)
-    for place in reversed(range(count)):
-        at[place] = HEX[number % 10]
+    cdef int index, count = _digits_of(number)
+    for index in reversed(range(count)):
+        at[index] = HEX[number % 10]
         number //= 10
     return at + count
 

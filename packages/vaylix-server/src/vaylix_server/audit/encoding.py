@@ -1,7 +1,7 @@
-"""Encodes and hashes audit events on a thread, and leaves the interpreter to the event loop.
+"""Encodes and hashes audit events on a thread without starving the event loop of the GIL.
 
-The native module needs no interpreter for it. Like that of `plain_requests` it is optional, and
-`VAYLIX_PURE=1` leaves it out. The Python form pauses after every few events instead.
+The native module releases the GIL. Like the native fast path it is optional, and `VAYLIX_PURE=1`
+disables it. The Python version sleeps after every few events instead.
 """
 
 from __future__ import annotations
@@ -18,24 +18,24 @@ if TYPE_CHECKING:
 
 __all__ = ["chain"]
 
-# So many events keep the interpreter for some 20 us.
-_EVENTS_A_TURN: Final = 8
+# This many events hold the GIL for about 20 us.
+_EVENTS_PER_PAUSE: Final = 8
 _PAUSE_SECONDS: Final = 0.0003
 
 
 def chain(
-    occurrences: list[Occurrence], sequence: int, event_hash: str, *, patience: float
+    occurrences: list[Occurrence], sequence: int, event_hash: str, *, yield_seconds: float
 ) -> tuple[bytes, int, str]:
-    """Do what `chain_occurrences` does. For `patience` seconds requests go first."""
-    paced = _with_pauses(occurrences, time.monotonic() + patience)
+    """Like `chain_occurrences`, but yield to the event loop for the first `yield_seconds`."""
+    paced = _with_pauses(occurrences, time.monotonic() + yield_seconds)
     return chain_occurrences(paced, sequence, event_hash)
 
 
 def _with_pauses(occurrences: list[Occurrence], deadline: float) -> Iterator[Occurrence]:
-    for start in range(0, len(occurrences), _EVENTS_A_TURN):
+    for start in range(0, len(occurrences), _EVENTS_PER_PAUSE):
         if start and time.monotonic() < deadline:
             time.sleep(_PAUSE_SECONDS)
-        yield from occurrences[start : start + _EVENTS_A_TURN]
+        yield from occurrences[start : start + _EVENTS_PER_PAUSE]
 
 
 if not TYPE_CHECKING and os.environ.get("VAYLIX_PURE", "") in ("", "0"):

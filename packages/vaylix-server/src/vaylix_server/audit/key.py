@@ -19,7 +19,7 @@ KEY_NAME: Final = "audit.key"
 
 
 def signing_key(path: Path, *, create: bool = True) -> bytes:
-    """Return the key of 64 hexadecimal digits in a file, which is made once.
+    """Return the key in a file of 64 hexadecimal digits; create it if missing and `create`.
 
     Raises `StartupError` for any other content, OSError.
     """
@@ -41,7 +41,7 @@ def signing_key(path: Path, *, create: bool = True) -> bytes:
             "Audit Chain Verification Failure",
             f"{path} is not the key that signs the audit log: it needs {2 * KEY_BYTES} "
             f"hexadecimal digits",
-            "restore the file, or move it away together with the file of checkpoints",
+            "restore the file, or move it away together with the checkpoint file",
         )
     return key
 

@@ -24,7 +24,7 @@ LOG_NAME: Final = "audit.log"
 def open_trail(
     settings: Settings, problems: Problems, log: EventLog, *, is_durable: bool
 ) -> AuditTrail | None:
-    """Verify the audit log and go on with it; None where nothing outlives the process.
+    """Verify the audit log and open it for appending; None if the server persists nothing.
 
     Raises `StartupError` for a log that was changed or cannot be written, OSError.
     """
@@ -40,7 +40,7 @@ def open_trail(
         raise StartupError(
             "SRV-028",
             "Audit Chain Verification Failure",
-            f"{key} is missing, which has signed {checkpoints}",
+            f"{key} is missing; it is the key that signed {checkpoints}",
             f"copy it from the data directory that wrote this log; or move {path.name} and "
             f"{checkpoints.name} away to begin a new one",
         )

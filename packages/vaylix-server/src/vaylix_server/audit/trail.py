@@ -1,9 +1,8 @@
-"""Writes audit events beside the event loop, so that no reply waits for their disk.
+"""Writes audit events off the event loop, so that no reply waits for the audit disk.
 
-Events gather for a moment, and a thread appends them together. Once a second it syncs. When that
-fails, the log is opened anew every few seconds, which repairs what the failure has left; until then
-events gather, up to a bound, and HEALTH says why. With the policy `block` requests that would be
-audited are refused meanwhile.
+Events queue briefly, and a thread appends them in batches and syncs once a second. After a failure
+it reopens the log every few seconds, which repairs a torn tail; until then events queue up to a
+bound, and HEALTH gives the reason. The `block` policy rejects audited requests meanwhile.
 """
 
 from __future__ import annotations
@@ -29,21 +28,21 @@ if TYPE_CHECKING:
 __all__ = ["AuditTrail", "Retention"]
 
 # Not Final: tests change these, which a compiled module would not see.
-# Each round of the thread takes the interpreter from the loop a few times.
+# Each round of the thread takes the GIL from the loop a few times.
 GATHER_SECONDS = 0.05
 SYNC_SECONDS = 1.0
 REOPEN_SECONDS = 5.0
 # 12 MB of commands, or some 60 MB of other events.
 WAITING_EVENTS_MAX = 65_536
-# A burst becomes several writes, between which the loop gets its turns.
-EVENTS_A_WRITE = 2048
-_BEHIND_EVENTS: Final = WAITING_EVENTS_MAX // 8
+# A burst becomes several writes, between which the event loop runs.
+EVENTS_PER_WRITE = 2048
+_BACKPRESSURE_EVENTS: Final = WAITING_EVENTS_MAX // 8
 PROBLEM: Final = "audit_failed"
 
 
 @dataclass(frozen=True, slots=True)
 class Retention:
-    """A file of `file_bytes_max` is set aside; `files_max` of those are kept, None for all."""
+    """Rotate at `file_bytes_max`, and keep `files_max` rotated files, or all if None."""
 
     file_bytes_max: int
     files_max: int | None
@@ -72,7 +71,7 @@ class AuditTrail:
         self._lost_count = 0
         self._has_failed = False
         self._is_dirty = False
-        # Whether the thread waits for `_has_work`; a bool is much quicker to ask for each event.
+        # Whether the thread waits for `_has_work`; a bool is much cheaper to check for each event.
         self._is_idle = False
         self._has_work = Event()
         self._is_closing = Event()
@@ -92,18 +91,18 @@ class AuditTrail:
 
     @property
     def takes_runs(self) -> bool:
-        """Whether requests may be served in runs, which can bring events faster than they go."""
-        return not self._blocks if self._has_failed else len(self._waiting) < _BEHIND_EVENTS
+        """Whether the fast path may serve runs, which can queue events faster than they drain."""
+        return not self._blocks if self._has_failed else len(self._waiting) < _BACKPRESSURE_EVENTS
 
     def add(self, event: Occurrence, *, is_admitted: bool = False) -> None:
-        """Take an event; it is on the disk about a second later.
+        """Queue an event; it is on disk about a second later.
 
         The policy `block` keeps those of requests that `refuses` has admitted, also beyond the
-        bound: flow control limits how many are under way.
+        bound: flow control limits how many are in flight.
         """
         if len(self._waiting) >= WAITING_EVENTS_MAX and not (is_admitted and self._blocks):
             self._lost_count += 1
-            self._report(f"{self._lost_count} events are lost: too many wait")
+            self._report(f"{self._lost_count} events were dropped: the queue is full")
             return
         self._waiting.append(event)
         if self._is_idle:
@@ -111,11 +110,11 @@ class AuditTrail:
             self._has_work.set()
 
     def runtime(self, event_type: str, details: Mapping[str, str]) -> None:
-        """Record what the server does by itself, or what a command has switched."""
-        self.add(_of_runtime(event_type, details))
+        """Record an action of the server itself, or a mode that a command has changed."""
+        self.add(_runtime_event(event_type, details))
 
     async def close(self) -> None:
-        """Write everything that waits, and close the log."""
+        """Write all queued events, and close the log."""
         self._note_losses()
         self._is_closing.set()
         self._has_work.set()
@@ -134,37 +133,37 @@ class AuditTrail:
         """Say in the log that events are missing, which its chain does not show."""
         count, self._lost_count = self._lost_count, 0
         if count:
-            self._waiting.append(_of_runtime("audit_events_lost", {"count": str(count)}))
+            self._waiting.append(_runtime_event("audit_events_lost", {"count": str(count)}))
             self._has_work.set()
 
-    # On the thread; the loop only ever appends to what waits.
+    # The rest runs on the writer thread; the loop only appends to the queue.
 
     def _write(self) -> None:
-        """Write until the close. It never waits for the loop, whose turns can be long."""
-        tell = self._loop.call_soon_threadsafe
+        """Write until closed. Never waits for the event loop, whose iterations can be long."""
+        notify = self._loop.call_soon_threadsafe
         while self._wait_for_work():
             try:
                 self._append()
             except (AuditError, OSError) as error:
                 self._has_failed = True
-                tell(self._report, f"events are not on the disk: {error}")
+                notify(self._report, f"events cannot be written: {error}")
             else:
                 if self._has_failed or self._lost_count:
                     self._has_failed = False
-                    tell(self._recovered)
+                    notify(self._recovered)
 
     def _wait_for_work(self) -> bool:
         """Let events gather; False when the log is to be closed."""
         if self._has_failed:
             return not self._is_closing.wait(REOPEN_SECONDS)
-        # Before the look, so that no event in between is missed.
+        # Cleared before the check, so that no event in between is missed.
         self._has_work.clear()
         self._is_idle = True
         if not (self._waiting or self._is_closing.is_set()):
             until_sync = self._synced_at + SYNC_SECONDS - time.monotonic()
             self._has_work.wait(until_sync if self._is_dirty else None)
         self._is_idle = False
-        is_behind = len(self._waiting) >= EVENTS_A_WRITE
+        is_behind = len(self._waiting) >= EVENTS_PER_WRITE
         return not self._is_closing.wait(0 if is_behind else GATHER_SECONDS)
 
     def _append(self) -> None:
@@ -174,13 +173,15 @@ class AuditTrail:
         # Not those that come meanwhile: each of them would get a write of its own.
         left = len(self._waiting)
         while left:
-            # An open file takes writes even when it has lost its name.
+            # An open file takes writes even when it has been unlinked.
             if log.path.stat().st_size != log.head.size_bytes:
                 raise OSError(f"another program has changed or replaced {log.path}")
-            count = min(left, EVENTS_A_WRITE)
+            count = min(left, EVENTS_PER_WRITE)
             left -= count
-            patience = GATHER_SECONDS if len(self._waiting) < EVENTS_A_WRITE else 0.0
-            log.append_occurrences(self._waiting[:count], encode=partial(chain, patience=patience))
+            yield_seconds = GATHER_SECONDS if len(self._waiting) < EVENTS_PER_WRITE else 0.0
+            log.append_occurrences(
+                self._waiting[:count], encode=partial(chain, yield_seconds=yield_seconds)
+            )
             self._is_dirty = True
             del self._waiting[:count]
             if log.head.size_bytes >= self._retention.file_bytes_max:
@@ -195,7 +196,7 @@ class AuditTrail:
             self._is_dirty, self._synced_at = False, time.monotonic()
 
     def _reopen(self) -> None:
-        """Open the log anew; events that the failed write has left there are done."""
+        """Reopen the log, and dequeue the events that the failed write did store."""
         before = self._log.head.sequence
         self._log.close()
         self._log = self._open_log()
@@ -219,7 +220,7 @@ class AuditTrail:
             self._log.close()
 
 
-def _of_runtime(event_type: str, details: Mapping[str, str]) -> Occurrence:
+def _runtime_event(event_type: str, details: Mapping[str, str]) -> Occurrence:
     # The name of a file need not be Unicode.
     texts = {name: text.encode(errors="replace").decode() for name, text in details.items()}
     event = AuditEvent(event_type=event_type, timestamp_ms=0, details=texts)

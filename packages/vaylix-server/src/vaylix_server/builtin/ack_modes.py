@@ -11,7 +11,7 @@ from vaylix_server.interfaces import AckMode, BuiltinAckMode, Progress
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["group_ack_modes", "vaylix_ack_modes"]
+__all__ = ["replaceable_ack_modes", "vaylix_ack_modes"]
 
 
 @hookimpl
@@ -20,7 +20,7 @@ def vaylix_ack_modes() -> list[AckMode]:
     return [BuiltinAckMode(name="local", acknowledged=_policy("local"))]
 
 
-def group_ack_modes() -> dict[str, AckMode]:
+def replaceable_ack_modes() -> dict[str, AckMode]:
     """Return the modes that a plugin replaces by one of the same name.
 
     Plugins could use these names before the server had them, and must go on working.
@@ -34,7 +34,7 @@ def _policy(name: str) -> Callable[[Progress], int]:
 
     def policy(progress: Progress) -> int:
         if len(progress.match) == 1:
-            # All modes agree on a node alone.
+            # All modes agree on a single node.
             return progress.commit
         return acknowledged(
             AckProgress(

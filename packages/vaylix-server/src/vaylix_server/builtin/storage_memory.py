@@ -15,7 +15,7 @@ __all__ = ["vaylix_storage_backends"]
 
 
 def _open(request: StorageRequest) -> Storage:
-    # No setting of a directory means anything here.
+    # No directory setting applies.
     del request
     return memory_storage()
 

@@ -62,14 +62,17 @@ def open_wal(request: StorageRequest) -> Storage:
             options=_options(settings, keeps_history=request.keeps_history),
             now_ms=time.time_ns() // 1_000_000,
         )
-        notes = [_describe(engine.log.recovery), *_close_modes(request.directory, key_file, vfs)]
+        notes = [
+            _describe(engine.log.recovery),
+            *_restrict_permissions(request.directory, key_file, vfs),
+        ]
     except StorageError as error:
         raise refusal(error) from error
     return wal_storage(engine, notes)
 
 
 def key_provider(name: str, key_file: Path, vfs: Vfs) -> KeyProvider:
-    """Return who wraps the storage keys: `file` or `env`."""
+    """Return the provider that wraps the storage keys: `file` or `env`."""
     if name == "env":
         return EnvKeyProvider(KEY_VARIABLE, environment=os.environ)
     return FileKeyProvider(key_file, vfs=vfs)
@@ -95,25 +98,25 @@ def _milliseconds(seconds: int | None) -> int | None:
     return None if seconds is None else seconds * 1000
 
 
-def _close_modes(directory: Path, key_file: Path, vfs: Vfs) -> list[str]:
+def _restrict_permissions(directory: Path, key_file: Path, vfs: Vfs) -> list[str]:
     """Remove the permissions of other users; return a line for each file that had some."""
     found = find_loose_modes(directory, vfs=vfs, others=(key_file,))
     still_open = set(tighten_modes(found, vfs=vfs))
     return [
-        f"{finding}" if finding in still_open else f"other users are kept out of {finding.path} now"
+        f"{finding}" if finding in still_open else f"removed other users' access to {finding.path}"
         for finding in found
     ]
 
 
 def _describe(report: RecoveryReport) -> str:
     text = (
-        f"recovered {report.entry_count} entries of {report.segment_count} segments: "
+        f"recovered {report.entry_count} entries from {report.segment_count} segments: "
         f"{report.outcome.value}"
     )
     if report.outcome is RecoveryOutcome.TORN_TAIL:
         text += (
-            f"; {report.left_out_bytes} bytes of a write that was never finished are left out, "
-            f"from byte {report.left_out_offset} of {report.left_out_path}"
+            f"; ignored an incomplete write of {report.left_out_bytes} bytes "
+            f"at byte {report.left_out_offset} of {report.left_out_path}"
         )
     return text
 

@@ -2,7 +2,7 @@
 
 `Server.listener` is a `MemoryListener`; its `connect` gives a client protocol a transport that
 behaves like a socket's, flow control included: what one side writes arrives at the other in a
-later turn of the loop, and a side that does not read pauses the one that writes.
+later loop iteration, and a side that does not read pauses the one that writes.
 """
 
 from __future__ import annotations
@@ -151,7 +151,7 @@ class MemoryListener:
         self._accepting = False
 
     async def wait_closed(self) -> None:
-        """Return at once: there is no socket to wait for."""
+        """Return immediately: there is no socket to wait for."""
 
 
 async def _listen(host: str, port: int, session_factory: SessionFactory) -> Listener:

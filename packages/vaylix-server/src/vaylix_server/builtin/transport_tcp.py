@@ -15,7 +15,7 @@ _BACKLOG = 512
 
 
 class TcpListener:
-    """Sockets that are bound, on which the kernel holds connections until the loop takes them."""
+    """Bound sockets, whose connections wait in the kernel's backlog until accepted."""
 
     def __init__(self, server: asyncio.Server) -> None:
         self._server = server
@@ -23,17 +23,16 @@ class TcpListener:
         self.address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
     def listen(self) -> None:
-        """Have the kernel hold connections; raises OSError if another process listens here."""
+        """Start queueing connections; raises OSError if another process listens here."""
         for bound in self._server.sockets:
-            # The sockets of event loops have no `listen`, but a copy stands for the same socket.
-            with socket.fromfd(bound.fileno(), bound.family, bound.type) as twin:
-                twin.listen(_BACKLOG)
+            # The sockets of event loops have no `listen`, but a duplicate descriptor has.
+            with socket.fromfd(bound.fileno(), bound.family, bound.type) as duplicate:
+                duplicate.listen(_BACKLOG)
 
     async def start_accepting(self) -> None:
         """Accept clients; raises OSError when the loop cannot."""
         await self._server.start_serving()
-        # A socket that cannot listen is closed by uvloop without an error: then it is None, or has
-        # no number.
+        # uvloop silently closes a socket that cannot listen: it is then None, or has no descriptor.
         if not all(map(_is_listening, self._server.sockets)):
             raise OSError(f"the event loop does not listen on {self.address}")
 
@@ -55,15 +54,15 @@ def _is_listening(bound: socket.socket | None) -> bool:
 async def _listen(host: str, port: int, session_factory: SessionFactory) -> Listener:
     """Listen, but accept no client yet.
 
-    A port that is bound only can be bound by a second server, too, since both allow reuse: else
-    no server could start on the port of one that has just ended.
+    Binding alone does not reserve the port: with SO_REUSEADDR, which a quick restart needs, a
+    second server could bind it too.
     """
     loop = asyncio.get_running_loop()
     # Brackets are how the flag is written for IPv6; the socket calls want none.
     bare_host = host.removeprefix("[").removesuffix("]")
     if bare_host == "::":
         server = await loop.create_server(
-            session_factory, sock=_bind_everywhere(port), backlog=_BACKLOG, start_serving=False
+            session_factory, sock=_bind_dual_stack(port), backlog=_BACKLOG, start_serving=False
         )
     else:
         server = await loop.create_server(
@@ -79,7 +78,7 @@ async def _listen(host: str, port: int, session_factory: SessionFactory) -> List
     return listener
 
 
-def _bind_everywhere(port: int) -> socket.socket:
+def _bind_dual_stack(port: int) -> socket.socket:
     """Return a socket for IPv6 and IPv4; event loops make one for IPv6 only."""
     bound = socket.socket(socket.AF_INET6)
     try:

@@ -1,8 +1,8 @@
 """The `vaylix` command: flags and environment in, a running server out; or one of the tools.
 
-Exit codes: 0 after a clean stop, 1 when the server cannot start or its log has failed, 2 for a
-usage error. A start that fails and a setting that cannot work are one line on standard error; with
-an unknown flag there is a hint at the help. Those of the tools are listed in `tools._common`.
+Exit codes: 0 after a clean shutdown, 1 when the server cannot start or its log has failed, 2 for a
+usage error. A failed start or an invalid setting is one line on standard error; an unknown flag
+adds a pointer to `--help`. The exit codes of the tools are listed in `tools._common`.
 """
 
 from __future__ import annotations
@@ -38,10 +38,10 @@ if TYPE_CHECKING:
 
 __all__ = ["main", "root_command"]
 
-# Tools that read the configuration of the server, so that its flags have a meaning for them.
-_ABOUT_SERVER = ("config", "plugins")
-# Scripts for 0.9 put these in front of a tool. They are checked, and have no effect there.
-_OF_THE_LOG = frozenset(("wal_sync", "wal_segment_size_bytes", "wal_retain_segments"))
+# Tools that read the configuration of the server, and so accept its flags.
+_TOOLS_WITH_SERVER_FLAGS = ("config", "plugins")
+# Scripts for 0.9 put these in front of a tool. They are validated, then ignored.
+_LEGACY_WAL_FLAGS = frozenset(("wal_sync", "wal_segment_size_bytes", "wal_retain_segments"))
 
 
 @click.pass_context
@@ -57,9 +57,9 @@ def _serve(
         if value is not None and value is not False and value != ()
     }
     if ctx.invoked_subcommand is not None:
-        if (flags or config is not None) and ctx.invoked_subcommand not in _ABOUT_SERVER:
-            if config is not None or not _OF_THE_LOG.issuperset(flags):
-                raise click.UsageError("flags of the server have no meaning for this tool")
+        if (flags or config is not None) and ctx.invoked_subcommand not in _TOOLS_WITH_SERVER_FLAGS:
+            if config is not None or not _LEGACY_WAL_FLAGS.issuperset(flags):
+                raise click.UsageError("server flags cannot be used with this command")
             read_configuration(flags, {})
         signal.pthread_sigmask(signal.SIG_UNBLOCK, DEFERRED_SIGNALS)
         ctx.obj = partial(read_configuration, flags, os.environ, config)
@@ -88,9 +88,9 @@ def root_command() -> click.Group:
         callback=_serve,
         commands={str(tool.name): tool for tool in tools},
         invoke_without_command=True,
-        subcommand_metavar="[TOOL ...]",
+        subcommand_metavar="[COMMAND ...]",
         help="Run a Vaylix server: a durable, encrypted key/value store that speaks VTP2. "
-        "With the name of a tool: look after a data directory that no server uses.",
+        "With a COMMAND, run one of the administration tools instead.",
         context_settings={"max_content_width": 100},
     )
 
@@ -101,16 +101,16 @@ def main(arguments: Sequence[str] | None = None) -> None:
     try:
         root_command().main(args=words, prog_name="vaylix")
     except OutputError as error:
-        _end_without_output(error)
+        _exit_without_output(error)
     except OSError as error:
         if error.filename is None:
-            # Help was asked for, which click writes by itself.
-            _end_without_output(OutputError(error))
+            # Click failed to write the help text.
+            _exit_without_output(OutputError(error))
         click.echo(str(refusal(error)), err=True)
         sys.exit(EXIT_FAILURE)
 
 
-def _end_without_output(error: OutputError) -> NoReturn:
+def _exit_without_output(error: OutputError) -> NoReturn:
     if not error.is_closed_pipe:
         click.echo(str(error), err=True)
     sys.exit(error.exit_code)

@@ -1,9 +1,9 @@
-"""Begin and end of the process: signals and standard streams, before the large imports and after.
+"""Process entry point: sets up signals and standard streams around the slow imports.
 
-The imports take most of a second. Until they are done SIGINT and SIGTERM end the process at once,
-since nothing is open yet. SIGHUP and SIGUSR1 are blocked, because their meaning differs between the
-server and the tools. Later a tool cleans up at SIGINT, and the server has handlers of its own. When
-all is done and written, signals are ignored.
+The imports take most of a second. Until they finish, SIGINT and SIGTERM exit immediately, since
+nothing is open yet. SIGHUP and SIGUSR1 are blocked, because the server and the tools treat them
+differently. Afterwards a tool cleans up on SIGINT, and the server installs its own handlers. Once
+all output is flushed, signals are ignored.
 """
 
 from __future__ import annotations
@@ -32,21 +32,21 @@ def main() -> None:
     # Ignored in a background job of a shell; then it stays ignored.
     is_interruptible = signal.getsignal(signal.SIGINT) is signal.default_int_handler
     if is_interruptible:
-        signal.signal(signal.SIGINT, _end_at_once)
+        signal.signal(signal.SIGINT, _exit_immediately)
     _open_standard_streams()
-    # See above.
+    # Imported only now that signals are handled; the health check skips the server's imports.
     if sys.argv[1:2] == ["healthcheck"]:
         from vaylix_server.cli.healthcheck import main as run_command  # noqa: PLC0415
     else:
         from vaylix_server.cli.command import main as run_command  # noqa: PLC0415
 
     if is_interruptible:
-        signal.signal(signal.SIGINT, _end_in_order)
+        signal.signal(signal.SIGINT, _exit_with_cleanup)
     try:
         run_command()
     except KeyboardInterrupt:
         # An event loop that closes puts the handler of the interpreter back.
-        _say_interrupted()
+        _report_interrupt()
         sys.exit(EXIT_INTERRUPTED)
     finally:
         _flush_standard_streams()
@@ -55,28 +55,28 @@ def main() -> None:
 
 
 def _terminate(number: int, frame: FrameType | None) -> None:
-    """End as without a handler. Process 1 of a container needs one: it has no default action."""
+    """Emulate the default action, which the kernel does not apply to PID 1 of a container."""
     del frame
     signal.signal(number, signal.SIG_DFL)
     os.kill(os.getpid(), number)
     os._exit(128 + number)
 
 
-def _end_at_once(number: int, frame: FrameType | None) -> None:
+def _exit_immediately(number: int, frame: FrameType | None) -> None:
     del number, frame
-    _say_interrupted()
+    _report_interrupt()
     os._exit(EXIT_INTERRUPTED)
 
 
-def _end_in_order(number: int, frame: FrameType | None) -> None:
+def _exit_with_cleanup(number: int, frame: FrameType | None) -> None:
     del number, frame
     # A second Ctrl-C does not wait for the cleanup.
-    signal.signal(signal.SIGINT, _end_at_once)
-    _say_interrupted()
+    signal.signal(signal.SIGINT, _exit_immediately)
+    _report_interrupt()
     raise SystemExit(EXIT_INTERRUPTED)
 
 
-def _say_interrupted() -> None:
+def _report_interrupt() -> None:
     # Not through sys.stderr, which the main thread may be in the middle of using.
     with suppress(OSError):
         os.write(2, b"vaylix: interrupted\n")
@@ -85,8 +85,8 @@ def _say_interrupted() -> None:
 def _open_standard_streams() -> None:
     """Put /dev/null where the caller has closed a standard stream.
 
-    The next file or socket would get its number, and be closed, written to or refused as such.
-    What standard output or error cannot encode is escaped.
+    Otherwise the next file or socket would get its descriptor and be mistaken for that stream.
+    Characters that standard output or error cannot encode are escaped.
     """
     for number in range(3):
         try:
@@ -96,11 +96,11 @@ def _open_standard_streams() -> None:
             opened = os.open(os.devnull, os.O_RDWR)
             assert opened == number, "another thread has opened a file"
     if sys.stdin is None:
-        sys.stdin = open(0, encoding="utf-8", closefd=False)  # noqa: SIM115 - for good
+        sys.stdin = open(0, encoding="utf-8", closefd=False)  # noqa: SIM115 - stays open
     if sys.stdout is None:
-        sys.stdout = open(1, "w", encoding="utf-8", closefd=False)  # noqa: SIM115 - for good
+        sys.stdout = open(1, "w", encoding="utf-8", closefd=False)  # noqa: SIM115 - stays open
     if sys.stderr is None:
-        sys.stderr = open(2, "w", encoding="utf-8", closefd=False)  # noqa: SIM115 - for good
+        sys.stderr = open(2, "w", encoding="utf-8", closefd=False)  # noqa: SIM115 - stays open
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper) and stream.errors == "strict":
             stream.reconfigure(errors="backslashreplace")
@@ -112,6 +112,6 @@ def _flush_standard_streams() -> None:
         try:
             stream.flush()
         except OSError:
-            # The interpreter flushes again at its end, and would fail again.
+            # The interpreter flushes again at exit, and would fail again.
             with suppress(OSError):
                 os.dup2(os.open(os.devnull, os.O_WRONLY), number)

@@ -64,9 +64,9 @@ class _Options:
     def check(self) -> None:
         """Refuse options that contradict each other."""
         if not self.ssl and (self.tls_ca_cert or self.tls_client_cert or self.tls_client_key):
-            raise click.UsageError("certificates have no meaning without --ssl")
+            raise click.UsageError("the --tls-* options require --ssl")
         if (self.tls_client_cert is None) != (self.tls_client_key is None):
-            raise click.UsageError("--tls-client-cert and --tls-client-key belong together")
+            raise click.UsageError("--tls-client-cert and --tls-client-key must be given together")
 
     def address(self, environ: Mapping[str, str]) -> Path | tuple[str, int]:
         """Return the local socket of the server, or a host and a port."""
@@ -77,7 +77,7 @@ class _Options:
         return (self.host or DEFAULT_HOST).strip("[]"), port
 
     def login(self, environ: Mapping[str, str]) -> tuple[str, str] | None:
-        """Return the credentials, if any; raises `StartupError` if one of both is missing."""
+        """Return the credentials, if any; raises `StartupError` if only one is given."""
         user, password = self.user, self.password
         if password is None and user in (None, environ.get("VAYLIX_USER")):
             user, password = environ.get("VAYLIX_USER"), environ.get("VAYLIX_PASSWORD")
@@ -106,7 +106,7 @@ class _Options:
             return local
         if not self.ssl:
             return socket.create_connection(address, timeout_seconds)
-        # It takes long to import.
+        # Slow to import.
         from vaylix_server.system.certificates import dialing_context  # noqa: PLC0415
 
         context = dialing_context(self.tls_ca_cert, self.tls_client_cert, self.tls_client_key)
@@ -115,7 +115,7 @@ class _Options:
 
 
 class _Probe:
-    """One connection that asks one thing after the other."""
+    """A blocking connection with one request in flight at a time."""
 
     def __init__(self, connected: socket.socket, *, logs_in: bool) -> None:
         self._socket = connected
@@ -123,10 +123,10 @@ class _Probe:
             Role.CLIENT, ConnectionSettings(client_name="vaylix-healthcheck", auth_intent=logs_in)
         )
         self._replies: deque[Reply] = deque()
-        self._is_welcome = False
+        self._is_handshake_done = False
         self._sent = 0
         self._socket.sendall(self._connection.hello())
-        while not self._is_welcome:
+        while not self._is_handshake_done:
             self._read()
 
     def ask(self, command: Command, kind: str) -> Reply:
@@ -137,8 +137,8 @@ class _Probe:
             self._read()
         reply = self._replies.popleft()
         if isinstance(reply, ErrorReply):
-            said = f"[{reply.code}] {reply.message}"
-            raise _failed(f"{kind} probe returned status Error: {said}")
+            detail = f"[{reply.code}] {reply.message}"
+            raise _failed(f"{kind} probe returned status Error: {detail}")
         if isinstance(reply, NotFound):
             raise _failed(f"{kind} probe returned status NotFound")
         return reply
@@ -151,11 +151,11 @@ class _Probe:
             if isinstance(event, Response):
                 self._replies.append(event.reply)
             elif isinstance(event, ServerHello) and event.error_code is None:
-                self._is_welcome = True
+                self._is_handshake_done = True
             elif isinstance(event, ConnectionBroken):
                 raise _failed(event.error.message.replace("response id", "healthcheck response id"))
             else:
-                raise _failed(f"the server turned the probe away: {event}")
+                raise _failed(f"the server rejected the handshake: {event}")
 
 
 @click.command()
@@ -164,53 +164,61 @@ class _Probe:
     type=click.Choice(("liveness", "readiness")),
     default="liveness",
     envvar="VAYLIX_HEALTHCHECK_KIND",
-    help="Whether it answers, or whether it is ready for clients.",
+    help="`liveness` checks that the server answers, `readiness` that it can serve clients.",
 )
 @click.option(
     "--host",
     envvar="VAYLIX_HEALTHCHECK_HOST",
-    help="Without host, port and --ssl: the local socket of the server, else 127.0.0.1.",
+    help="Server host; 127.0.0.1 when unset. Without --host, --port and --ssl, the server's Unix "
+    "socket is used if it exists.",
 )
 @click.option(
     "--port",
     type=click.IntRange(0, PORT_MAX),
     envvar="VAYLIX_HEALTHCHECK_PORT",
-    help="That of VAYLIX_PORT when unset, else 9173.",
+    help="Server port; VAYLIX_PORT or 9173 when unset.",
 )
-@click.option("--user", envvar=["VAYLIX_HEALTHCHECK_USER", "VAYLIX_USER"])
+@click.option(
+    "--user",
+    envvar=["VAYLIX_HEALTHCHECK_USER", "VAYLIX_USER"],
+    help="User for the readiness check.",
+)
 @click.option(
     "--password",
     envvar=["VAYLIX_HEALTHCHECK_PASSWORD", "VAYLIX_PASSWORD"],
-    help="Needed for readiness only, and not on the local socket.",
+    help="Password for the readiness check; not needed on the Unix socket.",
 )
 @click.option(
     "--timeout-ms",
     type=click.IntRange(1),
     default=2000,
     envvar="VAYLIX_HEALTHCHECK_TIMEOUT_MS",
-    help="Longest wait for the connection, and for each answer.",
+    help="Timeout for connecting, and for each reply.",
 )
 @click.option("--ssl", is_flag=True, envvar="VAYLIX_HEALTHCHECK_SSL", help="Use TLS.")
 @click.option(
     "--tls-ca-cert",
     type=click.Path(path_type=Path),
     envvar="VAYLIX_HEALTHCHECK_TLS_CA_CERT",
-    help="PEM file with the authorities to trust, in place of those of the system.",
+    help="PEM file with the CA certificates to trust instead of the system's.",
 )
 @click.option(
     "--tls-client-cert",
     type=click.Path(path_type=Path),
     envvar="VAYLIX_HEALTHCHECK_TLS_CLIENT_CERT",
-    help="PEM file with a certificate to show.",
+    help="PEM file with the client certificate.",
 )
 @click.option(
     "--tls-client-key",
     type=click.Path(path_type=Path),
     envvar="VAYLIX_HEALTHCHECK_TLS_CLIENT_KEY",
-    help="PEM file with its key.",
+    help="PEM file with the client certificate's private key.",
 )
 def healthcheck(**given: Any) -> None:  # noqa: ANN401 - what click gives
-    """Ask a server how it is. Ends with 0 if all is well, and with 1 and a line if not."""
+    """Check a server's liveness or readiness.
+
+    Exits with 0 if it is healthy; otherwise prints the reason and exits with 1.
+    """
     options = _Options(**given)
     options.check()
     try:
@@ -221,13 +229,13 @@ def healthcheck(**given: Any) -> None:  # noqa: ANN401 - what click gives
 
 
 def main(arguments: Sequence[str] | None = None) -> None:
-    """Run the command; `arguments` defaults to those behind its name. Always raises SystemExit."""
+    """Run the command; `arguments` defaults to those after its name. Always raises SystemExit."""
     words = sys.argv[2:] if arguments is None else list(arguments)
     healthcheck.main(args=words, prog_name="vaylix healthcheck")
 
 
 def _probe(options: _Options) -> None:
-    """Raise `StartupError` unless the server is well."""
+    """Raise `StartupError` unless the server is healthy."""
     environ = _server_variables()
     address, login = options.address(environ), None
     if options.kind == "readiness" and not isinstance(address, Path):
@@ -253,10 +261,10 @@ def _probe(options: _Options) -> None:
 
 
 def _server_variables() -> Mapping[str, str]:
-    """Return the variables of the server, with what its files say as further ones."""
+    """Return the environment, extended by the settings in the server's configuration files."""
     if "VAYLIX_CONFIG" not in os.environ and "VAYLIX_PASSWORD_FILE" not in os.environ:
         return os.environ
-    # It takes long to import.
+    # Slow to import.
     from vaylix_server.settings.reading import settings_from_text, variable_of  # noqa: PLC0415
 
     try:
@@ -279,7 +287,7 @@ def _local_socket(environ: Mapping[str, str]) -> Path:
 
 
 def _server_port(environ: Mapping[str, str]) -> int:
-    """Return the port of a server with these variables; it ignores those of Kubernetes, too."""
+    """Return the port of a server with this environment; like it, ignore a Kubernetes URL."""
     port = environ.get("VAYLIX_PORT", "")
     return int(port) if port.isdecimal() and int(port) <= PORT_MAX else DEFAULT_PORT
 

@@ -1,4 +1,4 @@
-"""The flags of the server, made from its settings; in `--help` they stand in the same groups."""
+"""The server's flags, generated from its settings, with one `--help` section per settings class."""
 
 from __future__ import annotations
 
@@ -36,11 +36,11 @@ _WORDS = (["true"], ["false"])
 class ServerCommand(click.Group):
     """Flags of the server, or the name of a tool.
 
-    Refuses a flag that is given twice, since the second would win without a word.
+    Refuses a flag that is given twice, since the second would silently win.
     """
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Parse, after a look for flags that are given twice."""
+        """Reject repeated flags, then parse."""
         options = {
             name: param
             for param in self.params
@@ -63,7 +63,7 @@ class ServerCommand(click.Group):
         return super().parse_args(ctx, args)
 
     def invoke(self, ctx: click.Context) -> object:
-        """Run the server or a tool; a `ServerError` ends it with a message."""
+        """Run the server or a tool; exit with a message on a `ServerError`."""
         try:
             return super().invoke(ctx)
         except SettingsError as error:
@@ -74,33 +74,35 @@ class ServerCommand(click.Group):
             sys.exit(EXIT_FAILURE)
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the options in their groups, then the tools."""
-        groups: dict[str, list[tuple[str, str]]] = {}
+        """Write the options by section, then the tools."""
+        sections: dict[str, list[tuple[str, str]]] = {}
         for param in self.get_params(ctx):
             record = param.get_help_record(ctx)
             if record is not None:
-                groups.setdefault(_GROUPS.get(param.name or "", "Other options"), []).append(record)
-        for title, records in groups.items():
+                sections.setdefault(_SECTIONS.get(param.name or "", "Other options"), []).append(
+                    record
+                )
+        for title, records in sections.items():
             with formatter.section(title):
                 formatter.write_dl(records)
         self.format_commands(ctx, formatter)
 
 
-def _groups() -> dict[str, str]:
-    """Return the title of the group of each setting: the first line of the class that has it."""
+def _sections() -> dict[str, str]:
+    """Return each setting's section title: the first sentence of its class's docstring."""
     return {
-        name: (group.__doc__ or "").partition("\n")[0].partition(". ")[0].rstrip(".")
-        for group in Settings.__mro__
-        if dataclasses.is_dataclass(group)
-        for name in vars(group).get("__annotations__", ())
+        name: (base.__doc__ or "").partition("\n")[0].partition(". ")[0].rstrip(".")
+        for base in Settings.__mro__
+        if dataclasses.is_dataclass(base)
+        for name in vars(base).get("__annotations__", ())
     }
 
 
-_GROUPS = _groups()
+_SECTIONS = _sections()
 
 
 def server_options() -> list[click.Parameter]:
-    """Return an option for each setting, and those that are none."""
+    """Return an option for each setting, plus `--config` and `--version`."""
     return [
         *(_option(setting) for setting in dataclasses.fields(Settings)),
         click.Option(
@@ -108,7 +110,7 @@ def server_options() -> list[click.Parameter]:
             type=click.Path(),
             metavar="PATH",
             help="TOML file with settings, each named like its flag: `max-connections = 100`. "
-            "Flags and variables win over it. (VAYLIX_CONFIG)",
+            "Flags and environment variables override it. (VAYLIX_CONFIG)",
         ),
         click.Option(
             ["--version"],
@@ -130,7 +132,7 @@ def _option(setting: dataclasses.Field[Any]) -> click.Option:
         is_flag=is_flag,
         multiple=setting.metadata.get("repeatable", False),
         default=None,
-        # What a value must be is judged by its kind, with one message for flag and variable.
+        # The setting's kind validates the value, so flag and variable share one error message.
         type=click.Path() if isinstance(kind, PathText) else None,
         metavar=None if is_flag else _metavar(kind),
         shell_complete=_complete(kind.words) if isinstance(kind, Choice) else None,
@@ -151,8 +153,8 @@ def _metavar(kind: object) -> str:
 def _complete(
     words: tuple[str, ...],
 ) -> Callable[[click.Context, click.Parameter, str], list[CompletionItem]]:
-    return lambda _ctx, _param, begun: [
-        CompletionItem(word) for word in words if word.startswith(begun)
+    return lambda _ctx, _param, prefix: [
+        CompletionItem(word) for word in words if word.startswith(prefix)
     ]
 
 

@@ -1,7 +1,7 @@
 """Every setting of the server: its name, unit, default, limits and what it does.
 
-Each module holds a group of settings; a new setting is a field of one of them, and becomes a flag
-and a variable by itself.
+Each module holds one section of `--help`. A new field in one of them automatically becomes a flag
+and an environment variable.
 """
 
 from vaylix_server.settings._settings import Settings

@@ -29,20 +29,20 @@ class Settings(Operations, Audit, Replication, Limits, Security, Storage, Tls, N
         Tls.check(self)
         Operations.check(self)
         if self.forms_cluster:
-            Replication.check_founders(self)
+            Replication.check_cluster(self)
             if self.peer_credentials == ("vaylix", "vaylix"):
                 raise SettingsError(
-                    "a cluster needs credentials of its own: set --replication-password, or --user "
-                    "and --password-file, alike on each node"
+                    "a cluster cannot use the default credentials: set --replication-password, or "
+                    "--user and --password-file, to the same values on every node"
                 )
         if not (self.user and self.password and all(self.bind_hosts)):
             raise SettingsError("--user, --password and each part of --bind must not be empty")
         if len(self.user.encode()) > self.max_key_bytes:
-            raise SettingsError("--user is longer than --max-key-bytes, which no login can send")
+            raise SettingsError("--user is longer than --max-key-bytes, so it could never log in")
         if len(self.password.encode()) > self.max_value_bytes:
             raise SettingsError("the password is longer than --max-value-bytes allows")
 
     @property
     def peer_credentials(self) -> tuple[str, str]:
-        """The pair by which nodes know each other until they have formed a cluster."""
+        """The user and password that nodes authenticate with during bootstrap."""
         return (self.replication_user or self.user, self.replication_password or self.password)

@@ -1,4 +1,4 @@
-"""The audit log."""
+"""Audit log."""
 
 from __future__ import annotations
 
@@ -15,28 +15,31 @@ __all__ = ["Audit"]
 
 @dataclass(frozen=True, kw_only=True)
 class Audit:
-    """The audit log."""
+    """Audit log."""
 
     audit_log_path: Path | None = field(
         default=None,
-        metadata=setting(PathText(), "The audit log; else audit.log in the data directory."),
+        metadata=setting(
+            PathText(), "Path of the audit log; `audit.log` in the data directory when unset."
+        ),
     )
     audit_commands: bool = field(
         default=False,
-        metadata=setting(Switch(), "Record every command, not only logins and changes of rights."),
+        metadata=setting(Switch(), "Audit every command, not only logins and permission changes."),
     )
     audit_fail_policy: str = field(
         default="warn",
         metadata=setting(
             Choice(("warn", "block")),
-            "While the audit log cannot be written: report it, or refuse what it should hold.",
+            "While the audit log cannot be written: `warn` reports it in HEALTH, `block` also "
+            "rejects audited requests.",
         ),
     )
     audit_rotate_bytes: int = field(
         default=256 * 1024 * 1024,
-        metadata=setting(Number(4096, U64), "Size at which a file of the audit log is set aside."),
+        metadata=setting(Number(4096, U64), "Size at which the audit log is rotated."),
     )
     audit_retain_files: int | None = field(
         default=None,
-        metadata=setting(Number(1, U32), "How many of those files are kept; unset means all."),
+        metadata=setting(Number(1, U32), "Number of rotated audit logs to keep; unset means all."),
     )

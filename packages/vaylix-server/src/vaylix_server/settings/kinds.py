@@ -21,7 +21,7 @@ class Text:
     def parse(self, text: str) -> object:
         """Return the value of `text`; ValueError says what would be accepted."""
         if len(text) < self.minimum:
-            raise ValueError("expected a text that is not empty")
+            raise ValueError("expected a non-empty string")
         try:
             text.encode()
         except UnicodeEncodeError:

@@ -1,4 +1,4 @@
-"""Limits of a request and of a client."""
+"""Request, memory and rate limits."""
 
 from __future__ import annotations
 
@@ -17,52 +17,55 @@ __all__ = ["Limits"]
 
 @dataclass(frozen=True, kw_only=True)
 class Limits:
-    """Limits of a request and of a client."""
+    """Request, memory and rate limits."""
 
     max_request_payload_bytes: int = field(
         default=1_048_576,
         metadata=setting(
-            Number(1, 8_388_608), "Largest request payload; a larger one closes the connection."
+            Number(1, 8_388_608),
+            "Maximum size of a request payload; a larger one closes the connection.",
         ),
     )
     max_key_bytes: int = field(
         default=1024,
-        metadata=setting(Number(1, 65_535), "Longest key, name or pattern."),
+        metadata=setting(Number(1, 65_535), "Maximum length of a key, name or pattern."),
     )
     max_value_bytes: int = field(
         default=262_144,
-        metadata=setting(Number(1, 8_388_608), "Longest value, password or path."),
+        metadata=setting(Number(1, 8_388_608), "Maximum length of a value, password or path."),
     )
     max_keys_per_batch: int = field(
         default=256,
-        metadata=setting(Number(1, 65_535), "Most keys in one MGET, DEL or MSET."),
+        metadata=setting(Number(1, 65_535), "Maximum number of keys in one MGET, DEL or MSET."),
     )
     max_transaction_queue_len: int = field(
         default=128,
-        metadata=setting(Number(2, 65_536), "Slots of a transaction queue; MULTI takes the first."),
+        metadata=setting(
+            Number(2, 65_536), "Maximum number of commands in a transaction, counting MULTI."
+        ),
     )
     transaction_max_seconds: int = field(
         default=30,
-        metadata=setting(Number(1, U32), "Lifetime of an open transaction."),
+        metadata=setting(Number(1, U32), "Time after which an open transaction is discarded."),
     )
     max_memory_bytes: int | None = field(
         default=None,
         metadata=setting(
             Number(1, U64),
-            "Memory of the process from which no data is added; unset means 90 % of the "
-            "container's.",
+            "Process memory at which writes that add data are rejected; unset means 90 % of the "
+            "container's limit.",
         ),
     )
     requests_per_second: int | None = field(
         default=None,
         metadata=setting(
-            Number(1, U32), "Requests per second and connection; unset means unlimited."
+            Number(1, U32), "Request rate limit of each connection; unset means no limit."
         ),
     )
     request_burst: int | None = field(
         default=None,
         metadata=setting(
-            Number(1, U32), "Requests that may come at once; unset means twice the rate."
+            Number(1, U32), "Burst size of the rate limit, in requests; unset means twice the rate."
         ),
     )
 
@@ -74,4 +77,4 @@ class Limits:
     def check(self) -> None:
         """Refuse settings that contradict each other."""
         if self.request_burst is not None and self.requests_per_second is None:
-            raise SettingsError("--request-burst has no meaning without --requests-per-second")
+            raise SettingsError("--request-burst requires --requests-per-second")

@@ -1,4 +1,4 @@
-"""Addresses, connections and their time limits."""
+"""Listeners, connections and timeouts."""
 
 from __future__ import annotations
 
@@ -18,12 +18,13 @@ __all__ = ["Network"]
 
 @dataclass(frozen=True, kw_only=True)
 class Network:
-    """Addresses, connections and their time limits."""
+    """Listeners, connections and timeouts."""
 
     bind: str = field(
         default="127.0.0.1",
         metadata=setting(
-            Text(1), "Hosts or addresses to listen on, comma separated; `::` is all, IPv4 too."
+            Text(1),
+            "Hosts or addresses to listen on, comma separated; `::` means all, including IPv4.",
         )
         | {"repeatable": True},
     )
@@ -35,35 +36,42 @@ class Network:
         default=None,
         metadata=setting(
             Text(1),
-            "Socket for clients on this machine, who need no password if they are root or the user "
-            "of the server: a path, or `off`; `server.sock` in the data directory when unset.",
+            "Path of the Unix socket, or `off`; `server.sock` in the data directory when unset. "
+            "Root and the server's own user need no password on it.",
         ),
     )
     transport: str = field(
         default="tcp",
-        metadata=setting(Text(1), "Name of the transport; `vaylix plugins list` has all."),
+        metadata=setting(
+            Text(1), "Transport for client connections; `vaylix plugins list` shows the choices."
+        ),
     )
     max_connections: int = field(
         default=256,
-        metadata=setting(Number(1, 65_536), "Clients served at once; further ones are refused."),
+        metadata=setting(
+            Number(1, 65_536), "Maximum number of client connections; further ones are refused."
+        ),
     )
     handshake_timeout_seconds: int = field(
         default=10,
-        metadata=setting(Number(1, 3600), "Longest time from the connection to the login."),
+        metadata=setting(
+            Number(1, 3600), "Time a new connection has to complete the handshake and authenticate."
+        ),
     )
     idle_timeout_seconds: int | None = field(
         default=None,
         metadata=setting(
-            Number(1, U32), "Longest wait for one complete request; unset means no limit."
+            Number(1, U32),
+            "Close a connection that sends no complete request for this long; unset means never.",
         ),
     )
     stop_timeout_seconds: int = field(
         default=5,
-        metadata=setting(Number(1, 3600), "Longest time that a stop takes."),
+        metadata=setting(Number(1, 3600), "Time limit for a graceful shutdown."),
     )
     disable_compression: bool = field(
         default=False,
-        metadata=setting(Switch(), "Never negotiate zstd."),
+        metadata=setting(Switch(), "Never negotiate zstd compression."),
     )
 
     @property

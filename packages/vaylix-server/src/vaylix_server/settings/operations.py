@@ -1,4 +1,4 @@
-"""The event log, and plugins."""
+"""Logging, monitoring and plugins."""
 
 from __future__ import annotations
 
@@ -20,31 +20,31 @@ __all__ = ["Operations"]
 
 @dataclass(frozen=True, kw_only=True)
 class Operations:
-    """The event log, and plugins."""
+    """Logging, monitoring and plugins."""
 
     slow_command_threshold_ms: int = field(
         default=100,
         metadata=setting(
-            Number(0, U64), "Duration from which a command counts as slow; 0 means that none does."
+            Number(0, U64), "Latency at which a command counts as slow; 0 disables this."
         ),
     )
     http_bind: str | None = field(
         default=None,
         metadata=setting(
-            Text(1), "HOST:PORT of an HTTP listener with /metrics, /livez and /readyz."
+            Text(1), "HOST:PORT of an HTTP listener for /metrics, /livez and /readyz."
         ),
     )
     log_format: str = field(
         default="text",
-        metadata=setting(Choice(("text", "json")), "Form of the lines on standard output."),
+        metadata=setting(Choice(("text", "json")), "Format of the log on standard output."),
     )
     log_requests: bool = field(
         default=False,
-        metadata=setting(Switch(), "One log line for each accepted request."),
+        metadata=setting(Switch(), "Log every accepted request."),
     )
     disable_plugins: str = field(
         default="",
-        metadata=setting(Text(), "Plugins not to load, by name, comma separated."),
+        metadata=setting(Text(), "Names of plugins not to load, comma separated."),
     )
     strict_plugins: bool = field(
         default=False,
@@ -52,7 +52,7 @@ class Operations:
     )
 
     def check(self) -> None:
-        """Refuse an address for HTTP that cannot be one."""
+        """Reject a malformed `--http-bind`."""
         if self.http_bind is not None:
             port = re.fullmatch(r".*:([0-9]{1,5})", self.http_bind)
             if port is None or int(port[1]) > 65_535:

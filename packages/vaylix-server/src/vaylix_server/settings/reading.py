@@ -24,8 +24,8 @@ if TYPE_CHECKING:
 __all__ = ["Configuration", "flag_of", "read_configuration", "settings_from_text", "variable_of"]
 
 CONFIG_VARIABLE = "VAYLIX_CONFIG"
-# Settings of a backend that writes to a disk. Beside `memory` they would promise durability.
-_OF_A_DISK = (
+# Rejected with the `memory` backend, where they would suggest durability.
+_DISK_SETTINGS = (
     "wal_sync",
     "wal_segment_size_bytes",
     "wal_retain_segments",
@@ -41,7 +41,7 @@ _OF_A_DISK = (
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
 class Configuration:
-    """Settings, and how they came about."""
+    """Settings, and the source of each."""
 
     settings: Settings
     # By field: the flag, variable or file that gave it. What is missing has its default.
@@ -146,14 +146,14 @@ def _read_file(path: Path) -> dict[str, str]:
     for key, value in table.items():
         if key not in kinds:
             raise SettingsError(
-                f"there is no setting {key!r}, which {path} has; "
-                "they have the names of the flags, without --"
+                f"unknown setting {key!r} in {path}; settings are named like their flags, "
+                "without the leading --"
             )
         name, kind = kinds[key]
         type_, expected = {
             Number: (int, "a whole number"),
             Switch: (bool, "true or false"),
-        }.get(type(kind), (str, "a text in quotes"))
+        }.get(type(kind), (str, "a quoted string"))
         # A bool is an int, too.
         if type(value) is not type_:
             raise SettingsError(f"{key} in {path} must be {expected}")
@@ -165,21 +165,21 @@ def _refuse_disk_settings_in_memory(given: Mapping[str, _Given]) -> None:
     backend = given.get("storage_backend")
     if backend is None or backend.value != "memory":
         return
-    for name in _OF_A_DISK:
+    for name in _DISK_SETTINGS:
         if name in given:
             raise SettingsError(
-                f"{given[name].source} has no meaning with --storage-backend memory, which keeps "
-                "nothing; leave one of them out"
+                f"{given[name].source} cannot be used with --storage-backend memory, which "
+                "persists nothing; remove one of them"
             )
 
 
 def _read_secret_file(given: dict[str, _Given], notes: list[str], name: str, what: str) -> None:
-    """Take a secret from its file, unless it was given itself in a place of higher rank."""
+    """Read a secret from its file, unless a source of higher rank gives the secret itself."""
     file, secret = given.get(f"{name}_file"), given.get(name)
     if file is None:
         return
     if secret is not None and secret.rank == file.rank:
-        raise SettingsError(f"{secret.source} and {file.source} exclude each other")
+        raise SettingsError(f"{secret.source} and {file.source} are mutually exclusive")
     if secret is not None and secret.rank > file.rank:
         del given[f"{name}_file"]
         return
@@ -188,5 +188,5 @@ def _read_secret_file(given: dict[str, _Given], notes: list[str], name: str, wha
     if not text:
         raise SettingsError(f"the {what} file {path} is empty")
     if text != text.strip():
-        notes.append(f"the {what} in {path} begins or ends with white space, which belongs to it")
+        notes.append(f"the {what} in {path} begins or ends with whitespace, which is part of it")
     given[name] = file._replace(value=text)

@@ -1,4 +1,4 @@
-"""Which group a node belongs to, its times, and when a write is answered there."""
+"""Cluster bootstrap, Raft timeouts and write acknowledgement."""
 
 from __future__ import annotations
 
@@ -21,90 +21,104 @@ NODE_ID_BYTES_MAX: Final = 255
 
 @dataclass(frozen=True, kw_only=True)
 class Replication:
-    """The group of a node. All flags but times and acknowledgement count on the first start."""
+    """Clustering. Except for timeouts and the ack mode, these apply on the first start only."""
 
     cluster_peers: str = field(
         default="",
         metadata=setting(
             Text(),
-            "Nodes that form a cluster: NODE_ID@HOST:PORT, comma separated; the same list on each.",
+            "Initial members for bootstrapping a cluster: NODE_ID@HOST:PORT, comma separated; the "
+            "same list on every node.",
         )
         | {"repeatable": True},
     )
     node_id: str | None = field(
         default=None,
-        metadata=setting(Text(1), "Name of this node in --cluster-peers."),
+        metadata=setting(Text(1), "ID of this node in the cluster, as in --cluster-peers."),
     )
     replication_role: str = field(
         default="standalone",
         metadata=setting(
             Choice(("standalone", "leader", "follower")),
-            "`leader` leads a new cluster first; without --cluster-peers, one of this node alone. "
-            "`follower` without them waits for CLUSTER JOIN.",
+            "Role at bootstrap. `leader` is the first leader; without --cluster-peers it starts a "
+            "single-node cluster. `follower` without --cluster-peers waits for CLUSTER JOIN.",
         ),
     )
     replication_group_id: str = field(
         default="default",
-        metadata=setting(Text(1), "Name of the cluster, the same on each node."),
+        metadata=setting(Text(1), "Name of the cluster; the same on every node."),
     )
     replication_advertise_addr: str | None = field(
         default=None,
         metadata=setting(
-            Text(1), "HOST:PORT where others reach this node; else as in --cluster-peers."
+            Text(1),
+            "HOST:PORT at which others reach this node; its entry in --cluster-peers when unset.",
         ),
     )
     replication_upstream: str | None = field(
         default=None,
         metadata=setting(
             Text(1),
-            "With --replication-role follower: HOST:PORT of a member of the cluster that this node "
-            "reads along with, without a vote.",
+            "Join as a non-voting read replica through the cluster member at this HOST:PORT; needs "
+            "--replication-role follower.",
         ),
     )
     replication_user: str | None = field(
         default=None,
         metadata=setting(
-            Text(1), "By this and the password nodes know each other until a cluster is formed."
+            Text(1), "User that nodes authenticate with during bootstrap; --user when unset."
         ),
     )
     replication_password: str | None = field(
         default=None,
         repr=False,
-        metadata=setting(Text(1), "Its password; the administrator's pair when unset."),
+        metadata=setting(
+            Text(1), "Password of --replication-user; the administrator's password when unset."
+        ),
     )
     write_ack_mode: str = field(
         default="majority",
-        metadata=setting(Text(1), "When a write is answered, by the name a plugin gave it."),
+        metadata=setting(
+            Text(1),
+            "When a write is acknowledged: `local`, `majority` (or `replica`), `all`, or a "
+            "plugin's mode. A cluster always waits for at least a majority.",
+        ),
     )
     replication_ack_timeout_ms: int = field(
         default=5000,
-        metadata=setting(Number(1, U32), "Longest wait for a commit; the outcome is then unknown."),
+        metadata=setting(
+            Number(1, U32), "Time a write waits for its commit; after that its outcome is unknown."
+        ),
     )
     replication_poll_interval_ms: int = field(
         default=250,
-        metadata=setting(Number(1, U32), "Without effect: a leader sends by itself."),
+        metadata=setting(
+            Number(1, U32), "Ignored, accepted for compatibility: the leader pushes entries."
+        ),
     )
     replication_fetch_batch_size: int = field(
         default=256,
         metadata=setting(
-            Number(1, U32), "Without effect: what is sent at once is measured in bytes."
+            Number(1, U32), "Ignored, accepted for compatibility: batches are limited in bytes."
         ),
     )
     replication_stale_after_seconds: int = field(
         default=15,
-        metadata=setting(Number(1, U32), "Silence after which a follower is shown as stale."),
+        metadata=setting(
+            Number(1, U32), "Time without contact after which a follower is reported as stale."
+        ),
     )
     replication_heartbeat_interval_ms: int = field(
         default=300,
-        metadata=setting(Number(1, U32), "How often a leader makes itself heard."),
+        metadata=setting(Number(1, U32), "Interval between the leader's heartbeats."),
     )
     replication_election_timeout_min_ms: int = field(
         default=1500,
-        metadata=setting(Number(1, U32), "Shortest silence after which a leader is replaced."),
+        metadata=setting(Number(1, U32), "Lower bound of the randomized election timeout."),
     )
     replication_election_timeout_max_ms: int = field(
         default=3000,
-        metadata=setting(Number(1, U32), "Longest such silence; each node draws one in between."),
+        metadata=setting(Number(1, U32), "Upper bound of the randomized election timeout."),
     )
 
     @property
@@ -113,10 +127,10 @@ class Replication:
         return bool(self.cluster_peers) or self.replication_role != "standalone"
 
     @property
-    def founders(self) -> dict[str, str]:
-        """The nodes that form the cluster with their addresses, this one included.
+    def initial_members(self) -> dict[str, str]:
+        """The addresses of the nodes that bootstrap the cluster, by ID, this one included.
 
-        None for a node that waits until a cluster takes it in.
+        Empty for a node that joins an existing cluster.
         """
         if self.replication_role == "follower" and not self.cluster_peers:
             return {}
@@ -127,49 +141,53 @@ class Replication:
         return nodes
 
     @property
-    def reads_along_at(self) -> str | None:
-        """A member of the cluster that a new node reads along with, None for any other node."""
+    def read_replica_upstream(self) -> str | None:
+        """The member through which a new read replica joins; None for any other node."""
         is_follower = self.replication_role == "follower" and not self.cluster_peers
         return self.replication_upstream if is_follower else None
 
     @staticmethod
-    def check_founders(settings: Replication) -> None:
-        """Raise `SettingsError` for what a member of a cluster could not work with."""
+    def check_cluster(settings: Replication) -> None:
+        """Raise `SettingsError` for settings that a cluster member cannot run with."""
         if settings.replication_election_timeout_min_ms >= (
             settings.replication_election_timeout_max_ms
         ):
             raise SettingsError(
                 "--replication-election-timeout-min-ms must be below "
-                "--replication-election-timeout-max-ms: nodes that wait equally long disturb each "
-                "other's elections"
+                "--replication-election-timeout-max-ms: equal timeouts cause split votes"
             )
         if settings.replication_heartbeat_interval_ms * 3 > (
             settings.replication_election_timeout_min_ms
         ):
             raise SettingsError(
                 "--replication-heartbeat-interval-ms must be at most a third of "
-                "--replication-election-timeout-min-ms, or one lost heartbeat ends a leadership"
+                "--replication-election-timeout-min-ms, or a lost heartbeat causes an election"
             )
         if settings.forms_cluster:
-            _check_founders(settings)
+            _check_bootstrap(settings)
+
+    # Earlier names, kept for compatibility.
+    founders = initial_members
+    reads_along_at = read_replica_upstream
+    check_founders = check_cluster
 
 
-def _check_founders(settings: Replication) -> None:
+def _check_bootstrap(settings: Replication) -> None:
     if settings.node_id is None:
-        raise SettingsError("a node of a cluster needs --node-id, its name there")
-    if settings.reads_along_at is not None:
-        _check_address(settings.reads_along_at, "--replication-upstream")
+        raise SettingsError("a cluster node needs --node-id")
+    if settings.read_replica_upstream is not None:
+        _check_address(settings.read_replica_upstream, "--replication-upstream")
         if settings.replication_advertise_addr is None:
             raise SettingsError(
-                "--replication-upstream needs --replication-advertise-addr: where the cluster "
-                "reaches this node"
+                "--replication-upstream needs --replication-advertise-addr, the address at which "
+                "the cluster reaches this node"
             )
-    for name, address in settings.founders.items():
+    for name, address in settings.initial_members.items():
         if len(name.encode()) > NODE_ID_BYTES_MAX:
             raise SettingsError(f"a node id has at most {NODE_ID_BYTES_MAX} bytes")
         if not address:
             raise SettingsError(
-                f"nothing says where others reach {name}: name it in --cluster-peers, or set "
+                f"node {name} has no address: list it in --cluster-peers, or set "
                 "--replication-advertise-addr"
             )
 
@@ -187,12 +205,12 @@ def _parse_peers(text: str) -> dict[str, str]:
             )
         _check_address(address, f"the cluster peer {item!r}")
         if name in nodes:
-            raise SettingsError(f"the node id {name!r} stands twice in --cluster-peers")
+            raise SettingsError(f"the node id {name!r} appears twice in --cluster-peers")
         nodes[name] = address
     return nodes
 
 
-def _check_address(address: str, place: str) -> None:
+def _check_address(address: str, source: str) -> None:
     host, _, port = address.rpartition(":")
     if not host or not port.isascii() or not port.isdigit() or not 0 < int(port) <= 65_535:
-        raise SettingsError(f"{address!r} is not host:port, in {place}")
+        raise SettingsError(f"{address!r} is not host:port, in {source}")

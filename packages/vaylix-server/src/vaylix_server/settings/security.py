@@ -1,4 +1,4 @@
-"""The administrator, and failed logins."""
+"""Authentication."""
 
 from __future__ import annotations
 
@@ -22,41 +22,46 @@ __all__ = ["Security"]
 
 @dataclass(frozen=True, kw_only=True)
 class Security:
-    """The administrator, and failed logins."""
+    """Authentication."""
 
     user: str = field(
         default="vaylix",
-        metadata=setting(Text(1), "Name of the administrator that the configuration manages."),
+        metadata=setting(
+            Text(1), "Name of the administrator account that the configuration manages."
+        ),
     )
     password: str = field(
         default="vaylix",
         repr=False,
         metadata=setting(
-            Text(1), "Its password; prefer --password-file, since other users can see arguments."
+            Text(1),
+            "Password of the administrator; prefer --password-file, since other users can see "
+            "arguments.",
         ),
     )
     password_file: Path | None = field(
         default=None,
-        metadata=setting(PathText(), "File whose first line is the password."),
+        metadata=setting(PathText(), "File whose first line is the administrator's password."),
     )
     disable_auth: bool = field(
         default=False,
-        metadata=setting(Switch(), "No authentication and no permission checks."),
+        metadata=setting(Switch(), "Disable authentication and permission checks."),
     )
     auth_failure_window_seconds: int = field(
         default=300,
-        metadata=setting(Number(1, U32), "Time for which a failed login counts."),
+        metadata=setting(Number(1, U32), "Window in which failed logins count toward a lockout."),
     )
     auth_failure_limit: int = field(
         default=5,
         metadata=setting(
             Number(1, U32),
-            "Failed logins that lock a user out from one address; three times as many, from all.",
+            "Failed logins that lock a user out from one address; three times as many lock it out "
+            "from all addresses.",
         ),
     )
     auth_lockout_seconds: int = field(
         default=900,
-        metadata=setting(Number(1, U32), "Time that a user stays locked out."),
+        metadata=setting(Number(1, U32), "Duration of a lockout."),
     )
 
     @property

@@ -1,4 +1,4 @@
-"""Data, log, snapshots and backups."""
+"""Storage, snapshots and backups."""
 
 from __future__ import annotations
 
@@ -21,103 +21,109 @@ __all__ = ["Storage"]
 
 @dataclass(frozen=True, kw_only=True)
 class Storage:
-    """Data, log, snapshots and backups."""
+    """Storage, snapshots and backups."""
 
     data_dir: Path = field(
         default=Path("default.vaylix"),
-        metadata=setting(PathText(), "Directory of all durable state; created when absent."),
+        metadata=setting(PathText(), "Directory for all durable state; created if missing."),
     )
     storage_backend: str = field(
         default="wal",
-        metadata=setting(Text(1), "Name of the storage backend; `vaylix plugins list` has all."),
+        metadata=setting(
+            Text(1),
+            "Storage backend: `wal` is durable, `memory` persists nothing; `vaylix plugins list` "
+            "shows all choices.",
+        ),
     )
     wal_sync: str = field(
         default="sync",
         metadata=setting(
             Choice(("buffered", "flush", "sync")),
-            "When a write is acknowledged: `sync` after fdatasync (survives a power cut), `flush` "
-            "once the kernel has it (survives a crash of the process), `buffered` likewise, with "
-            "the kernel left to choose when to write.",
+            "When a write is acknowledged: `sync` after fdatasync (survives power loss), `flush` "
+            "once the kernel has it (survives a process crash), `buffered` likewise, but leaves "
+            "write-back to the kernel.",
         ),
     )
     wal_segment_size_bytes: int = field(
         default=67_108_864,
-        metadata=setting(Number(4096, 2**40), "Size at which the log begins a new segment."),
+        metadata=setting(
+            Number(4096, 2**40), "Size at which the write-ahead log (WAL) starts a new segment."
+        ),
     )
     wal_retain_segments: int = field(
         default=128,
         metadata=setting(
             Number(0, U32),
-            "Most closed log segments that are kept although the newest snapshot covers them.",
+            "Maximum number of closed WAL segments to retain once the newest snapshot covers them.",
         ),
     )
     wal_retain_bytes: int | None = field(
         default=None,
         metadata=setting(
-            Number(0, 2**62), "Largest total size of these segments; unset means no limit."
+            Number(0, 2**62), "Maximum total size of retained WAL segments; unset means no limit."
         ),
     )
     wal_retain_seconds: int | None = field(
         default=None,
         metadata=setting(
             Number(0, U32),
-            "Largest age of these segments, by their newest entry; unset means no limit.",
+            "Maximum age of a retained WAL segment, by its newest entry; unset means no limit.",
         ),
     )
     wal_archive_dir: Path | None = field(
         default=None,
         metadata=setting(
             PathText(),
-            "Directory that segments and snapshots are copied to before they are deleted.",
+            "Directory to which WAL segments and snapshots are copied before they are deleted.",
         ),
     )
     snapshot_interval_seconds: int | None = field(
         default=None,
         metadata=setting(
             Number(1, U32),
-            "Time between two snapshots; unset means that only the growth of the log counts.",
+            "Interval between periodic snapshots; unset means no periodic snapshots.",
         ),
     )
     snapshot_wal_bytes: int = field(
         default=268_435_456,
         metadata=setting(
-            Number(0, 2**62), "Growth of the log after which a snapshot is taken; 0 means never."
+            Number(0, 2**62), "WAL growth that triggers a snapshot; 0 disables this trigger."
         ),
     )
     snapshot_retain: int = field(
         default=2,
-        metadata=setting(Number(1, 1000), "Most snapshots that are kept."),
+        metadata=setting(Number(1, 1000), "Maximum number of snapshots to keep."),
     )
     snapshot_retain_seconds: int | None = field(
         default=None,
-        metadata=setting(Number(0, U32), "Largest age of a snapshot; the newest is always kept."),
+        metadata=setting(Number(0, U32), "Maximum age of a snapshot; the newest is always kept."),
     )
     expiration_sweep_interval_seconds: int | None = field(
         default=None,
         metadata=setting(
             Number(1, U32),
-            "Time between two removals of expired keys from memory; unset means at once.",
+            "Interval between sweeps that free expired keys; unset frees them as they expire.",
         ),
     )
     backup_dir: Path | None = field(
         default=None,
         metadata=setting(
-            PathText(), "Directory of logical backups; `backups` in the data directory when unset."
+            PathText(), "Directory for logical backups; `backups` in the data directory when unset."
         ),
     )
     key_provider: str = field(
         default="file",
         metadata=setting(
             Text(1),
-            "Where the key is that encrypts the storage keys: in a `file`, with `env` in "
-            "VAYLIX_STORAGE_KEY, or where a plugin keeps it.",
+            "Source of the key that wraps the storage keys: `file`, `env` (VAYLIX_STORAGE_KEY), or "
+            "a plugin.",
         ),
     )
     key_file: Path | None = field(
         default=None,
         metadata=setting(
             PathText(),
-            "Key file of the provider `file`; `storage.key` in the data directory when unset.",
+            "Key file of the `file` provider; `storage.key` in the data directory when unset.",
         ),
     )
 
@@ -125,7 +131,7 @@ class Storage:
         default=None,
         metadata=setting(
             Text(1),
-            "Database that keeps the keys instead of this server, by the name a plugin gave it.",
+            "Name of a data engine: a plugin that stores the data in an external database.",
         ),
     )
     data_engine_url: str | None = field(
@@ -133,12 +139,15 @@ class Storage:
         repr=False,
         metadata=setting(
             Text(1),
-            "Where it is; prefer --data-engine-url-file, since other users can see arguments.",
+            "Connection URL of the data engine; prefer --data-engine-url-file, since other users "
+            "can see arguments.",
         ),
     )
     data_engine_url_file: Path | None = field(
         default=None,
-        metadata=setting(PathText(), "File whose first line is that URL."),
+        metadata=setting(
+            PathText(), "File whose first line is the connection URL of the data engine."
+        ),
     )
 
     @property
@@ -149,31 +158,31 @@ class Storage:
     def check(self) -> None:
         """Refuse settings that contradict each other."""
         if self.key_provider == "env" and self.key_file is not None:
-            raise SettingsError("--key-file has no meaning with --key-provider env")
+            raise SettingsError("--key-file cannot be used with --key-provider env")
         if _holds_live_files(self.backup_directory, self.data_dir):
             raise SettingsError(
-                "in this --backup-dir a backup could overwrite the data; choose a directory beside "
-                "--data-dir, or `backups` in it"
+                "in this --backup-dir a backup could overwrite the data; choose a directory "
+                "outside --data-dir, or `backups` inside it"
             )
         archive = self.wal_archive_dir
-        if archive is not None and _lies_among_live_files(archive, self.data_dir, "archive"):
+        if archive is not None and _is_among_live_files(archive, self.data_dir, "archive"):
             raise SettingsError(
-                "--wal-archive-dir must not lie among the files that it keeps copies of; choose a "
-                "directory beside --data-dir, better on another volume, or `archive` in it"
+                "--wal-archive-dir must not be among the live data files; choose a directory "
+                "outside --data-dir, ideally on another volume, or `archive` inside it"
             )
 
 
 def _holds_live_files(backups: Path, data: Path) -> bool:
     """Say whether a path in `backups` could be one of the data directory's own files."""
-    return _lies_in(data, backups) or _lies_among_live_files(backups, data, "backups")
+    return _is_within(data, backups) or _is_among_live_files(backups, data, "backups")
 
 
-def _lies_among_live_files(path: Path, data: Path, own_name: str) -> bool:
-    """Say whether a path is in the data directory, but not in what may have that name there."""
-    own_place = Path(os.path.realpath(data)) / own_name
-    return _lies_in(path, data) and not Path(os.path.realpath(path)).is_relative_to(own_place)
+def _is_among_live_files(path: Path, data: Path, own_name: str) -> bool:
+    """Say whether a path is in the data directory but outside its subdirectory `own_name`."""
+    subdirectory = Path(os.path.realpath(data)) / own_name
+    return _is_within(path, data) and not Path(os.path.realpath(path)).is_relative_to(subdirectory)
 
 
-def _lies_in(path: Path, directory: Path) -> bool:
-    """Say whether a path, its links followed, is a directory or is in it."""
+def _is_within(path: Path, directory: Path) -> bool:
+    """Say whether a path is `directory` or inside it, after resolving symlinks."""
     return Path(os.path.realpath(path)).is_relative_to(os.path.realpath(directory))

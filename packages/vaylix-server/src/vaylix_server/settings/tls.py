@@ -1,4 +1,4 @@
-"""Encryption of connections."""
+"""TLS."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ __all__ = ["Tls"]
 
 @dataclass(frozen=True, kw_only=True)
 class Tls:
-    """Encryption of connections."""
+    """TLS."""
 
     ssl: bool | None = field(
         default=None,
@@ -24,26 +24,30 @@ class Tls:
     )
     tls_cert: Path | None = field(
         default=None,
-        metadata=setting(PathText(), "PEM file with the certificate, then those that signed it."),
+        metadata=setting(
+            PathText(), "PEM file with the server certificate, followed by its chain."
+        ),
     )
     tls_key: Path | None = field(
         default=None,
-        metadata=setting(PathText(), "PEM file with its private key, not encrypted."),
+        metadata=setting(PathText(), "PEM file with the certificate's private key, unencrypted."),
     )
     tls_client_ca: Path | None = field(
         default=None,
         metadata=setting(
-            PathText(), "PEM file with authorities; a client needs a certificate of one of them."
+            PathText(),
+            "PEM file with CA certificates; requires clients to present a certificate issued by "
+            "one of them (mutual TLS).",
         ),
     )
     tls_min_version: str = field(
         default="1.2",
-        metadata=setting(Choice(("1.2", "1.3")), "Oldest version of TLS that is accepted."),
+        metadata=setting(Choice(("1.2", "1.3")), "Minimum TLS version."),
     )
 
     def check(self) -> None:
-        """Refuse files of TLS without a word on whether it is on."""
+        """Reject TLS files unless `--ssl` is given, as either true or false."""
         for name in ("tls_cert", "tls_key", "tls_client_ca"):
             if self.ssl is None and getattr(self, name) is not None:
                 flag = "--" + name.replace("_", "-")
-                raise SettingsError(f"{flag} has no meaning without --ssl")
+                raise SettingsError(f"{flag} requires --ssl")

@@ -1,4 +1,4 @@
-"""Certificates: checked when they are loaded, and loaded anew while the server runs."""
+"""Certificates: validated on load, and reloaded while the server runs."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ if TYPE_CHECKING:
 
 __all__ = ["Certificates", "client_context", "dialing_context", "server_context"]
 
-LOOK_SECONDS = 5.0
-# From so many days on, the log tells each day how long the certificate is valid.
+POLL_SECONDS = 5.0
+# Within this many days of expiry, a warning is logged daily.
 WARNING_DAYS: Final = 30
 _DAY_SECONDS: Final = 86_400
 _VERSIONS: Final = {"1.2": ssl.TLSVersion.TLSv1_2, "1.3": ssl.TLSVersion.TLSv1_3}
@@ -38,7 +38,7 @@ def server_context(settings: Settings) -> ssl.SSLContext:
     context.options |= ssl.OP_NO_RENEGOTIATION
     if settings.tls_cert is None or settings.tls_key is None:
         raise _invalid("--ssl needs a certificate and its key", "give --tls-cert and --tls-key")
-    _identify(context, settings.tls_cert, settings.tls_key)
+    _load_identity(context, settings.tls_cert, settings.tls_key)
     if settings.tls_client_ca is not None:
         context.verify_mode = ssl.CERT_REQUIRED
         _trust(context, settings.tls_client_ca)
@@ -48,7 +48,7 @@ def server_context(settings: Settings) -> ssl.SSLContext:
 def client_context(settings: Settings) -> ssl.SSLContext:
     """Return the context for a connection to another node. Raises `StartupError`.
 
-    This node shows its own certificate, and trusts the authorities of `--tls-client-ca`, or those
+    This node presents its own certificate, and trusts the CAs of `--tls-client-ca`, or else those
     of the system.
     """
     context = dialing_context(settings.tls_client_ca, settings.tls_cert, settings.tls_key)
@@ -59,7 +59,7 @@ def client_context(settings: Settings) -> ssl.SSLContext:
 def dialing_context(
     authorities: Path | None, certificate: Path | None, key: Path | None
 ) -> ssl.SSLContext:
-    """Return a context that trusts these authorities, or the system's, and shows a certificate.
+    """Return a client context that trusts these CAs, or the system's, and presents a certificate.
 
     Raises `StartupError`.
     """
@@ -69,15 +69,15 @@ def dialing_context(
     else:
         _trust(context, authorities)
     if certificate is not None and key is not None:
-        _identify(context, certificate, key)
+        _load_identity(context, certificate, key)
     return context
 
 
 class Certificates:
     """The certificate in service, if TLS is on. Used on the loop's thread only.
 
-    It is replaced on demand and when its files change. Connections live on with the old one, and
-    so do new ones while the new certificate cannot be used.
+    It is reloaded on demand and when its files change. Open connections keep the old one, and so
+    do new ones while the new certificate is invalid.
     """
 
     def __init__(
@@ -91,7 +91,7 @@ class Certificates:
         self.context: ssl.SSLContext | None = None
         self.dialing_context: ssl.SSLContext | None = None
         self.expires_at: datetime | None = None
-        # Takes the events of reloads, once there is an audit log.
+        # Records reloads, once there is an audit log.
         self.record: Callable[[str, Mapping[str, str]], None] | None = None
         self.reloaded_ms: int | None = None
         self.failed_ms: int | None = None
@@ -102,7 +102,7 @@ class Certificates:
         ]
         self._loaded_state: list[tuple[int, int, int] | None] = []
         self._last_state = self._loaded_state
-        self._next_look_at = 0.0
+        self._next_poll_at = 0.0
         self._warned_of_days: int | None = None
 
     @property
@@ -124,10 +124,10 @@ class Certificates:
             self._log.info("server.tls", self._described)
             self._watch_expiry()
         elif self._files:
-            raise _invalid("files of TLS are given, but --ssl is false", "set --ssl to true")
+            raise _invalid("TLS files are given, but --ssl is false", "set --ssl to true")
 
     def reload(self) -> str:
-        """Load the certificate anew, and describe it. Raises `StartupError` and keeps the old."""
+        """Reload the certificate and describe it. Raises `StartupError` and keeps the old."""
         now_ms = time.time_ns() // 1_000_000
         try:
             self._load()
@@ -145,17 +145,17 @@ class Certificates:
         return self._described
 
     def look(self, now: float) -> None:
-        """Load changed files; `now` is the time of the loop. Called every now and then."""
-        if self.context is None or now < self._next_look_at:
+        """Reload the files if they changed; `now` is the loop's time. Call periodically."""
+        if self.context is None or now < self._next_poll_at:
             return
-        self._next_look_at = now + LOOK_SECONDS
+        self._next_poll_at = now + POLL_SECONDS
         self._watch_expiry()
         state = self._state_of_files()
         # They are written one after the other: wait until they stay as they are.
         is_settled, self._last_state = state == self._last_state, state
         if is_settled and state != self._loaded_state:
             try:
-                self._log.info("server.tls", f"new files: {self.reload()}")
+                self._log.info("server.tls", f"files changed: {self.reload()}")
             except StartupError:
                 # It has been reported.
                 return
@@ -177,7 +177,7 @@ class Certificates:
         return f"the certificate is valid until {self.expires_at:%Y-%m-%d}, {self.days_left} days"
 
     def _watch_expiry(self) -> None:
-        """Tell the metrics each time, the log once a day, and HEALTH when it has happened."""
+        """Update the metric, log a warning once a day, and degrade HEALTH once expired."""
         assert self.expires_at is not None
         days = self._metrics.certificate_days_left = self.days_left
         assert days is not None
@@ -201,8 +201,8 @@ def _state_of(path: Path) -> tuple[int, int, int] | None:
     return found.st_ino, found.st_size, found.st_mtime_ns
 
 
-def _identify(context: ssl.SSLContext, certificate: Path, key: Path) -> None:
-    """Have the context show a certificate that is valid now."""
+def _load_identity(context: ssl.SSLContext, certificate: Path, key: Path) -> None:
+    """Load a certificate and its key into the context; reject an expired one."""
 
     def refuse() -> str:
         raise _invalid(f"the key {key} is encrypted", "decrypt it with `openssl pkey`")

@@ -7,17 +7,17 @@ Expiry is decided by the time that is written into each batch, so that every nod
 decides alike. That time is made here, by the node that proposes. It must
 
 * never go back, or a key that a client saw expire would live again;
-* advance at rate one even while the wall clock is behind, or time-outs would freeze;
+* advance at rate one even while the wall clock is behind, or timeouts would freeze;
 * not follow a wall clock that jumps far ahead by mistake, or every key with an expiry would die at
   once and for good, since the time cannot be taken back.
 
 So the time is `max(wall, last + elapsed)`, where `elapsed` comes from a clock that no one sets and
 that goes on while the machine sleeps (CLOCK_BOOTTIME). A wall clock that is suddenly more than
-`jump_ms_max` ahead of that is believed only when it still says so `patience_ms` later.
+`jump_ms_max` ahead of that is accepted only if it is still ahead `jump_confirm_ms` later.
 
-The price is that a log once written with a clock that was ahead stays ahead. It serves as before,
+The drawback: a log once written with a clock that was ahead stays ahead. It serves as before,
 but keys with an absolute expiry, such as the entries of a RESTORE, expire early. To explain that,
-`offset_ms` is shown by a metric, and by HEALTH and the start when it is large.
+`offset_ms` is shown by a metric, and by HEALTH and the startup log when it is large.
 
 Reads use the same time as writes. Every later batch is stamped at or after the time of every
 earlier read, because there is only one `now`, and it does not go back.
@@ -38,11 +38,11 @@ class Clock(Protocol):
 
     @property
     def offset_ms(self) -> int:
-        """How far the wall clock is ahead of the time that counts."""
+        """How far the wall clock is ahead of this clock."""
 
     @property
     def is_far_off(self) -> bool:
-        """Whether an operator should look after the wall clock."""
+        """Whether the skew is large enough that an operator should check the wall clock."""
 
     def now(self) -> int:
         """Return the current time in Unix milliseconds; it does not go back."""
@@ -62,14 +62,14 @@ class TimeKeeper:
         elapsed_ms: Callable[[], int],
         start_ms: int = 0,
         jump_ms_max: int = 60_000,
-        patience_ms: int = 300_000,
+        jump_confirm_ms: int = 300_000,
     ) -> None:
         self._wall_ms = wall_ms
         self._elapsed_ms = elapsed_ms
         self._jump_ms_max = jump_ms_max
-        self._patience_ms = patience_ms
+        self._jump_confirm_ms = jump_confirm_ms
         self._elapsed = elapsed_ms()
-        # Nothing has been observed in this process yet, so the wall clock is believed once.
+        # Nothing has been observed in this process yet, so the wall clock is trusted once.
         wall = wall_ms()
         self._last = max(start_ms, wall)
         self._ahead_since: int | None = None
@@ -82,7 +82,7 @@ class TimeKeeper:
 
     @property
     def is_far_off(self) -> bool:
-        """Whether the wall clock was further away, before or behind, than is followed at once."""
+        """Whether the wall clock was more than `jump_ms_max` ahead or behind."""
         return abs(self._offset_ms) > self._jump_ms_max
 
     def now(self) -> int:
@@ -94,17 +94,17 @@ class TimeKeeper:
             self._ahead_since = None
             now = max(wall, steady)
         else:
-            now = self._judge_jump(wall, steady, elapsed)
+            now = self._confirm_jump(wall, steady, elapsed)
         assert now >= self._last, "time must not go back"
         self._offset_ms = wall - now
         self._elapsed = elapsed
         self._last = now
         return now
 
-    def _judge_jump(self, wall: int, steady: int, elapsed: int) -> int:
+    def _confirm_jump(self, wall: int, steady: int, elapsed: int) -> int:
         if self._ahead_since is None:
             self._ahead_since = elapsed
-        if elapsed - self._ahead_since < self._patience_ms:
+        if elapsed - self._ahead_since < self._jump_confirm_ms:
             return steady
         self._ahead_since = None
         return wall

@@ -14,7 +14,7 @@ RESERVED = 128
 
 
 def provide_descriptors(max_connections: int) -> str | None:
-    """Make sure that there are descriptors for all connections; else return what is missing."""
+    """Raise the soft limit to fit all connections; return a warning if the hard limit is lower."""
     needed = max_connections + RESERVED
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY or soft >= needed:

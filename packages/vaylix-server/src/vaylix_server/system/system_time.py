@@ -17,5 +17,5 @@ def wall_ms() -> int:
 
 
 def boot_ms() -> int:
-    """Return the time of a clock that nobody sets."""
+    """Return the time of a monotonic clock."""
     return time.clock_gettime_ns(_STEADY_CLOCK) // 1_000_000

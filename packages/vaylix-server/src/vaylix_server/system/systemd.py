@@ -1,4 +1,4 @@
-"""Tells systemd about the state of the service, and that its event loop still turns."""
+"""Notifies systemd of the service's state, and feeds its watchdog from the event loop."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ class ServiceManager:
         self._address = "\0" + path[1:] if path.startswith("@") else path
         is_ours = environ.get("WATCHDOG_PID", str(os.getpid())) == str(os.getpid())
         limit_us = environ.get("WATCHDOG_USEC", "") if is_ours else ""
-        # Twice within the limit, so that one late turn of the loop is no failure.
+        # Twice within the limit, so that one slow loop iteration is no failure.
         self._watchdog_seconds = int(limit_us) / 2e6 if limit_us.isdecimal() else 0.0
 
     def ready(self, status: str) -> None:
@@ -32,15 +32,15 @@ class ServiceManager:
         self._send(f"READY=1\nSTATUS={status}")
 
     def reloading(self) -> None:
-        """Report the begin of a reload; `ready` ends it."""
+        """Report the start of a reload; `ready` ends it."""
         self._send(f"RELOADING=1\nMONOTONIC_USEC={time.monotonic_ns() // 1000}")
 
     def stopping(self) -> None:
-        """Report the begin of a stop."""
+        """Report the start of a stop."""
         self._send("STOPPING=1")
 
     def feed_watchdog(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Report from now on that the loop turns, if systemd restarts services that hang."""
+        """Send periodic keep-alives from the loop, if systemd's watchdog is enabled."""
         if self._watchdog_seconds:
             self._send("WATCHDOG=1")
             loop.call_later(self._watchdog_seconds, self.feed_watchdog, loop)

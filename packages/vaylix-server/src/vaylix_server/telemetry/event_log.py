@@ -17,7 +17,7 @@ from typing import TextIO
 
 __all__ = ["BackgroundLog", "EventLog", "Level", "trace_of"]
 
-# What may wait for a reader that does not keep up. Later lines are left out.
+# Buffer for a slow reader; lines beyond it are dropped.
 PENDING_CHARACTERS_MAX = 1024 * 1024
 
 
@@ -30,12 +30,12 @@ class Level(enum.StrEnum):
 
 
 class EventLog:
-    """Writes each line at once, by default to standard output."""
+    """Writes each line synchronously, by default to standard output."""
 
     def __init__(self, stream: TextIO | None = None, *, as_json: bool = False) -> None:
         self._stream = sys.stdout if stream is None else stream
         self._as_json = as_json
-        self._left_out = 0
+        self._dropped = 0
 
     def info(self, component: str, text: str) -> None:
         """Log an event of normal operation."""
@@ -51,13 +51,13 @@ class EventLog:
 
     def _log(self, level: Level, component: str, text: str) -> None:
         line = self._line(level, component, text)
-        if self._left_out:
-            lost = f"{self._left_out} lines are missing here: they were not read in time"
+        if self._dropped:
+            lost = f"{self._dropped} lines were dropped here: they were not read in time"
             line = self._line(Level.WARN, "server.log", lost) + line
         if self._write(line):
-            self._left_out = 0
+            self._dropped = 0
         else:
-            self._left_out += 1
+            self._dropped += 1
 
     def _line(self, level: Level, component: str, text: str) -> str:
         if self._as_json:
@@ -69,7 +69,7 @@ class EventLog:
         return f"[{level}] [{component}] {escaped}\n"
 
     def _write(self, text: str) -> bool:
-        """Write lines; return False when they had to be left out."""
+        """Write lines; return False when they had to be dropped."""
         try:
             self._stream.write(text)
             self._stream.flush()
@@ -96,10 +96,10 @@ class BackgroundLog(EventLog):
         self._changed = threading.Condition()
         threading.Thread(target=self._write_pending, name="vaylix-log", daemon=True).start()
 
-    def drain(self, patience_seconds: float) -> None:
-        """Return when all lines are written, or after that time."""
+    def drain(self, timeout_seconds: float) -> None:
+        """Return when all lines are written, or after the timeout."""
         with self._changed:
-            self._changed.wait_for(lambda: not self._pending_characters, patience_seconds)
+            self._changed.wait_for(lambda: not self._pending_characters, timeout_seconds)
 
     def _write(self, text: str) -> bool:
         with self._changed:
@@ -134,7 +134,7 @@ class BackgroundLog(EventLog):
 
 
 def _descriptor_of(stream: TextIO) -> int | None:
-    """Return the descriptor of a stream, None where a program has put an object in its place."""
+    """Return the descriptor of a stream, or None if it has none, like a `StringIO`."""
     try:
         return stream.fileno()
     except OSError:
@@ -142,7 +142,7 @@ def _descriptor_of(stream: TextIO) -> int | None:
 
 
 def trace_of(error: BaseException) -> str:
-    """Return an exception with the innermost places that it came through, in one line."""
+    """Return an exception and its innermost stack frames in one line."""
     frames = traceback.extract_tb(error.__traceback__)[-5:]
-    places = ", ".join(f"{frame.filename}:{frame.lineno}" for frame in reversed(frames))
-    return f"{type(error).__name__}: {error} (at {places})"
+    locations = ", ".join(f"{frame.filename}:{frame.lineno}" for frame in reversed(frames))
+    return f"{type(error).__name__}: {error} (at {locations})"

@@ -1,4 +1,4 @@
-"""Distributions for `/metrics`: how long requests, syncs and turns of the event loop take.
+"""Distributions for `/metrics`: how long requests, syncs and event loop iterations take.
 
 They are kept only where `--http-bind` shows them. Requests that are answered together are counted
 together, so a run of thousands costs one observation.
@@ -20,7 +20,7 @@ _COMMANDS: Final[tuple[float, ...]] = (*(2.0**power for power in range(11)), 409
 
 
 class Histogram:
-    """Counts values up to each of some bounds."""
+    """Counts values in buckets with the given upper bounds."""
 
     __slots__ = ("bounds", "counts", "total")
 

@@ -32,7 +32,7 @@ class MetricSpec(NamedTuple):
 
 _COUNTER, _GAUGE = MetricKind.COUNTER, MetricKind.GAUGE
 
-# In the order of METRICS (server spec 9.2).
+# METRICS lists them in this order, as 0.9 did.
 METRICS: Final = (
     MetricSpec(
         "connections_accepted",
@@ -81,7 +81,7 @@ METRICS: Final = (
         "vaylix.server.auth.locked.attempt.count",
         _COUNTER,
         "{authentication}",
-        "Attempts that met or caused a lock.",
+        "Login attempts that hit or caused a lockout.",
     ),
     MetricSpec(
         "transactions_begun",
@@ -109,14 +109,14 @@ METRICS: Final = (
         "vaylix.server.transaction.timeout.count",
         _COUNTER,
         "{transaction}",
-        "Transactions that outlived their limit.",
+        "Transactions that timed out.",
     ),
     MetricSpec(
         "idle_disconnects",
         "vaylix.server.connection.idle.disconnect.count",
         _COUNTER,
         "{disconnect}",
-        "Connections closed for silence.",
+        "Connections closed by the idle timeout.",
     ),
     MetricSpec(
         "snapshots",
@@ -130,7 +130,7 @@ METRICS: Final = (
         "vaylix.storage.expiration.sweep.count",
         _COUNTER,
         "{sweep}",
-        "Background rounds that removed expired keys.",
+        "Background sweeps that removed expired keys.",
     ),
     MetricSpec(
         "expired_keys_removed",
@@ -158,7 +158,7 @@ METRICS: Final = (
         "vaylix.server.read.fastpath.hit.count",
         _COUNTER,
         "{request}",
-        "Reads answered at once from the applied state.",
+        "Reads served on the fast path from the applied state.",
     ),
     MetricSpec(
         "reads_behind_writes",
@@ -179,7 +179,7 @@ METRICS: Final = (
         "vaylix.server.ha.write.coordinated.count",
         _COUNTER,
         "{request}",
-        "Commands in those batches.",
+        "Commands in batches written to the log.",
     ),
     MetricSpec(
         "write_batch_commands_max",
@@ -197,10 +197,9 @@ METRICS: Final = (
     ),
 )
 
-# Shown behind the others, and each only once there is something to tell: clients of 0.9 know 23
-# metrics.
-_UNUSUAL: Final = (
-    # All values are unsigned; HEALTH tells the side.
+# Listed after the others, and only when nonzero: clients of 0.9 expect 23 metrics.
+_OPTIONAL: Final = (
+    # All values are unsigned; HEALTH gives the direction.
     MetricSpec(
         "clock_offset_ms",
         "vaylix.server.clock.offset.ms",
@@ -213,7 +212,7 @@ _UNUSUAL: Final = (
         "vaylix.persistence.disk.used.percent",
         _GAUGE,
         "%",
-        "Used part of the disk of the data directory, while less is free than should be.",
+        "Usage of the data directory's disk, reported while free space is low.",
     ),
     MetricSpec(
         "engine_batches",
@@ -227,14 +226,14 @@ _UNUSUAL: Final = (
         "vaylix.engine.conflict.count",
         _COUNTER,
         "{conflict}",
-        "Repetitions of such batches, after conflicts with other servers.",
+        "Retries of data engine batches after conflicts with other servers.",
     ),
     MetricSpec(
         "engine_failures",
         "vaylix.engine.failure.count",
         _COUNTER,
         "{batch}",
-        "Such batches that failed.",
+        "Data engine batches that failed.",
     ),
     MetricSpec(
         "problems_reported",
@@ -266,7 +265,7 @@ class Metrics:
     """The values: plain integers, for speed. Not thread safe."""
 
     __slots__ = (
-        *(spec.attribute for spec in (*METRICS, *_UNUSUAL, _CERTIFICATE_DAYS)),
+        *(spec.attribute for spec in (*METRICS, *_OPTIONAL, _CERTIFICATE_DAYS)),
         "histograms",
     )
 
@@ -309,13 +308,13 @@ class Metrics:
     def values(self, *, every: bool = False) -> Iterable[tuple[MetricSpec, int]]:
         """Return the metrics with their present values, in the order of METRICS.
 
-        With `every` also those that have nothing unusual to tell.
+        With `every`, include optional metrics that are zero.
         """
-        usual = [(spec, getattr(self, spec.attribute)) for spec in METRICS]
-        unusual = [(spec, getattr(self, spec.attribute)) for spec in _UNUSUAL]
+        standard = [(spec, getattr(self, spec.attribute)) for spec in METRICS]
+        optional = [(spec, getattr(self, spec.attribute)) for spec in _OPTIONAL]
         if self.certificate_days_left is not None:
-            usual.append((_CERTIFICATE_DAYS, self.certificate_days_left))
-        return usual + [(spec, value) for spec, value in unusual if value or every]
+            standard.append((_CERTIFICATE_DAYS, self.certificate_days_left))
+        return standard + [(spec, value) for spec, value in optional if value or every]
 
     def exposition(self) -> str:
         """Return the text of METRICS PROM: three lines a metric."""

@@ -1,7 +1,7 @@
-"""The problems of the moment: one list for HEALTH, the metrics and the log.
+"""Current problems: one list for HEALTH, the metrics and the log.
 
-A part of the server that meets a lasting trouble reports it under a name of its own, as often as it
-meets it, and resolves it once that part works again:
+A component reports a lasting failure under a name of its own, each time it occurs, and resolves it
+once it works again:
 
     problems.report("archive_failed", f"no segment can be archived: {error}")
     problems.resolve("archive_failed")
@@ -52,7 +52,7 @@ class Problems:
     def resolve(self, name: str) -> None:
         """End a problem, if there is one of this name."""
         if self._by_name.pop(name, None) is not None:
-            self._log.info("server.health", f"{name}: this problem is over")
+            self._log.info("server.health", f"{name}: resolved")
             self._metrics.problems_active = len(self._by_name)
 
     @property

@@ -1,11 +1,10 @@
-"""The rules that every data engine keeps, for those who write one of their own.
+"""Conformance checks for authors of data engines.
 
     @pytest.mark.parametrize("check", ENGINE_CHECKS)
     def test_my_engine(check: EngineCheck) -> None:
-        asyncio.run(check(EngineUnderTest(engine=MY_ENGINE, url=a_new_place())))
+        asyncio.run(check(EngineUnderTest(engine=MY_ENGINE, url=empty_database_url())))
 
-Each check wants a place that nothing was written to, and raises AssertionError with the rule that
-is broken.
+Each check needs an empty database, and raises AssertionError naming the violated rule.
 """
 
 from __future__ import annotations
@@ -45,7 +44,7 @@ _KEYS: Final = (b"a", b"b", b"c")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EngineUnderTest:
-    """An engine, and the URL of its place."""
+    """An engine, and the URL of its database."""
 
     engine: DataEngine
     url: str
@@ -61,26 +60,26 @@ EngineCheck = Callable[[EngineUnderTest], Awaitable[None]]
 
 async def check_answers_as_the_memory_does(tested: EngineUnderTest) -> None:
     """Compare random commands with the keyspace in memory, and what is left of them."""
-    chance = random.Random(_SEED)  # noqa: S311 - a seed decides, not a secret
+    rng = random.Random(_SEED)  # noqa: S311 - seeded test data
     keys = [b"k%d" % number for number in range(10)]
     memory, excerpt, store = Keyspace(), Excerpt(), tested.engine.open(tested.url)
     try:
         for _ in range(_RANDOM_BATCHES):
-            commands = [random_command(chance, keys) for _ in range(chance.randrange(1, 8))]
+            commands = [random_command(rng, keys) for _ in range(rng.randrange(1, 8))]
             named = list({key for command in commands for key in keys_of(command)})
-            told: list[object] = []
+            observed: list[object] = []
 
             def change(view: EngineView) -> Mapping[bytes, Entry | None]:
                 results, changes = excerpt.apply(commands, view.entries, view.now_ms)  # noqa: B023
-                told[:] = [view.now_ms, results]  # noqa: B023
+                observed[:] = [view.now_ms, results]  # noqa: B023
                 return changes
 
             if named:
                 await store.transact(named, change)
-                now_ms, results = told
+                now_ms, results = observed
                 assert isinstance(now_ms, int)
                 wanted = memory.apply(commands, now_ms, want_results=True)
-                assert results == wanted, f"{commands} are answered otherwise than in memory"
+                assert results == wanted, f"{commands} have other results than in memory"
         view = await store.read(keys)
         held = {key: memory.table.find(key, view.now_ms) for key in keys}
         alive = {
@@ -125,13 +124,13 @@ async def check_scans_in_order(tested: EngineUnderTest) -> None:
         while await store.tend():
             pass
         left = (await store.scan(0, 1000)).entries
-        assert list(left) == keys[:5], "dead entries stay, or others go"
+        assert list(left) == keys[:5], "expired entries remain, or live ones were removed"
     finally:
         await store.close()
 
 
 async def check_transactions_do_not_mix(tested: EngineUnderTest) -> None:
-    """Move ones from a key to another, through two servers: none is lost, and none seen twice."""
+    """Transfer units between two keys through two servers: none is lost or seen twice."""
     moves = 10
     async with _two_servers(tested) as servers:
         clients = [await connect() for connect in servers for _ in range(3)]
@@ -143,7 +142,7 @@ async def check_transactions_do_not_mix(tested: EngineUnderTest) -> None:
                 )
                 assert isinstance(reply, vtp.ExecResults), reply
 
-        async def look(client: WireClient) -> int:
+        async def check_total(client: WireClient) -> int:
             reply = await client.ask(vtp.MGet((b"a", b"b")))
             assert isinstance(reply, vtp.Strings), reply
             first, second = (int(value or 0) for value in reply.values)
@@ -152,11 +151,11 @@ async def check_transactions_do_not_mix(tested: EngineUnderTest) -> None:
 
         async def watch(client: WireClient) -> None:
             for _ in range(2 * moves):
-                await look(client)
+                await check_total(client)
 
         movers = [clients[0], clients[1], clients[3], clients[4]]
         await asyncio.gather(*map(move, movers), watch(clients[2]), watch(clients[5]))
-        assert await look(clients[0]) == moves * len(movers), "a change was lost"
+        assert await check_total(clients[0]) == moves * len(movers), "a change was lost"
 
 
 async def check_is_linearizable(tested: EngineUnderTest) -> None:
@@ -166,9 +165,9 @@ async def check_is_linearizable(tested: EngineUnderTest) -> None:
 
     async def work(client: WireClient, number: int) -> None:
         nonlocal moment
-        chance = random.Random(_SEED + number)  # noqa: S311 - a seed decides, not a secret
+        rng = random.Random(_SEED + number)  # noqa: S311 - seeded test data
         for step in range(1, _REQUESTS):
-            key, kind = chance.choice(_KEYS), chance.randrange(3)
+            key, kind = rng.choice(_KEYS), rng.randrange(3)
             value = number * 1_000_000 + step * 1000
             command = (vtp.Get(key), vtp.Set(key, b"%d" % value), vtp.Incr(key))[kind]
             moment += 1
@@ -200,7 +199,7 @@ def _step(reply: vtp.Reply, written: int) -> Callable[[int], int | None]:
 async def _two_servers(
     tested: EngineUnderTest,
 ) -> AsyncIterator[Sequence[Callable[[], Awaitable[WireClient]]]]:
-    """Run two servers on one place; yield how to connect to each."""
+    """Run two servers on one database; yield a connect function for each."""
     settings = Settings(
         storage_backend="memory",
         disable_auth=True,
@@ -212,7 +211,7 @@ async def _two_servers(
         for _ in range(2):
             directory = Path(opened.enter_context(tempfile.TemporaryDirectory()))
             serving = serve_in_memory(directory, settings, extra_plugins=[tested])
-            servers.append((await opened.enter_async_context(serving)).greet)
+            servers.append((await opened.enter_async_context(serving)).handshake)
         yield servers
 
 

@@ -1,4 +1,4 @@
-"""A server inside of a test, and a client that speaks the wire and hides nothing.
+"""A server inside of a test, and a low-level protocol client.
 
     async with serve_in_memory(tmp_path) as server:
         client = await server.login()
@@ -52,7 +52,7 @@ class WireClient(asyncio.Protocol):
         self.received_bytes = 0
         self._sent = 0
         self._replies: deque[Reply] = deque()
-        self._news = asyncio.Event()
+        self._has_input = asyncio.Event()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Keep the transport; the test says when the hello goes out."""
@@ -72,21 +72,21 @@ class WireClient(asyncio.Protocol):
                 self.hello = event
             elif not self.connection.is_rejected:
                 raise AssertionError(f"unexpected {event}")  # It is the server's fault.
-        self._news.set()
+        self._has_input.set()
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Wake the callers that wait for an answer, which will not come."""
         del exc
         self.closed.set()
-        self._news.set()
+        self._has_input.set()
 
     def send_bytes(self, data: bytes) -> None:
-        """Send anything at all."""
+        """Send raw bytes."""
         assert self.transport is not None
         self.transport.write(data)
 
     async def say_hello(self) -> ServerHello:
-        """Negotiate."""
+        """Perform the handshake."""
         self.send_bytes(self.connection.hello())
         while self.hello is None:
             await self._wait()
@@ -110,21 +110,21 @@ class WireClient(asyncio.Protocol):
         return await self.receive()
 
     async def ask_all(self, commands: Sequence[Command]) -> list[Reply]:
-        """Send all requests at once and return all replies."""
+        """Pipeline the requests and return all replies."""
         for command in commands:
             self.send(command)
         return [await self.receive() for _ in commands]
 
     def close(self) -> None:
-        """Hang up."""
+        """Close the connection."""
         if self.transport is not None:
             self.transport.close()
 
     async def _wait(self) -> None:
         if self.closed.is_set():
             raise ConnectionError("the server has closed the connection")
-        self._news.clear()
-        await self._news.wait()
+        self._has_input.clear()
+        await self._has_input.wait()
 
 
 @dataclass(slots=True)
@@ -136,22 +136,24 @@ class MemoryServer:
     output: io.StringIO
 
     def connect(self, settings: ConnectionSettings | None = None) -> WireClient:
-        """Connect a client that has not said anything yet."""
+        """Connect a client without sending anything."""
         listener = self.server.listener
         assert isinstance(listener, MemoryListener)
         client = WireClient(settings)
         listener.connect(lambda: client)
         return client
 
-    async def greet(self, settings: ConnectionSettings | None = None) -> WireClient:
-        """Connect a client and negotiate."""
+    async def handshake(self, settings: ConnectionSettings | None = None) -> WireClient:
+        """Connect a client and perform the handshake."""
         client = self.connect(settings)
         await client.say_hello()
         return client
 
+    greet = handshake  # The earlier name, kept for compatibility.
+
     async def login(self, user: str | None = None, password: str | None = None) -> WireClient:
-        """Connect a client, negotiate, and authenticate, as the administrator by default."""
-        client = await self.greet()
+        """Connect a client and authenticate it, as the administrator by default."""
+        client = await self.handshake()
         reply = await client.ask(
             Auth(user or self.settings.user, password or self.settings.password)
         )

@@ -1,4 +1,4 @@
-"""A data engine in memory, for tests of what is above an engine."""
+"""A data engine in memory, for testing the layers above an engine."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _SWEPT_MAX: Final = 100
 class MemoryEngine:
     """A plugin with the data engine `in-memory`; servers that are given one object share its keys.
 
-    Whoever wants it to fail overrides `meet`, which is awaited at each step of a call.
+    To inject faults, override `meet`, which is awaited at each step of a call.
     """
 
     def __init__(self) -> None:
@@ -44,7 +44,7 @@ class MemoryEngine:
         ]
 
     async def meet(self, step: str) -> None:
-        """Let others go on. Steps are `read`, `begin`, `commit`, `scan` and `tend`."""
+        """Yield to the event loop. Steps are `read`, `begin`, `commit`, `scan` and `tend`."""
         del step
         await asyncio.sleep(0)
 
@@ -54,7 +54,7 @@ class MemoryEngine:
         return self._view(keys)
 
     async def transact(self, keys: Sequence[bytes], change: Change) -> None:
-        """Change entries, from the beginning when another transaction has changed one of them."""
+        """Change entries, and retry if another transaction has changed one of them."""
         while True:
             await self.meet("begin")
             view = self._view(keys)
@@ -75,13 +75,13 @@ class MemoryEngine:
         return self._view([key for own, key in ordered if own >= position][:count])
 
     async def tend(self) -> int:
-        """Remove dead entries."""
+        """Remove expired entries."""
         await self.meet("tend")
         now_ms = self._view(()).now_ms
-        dead = [key for key, entry in self.entries.items() if 0 < entry.expires_at_ms <= now_ms]
-        for key in dead[:_SWEPT_MAX]:
+        expired = [key for key, entry in self.entries.items() if 0 < entry.expires_at_ms <= now_ms]
+        for key in expired[:_SWEPT_MAX]:
             del self.entries[key]
-        return len(dead[:_SWEPT_MAX])
+        return len(expired[:_SWEPT_MAX])
 
     async def close(self) -> None:
         """Do nothing: another server may still use it."""

@@ -1,4 +1,4 @@
-"""A server as a process of its own, and a blocking client that speaks the wire."""
+"""A server as a process of its own, and a blocking low-level protocol client."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 __all__ = ["ServerProcess", "SocketClient"]
 
 _READ_BYTES = 256 * 1024
-_PATIENT_STOP = "--stop-timeout-seconds=60"
+_LONG_STOP_TIMEOUT = "--stop-timeout-seconds=60"
 # A busy machine takes long to import a program.
 _START_SECONDS_MAX = 120.0
 
@@ -61,10 +61,10 @@ class SocketClient:
             self._socket = tls.wrap_socket(self._socket, server_hostname=address[0])
         self._sent = 0
         self._replies: deque[Reply] = deque()
-        self._greeted = False
+        self._is_handshake_done = False
         try:
             self._socket.sendall(self._connection.hello())
-            while not self._greeted:
+            while not self._is_handshake_done:
                 self._read()
         except BaseException:
             self.close()
@@ -80,7 +80,7 @@ class SocketClient:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        """Hang up."""
+        """Close the connection."""
         del kind, error, traceback
         self.close()
 
@@ -99,7 +99,7 @@ class SocketClient:
         self._socket.sendall(b"".join(frames))
 
     def send_bytes(self, data: bytes) -> None:
-        """Send anything at all."""
+        """Send raw bytes."""
         self._socket.sendall(data)
 
     def receive(self) -> Reply:
@@ -114,12 +114,12 @@ class SocketClient:
         return self.receive()
 
     def ask_all(self, commands: Sequence[Command]) -> list[Reply]:
-        """Send all requests at once and return all replies."""
+        """Pipeline the requests and return all replies."""
         self.send(commands)
         return [self.receive() for _ in commands]
 
     def close(self) -> None:
-        """Hang up."""
+        """Close the connection."""
         self._socket.close()
 
     def _read(self) -> None:
@@ -133,9 +133,9 @@ class SocketClient:
             if isinstance(event, Response):
                 self._replies.append(event.reply)
             elif isinstance(event, ServerHello) and event.error_code is None:
-                self._greeted = True
+                self._is_handshake_done = True
             else:
-                raise ConnectionError(f"the server turned this client away: {event}")
+                raise ConnectionError(f"the server rejected this client: {event}")
 
 
 class ServerProcess:
@@ -161,7 +161,7 @@ class ServerProcess:
             f"--data-dir={data_dir}",
             *(() if any(flag.startswith("--port") for flag in flags) else ("--port=0",)),
             # A busy machine must not cut a stop short; a flag that is given wins.
-            *(() if any(flag.startswith("--stop") for flag in flags) else (_PATIENT_STOP,)),
+            *(() if any(flag.startswith("--stop") for flag in flags) else (_LONG_STOP_TIMEOUT,)),
             *flags,
         ]
         self._process = subprocess.Popen(  # noqa: S603  # Our own interpreter and module.
@@ -188,7 +188,7 @@ class ServerProcess:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        """Stop the server if it still runs, with force if an error is on its way."""
+        """Stop the server if it still runs, or kill it if an exception is propagating."""
         del error, traceback
         if self._process.poll() is None:
             if kind is None:

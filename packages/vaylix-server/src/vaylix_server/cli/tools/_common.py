@@ -53,7 +53,7 @@ __all__ = [
 
 EXIT_FAILURE = 1
 EXIT_CORRUPT = 8
-# What shells make of a process that SIGPIPE has ended.
+# The exit code that shells report for a process killed by SIGPIPE.
 _EXIT_CLOSED_PIPE = 141
 _LINE_SECONDS = 3.0
 
@@ -65,7 +65,7 @@ class OutputError(Exception):
         code = ErrorCode.CLIENT_IO_FAILED
         what = (
             f"standard output cannot be written: {cause.strerror}; "
-            "make room, or send it somewhere else"
+            "free up space, or redirect it elsewhere"
         )
         super().__init__(code.describe(code.message(err=what)))
         self.is_closed_pipe = cause.errno == errno.EPIPE
@@ -91,7 +91,7 @@ class PathOption(click.Path):
 
 
 def emit(result: str | bytes) -> None:
-    """Write a line to standard output. Raises OutputError; OSError would mean the directory."""
+    """Write a line to standard output. Raises OutputError, as OSError means a storage error."""
     try:
         click.echo(result)
     except OSError as error:
@@ -116,7 +116,7 @@ def key_options(command: _F) -> _F:
         "--key-file",
         type=PathOption(),
         envvar="VAYLIX_KEY_FILE",
-        help=f"Key file, where it is not {KEY_FILE_NAME} in the data directory.",
+        help=f"Key file; {KEY_FILE_NAME} in the data directory when unset.",
     )(command)
     return click.option(
         "--key-provider",
@@ -124,7 +124,7 @@ def key_options(command: _F) -> _F:
         default="file",
         show_default=True,
         envvar="VAYLIX_KEY_PROVIDER",
-        help=f"Who wraps the storage keys: a file, the variable {KEY_VARIABLE}, or a plugin.",
+        help=f"Source of the wrapping key: `file`, `env` ({KEY_VARIABLE}), or a plugin.",
     )(command)
 
 
@@ -135,7 +135,7 @@ def output_option(command: _F) -> _F:
         type=click.Choice(["text", "json"]),
         default="text",
         show_default=True,
-        help="`json` has more detail.",
+        help="Output format; `json` has more detail.",
     )(command)
 
 
@@ -147,18 +147,18 @@ def provider_of(name: str, key_file: Path | None, data_dir: Path) -> KeyProvider
 def provider_for(
     name: str, key_file: Path | None, *, flag: str = "--key-file"
 ) -> Callable[[Path], KeyProvider]:
-    """Return what makes the provider of a directory that may not have its final name yet.
+    """Return a factory of key providers, for a directory that may not have its final name yet.
 
-    Raises UsageError if the options contradict each other; `flag` has named the key file.
+    Raises UsageError if the options contradict each other; `flag` names the key file's option.
     """
     if name == "env" and key_file is not None:
-        raise click.UsageError(f"{flag} has no meaning with --key-provider env")
+        raise click.UsageError(f"{flag} cannot be used with --key-provider env")
     source = _key_source(name)
     return lambda path: source.open(key_file or path / KEY_FILE_NAME)
 
 
 def _key_source(name: str) -> KeySource:
-    """Return the key source of that name; the plugins are loaded only for one of theirs."""
+    """Return the key source of that name; plugins are loaded only if it is not built in."""
     for source in vaylix_key_providers():
         if source.name == name:
             return source
@@ -173,7 +173,7 @@ def now_ms() -> int:
 
 @contextmanager
 def errors_reported() -> Iterator[None]:
-    """End the process with one line for an error of the storage."""
+    """Turn a storage error into one line on standard error and an exit code."""
     try:
         yield
     except (CorruptionError, LostKeyringError) as error:
@@ -187,7 +187,7 @@ def errors_reported() -> Iterator[None]:
 def progress() -> RateLimited:
     """Show progress on standard error: a bar on a terminal, else a line every few seconds.
 
-    What is done within these few seconds is not worth a line.
+    Work that finishes within the first interval prints no line.
     """
     is_terminal = sys.stderr.isatty()
     first_line = time.monotonic() + _LINE_SECONDS
@@ -205,7 +205,7 @@ def progress() -> RateLimited:
 
 
 def free_bytes(path: Path) -> int:
-    """Return how much room there is for this user on the volume of a path."""
+    """Return the space available to this user on the volume of a path."""
     existing = next(parent for parent in (path, *path.absolute().parents) if parent.exists())
     status = os.statvfs(existing)
     return status.f_bavail * status.f_frsize

@@ -1,4 +1,4 @@
-"""The users and roles of a directory of 0.9 as the state of this server."""
+"""Converts the users and roles of a 0.9 data directory to this server's state."""
 
 from __future__ import annotations
 
@@ -26,10 +26,10 @@ __all__ = ["migrated_sections"]
 
 
 def migrated_sections(contents: Format3Contents) -> Iterable[Section]:
-    """Return the sections of the first snapshot beside the keyspace.
+    """Return the sections of the first snapshot other than the keyspace.
 
-    Passwords go on: both servers keep the same Argon2id hashes. Without users, the configured
-    administrator gets in as on a new directory.
+    Passwords stay valid: both servers store the same Argon2id hashes. Without users, the
+    configured administrator is created as in a new directory.
     """
     access = AccessState() if contents.auth is None else _access_state(contents.auth)
     return (
@@ -51,7 +51,7 @@ def _access_state(auth: Format3Auth) -> AccessState:
 
 
 def _managed_admin(auth: Format3Auth) -> str | None:
-    """Return whom another `--user` retires; in a store that names nobody, the only candidate."""
+    """Return the administrator that a new `--user` replaces: as recorded, else the only one."""
     if auth.bootstrap_admin is not None:
         return auth.bootstrap_admin
     admins = [

@@ -1,4 +1,4 @@
-"""`vaylix audit`: verify the audit log, and show its end."""
+"""`vaylix audit`: verify the audit log, and print its newest records."""
 
 from __future__ import annotations
 
@@ -39,24 +39,27 @@ log_path_option = click.option(
     "--audit-log-path",
     type=PathOption(),
     envvar="VAYLIX_AUDIT_LOG_PATH",
-    help="The audit log, where it is not in the data directory.",
+    help="Path of the audit log; audit.log in the data directory when unset.",
 )
 
 
 @click.group()
 def audit() -> None:
-    """Read the audit log, also that of a running server."""
+    """Verify or read the audit log, even while the server runs."""
 
 
 @audit.command("verify")
 @data_dir_option
 @log_path_option
 def verify_command(data_dir: Path, audit_log_path: Path | None) -> None:
-    """Verify the chain over all files, and the signed checkpoints; exit 8 if they were changed."""
+    """Verify the hash chain and the signed checkpoints.
+
+    Covers rotated files too. Exits with 8 if the log was modified.
+    """
     path = audit_log_path or data_dir / "audit.log"
     try:
         files = [*finished_logs(path), path]
-        base, count = _begin_of(files[0]), 0
+        base, count = _base_of(files[0]), 0
         for file in files:
             report = verify_file(file, base=base)
             if report.problem is not None and not (file == path and report.problem.looks_torn):
@@ -75,7 +78,7 @@ def verify_command(data_dir: Path, audit_log_path: Path | None) -> None:
     emit(f"without_checkpoint={check.unprotected_count}")
 
 
-def _begin_of(path: Path) -> ChainHead:
+def _base_of(path: Path) -> ChainHead:
     """Return the position before the first record of a file: older files may have been removed.
 
     Whether the newest file begins where it should is known from the checkpoints.
@@ -92,9 +95,16 @@ def _begin_of(path: Path) -> ChainHead:
 @audit.command("tail")
 @data_dir_option
 @log_path_option
-@click.option("--count", "-n", type=click.IntRange(1), default=20, show_default=True)
+@click.option(
+    "--count",
+    "-n",
+    type=click.IntRange(1),
+    default=20,
+    show_default=True,
+    help="Number of records.",
+)
 def tail_command(data_dir: Path, audit_log_path: Path | None, count: int) -> None:
-    """Print the newest records, one JSON object a line."""
+    """Print the newest records, one JSON object per line."""
     path = audit_log_path or data_dir / "audit.log"
     try:
         records = read_records(path, count=count)

@@ -1,4 +1,4 @@
-"""`vaylix completion`: flags and tools completed by the Tab key."""
+"""`vaylix completion`: shell completion of flags and commands."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ __all__ = ["completion"]
 @click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))
 @click.pass_context
 def completion(ctx: click.Context, shell: str) -> None:
-    """Print the script that lets a shell complete the flags and tools of this command."""
+    """Print a shell completion script."""
     script = get_completion_class(shell)
     assert script is not None
     emit(script(ctx.find_root().command, {}, "vaylix", "_VAYLIX_COMPLETE").source())

@@ -21,15 +21,18 @@ __all__ = ["config"]
 
 @click.group()
 def config() -> None:
-    """Show the settings of the server. Its flags stand before this word."""
+    """Show the server's effective settings.
+
+    Server flags go first: `vaylix --port 9000 config show`.
+    """
 
 
 @config.command()
 @click.pass_obj
 def show(read: Callable[[], Configuration]) -> None:
-    """Print each setting and where it comes from; defaults are comments, passwords left out.
+    """Print each setting and its source.
 
-    The output can be used as a file for --config.
+    Defaults are commented out and secrets omitted. The output is a valid file for --config.
     """
     configuration = read()
     for note in configuration.notes:

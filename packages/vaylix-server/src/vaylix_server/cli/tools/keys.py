@@ -40,13 +40,13 @@ _archive_option = click.option(
     "--wal-archive-dir",
     type=PathOption(),
     envvar="VAYLIX_WAL_ARCHIVE_DIR",
-    help="Archive whose files need their keys, too.",
+    help="WAL archive whose files also need their keys.",
 )
 
 
 @click.group()
 def keys() -> None:
-    """Show and change the keys of a data directory that no server uses."""
+    """Manage the encryption keys of a stopped server."""
 
 
 @keys.command("status")
@@ -61,7 +61,7 @@ def status_command(
     wal_archive_dir: Path | None,
     output: str,
 ) -> None:
-    """Show every storage key: its age, who wraps it, and whether anything needs it."""
+    """Show each storage key's age, key provider and use."""
     with errors_reported():
         status = key_status(
             data_dir,
@@ -78,7 +78,7 @@ def status_command(
 @key_options
 @_archive_option
 @click.option(
-    "--no-wal-archive", is_flag=True, help="There is no archive that would need retired keys."
+    "--no-wal-archive", is_flag=True, help="Confirm that no WAL archive needs retired keys."
 )
 @output_option
 def rotate_command(
@@ -90,14 +90,14 @@ def rotate_command(
     no_wal_archive: bool,
     output: str,
 ) -> None:
-    """Make a new storage key the active one, and drop those that nothing needs any more.
+    """Activate a new storage key and drop unused ones.
 
-    What is on disk stays as it is: segments and snapshots get the new key as they are written. An
-    archive that is not named could not be read any more, so without --wal-archive-dir or
-    --no-wal-archive nothing is dropped.
+    Existing files are not re-encrypted: only new segments and snapshots use the new key. Dropping
+    a key could make an archive unreadable, so no key is dropped without --wal-archive-dir or
+    --no-wal-archive.
     """
     if no_wal_archive and wal_archive_dir is not None:
-        raise click.UsageError("say one of --wal-archive-dir and --no-wal-archive")
+        raise click.UsageError("--wal-archive-dir and --no-wal-archive are mutually exclusive")
     can_drop = no_wal_archive or (wal_archive_dir is not None and wal_archive_dir.is_dir())
     with errors_reported():
         status = rotate_keys(
@@ -112,8 +112,8 @@ def rotate_command(
     unused = sum(not (key.is_in_use or key.is_active) for key in status.keys)
     if unused and not can_drop:
         click.echo(
-            f"{unused} retired keys that this directory does not need were kept: name an archive "
-            "that exists with --wal-archive-dir, or say --no-wal-archive, to drop them",
+            f"{unused} retired keys that this directory does not need were kept: to drop them, "
+            "pass an existing archive with --wal-archive-dir, or pass --no-wal-archive",
             err=True,
         )
 
@@ -126,13 +126,12 @@ def rotate_command(
     metavar="[file|env|NAME]",
     default="file",
     show_default=True,
-    help="Who shall wrap the storage keys from now on: a file, the variable "
-    f"{NEW_KEY_VARIABLE}, or a plugin.",
+    help=f"Source of the new wrapping key: `file`, `env` ({NEW_KEY_VARIABLE}), or a plugin.",
 )
 @click.option(
     "--new-key-file",
     type=PathOption(),
-    help="Key file to wrap them by, made if it is missing; else the present one gets a new key.",
+    help="New key file, created if missing; when unset, the current key file gets a new key.",
 )
 @output_option
 def rewrap_command(
@@ -143,14 +142,17 @@ def rewrap_command(
     new_key_file: Path | None,
     output: str,
 ) -> None:
-    """Wrap the storage keys by another key; when it is interrupted, the same call does the rest."""
+    """Re-encrypt the storage keys with a new wrapping key.
+
+    If interrupted, run the same command again to finish.
+    """
     with errors_reported():
         old = provider_of(key_provider, key_file, data_dir)
         new = _new_provider(old, key_file, new_key_provider, new_key_file, data_dir)
         status = rewrap_keys(data_dir, vfs=RealVfs(), old=old, new=new)
     _show(status, output)
     if new_key_provider == "env":
-        advice = f"--key-provider env, and in {KEY_VARIABLE} what {NEW_KEY_VARIABLE} holds now"
+        advice = f"--key-provider env, and {KEY_VARIABLE} set to the value of {NEW_KEY_VARIABLE}"
         click.echo(f"start the server with {advice}", err=True)
     elif new_key_provider != "file":
         click.echo(f"start the server with --key-provider {new_key_provider}", err=True)
@@ -167,13 +169,13 @@ def _new_provider(
     new_file: Path | None,
     data_dir: Path,
 ) -> KeyProvider:
-    """Return who shall wrap the keys; UsageError where that makes no sense or no difference."""
+    """Return the new key provider; UsageError if options conflict or the key would not change."""
     if name == "env":
         if new_file is not None:
-            raise click.UsageError("--new-key-file has no meaning with --new-key-provider env")
+            raise click.UsageError("--new-key-file cannot be used with --new-key-provider env")
         keys = {os.environ.get(variable, "") for variable in (KEY_VARIABLE, NEW_KEY_VARIABLE)}
         if isinstance(old, EnvKeyProvider) and len(keys) == 1 and keys != {""}:
-            raise click.UsageError(f"{NEW_KEY_VARIABLE} holds the key that {KEY_VARIABLE} holds")
+            raise click.UsageError(f"{NEW_KEY_VARIABLE} holds the same key as {KEY_VARIABLE}")
         return EnvKeyProvider(NEW_KEY_VARIABLE, environment=os.environ)
     if name != "file":
         return provider_for(name, new_file)(data_dir)
@@ -182,7 +184,7 @@ def _new_provider(
             return old.next_key()
         if new_file.resolve() == (old_file or data_dir / KEY_FILE_NAME).resolve():
             raise click.UsageError(
-                "--new-key-file is the present key file; leave it out to put a new key there"
+                "--new-key-file is the current key file; omit it to put a new key there"
             )
     return FileKeyProvider(new_file or data_dir / KEY_FILE_NAME, vfs=RealVfs())
 
@@ -192,12 +194,14 @@ def _show(status: KeyStatus, output: str) -> None:
         emit(msgspec.json.encode(status))
         return
     for key in status.keys:
-        made = datetime.fromtimestamp(key.created_at_ms / 1000, UTC).isoformat(timespec="seconds")
+        created = datetime.fromtimestamp(key.created_at_ms / 1000, UTC).isoformat(
+            timespec="seconds"
+        )
         what = "active" if key.is_active else "in use" if key.is_in_use else "not needed"
         age = max(now_ms() - key.created_at_ms, 0) // 86_400_000
         emit(
-            f"{key.key_id} {what:<10} made {made}, {age} days ago, wrapped by "
-            f"{', '.join(key.providers)}, named by {len(key.used_by)} files"
+            f"{key.key_id} {what:<10} created {created}, {age} days ago, wrapped by "
+            f"{', '.join(key.providers)}, used by {len(key.used_by)} files"
         )
     for key_id in status.dropped:
         emit(f"{key_id} dropped")

@@ -1,4 +1,4 @@
-"""`vaylix pitr`: what of the past can be brought back, and bringing it back."""
+"""`vaylix pitr`: point-in-time recovery."""
 
 from __future__ import annotations
 
@@ -47,13 +47,13 @@ _archive_option = click.option(
     "--wal-archive-dir",
     type=PathOption(),
     envvar="VAYLIX_WAL_ARCHIVE_DIR",
-    help="Archive to read, too.",
+    help="WAL archive to read as well.",
 )
 
 
 @click.group()
 def pitr() -> None:
-    """Bring back an earlier state of a data directory that no server uses."""
+    """Point-in-time recovery from a stopped server's data."""
 
 
 @pitr.command("inspect")
@@ -61,7 +61,7 @@ def pitr() -> None:
 @key_options
 @_archive_option
 @output_option
-@click.option("--live", is_flag=True, help="Look at a directory in use, too; its end moves.")
+@click.option("--live", is_flag=True, help="Allow a directory in use; its log may grow.")
 def inspect_command(
     data_dir: Path,
     key_provider: str,
@@ -71,7 +71,7 @@ def inspect_command(
     *,
     live: bool,
 ) -> None:
-    """Show which points in time can be restored, read from the records themselves."""
+    """Scan the log and show the restorable time range."""
     provider = provider_of(key_provider, key_file, data_dir)
     with errors_reported():
         history = inspect(
@@ -87,17 +87,21 @@ def inspect_command(
         ).report
     window = window_of(history)
     for problem in history.problems:
-        click.echo(f"not of use: {problem}", err=True)
+        click.echo(f"unusable: {problem}", err=True)
     if output == "json":
         details = {
             "values": report.values(),
             "window": window,
             "timeline": history.timeline.hex(),
-            "snapshots": [msgspec.to_builtins(part, enc_hook=_plain) for part in history.snapshots],
-            "lost_snapshots": [
-                msgspec.to_builtins(part, enc_hook=_plain) for part in history.lost_snapshots
+            "snapshots": [
+                msgspec.to_builtins(part, enc_hook=_json_text) for part in history.snapshots
             ],
-            "segments": [msgspec.to_builtins(part, enc_hook=_plain) for part in history.segments],
+            "lost_snapshots": [
+                msgspec.to_builtins(part, enc_hook=_json_text) for part in history.lost_snapshots
+            ],
+            "segments": [
+                msgspec.to_builtins(part, enc_hook=_json_text) for part in history.segments
+            ],
             "other_timelines": history.other_timelines,
             "problems": history.problems,
             "notes": history.notes,
@@ -129,27 +133,29 @@ def _show_parts(history: History) -> None:
             f"{_time(segment.first_timestamp_ms)} to {_time(segment.last_timestamp_ms)}"
         )
         if segment.last_index < segment.first_index:
-            content = f"from {segment.first_index} on, without entries"
+            content = f"from {segment.first_index}, empty"
         click.echo(f"{where}segment {content}", err=True)
     for timeline in history.other_timelines:
-        click.echo(f"the archive also holds another history, {timeline}", err=True)
+        click.echo(f"the archive also holds another timeline, {timeline}", err=True)
     for note in history.notes:
         click.echo(f"note: {note}", err=True)
 
 
 @pitr.command("restore")
-@click.option("--source-dir", type=PathOption(), required=True, help="From where.")
-@click.option("--target-dir", type=PathOption(), required=True, help="To where.")
-@click.option("--to-sequence", type=click.IntRange(min=0), help="The last entry to restore.")
-@click.option("--to-timestamp-ms", type=click.IntRange(min=0), help="A Unix time in ms.")
-@click.option("--to-time", help="An ISO 8601 time, such as 2026-11-24T20:15:00+01:00.")
+@click.option("--source-dir", type=PathOption(), required=True, help="Source data directory.")
+@click.option("--target-dir", type=PathOption(), required=True, help="Data directory to create.")
+@click.option("--to-sequence", type=click.IntRange(min=0), help="Last log entry to restore.")
+@click.option("--to-timestamp-ms", type=click.IntRange(min=0), help="Restore to this Unix time.")
+@click.option("--to-time", help="Restore to this ISO 8601 time, such as 2026-11-24T20:15:00+01:00.")
 @key_options
 @click.option("--target-key-file", type=PathOption(), help="Key file of the target.")
 @_archive_option
 @output_option
-@click.option("--include-unconfirmed", is_flag=True, help="Also what is not known committed.")
-@click.option("--force", is_flag=True, help="Put an old target aside.")
-@click.option("--dry-run", is_flag=True, help="Only say what would happen.")
+@click.option(
+    "--include-unconfirmed", is_flag=True, help="Also restore entries not known to be committed."
+)
+@click.option("--force", is_flag=True, help="Rename an existing target instead of failing.")
+@click.option("--dry-run", is_flag=True, help="Report what would be restored; write nothing.")
 def restore_command(  # noqa: PLR0913 - one for each flag
     *,
     source_dir: Path,
@@ -166,9 +172,9 @@ def restore_command(  # noqa: PLR0913 - one for each flag
     force: bool,
     dry_run: bool,
 ) -> None:
-    """Make a new directory that holds what the old one held at a point in time.
+    """Restore a point in time into a new data directory.
 
-    It begins a new history with ids, a timeline and keys of its own. The source is not changed.
+    The target gets its own IDs, timeline and keys. The source is not modified.
     """
     point = _point(to_sequence, to_timestamp_ms, to_time)
     target_provider = provider_for(key_provider, target_key_file, flag="--target-key-file")
@@ -205,7 +211,7 @@ def _cut(batch: Batch, count: int) -> bytes:
 def _point(sequence: int | None, timestamp_ms: int | None, time: str | None) -> Point:
     given = [value for value in (sequence, timestamp_ms, time) if value is not None]
     if len(given) != 1:
-        raise click.UsageError("say one of --to-sequence, --to-timestamp-ms and --to-time")
+        raise click.UsageError("pass exactly one of --to-sequence, --to-timestamp-ms and --to-time")
     if time is None:
         return Point(sequence=sequence, timestamp_ms=timestamp_ms)
     try:
@@ -213,7 +219,7 @@ def _point(sequence: int | None, timestamp_ms: int | None, time: str | None) -> 
     except ValueError:
         raise click.UsageError(f"--to-time: {time!r} is not an ISO 8601 time") from None
     if moment.tzinfo is None:
-        raise click.UsageError("--to-time: say the offset, too, such as Z or +01:00")
+        raise click.UsageError("--to-time: include a UTC offset, such as Z or +01:00")
     return Point(timestamp_ms=int(moment.timestamp() * 1000))
 
 
@@ -222,7 +228,7 @@ def _show(result: RestoreResult, output: str, provider: KeyProvider) -> None:
     done = "restored" if result.is_done else "would restore"
     click.echo(f"{done} up to entry {result.sequence} from {base}", err=True)
     for problem in result.problems:
-        click.echo(f"not of use: {problem}", err=True)
+        click.echo(f"unusable: {problem}", err=True)
     if result.unconfirmed:
         click.echo(f"{result.unconfirmed} durable entries are not known to be committed", err=True)
     if result.replaced is not None:
@@ -237,7 +243,7 @@ def _show(result: RestoreResult, output: str, provider: KeyProvider) -> None:
             for line in report.lines():
                 emit(line)
     if output == "json":
-        restored = msgspec.to_builtins(result, enc_hook=_plain)
+        restored = msgspec.to_builtins(result, enc_hook=_json_text)
         emit(msgspec.json.encode({"restore": restored, "values": values}))
 
 
@@ -249,8 +255,8 @@ def _show_window(window: Window | None, history: History) -> None:
         emit(f"unconfirmed_entries={history.last_index - history.committed_index}")
         click.echo(
             f"window: none, no point can be restored, though there were entries up to "
-            f"{history.last_index}; bring back what is lost from a copy, or name the archive that "
-            "has more with --wal-archive-dir",
+            f"{history.last_index}; restore the missing files from a copy, or pass an archive "
+            "that has them with --wal-archive-dir",
             err=True,
         )
         return
@@ -266,7 +272,7 @@ def _show_window(window: Window | None, history: History) -> None:
     click.echo(f"window: {window.earliest} to {window.latest}, {since} to {until}", err=True)
     for part in window.earlier:
         click.echo(
-            f"earlier, behind a gap: {part.earliest} to {part.latest}, until "
+            f"earlier, before a gap: {part.earliest} to {part.latest}, until "
             f"{_time(part.latest_timestamp_ms)}",
             err=True,
         )
@@ -278,5 +284,5 @@ def _time(timestamp_ms: int) -> str:
     return datetime.fromtimestamp(timestamp_ms / 1000, UTC).isoformat(timespec="milliseconds")
 
 
-def _plain(value: object) -> str:
+def _json_text(value: object) -> str:
     return value.hex() if isinstance(value, bytes) else str(value)

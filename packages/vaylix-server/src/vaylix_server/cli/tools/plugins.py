@@ -19,13 +19,16 @@ __all__ = ["plugins"]
 
 @click.group()
 def plugins() -> None:
-    """Show the plugins of the server. Its flags stand before this word."""
+    """Show the server's plugins.
+
+    Server flags go first: `vaylix --disable-plugins NAME plugins list`.
+    """
 
 
 @plugins.command("list")
 @click.pass_obj
 def list_command(read: Callable[[], Configuration]) -> None:
-    """Print each plugin with its distribution and state, then the names that can be chosen."""
+    """List the plugins, their state, and the choices they provide."""
     settings = read().settings
     found = load_plugins(disabled=settings.disabled_plugins)
     for plugin in found.found:

@@ -47,18 +47,21 @@ __all__ = ["storage"]
 
 @click.group()
 def storage() -> None:
-    """Look after a data directory that no server uses."""
+    """Verify, repair, copy, migrate or dump a data directory."""
 
 
 @storage.command("verify")
 @data_dir_option
 @key_options
 @output_option
-@click.option("--live", is_flag=True, help="Look at a directory in use, too; its end moves.")
+@click.option("--live", is_flag=True, help="Allow a directory in use; its log may grow.")
 def verify_command(
     data_dir: Path, key_provider: str, key_file: Path | None, output: str, *, live: bool
 ) -> None:
-    """Read every byte and change nothing; tell clean, torn and corrupt apart (exit 8)."""
+    """Check every byte of a data directory, read-only.
+
+    Reports it as clean, torn (an incomplete last write) or corrupt. Exits with 8 if corrupt.
+    """
     with errors_reported():
         found = verify_directory(
             data_dir,
@@ -75,17 +78,20 @@ def verify_command(
 @data_dir_option
 @key_options
 @output_option
-@click.option("--yes", is_flag=True, help="Do it; without this, only the price is shown.")
+@click.option("--yes", is_flag=True, help="Apply the repair; the default is a dry run.")
 def repair_command(
     data_dir: Path, key_provider: str, key_file: Path | None, output: str, *, yes: bool
 ) -> None:
-    """Give up a damaged tail or a spare snapshot, after showing what is lost; keeps copies."""
+    """Discard a damaged log tail or redundant snapshot.
+
+    Shows what would be lost first, and keeps copies of what it discards. Stop the server first.
+    """
 
     def confirm(plan: RepairPlan) -> bool:
         for line in plan.lines():
             click.echo(line, err=True)
         if not yes:
-            click.echo("nothing was changed; say --yes to do it", err=True)
+            click.echo("dry run, nothing was changed; pass --yes to repair", err=True)
         return yes
 
     with errors_reported():
@@ -106,16 +112,16 @@ def repair_command(
 
 @storage.command("copy")
 @data_dir_option
-@click.option("--target-dir", type=PathOption(), required=True, help="Where to.")
+@click.option("--target-dir", type=PathOption(), required=True, help="Directory to create.")
 @key_options
 @output_option
 def copy_command(
     data_dir: Path, target_dir: Path, key_provider: str, key_file: Path | None, output: str
 ) -> None:
-    """Copy a directory consistently, also one in use.
+    """Make a consistent copy, even while the server runs.
 
-    The copy is the same node: never start it beside the original. It is for keeping, and for
-    `pitr restore`.
+    The copy has the same node identity: never run it alongside the original. Use it as a backup,
+    or as the source of `pitr restore`.
     """
     with errors_reported():
         result = copy_directory(
@@ -130,7 +136,7 @@ def copy_command(
         return
     _show(result.verification, output)
     if not result.has_key:
-        click.echo("the key lies elsewhere and was not copied", err=True)
+        click.echo("the key is stored elsewhere and was not copied", err=True)
 
 
 @storage.command("migrate")
@@ -138,7 +144,10 @@ def copy_command(
 @key_options
 @output_option
 def migrate_command(data_dir: Path, key_provider: str, key_file: Path | None, output: str) -> None:
-    """Convert a directory of Vaylix 0.9, and keep the original as <data-dir>.format3."""
+    """Convert a Vaylix 0.9 data directory.
+
+    The original is kept as <data-dir>.format3. Stop the server first.
+    """
     with errors_reported():
         report = migrate(
             data_dir,
@@ -170,12 +179,12 @@ def migrate_command(data_dir: Path, key_provider: str, key_file: Path | None, ou
 @storage.command("dump")
 @data_dir_option
 @key_options
-@click.option("--json", "as_json", is_flag=True, help="One JSON object a line.")
-@click.option("--live", is_flag=True, help="Look at a directory in use, too; its end moves.")
+@click.option("--json", "as_json", is_flag=True, help="Print one JSON object per line.")
+@click.option("--live", is_flag=True, help="Allow a directory in use; its log may grow.")
 def dump_command(
     data_dir: Path, key_provider: str, key_file: Path | None, *, as_json: bool, live: bool
 ) -> None:
-    """Print every entry of the log; passwords and their hashes are left out."""
+    """Print every log entry, without passwords or their hashes."""
     is_damaged = False
     with errors_reported():
         for record in dump_log(
@@ -204,8 +213,8 @@ def _show(found: Verification, output: str) -> None:
     if found.left_out is not None:
         left = found.left_out
         click.echo(
-            f"{left.path}: {left.bytes} bytes from byte {left.offset} on were never wholly "
-            "written; a start leaves them out",
+            f"{left.path}: incomplete write of {left.bytes} bytes at byte {left.offset}; "
+            "recovery ignores it",
             err=True,
         )
     for note in found.notes:
