@@ -1,4 +1,4 @@
-"""One server process for many tests, asked over its socket: in clear, and with certificates."""
+"""One server process for many tests, asked over its socket: in plaintext, and with certificates."""
 
 import ssl
 from contextlib import ExitStack
@@ -15,7 +15,7 @@ PASSWORD = "correct horse 1"
 
 
 class Client(SocketClient):
-    """A client that is told what to do in the words of the shell."""
+    """A client that takes commands in the syntax of the shell."""
 
     def say(self, line):
         """Return the reply as the shell prints it, or only the code of an error."""
@@ -48,7 +48,7 @@ class Node:
         self.data = data
 
     def connect(self):
-        """Return a client that has said its hello."""
+        """Return a client that has completed the handshake."""
         return Client(self.process.address, tls=self.tls)
 
     def login(self, user="vaylix", password=None):

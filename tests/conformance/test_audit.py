@@ -166,7 +166,7 @@ def test_every_command_is_recorded_on_demand_in_a_chain_of_hashes(start, tmp_pat
 
 @pytest.mark.long
 @pytest.mark.parametrize("end", [b"", b'\n{"audit_version":1,"seq'], ids=["no newline", "torn"])
-def test_a_log_of_another_writer_is_mended_and_continued(start, tmp_path, end):
+def test_a_log_of_another_writer_is_repaired_and_continued(start, tmp_path, end):
     # Order, spaces, unknown fields and absent nulls are no part of the hash.
     loose = {name: value for name, value in sorted(FIRST.items()) if value is not None}
     path = tmp_path / "events"

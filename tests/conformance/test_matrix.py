@@ -206,11 +206,11 @@ def test_every_command_of_the_protocol_has_a_row():
 
 
 def test_without_a_login_only_ping_is_answered(node):
-    with node.connect() as stranger:
+    with node.connect() as unauthenticated:
         for row in MATRIX:
             if not isinstance(row.command, vtp.OpenPeerStream):
                 expected = Value if isinstance(row.command, vtp.Ping) else "SRV-007"
-                assert outcome(stranger, row.command) == expected, row
+                assert outcome(unauthenticated, row.command) == expected, row
 
 
 def test_exactly_the_permission_of_a_command_is_enough(client, grant):

@@ -1,4 +1,4 @@
-"""Clients that break off, say nonsense, or come in crowds. The others notice nothing."""
+"""Clients that disconnect early, send garbage, or come in thousands do not affect others."""
 
 import re
 import socket
@@ -12,7 +12,7 @@ import pytest
 from vaylix_protocol import Connection, ConnectionSettings, Role
 
 HELLO = Connection(Role.CLIENT, ConnectionSettings()).hello()
-CROWD = 10_000
+CHURN_CONNECTIONS = 10_000
 
 
 def dial(node):
@@ -63,7 +63,7 @@ BROKEN_REQUESTS = {
     ],
     ids=["http", "zeros", "ones", "checksum", "garbage behind it", "two hellos", "version 3"],
 )
-def test_a_wrong_handshake_ends_that_connection_alone(node, admin, sent, answer):
+def test_a_wrong_handshake_closes_only_that_connection(node, admin, sent, answer):
     with dial(node) as connection:
         connection.sendall(sent)
         received = rest_of(connection)
@@ -94,11 +94,11 @@ def test_a_broken_payload_is_answered_before_the_login_is_checked_and_audited(no
 def test_no_phase_before_the_login_lasts_for_ever(start):
     node = start("--handshake-timeout-seconds=1")
     with socket.create_connection(node.process.address, timeout=30) as silent:
-        with dial(node) as half, dial(node) as greeted:
+        with dial(node) as half, dial(node) as connected:
             half.sendall(HELLO[:20])
-            greeted.sendall(HELLO)
+            connected.sendall(HELLO)
             assert rest_of(half) == b""
-            assert rest_of(greeted).count(b"VTP2") == 1
+            assert rest_of(connected).count(b"VTP2") == 1
         assert b"VTP2" not in rest_of(silent)
 
 
@@ -108,8 +108,8 @@ def test_a_reply_that_no_frame_holds_is_refused_and_the_connection_goes_on(admin
     assert admin.say("del wide") == "1"
 
 
-def test_a_client_that_speaks_another_tls_gets_no_answer(node, admin):
-    """Plain words to a port with TLS and the reverse, and a client without a certificate."""
+def test_a_client_with_mismatched_tls_gets_no_answer(node, admin):
+    """Plaintext to a TLS port and the reverse, and a client without a certificate."""
     if node.tls is not None:
         with socket.create_connection(node.process.address, timeout=30) as connection:
             connection.sendall(HELLO)
@@ -128,9 +128,9 @@ def test_a_client_that_speaks_another_tls_gets_no_answer(node, admin):
 
 
 @pytest.mark.long
-def test_a_crowd_that_comes_and_goes_is_forgotten(node, admin):
+def test_connection_churn_leaves_no_state(node, admin):
     before = int(admin.entries("metrics")["vaylix.server.connection.active"])
-    for number in range(CROWD):
+    for number in range(CHURN_CONNECTIONS):
         with socket.create_connection(node.process.address, timeout=30) as connection:
             connection.sendall(HELLO[: number % len(HELLO)])
         if number % 100 == 0:
@@ -141,7 +141,7 @@ def test_a_crowd_that_comes_and_goes_is_forgotten(node, admin):
         time.sleep(0.05)
 
 
-def test_a_closed_client_is_told_by_the_end_of_its_connection(node, admin):
+def test_a_closed_client_sees_the_end_of_its_connection(node, admin):
     with node.login() as client:
         # The oldest comes first.
         *_, number = admin.entries("show clients")

@@ -162,15 +162,15 @@ def test_quotas_can_be_set_and_come_before_authentication(start):
     node = start(*(f"--{name.replace('_', '-')}={size}" for name, size in SMALL._asdict().items()))
     with node.login() as admin:
         check_quotas(admin, SMALL)
-    with node.connect() as stranger:
+    with node.connect() as unauthenticated:
         for fits, exceeds in cases(SMALL):
             if not isinstance(fits, vtp.Ping | vtp.Auth):
-                assert code(stranger.ask(fits)) == "SRV-007", fits
+                assert code(unauthenticated.ask(fits)) == "SRV-007", fits
             if exceeds is not None:
-                assert stranger.ask(exceeds) == REFUSAL, exceeds
+                assert unauthenticated.ask(exceeds) == REFUSAL, exceeds
 
 
-def test_one_too_large_among_many_is_refused_alone(admin):
+def test_only_the_oversized_request_among_many_is_refused(admin):
     key, value = b"k" * USUAL.max_key_bytes, b"v" * USUAL.max_value_bytes
     writes = [vtp.Set(key, value), vtp.Set(key + b"k", b""), vtp.Set(b"too large", value + b"v")]
     reads = [vtp.Get(key), vtp.Get(key + b"k"), vtp.Get(b"too large")]

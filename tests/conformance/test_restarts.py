@@ -111,7 +111,7 @@ def test_the_only_administrator_of_an_old_store_is_retired(start, tmp_path, disa
     assert node.accepts("root", "bootstrap") is root_stays
 
 
-def test_a_file_name_that_cannot_be_written_is_the_trouble_of_one_request(start):
+def test_an_unencodable_file_name_fails_only_its_request(start):
     node = start(environment=BARE)
     with node.login() as client:
         assert (client.say("backup to é.json"), client.say("ping")) == ("SRV-005", "PONG")

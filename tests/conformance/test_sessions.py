@@ -16,7 +16,7 @@ def counted(client, *names):
     return [int(metrics[f"vaylix.server.{name}.count"]) for name in names]
 
 
-def test_a_full_server_says_so_and_silence_frees_a_place(start):
+def test_a_full_server_says_so_and_the_idle_timeout_frees_a_slot(start):
     node = start("--disable-auth", "--max-connections=1", "--idle-timeout-seconds=1")
     with node.connect() as client:
         with pytest.raises(ConnectionError, match="SRV-003"):
@@ -43,9 +43,9 @@ def test_the_first_check_that_fails_decides(admin, node):
     admin.say("discard")
     # Neither TRN-016 nor TRN-018 counts as a request.
     assert counted(admin, "request") == [before + 4]
-    with node.connect() as stranger:
+    with node.connect() as unauthenticated:
         admin.say("maintenance on")
-        refusals = [stranger.say("set k v"), admin.say(f"set {LONG_KEY} v")]
+        refusals = [unauthenticated.say("set k v"), admin.say(f"set {LONG_KEY} v")]
         admin.say("maintenance off")
     assert refusals == ["SRV-007", "SRV-013"]
 
@@ -82,7 +82,7 @@ def test_a_transaction_vanishes_with_its_connection(admin, node):
     assert counted(admin, "connection.completed") > [completed]
 
 
-def test_exec_is_judged_by_the_identity_of_its_moment(node, user):
+def test_exec_is_authorized_with_the_current_identity(node, user):
     with node.login() as client:
         client.check(f"""
             multi        => OK
@@ -171,7 +171,7 @@ def test_the_states_of_a_transaction(admin):
 
 def test_a_transaction_has_a_limited_length(admin):
     admin.say("multi")
-    # MULTI takes one of the 128 places.
+    # MULTI takes one of the 128 slots.
     replies = admin.ask_all([Get(b"tx:none")] * 128)
     assert replies[:127] == [Queued()] * 127
     assert replies[127].code == "SRV-013"

@@ -65,7 +65,7 @@ def test_what_is_in_flight_at_a_signal_is_answered_and_kept(start, number):
 
 
 def dial_until_refused(address):
-    """Return when nobody listens any more; whoever is still let in is hung up on at once."""
+    """Return when nobody listens any more; connections still accepted are closed immediately."""
     deadline = time.monotonic() + REFUSED_WITHIN_SECONDS
     while time.monotonic() < deadline:
         try:
@@ -79,7 +79,7 @@ def dial_until_refused(address):
 
 
 @STOPPING
-def test_nobody_is_let_in_while_what_is_in_flight_is_answered(start, number):
+def test_no_connection_is_accepted_while_requests_drain(start, number):
     # More than the kernel takes from the server for a client that does not read.
     keys = (b"big",) * 27
     values = vtp.Strings((b"v" * 262_144,) * 27)
@@ -114,7 +114,7 @@ def test_a_client_that_does_not_read_delays_a_stop_by_half_its_limit(start):
         assert_it_stopped_well(node.process)
 
 
-def test_a_hangup_ends_nothing_and_a_last_snapshot_that_fails_loses_nothing(start):
+def test_sighup_stops_nothing_and_a_failed_final_snapshot_loses_nothing(start):
     node = start()
     with node.login() as client:
         node.process.signal(signal.SIGHUP)

@@ -1,4 +1,4 @@
-"""HEALTH, INFO, METRICS, SHOW REPLICATION and SHOW CLUSTER of a server that stands alone."""
+"""HEALTH, INFO, METRICS, SHOW REPLICATION and SHOW CLUSTER of a standalone server."""
 
 import re
 import time
@@ -206,7 +206,7 @@ def test_counters_count(admin):
     assert (counters(admin) - before)["read.fastpath.fallback"] == 1
 
 
-def test_a_cluster_of_none(admin):
+def test_a_standalone_server_shows_an_empty_cluster(admin):
     cluster = admin.entries("show cluster")
     replication = admin.entries("show replication")
     assert list(cluster) == CLUSTER.split()

@@ -16,12 +16,12 @@ snapshot_present storage_format_version snapshot_size_bytes last_snapshot_sequen
 last_snapshot_at_ms wal_segment_count sealed_wal_segment_count active_wal_segment_count
 active_wal_start_sequence oldest_retained_sequence newest_sequence wal_size_bytes
 """
-OF_THE_LOG = ("--wal-sync=flush", "--wal-segment-size-bytes=8192", "--wal-retain-segments=4")
+WAL_FLAGS = ("--wal-sync=flush", "--wal-segment-size-bytes=8192", "--wal-retain-segments=4")
 
 
 @pytest.fixture(scope="module")
 def data(tmp_path_factory):
-    """Behind the rules and the administrator, entries 3 and 4 set `k` to their number."""
+    """After the state machine version and the admin, entries 3 and 4 set `k` to their number."""
     path = tmp_path_factory.mktemp("tools") / "data"
     with ServerProcess(path) as server, server.admin() as client:
         assert client.ask_all([Set(b"k", b"3"), Set(b"k", b"4")]) == [Ok(), Ok()]
@@ -38,7 +38,7 @@ def inspection(ended):
 @pytest.mark.parametrize("tool", ["storage verify", "storage migrate", "pitr inspect"])
 def test_a_tool_reports_and_changes_nothing(data, tool):
     before = tree(data)
-    found = inspection(vaylix(*OF_THE_LOG, *tool.split(), VAYLIX_DATA_DIR=data))
+    found = inspection(vaylix(*WAL_FLAGS, *tool.split(), VAYLIX_DATA_DIR=data))
     expected = {
         "snapshot_present": "true",
         "snapshot_size_bytes": str((data / "snapshots/4.snapshot").stat().st_size),

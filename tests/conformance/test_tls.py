@@ -241,8 +241,8 @@ def test_a_certificate_needs_tls_and_its_key(authority, tmp_path, word, remedy):
     assert not (tmp_path / "data").exists()
 
 
-def hang_up(server):
-    """Send SIGHUP, and return the line of the log that tells what came of it."""
+def send_sighup(server):
+    """Send SIGHUP, and return the log line with its result."""
     seen = len(server.lines)
     server.signal(signal.SIGHUP)
     return eventually(lambda: [one for one in server.lines[seen:] if "[server.reload]" in one])[0]
@@ -255,7 +255,7 @@ def reloads(data):
     return {(one["result"], one.get("error_code")) for one in details}
 
 
-def test_a_hangup_with_bad_files_leaves_the_old_ones_in_service(tmp_path):
+def test_sighup_with_bad_files_leaves_the_old_ones_in_service(tmp_path):
     authority = Authority(tmp_path)
     context, good = authority.context, {path: path.read_bytes() for path in tmp_path.iterdir()}
     with ServerProcess(tmp_path / "data", *authority.flags) as server:
@@ -264,7 +264,7 @@ def test_a_hangup_with_bad_files_leaves_the_old_ones_in_service(tmp_path):
             for path, content in good.items():
                 path.write_bytes(content)
             spoil(authority, how)
-            line = hang_up(server)
+            line = send_sighup(server)
             assert (line.split()[0], f"[{code}]" in line) == ("[ERROR]", True), how
             assert handshake(server, context) == old
         with SocketClient(server.address, tls=context) as client:
@@ -273,7 +273,7 @@ def test_a_hangup_with_bad_files_leaves_the_old_ones_in_service(tmp_path):
     assert reloads(tmp_path / "data") == {("error", "SRV-004"), ("error", "SRV-010")}
 
 
-def test_a_hangup_loads_the_certificate_and_connections_live_on(tmp_path):
+def test_sighup_reloads_the_certificate_and_keeps_connections_open(tmp_path):
     authority, soon, later = Authority(tmp_path), in_days(30), in_days(31)
     authority.issue(not_after=soon)
     context = ssl.create_default_context(cafile=authority.ca)
@@ -299,15 +299,15 @@ def test_a_hangup_loads_the_certificate_and_connections_live_on(tmp_path):
             key = serialization.load_pem_private_key(Path(authority.key).read_bytes(), None)
             pem = key.private_bytes(serialization.Encoding.PEM, form, serialization.NoEncryption())
             Path(authority.key).write_bytes(pem)
-            assert hang_up(server).startswith("[INFO]")
+            assert send_sighup(server).startswith("[INFO]")
             assert handshake(server, context) != old
         found = security(client)
         assert found["cert_not_after_ms"] == f"{later.timestamp():.0f}000"
         assert found["cert_days_remaining"] == "31"
         assert found["last_tls_reload_success_at_ms"].isdigit()
-        # When a certificate becomes valid is for clients to judge.
+        # The server leaves the check of `notBefore` to clients.
         authority.issue(not_before=in_days(1))
-        assert hang_up(server).startswith("[INFO]")
+        assert send_sighup(server).startswith("[INFO]")
     (warning,) = (line for line in server.lines if line.startswith("[WARN] [server.tls]"))
     assert "30 days" in warning
     assert reloads(tmp_path / "data") == {("ok", None)}

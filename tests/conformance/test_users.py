@@ -167,16 +167,16 @@ def test_keys_are_matched_by_the_pattern_of_a_grant(admin, node, user, pattern, 
         assert client.say(f"rename {inside[0]} {outside[0]}") == "SRV-017"
 
 
-def test_some_writes_tell_the_value_without_the_right_to_read(admin, node, user):
+def test_some_writes_reveal_the_value_without_read_permission(admin, node, user):
     """As in 0.9; SECURITY.md warns of it."""
     admin.say(f"grant permission write on app:* to {user}")
     with node.login(user) as client:
         client.check("""
-            set app:told secret => OK
-            get app:told        => SRV-017
-            getex app:told      => secret
-            set app:told x get  => secret
-            getdel app:told     => x
+            set app:leak secret => OK
+            get app:leak        => SRV-017
+            getex app:leak      => secret
+            set app:leak x get  => secret
+            getdel app:leak     => x
         """)
 
 

@@ -40,7 +40,7 @@ def variables_of_each_node():
         yield given | {"VAYLIX_NODE_ID": f"vaylix-{number}"}
 
 
-def test_every_node_has_settings_that_exist_and_a_place_among_its_peers():
+def test_every_node_has_valid_settings_and_is_in_its_peer_list():
     known = {variable_of(field.name) for field in dataclasses.fields(Settings)}
     nodes = list(variables_of_each_node())
     assert len(nodes) == 6
@@ -62,7 +62,7 @@ def entry_point(*command, **variables):
     )
 
 
-def test_the_entry_point_tells_why_it_ends():
+def test_the_entry_point_reports_why_it_exits():
     ended = entry_point()
     assert (ended.returncode, ended.stderr) == (1, "[vaylix-init] no command given\n")
 
@@ -73,11 +73,11 @@ def test_the_entry_point_gives_data_and_backups_to_the_user_that_serves(tmp_path
     data.mkdir()
     elsewhere.touch()
     (data / "link").symlink_to(elsewhere)
-    places = {"VAYLIX_DATA_DIR": str(data), "VAYLIX_BACKUP_DIR": str(backups)}
-    ended = entry_point("id", "-u", **places, VAYLIX_RUNTIME_UID="12345")
+    directories = {"VAYLIX_DATA_DIR": str(data), "VAYLIX_BACKUP_DIR": str(backups)}
+    ended = entry_point("id", "-u", **directories, VAYLIX_RUNTIME_UID="12345")
     assert (ended.returncode, ended.stdout) == (0, "12345\n"), ended.stderr
     assert {path.lstat().st_uid for path in (data, data / "link", backups)} == {12345}
     assert elsewhere.stat().st_uid == 0
-    ended = entry_point("id", **places, VAYLIX_RUNTIME_UID="nobody")
+    ended = entry_point("id", **directories, VAYLIX_RUNTIME_UID="nobody")
     assert ended.returncode == 1
     assert "must be numbers" in ended.stderr

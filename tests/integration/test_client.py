@@ -97,7 +97,7 @@ def test_errors_have_a_class_and_a_code(server: ServerProcess) -> None:
     asyncio.run(scenario())
 
 
-def test_a_write_under_way_at_a_kill_is_said_to_be_unknown(server: ServerProcess) -> None:
+def test_a_write_in_flight_at_a_kill_has_an_unknown_outcome(server: ServerProcess) -> None:
     async def scenario() -> None:
         async with await vaylix_client.connect(url(server)) as client:
             acknowledged = 0
@@ -136,7 +136,7 @@ def test_a_pool_spreads_calls_over_connections(server: ServerProcess) -> None:
     asyncio.run(scenario())
 
 
-def test_every_client_is_told_that_the_server_is_full(tmp_path: Path) -> None:
+def test_every_client_reports_that_the_server_is_full(tmp_path: Path) -> None:
     async def scenario(where: str) -> None:
         with pytest.raises(errors.ConnectError) as caught:
             await vaylix_client.connect(where)

@@ -1,4 +1,4 @@
-"""What stands above a data engine does not notice it: users, TLS, audit log, and the console."""
+"""Users, TLS, the audit log and the console work the same with a data engine."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ ENGINE = {"port": 0, "data_engine": "in-memory", "data_engine_url": "anywhere"}
 ANN = {"username": "ann", "password": "a long Password 1"}
 
 
-def test_users_tls_and_audit_are_as_ever(tmp_path: Path) -> None:
+def test_users_tls_and_audit_work_with_a_data_engine(tmp_path: Path) -> None:
     authority = trustme.CA()
     issued = authority.issue_cert("127.0.0.1")
     issued.private_key_and_cert_chain_pem.write_to_path(tmp_path / "cert")
@@ -56,7 +56,7 @@ def test_users_tls_and_audit_are_as_ever(tmp_path: Path) -> None:
 
 
 def test_the_console_shows_the_keys_and_what_is_wrong(tmp_path: Path) -> None:
-    async def look() -> None:
+    async def drive_console() -> None:
         settings = Settings(**ENGINE, data_dir=tmp_path / "data")
         async with compose(settings, extra_plugins=[MemoryEngine()]) as server:
             async with await connect(f"vaylix://{server.address}") as client:
@@ -73,4 +73,4 @@ def test_the_console_shows_the_keys_and_what_is_wrong(tmp_path: Path) -> None:
                 await hands.see("11 found at")
                 await hands.see("Ada")
 
-    asyncio.run(look())
+    asyncio.run(drive_console())

@@ -25,12 +25,12 @@ def test_the_soft_limit_is_raised_to_what_all_connections_need(tmp_path: Path) -
         assert "file descriptors" not in "\n".join(server.lines)
 
 
-def test_a_hard_limit_that_is_too_low_is_told(tmp_path: Path) -> None:
+def test_a_hard_limit_that_is_too_low_is_logged(tmp_path: Path) -> None:
     with ServerProcess(tmp_path / "data", "--max-connections=500", wrapper=limited(100)) as server:
         assert any("needs 628 file descriptors" in line for line in server.lines)
 
 
-def test_a_connection_that_cannot_be_accepted_ends_alone(tmp_path: Path) -> None:
+def test_a_failed_accept_affects_only_that_connection(tmp_path: Path) -> None:
     server = ServerProcess(
         tmp_path / "data", "--handshake-timeout-seconds=100", wrapper=limited(100)
     )

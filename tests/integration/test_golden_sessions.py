@@ -84,7 +84,7 @@ class RawConnection:
     def _frame_bytes(self) -> int:
         return HEADER.size + int(HEADER.unpack_from(self._received)[3])
 
-    def greet(self, max_frame_bytes: int, *, authenticate: bool) -> None:
+    def handshake(self, max_frame_bytes: int, *, authenticate: bool) -> None:
         """Negotiate without compression, and log in if the row wants that."""
         settings = vtp.ConnectionSettings(
             compression=vtp.Compression.NONE, max_frame_bytes=max_frame_bytes
@@ -123,7 +123,7 @@ def test_the_server_ends_it_as_recorded(server: ServerProcess, row: Row) -> None
     with raw.socket:
         if row["phase"] == "session":
             limit = row.get("client_max_frame_len", 8_388_608)
-            raw.greet(limit, authenticate=row["authenticated"])
+            raw.handshake(limit, authenticate=row["authenticated"])
         raw.send(bytes.fromhex(row["bytes"]))
         if row.get("half_close_after"):
             raw.socket.shutdown(socket.SHUT_WR)

@@ -171,7 +171,7 @@ def test_the_loop_of_the_server_is_that_of_uvloop_where_there_is_one(
     assert any(line.startswith("loop of asyncio") for line in server.lines) != has_uvloop
 
 
-def test_a_disk_that_does_not_answer_ends_a_stop_with_1_and_nothing_is_lost(tmp_path: Path) -> None:
+def test_a_hung_disk_ends_a_shutdown_with_1_and_nothing_is_lost(tmp_path: Path) -> None:
     data, environment = tmp_path / "data", install(tmp_path, hangs=HANGS)
     flags = ("--storage-backend=hangs", "--stop-timeout-seconds=1")
     with ServerProcess(data, *flags, environment=environment) as server:

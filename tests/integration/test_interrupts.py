@@ -113,7 +113,9 @@ def test_a_copy_that_is_interrupted_leaves_no_target(written: Path, tmp_path: Pa
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_a_start_ends_at_once_with_0_and_the_next_one_goes_on(number: int, tmp_path: Path) -> None:
+def test_an_interrupted_start_exits_with_0_and_the_next_one_recovers(
+    number: int, tmp_path: Path
+) -> None:
     data = tmp_path / "data"
     words = ["--data-dir", data, "--port", "0"]
     assert interrupted(tmp_path, "os.rename", "node.json.tmp", words, number) == (0, "")
@@ -148,7 +150,7 @@ def hangups_count():
 
 
 @pytest.mark.usefixtures("hangups_count")
-def test_a_tool_ends_at_a_hangup(written: Path, tmp_path: Path) -> None:
+def test_a_tool_exits_on_sighup(written: Path, tmp_path: Path) -> None:
     words = ["storage", "verify", "--data-dir", written]
     ended = interrupted(tmp_path, "import", IMPORTS[0], words, signal.SIGHUP)
     assert ended == (-signal.SIGHUP, "")

@@ -23,14 +23,14 @@ KILLS = 10
 WRITERS = 16
 LOAD_SECONDS = (0.05, 0.4)
 # Small segments, and a snapshot whenever the log has grown a little.
-RESTLESS = ("--wal-segment-size-bytes=65536", "--snapshot-wal-bytes=100000")
+CHURN_FLAGS = ("--wal-segment-size-bytes=65536", "--snapshot-wal-bytes=100000")
 
 
 def kill_under_load(
     data: Path, *flags: str, environment: Mapping[str, str] | None = None
 ) -> list[Witness]:
     """Kill a server again and again, and check what the next one holds."""
-    chance = random.Random(20_261_124)
+    rng = random.Random(20_261_124)
     writers = [Witness(number, number) for number in range(WRITERS)]
     for _ in range(KILLS):
         with ServerProcess(data, *flags, environment=environment) as server:
@@ -42,8 +42,8 @@ def kill_under_load(
                 writer.client = server.admin()
             for writer in writers:
                 writer.start()
-            # A moment chosen by chance is the point of the test, not a wait for something.
-            threading.Event().wait(chance.uniform(*LOAD_SECONDS))
+            # A random moment is the point of the test, not a wait for something.
+            threading.Event().wait(rng.uniform(*LOAD_SECONDS))
             server.kill()
             for writer in writers:
                 writer.join()
@@ -52,8 +52,8 @@ def kill_under_load(
 
 def test_every_acknowledged_write_survives_sigkill(tmp_path: Path) -> None:
     data = tmp_path / "data"
-    writers = kill_under_load(data, *RESTLESS)
-    with ServerProcess(data, *RESTLESS) as server, server.admin() as client:
+    writers = kill_under_load(data, *CHURN_FLAGS)
+    with ServerProcess(data, *CHURN_FLAGS) as server, server.admin() as client:
         for writer in writers:
             writer.successor().check(client)
         assert client.ask(vtp.Save()) == vtp.Ok()
@@ -75,17 +75,17 @@ def append_late(log, batches, hard_state=None):
         waiting.clear()
 
 
-def last_index_told(log):
+def reported_last_index(log):
     return waiting[-1].last_index if waiting else last_index.__get__(log)
 
 
 Log.append = append_late
-Log.last_index = property(last_index_told)
+Log.last_index = property(reported_last_index)
 """
 
 
-def test_planted_answers_before_the_write_are_found(tmp_path: Path) -> None:
-    """Planted bug, weakness 36: batches are answered, and written when there are twenty of them."""
+def test_a_planted_acknowledgement_before_the_write_is_detected(tmp_path: Path) -> None:
+    """Planted bug: batches are acknowledged first, and written once twenty are pending."""
     (tmp_path / "sitecustomize.py").write_text(WRITES_LATE, encoding="utf-8")
     with pytest.raises(AssertionError, match="possible were"):
         kill_under_load(tmp_path / "data", environment={"PYTHONPATH": str(tmp_path)})

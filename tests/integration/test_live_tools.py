@@ -1,4 +1,4 @@
-"""The tools that look at a directory in use, while a real server writes as fast as it can."""
+"""The tools that read a directory in use, while a real server writes as fast as it can."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from vaylix_server.testing import ServerProcess
 WRITERS = 4
 PIPELINE = 50
 # Segments end, snapshots are taken and old segments go, all the time.
-RESTLESS = (
+CHURN_FLAGS = (
     "--wal-segment-size-bytes=4194304",
     "--snapshot-wal-bytes=8388608",
     "--wal-retain-segments=1",
@@ -35,7 +35,7 @@ def loaded_server(data: Path, *flags: str) -> Iterator[None]:
 
         def write(number: int) -> None:
             writes = [
-                vtp.Set(b"%d %d" % (number, place), bytes(37 * place)) for place in range(PIPELINE)
+                vtp.Set(b"%d %d" % (number, index), bytes(37 * index)) for index in range(PIPELINE)
             ]
             try:
                 while not stop.is_set():
@@ -63,7 +63,7 @@ def loaded_server(data: Path, *flags: str) -> Iterator[None]:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("flags", [(), RESTLESS], ids=["one segment", "restless"])
+@pytest.mark.parametrize("flags", [(), CHURN_FLAGS], ids=["one segment", "churn"])
 def test_a_busy_directory_is_never_called_corrupt(tmp_path: Path, flags: tuple[str, ...]) -> None:
     data = tmp_path / "data"
     verify = ("storage", "verify", "--live")

@@ -20,7 +20,7 @@ MONITORING = Path(__file__).resolve().parents[2] / "deploy" / "monitoring"
 RULES = (MONITORING / "alerts.yaml").read_text(encoding="utf-8")
 DASHBOARD = json.loads((MONITORING / "grafana.json").read_text(encoding="utf-8"))
 # Prometheus itself adds these.
-OF_THE_SCRAPE = {"instance", "job"}
+SCRAPE_LABELS = {"instance", "job"}
 
 
 def queries():
@@ -76,7 +76,7 @@ def test_a_query_names_metrics_and_labels_that_exist(scraped, title, query, show
     names = re.findall(r"\b(?:vaylix|process)_\w+|\bup\b", query)
     assert names
     assert set(names) <= scraped.keys()
-    known = OF_THE_SCRAPE.union(*(scraped[name] for name in names))
+    known = SCRAPE_LABELS.union(*(scraped[name] for name in names))
     for group in re.findall(r"\bby \(([^)]*)\)", query):
         assert set(group.split(", ")) <= known
     for selector in re.findall(r"\{([^}]*)\}", query):

@@ -214,7 +214,7 @@ def get(client: SocketClient, key: bytes) -> bytes | None:
 
 
 def keys_of(path: Path, *flags: str) -> set[bytes]:
-    """Start a server on a directory, and tell which of k0 to k19 it has."""
+    """Start a server on a directory, and return which of k0 to k19 it has."""
     with ServerProcess(path, *flags) as server, server.admin() as client:
         names = [b"k%d" % number for number in range(20)]
         return {name for name in names if get(client, name) is not None}
@@ -303,9 +303,9 @@ def restore(recipe: Recipe) -> None:
 def check_dump(recipe: Recipe) -> None:
     writer = DocumentWriter(BackupHeader(created_at_ms=1, source_sequence=7))
     entries = [BackupEntry(b"a", b"1", None, 1), BackupEntry(b"b", b"2", 1, 1)]
-    pieces = [writer.begin(), writer.feed(entries), writer.end()]
+    chunks = [writer.begin(), writer.feed(entries), writer.end()]
     base = BackupDirectory(recipe.path("/var/backups/vaylix"), vfs=RealVfs())
-    path = base.write("nightly/2026-11-24.json", writer, pieces)
+    path = base.write("nightly/2026-11-24.json", writer, chunks)
     result = recipe.python()
     assert (result.stdout, result.stderr) == ("1 of 2 entries are alive\n", "")
     path.write_bytes(path.read_bytes().replace(b'"a"', b'"c"'))
@@ -401,7 +401,7 @@ def dump(recipe: Recipe) -> None:
     assert "argon2" not in result.stdout
     records = [json.loads(line) for line in result.stdout.splitlines()]
     entries = [record for record in records if record["record"] == "entry"]
-    # Before the keys come the version of the rules and the administrator.
+    # Before the keys come the state machine version and the administrator.
     assert [entry["index"] for entry in entries] == list(range(1, 13))
     assert [entry["value"]["key"] for entry in entries[2:]] == [f"k{n}" for n in range(10)]
     assert all(abs(time.time() - entry["timestamp_ms"] / 1000) < 600 for entry in entries)
@@ -421,7 +421,7 @@ def go_back(recipe: Recipe) -> None:
     inspected = recipe.sh()
     assert inspected.returncode == 0, inspected.stderr
     window = values(inspected)
-    # The version of the rules, the administrator, and INCR and SET fourteen times, of which the
+    # The state machine version, the administrator, and INCR and SET fourteen times, of which the
     # copy has twelve.
     assert (window["earliest_sequence"], window["latest_sequence"]) == ("0", "30")
     log = recipe.script(f"vaylix storage dump --data-dir {recipe.path('/backup/vaylix')} --json")

@@ -265,7 +265,7 @@ def inspect(machine):
 def restore(machine):
     machine.write(machine.path("/backup/vaylix"))
     machine.run()
-    # Before the keys come the version of the rules and the administrator.
+    # Before the keys come the state machine version and the administrator.
     with ServerProcess(machine.path("/var/lib/restored")) as server, server.admin() as client:
         assert client.ask(vtp.DbSize()) == vtp.CountReply(1)
 

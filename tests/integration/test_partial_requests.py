@@ -1,4 +1,4 @@
-"""Half a request and no login, many times over, cost a bounded amount of memory and no time."""
+"""Many unauthenticated clients with partial requests cost bounded memory and delay nobody."""
 
 from __future__ import annotations
 
@@ -21,7 +21,9 @@ def resident_bytes(pid: int) -> int:
     return int(Path(f"/proc/{pid}/statm").read_text(encoding="ascii").split()[1]) * 4096
 
 
-def test_half_senders_without_a_login_cost_bounded_memory_and_slow_nobody(tmp_path: Path) -> None:
+def test_unauthenticated_partial_requests_cost_bounded_memory_and_slow_nobody(
+    tmp_path: Path,
+) -> None:
     settings = ConnectionSettings()
     with ServerProcess(tmp_path / "data") as server, server.admin() as user, ExitStack() as stack:
         before = resident_bytes(server.pid)
@@ -33,7 +35,7 @@ def test_half_senders_without_a_login_cost_bounded_memory_and_slow_nobody(tmp_pa
             connection.receive_data(client.recv(4096))
             request = connection.send_request(bytes(16), vtp.Set(b"k", b"\xff" * 100))
             header = request[:6] + FRAME_BYTES.to_bytes(4, "big") + request[10:]
-            # Whoever was turned out meanwhile cannot send any more.
+            # A client that was evicted meanwhile cannot send any more.
             with suppress(ConnectionError):
                 client.sendall(header + bytes(FRAME_BYTES - len(header)))
             started = time.monotonic()

@@ -17,7 +17,7 @@ from vaylix_server.testing import ServerProcess, SocketClient
 pytestmark = pytest.mark.long
 
 
-def test_what_lets_others_in_is_closed_at_a_start_and_named(tmp_path: Path) -> None:
+def test_loose_file_permissions_are_tightened_at_startup_and_logged(tmp_path: Path) -> None:
     data, key = tmp_path / "data", tmp_path / "storage.key"
     with ServerProcess(data, f"--key-file={key}"):
         pass
@@ -54,11 +54,11 @@ def test_an_unwritable_directory_is_refused(tmp_path: Path) -> None:
 def test_clients_that_hang_half_way_do_not_keep_it_from_stopping(tmp_path: Path) -> None:
     with ServerProcess(tmp_path / "data") as server:
         silent = socket.create_connection(server.address)
-        greeted = server.admin()
-        assert greeted.ask(vtp.Set(b"k", b"v")) == Ok()
+        connected = server.admin()
+        assert connected.ask(vtp.Set(b"k", b"v")) == Ok()
         assert server.stop() == 0
         silent.close()
-        greeted.close()
+        connected.close()
 
 
 def test_without_uvloop_it_serves_as_well(tmp_path: Path) -> None:

@@ -27,13 +27,13 @@ def manager(tmp_path: Path) -> Iterator[socket.socket]:
 
 
 def next_message(manager: socket.socket) -> dict[str, str]:
-    """Return the next message that is no sign of life."""
+    """Return the next message that is not a watchdog keep-alive."""
     while (text := manager.recv(4096).decode()) == "WATCHDOG=1":
         pass
     return dict(line.split("=", 1) for line in text.splitlines())
 
 
-def test_the_service_manager_hears_of_start_reload_and_stop(
+def test_systemd_is_notified_of_start_reload_and_stop(
     tmp_path: Path, manager: socket.socket
 ) -> None:
     variables = {"NOTIFY_SOCKET": str(tmp_path / "notify")}
@@ -47,7 +47,7 @@ def test_the_service_manager_hears_of_start_reload_and_stop(
         assert next_message(manager) == {"STOPPING": "1"}
 
 
-def test_the_watchdog_is_fed_while_the_event_loop_turns(
+def test_the_watchdog_is_fed_while_the_event_loop_runs(
     tmp_path: Path, manager: socket.socket
 ) -> None:
     variables = {"NOTIFY_SOCKET": str(tmp_path / "notify"), "WATCHDOG_USEC": "100000"}

@@ -1,4 +1,4 @@
-"""A system call of a snapshot or a backup fails: who asked is told, and nobody else is harmed.
+"""A system call of a snapshot or a backup fails: only its caller is affected.
 
 `strace` makes the call fail, as a full or broken disk would, and writes down which file it was. It
 counts the calls of each thread by itself, and of those only the ones that it is told to trace.
@@ -30,11 +30,11 @@ REMEDY = "make room or repair the disk, then try again"
 pytestmark = [pytest.mark.long, needs_strace]
 
 
-def paths_of(place: str, data: Path) -> list[Path]:
-    """Return the files that a place may mean: names of some of them hold an index."""
+def paths_of(target: str, data: Path) -> list[Path]:
+    """Return the files that a target may mean: names of some of them hold an index."""
     # strace takes whole paths only.
     indexes = range(2000)
-    places = {
+    targets = {
         "snapshot": [data / "snapshots" / f"{index}.snapshot.tmp" for index in indexes],
         "old snapshot": [data / "snapshots" / f"{index}.snapshot" for index in indexes],
         "snapshots": [data / "snapshots"],
@@ -45,11 +45,11 @@ def paths_of(place: str, data: Path) -> list[Path]:
         "backups": [data / "backups" / "nightly"],
         "anything": [],
     }
-    return places[place]
+    return targets[target]
 
 
 def faulty_server(
-    directory: Path, fault: str, place: str, *flags: str, error: str = "EIO"
+    directory: Path, fault: str, target: str, *flags: str, error: str = "EIO"
 ) -> ServerProcess:
     """Start a server; `fault` is a call and which one of them fails: `fsync:2`, or `fsync:2+`."""
     call, when = fault.split(":")
@@ -64,7 +64,7 @@ def faulty_server(
         f"--output={directory / 'trace'}",
         f"--trace={call}",
         f"--inject={call}:error={error}:when={when}",
-        *(f"--trace-path={path}" for path in paths_of(place, data)),
+        *(f"--trace-path={path}" for path in paths_of(target, data)),
     )
     return ServerProcess(data, *flags, wrapper=wrapper)
 
@@ -118,7 +118,7 @@ def check_restart(data: Path, counts: set[int]) -> None:
         assert stop_quietly(server) == 0
 
 
-class Beside(threading.Thread):
+class BackgroundWriter(threading.Thread):
     """Counts while snapshots are taken, and knows what was acknowledged."""
 
     def __init__(self, client: SocketClient) -> None:
@@ -130,7 +130,7 @@ class Beside(threading.Thread):
         self.replies: list[vtp.Reply] = []
 
     def run(self) -> None:
-        """Count until told to end, or until twice in a row that is refused."""
+        """Count until stopped, or until twice in a row that is refused."""
         # When the server goes away too early, the test has failed already and says why.
         with suppress(ConnectionError), self._client:
             while not self._is_ending and len(self.replies) < 2:
@@ -182,23 +182,23 @@ def check_refusal(reply: ErrorReply, error: str, data: Path) -> None:
     assert REMEDY in reply.message
 
 
-@pytest.mark.parametrize(("fault", "place", "error"), SNAPSHOT_FAULTS)
+@pytest.mark.parametrize(("fault", "target", "error"), SNAPSHOT_FAULTS)
 def test_a_snapshot_that_fails_is_refused_and_writes_and_the_next_one_go_on(
-    tmp_path: Path, fault: str, place: str, error: str
+    tmp_path: Path, fault: str, target: str, error: str
 ) -> None:
     data = tmp_path / "data"
-    with faulty_server(tmp_path, fault, place, error=error) as server, server.admin() as client:
+    with faulty_server(tmp_path, fault, target, error=error) as server, server.admin() as client:
         fill(client)
-        beside = Beside(server.admin())
-        beside.start()
-        beside.wait_for_more()
+        writer = BackgroundWriter(server.admin())
+        writer.start()
+        writer.wait_for_more()
         check_refusal(refused(client, vtp.Save()), error, data)
         (line,) = injected(tmp_path)
-        assert any(str(path) in line for path in paths_of(place, data))
-        beside.wait_for_more()
+        assert any(str(path) in line for path in paths_of(target, data))
+        writer.wait_for_more()
         assert client.ask(vtp.Get(b"k7")) == Value(b"v7" * 200)
         save_again(client)
-        count = beside.finish()
+        count = writer.finish()
         assert client.ask(vtp.Save()) == Ok()
         # What the failed one has left is gone, too.
         names = [path.name for path in (data / "snapshots").iterdir()]
@@ -208,12 +208,12 @@ def test_a_snapshot_that_fails_is_refused_and_writes_and_the_next_one_go_on(
     check_restart(data, {count})
 
 
-@pytest.mark.parametrize(("fault", "place", "error"), SNAPSHOT_FAULTS)
+@pytest.mark.parametrize(("fault", "target", "error"), SNAPSHOT_FAULTS)
 def test_a_snapshot_that_failed_can_be_asked_for_again_when_nothing_was_written_since(
-    tmp_path: Path, fault: str, place: str, error: str
+    tmp_path: Path, fault: str, target: str, error: str
 ) -> None:
     data = tmp_path / "data"
-    with faulty_server(tmp_path, fault, place, error=error) as server, server.admin() as client:
+    with faulty_server(tmp_path, fault, target, error=error) as server, server.admin() as client:
         fill(client)
         assert client.ask(vtp.Incr(b"beside")) == vtp.Integer(1)
         check_refusal(refused(client, vtp.Save()), error, data)
@@ -237,7 +237,7 @@ def test_an_old_snapshot_that_cannot_be_removed_goes_with_the_next_one(tmp_path:
 
 
 @pytest.mark.parametrize(
-    ("fault", "place"),
+    ("fault", "target"),
     [
         ("fdatasync:9+", "segment"),
         ("pwrite64:9+", "segment"),
@@ -248,16 +248,16 @@ def test_an_old_snapshot_that_cannot_be_removed_goes_with_the_next_one(tmp_path:
     ],
 )
 def test_a_log_that_fails_beside_a_snapshot_acknowledges_nothing_more(
-    tmp_path: Path, fault: str, place: str
+    tmp_path: Path, fault: str, target: str
 ) -> None:
     data = tmp_path / "data"
-    with faulty_server(tmp_path, fault, place) as server, server.admin() as client:
-        beside = Beside(server.admin())
-        beside.start()
-        beside.wait_for_more()
+    with faulty_server(tmp_path, fault, target) as server, server.admin() as client:
+        writer = BackgroundWriter(server.admin())
+        writer.start()
+        writer.wait_for_more()
         refused(client, vtp.Save())
-        beside.join()
-        first, second = beside.replies
+        writer.join()
+        first, second = writer.replies
         assert isinstance(first, ErrorReply)
         assert first.code in {"ENG-002", "SRV-005"}
         assert isinstance(second, ErrorReply)
@@ -265,20 +265,20 @@ def test_a_log_that_fails_beside_a_snapshot_acknowledges_nothing_more(
         reply = client.ask(vtp.Save())
         assert isinstance(reply, ErrorReply)
         assert "the log has failed" in reply.message
-        assert client.ask(vtp.Get(b"beside")) == Value(b"%d" % beside.acknowledged)
+        assert client.ask(vtp.Get(b"beside")) == Value(b"%d" % writer.acknowledged)
         assert stop_quietly(server) == 1
-    assert any(str(path) in injected(tmp_path)[0] for path in paths_of(place, data))
+    assert any(str(path) in injected(tmp_path)[0] for path in paths_of(target, data))
     with ServerProcess(data) as server, server.admin() as client:
         value = client.ask(vtp.Get(b"beside"))
         assert isinstance(value, Value)
         # The write that failed is in doubt; what was acknowledged is not.
-        assert int(value.data) in {beside.acknowledged, beside.acknowledged + 1}
+        assert int(value.data) in {writer.acknowledged, beside.acknowledged + 1}
         assert not list(data.rglob("*.tmp"))
         assert client.ask(vtp.Save()) == Ok()
 
 
 @pytest.mark.parametrize(
-    ("fault", "place", "error"),
+    ("fault", "target", "error"),
     [
         ("fsync:1", "backups", "EIO"),
         # A start syncs and renames less often than this.
@@ -290,7 +290,7 @@ def test_a_log_that_fails_beside_a_snapshot_acknowledges_nothing_more(
     ],
 )
 def test_a_backup_that_fails_leaves_a_whole_one_and_the_server_goes_on(
-    tmp_path: Path, fault: str, place: str, error: str
+    tmp_path: Path, fault: str, target: str, error: str
 ) -> None:
     data = tmp_path / "data"
     backups = data / "backups" / "nightly"
@@ -300,7 +300,7 @@ def test_a_backup_that_fails_leaves_a_whole_one_and_the_server_goes_on(
         assert client.ask(vtp.BackupTo(DUMP)) == Ok()
     dump = backups / "all.json"
     # Under this policy the log does not sync while it is written to.
-    server = faulty_server(tmp_path, fault, place, "--wal-sync=flush", error=error)
+    server = faulty_server(tmp_path, fault, target, "--wal-sync=flush", error=error)
     with server, server.admin() as client:
         before, reply = dump.read_bytes(), client.ask(vtp.BackupTo(DUMP))
         deadline = time.monotonic() + DEADLINE_SECONDS

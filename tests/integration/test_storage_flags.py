@@ -141,7 +141,7 @@ def test_nothing_is_removed_that_cannot_be_archived(tmp_path: Path) -> None:
         assert len(list((timeline / "snapshots").iterdir())) == 2
 
 
-def test_dead_keys_leave_memory_unread_in_the_rhythm_that_is_asked_for(tmp_path: Path) -> None:
+def test_expired_keys_are_freed_unread_at_the_configured_interval(tmp_path: Path) -> None:
     flag = "--expiration-sweep-interval-seconds"
     with (
         ServerProcess(tmp_path / "rarely", f"{flag}=3600") as rarely,
@@ -150,7 +150,7 @@ def test_dead_keys_leave_memory_unread_in_the_rhythm_that_is_asked_for(tmp_path:
         often.admin() as client,
     ):
         writes = [lasting(b"k%d" % number, 50) for number in range(100)]
-        # Twice, since one sweep is no rhythm.
+        # Twice, since one sweep shows no interval.
         for count in (100, 200):
             assert rare.ask_all(writes) == [Ok()] * 100
             assert client.ask_all(writes) == [Ok()] * 100
@@ -173,7 +173,7 @@ def now_ms() -> int:
 def set_to_expire(client: SocketClient, count: int, first_ms: int) -> int:
     """Write keys that expire from `first_ms` on; return when the last is dead, at the latest.
 
-    A lifetime begins when the server gets the request: between these two looks at the clock.
+    A lifetime begins when the server gets the request: between these two clock readings.
     """
     last_ms = first_ms
     for start in range(0, count, PIPELINED):

@@ -61,7 +61,7 @@ OLD_FILES = {
     "segment": "wal/22-27.wal",
     "keyring": "keyring.bin",
 }
-# What a tool does without. A dump shows the log alone. Keys are told and changed by the headers of
+# What a tool does without. A dump shows only the log. Keys are listed and changed by the headers of
 # the files that are there, and one that is not needs no key; what it held is for `verify` to miss.
 NOT_NEEDED = {
     ("storage dump", "snapshot", "lost"),
@@ -168,7 +168,7 @@ def test_a_failure_ends_with_1_and_one_line(tool: str, tmp_path: Path, run: Run)
 
 
 @pytest.mark.parametrize("tool", TOOLS)
-def test_wrong_usage_ends_with_2(tool: str, data: Path, run: Run) -> None:
+def test_a_usage_error_exits_with_2(tool: str, data: Path, run: Run) -> None:
     assert run(*call(tool, data, "--no-such-flag")).code == 2
     assert run(*tool.split()).code == 2, "a directory has to be named"
 
@@ -176,7 +176,7 @@ def test_wrong_usage_ends_with_2(tool: str, data: Path, run: Run) -> None:
 @pytest.mark.parametrize("how", ["lost", "damaged"])
 @pytest.mark.parametrize("kind", FILES)
 @pytest.mark.parametrize("tool", TOOLS)
-def test_corrupt_data_end_with_8_and_the_place(
+def test_corrupt_data_exit_with_8_and_the_location(
     tool: str, kind: str, how: str, pruned: Path, tmp_path: Path, run: Run
 ) -> None:
     is_old = tool == "storage migrate"
@@ -196,7 +196,7 @@ def test_corrupt_data_end_with_8_and_the_place(
     if how == "lost" and kind in {"segment", "manifest"}:
         # Nobody knows the name of what was there: it is missing beside others, or the beginning is.
         damaged = data / "wal"
-    # Of a keyring of 0.9 that is lost, the file that needs it is the place.
+    # If a keyring of 0.9 is lost, the error names the file that needs it.
     assert (damaged.name if is_old and kind == "keyring" else str(damaged)) in said
     assert "byte" in said
     assert any(remedy in said for remedy in ("restore", "bring", "take this file away", "repair"))
@@ -317,14 +317,14 @@ def test_a_moment_is_named_in_milliseconds_or_as_iso_8601(data: Path, run: Run) 
     "points",
     [
         ["--to-time=yesterday"],
-        # Whose evening this would be is for nobody to guess.
+        # Without a UTC offset the time is ambiguous.
         ["--to-time=2026-11-24T20:15:00"],
         ["--to-time=2026-11-24T20:15:00Z", "--to-sequence=4"],
         ["--to-sequence=-1"],
         [],
     ],
 )
-def test_a_point_that_is_none_is_wrong_usage(points: list[str], data: Path, run: Run) -> None:
+def test_an_invalid_restore_point_is_a_usage_error(points: list[str], data: Path, run: Run) -> None:
     target = data.parent / "target"
     result = run("pitr", "restore", f"--source-dir={data}", f"--target-dir={target}", *points)
     assert result.code == 2
@@ -366,7 +366,7 @@ def test_long_work_shows_a_bar_on_a_terminal(
 ) -> None:
     if tool == "storage migrate":
         data = shutil.copytree(GOOD, tmp_path / "old")
-    # Without one, what is done within a moment is not worth a word.
+    # Without one, short work prints nothing.
     assert "%" not in run(*call(tool, data)).err
     if tool == "storage migrate":
         data = shutil.copytree(GOOD, tmp_path / "older")
@@ -385,7 +385,7 @@ def test_a_bar_reaches_a_real_terminal_and_the_results_go_elsewhere(data: Path) 
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=device) as process:
         os.close(device)
         shown = b""
-        # A terminal that everybody has left ends with an error.
+        # Reading a terminal whose other end is closed raises an error.
         with suppress(OSError):
             while part := os.read(terminal, 4096):
                 shown += part

@@ -89,7 +89,7 @@ CONTRADICTIONS = [
 
 
 @pytest.mark.parametrize(("tool", "flags"), CONTRADICTIONS)
-def test_options_that_contradict_each_other_are_wrong_usage(
+def test_conflicting_options_are_a_usage_error(
     tool: str, flags: list[str], data: Path, run: Run, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv(OLD_KEY, new_key())
@@ -209,16 +209,16 @@ def test_the_present_key_file_is_no_new_one(
     assert contents(data) == before
 
 
-@pytest.mark.parametrize("place", ["wal/1-1.wal", "snapshots/9.snapshot", "link/key"])
+@pytest.mark.parametrize("relative", ["wal/1-1.wal", "snapshots/9.snapshot", "link/key"])
 @pytest.mark.parametrize(
     ("tool", "flag"), [("keys rewrap", "--new-key-file"), ("pitr restore", "--target-key-file")]
 )
 def test_no_key_goes_among_the_segments_or_snapshots(
-    tool: str, flag: str, place: str, data: Path, run: Run
+    tool: str, flag: str, relative: str, data: Path, run: Run
 ) -> None:
     (data / "link").symlink_to("wal")
     before = contents(data)
-    result = run(*call(tool, data, f"{flag}={data / place}"))
+    result = run(*call(tool, data, f"{flag}={data / relative}"))
     assert (result.code, result.out) == (1, ""), result
     assert result.err.startswith("[ENG-002]")
     assert "among the segments and snapshots of a data directory" in result.err
@@ -312,7 +312,7 @@ def test_every_tool_takes_a_key_in_a_variable(
         assert run("storage", "verify", f"--data-dir={path}", "--key-provider=env").code == 0
 
 
-def test_the_key_of_a_restored_directory_goes_where_it_is_told(
+def test_the_key_of_a_restored_directory_goes_to_the_target_key_file(
     data: Path, tmp_path: Path, run: Run
 ) -> None:
     key = tmp_path / "key of the target"

@@ -95,7 +95,7 @@ def test_damage_is_named_and_exits_with_8(data: Path) -> None:
         started.wait_until_listening()
 
 
-def test_repair_shows_the_price_first(data: Path) -> None:
+def test_repair_is_a_dry_run_by_default(data: Path) -> None:
     (segment,) = (data / "wal").glob("closed-*.wal")
     content = bytearray(segment.read_bytes())
     content[-40] ^= 1
@@ -130,7 +130,7 @@ def test_a_directory_in_use_is_refused_but_can_be_copied(data: Path, tmp_path: P
 
 @pytest.mark.parametrize("tool", ["verify", "repair", "copy", "migrate"])
 def test_a_mistyped_path_is_an_error_and_creates_nothing(tmp_path: Path, tool: str) -> None:
-    """Weakness 14 of the published server."""
+    """In 0.9, `verify` created the directory that it was to inspect."""
     target = () if tool != "copy" else ("--target-dir", tmp_path / "copy")
     result = run("storage", tool, "--data-dir", tmp_path / "mistyped", *target)
     assert result.exit_code == 1
@@ -196,7 +196,7 @@ def test_keys_of_a_directory_in_use_are_left_alone(data: Path, tmp_path: Path) -
     assert not (tmp_path / "new").exists()
 
 
-def test_keys_can_be_wrapped_anew_in_place_elsewhere_and_by_the_environment(
+def test_keys_can_be_rewrapped_in_place_elsewhere_and_by_the_environment(
     data: Path, tmp_path: Path
 ) -> None:
     old = (data / "storage.key").read_bytes()
@@ -252,7 +252,7 @@ def test_a_point_in_time_is_brought_back_with_its_users(tmp_path: Path) -> None:
     assert window["earliest_sequence"] == "0"
     latest = int(window["latest_sequence"])
     restore = ("pitr", "restore", "--source-dir", data, "--target-dir", target, *archived)
-    # Entry 1 is the version of the rules, 2 the administrator; then INCR and SET alternate.
+    # Entry 1 is the state machine version, 2 the administrator; then INCR and SET alternate.
     for sequence, count in ((2 + 2 * 5 - 1, b"5"), (latest - 3, b"19"), (latest, b"22")):
         result = run(*restore, "--to-sequence", str(sequence), "--force")
         assert result.exit_code == 0, result.output

@@ -55,19 +55,19 @@ def test_where_no_directory_can_be_made(tmp_path: Path) -> None:
     assert str(tmp_path / "data") in errors
 
 
-@pytest.mark.parametrize("place", [".", "wal"])
-def test_where_a_directory_became_unwritable(tmp_path: Path, place: str) -> None:
+@pytest.mark.parametrize("relative", [".", "wal"])
+def test_where_a_directory_became_unwritable(tmp_path: Path, relative: str) -> None:
     data = tmp_path / "data"
     with ServerProcess(data) as server, server.admin() as client:
         assert client.ask(vtp.Set(b"k", b"v")) == Ok()
     before = content(data)
-    (data / place).chmod(0o500)
+    (data / relative).chmod(0o500)
     try:
         errors = refusal(data)
         assert content(data) == before
     finally:
-        (data / place).chmod(0o700)
+        (data / relative).chmod(0o700)
     assert "[ENG-002]" in errors
-    assert str(data / place) in errors
+    assert str(data / relative) in errors
     with ServerProcess(data) as server, server.admin() as client:
         assert client.ask(vtp.Get(b"k")) == Value(b"v")

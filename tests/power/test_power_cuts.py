@@ -31,7 +31,7 @@ CUTS = int(os.environ.get("VAYLIX_POWER_CUTS", "4"))
 WRITERS = 3
 LOAD_SECONDS = (0.1, 0.6)
 IMAGE_BYTES = {"ext4": 96 * 1024 * 1024, "xfs": 320 * 1024 * 1024}
-RESTLESS = ("--wal-segment-size-bytes=65536", "--snapshot-wal-bytes=100000")
+CHURN_FLAGS = ("--wal-segment-size-bytes=65536", "--snapshot-wal-bytes=100000")
 
 
 class Namespace:
@@ -137,11 +137,11 @@ def state_of(task: Path) -> str:
 
 
 def test_everything_acknowledged_survives_a_power_cut(disk: Disk) -> None:
-    chance = random.Random(20_261_124)
+    rng = random.Random(20_261_124)
     witnesses = [Witness(number, number) for number in range(WRITERS)]
     saves = 0
     for _ in range(CUTS):
-        server = disk.serve(*RESTLESS)
+        server = disk.serve(*CHURN_FLAGS)
         server.wait_until_listening()
         with server.admin() as client:
             for witness in witnesses:
@@ -152,22 +152,22 @@ def test_everything_acknowledged_survives_a_power_cut(disk: Disk) -> None:
         saver = Saver(server.admin())
         for thread in (*witnesses, saver):
             thread.start()
-        # A moment chosen by chance is the point of the test, not a wait for something.
-        threading.Event().wait(chance.uniform(*LOAD_SECONDS))
+        # A random moment is the point of the test, not a wait for something.
+        threading.Event().wait(rng.uniform(*LOAD_SECONDS))
         cut(disk, server)
         for thread in (*witnesses, saver):
             thread.join()
         saves += saver.count
         disk.unmount()
         disk.mount()
-    with disk.serve(*RESTLESS) as server, server.admin() as client:
+    with disk.serve(*CHURN_FLAGS) as server, server.admin() as client:
         for witness in witnesses:
             witness.successor().check(client)
     assert sum(witness.acknowledged for witness in witnesses) > 10 * CUTS
     assert saves > 0
 
 
-def test_the_lab_finds_what_was_not_synced(disk: Disk) -> None:
+def test_the_harness_detects_unsynced_writes(disk: Disk) -> None:
     """Without syncs something acknowledged must be missing, or these tests prove nothing."""
     witness = Witness(0, 0)
     server = disk.serve("--wal-sync=buffered")

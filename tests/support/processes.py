@@ -50,10 +50,10 @@ def tree(directory):
     }
 
 
-def eventually(look):
-    """Return what `look` returns, as soon as that is true."""
+def eventually(probe):
+    """Return what `probe` returns, as soon as that is true."""
     deadline = time.monotonic() + WAIT_SECONDS
-    while not (found := look()):
+    while not (found := probe()):
         assert time.monotonic() < deadline
         time.sleep(0.01)
     return found

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 SHAPES = ((1, 1), (64, 1), (1000, 1))
-PATIENCE_SECONDS = 60
+TIMEOUT_SECONDS = 60
 
 
 @contextmanager
@@ -55,7 +55,7 @@ def start_etcd(directory: Path) -> Iterator[Target]:
 
 def find_leader(ports: list[int]) -> int:
     """Return the port of the leader; raises TimeoutError."""
-    end = time.monotonic() + PATIENCE_SECONDS
+    end = time.monotonic() + TIMEOUT_SECONDS
     while time.monotonic() < end:
         for port in ports:
             question = Request(f"http://127.0.0.1:{port}/v3/maintenance/status", data=b"{}")
@@ -67,7 +67,7 @@ def find_leader(ports: list[int]) -> int:
             if status.get("leader") == status["header"]["member_id"]:
                 return port
         time.sleep(0.1)
-    raise TimeoutError(f"etcd has no leader within {PATIENCE_SECONDS} s")
+    raise TimeoutError(f"etcd has no leader within {TIMEOUT_SECONDS} s")
 
 
 def main() -> None:

@@ -17,7 +17,7 @@ SECONDS = 8
 
 
 def join(operator: SocketClient, name: str, address: str) -> float:
-    """Return the seconds until a new node has its vote."""
+    """Return the seconds until a new node is a voter."""
     # The load generator logs in first.
     time.sleep(1)
     started, by_snapshot = time.monotonic(), False

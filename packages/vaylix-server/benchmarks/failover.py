@@ -20,7 +20,7 @@ from vaylix_client.aio import Client, connect
 from vaylix_client.errors import ClientError
 from vaylix_server.testing import ClusterProcesses
 
-# Of the defaults: the longest silence after which a node stands for election.
+# The default upper bound of the election timeout.
 ELECTION_SECONDS = 3.0
 
 

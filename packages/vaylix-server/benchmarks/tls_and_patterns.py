@@ -1,4 +1,4 @@
-"""TLS beside a connection in clear, and users with patterns beside the administrator, in turn."""
+"""TLS versus plaintext, and users with key patterns versus the administrator, interleaved."""
 
 from __future__ import annotations
 

@@ -38,7 +38,7 @@ def shown(event):
     return (event["event_type"], event["opcode"], event["status"], event["error_code"])
 
 
-async def test_logins_and_changes_of_rights_are_recorded_without_secrets(tmp_path):
+async def test_logins_and_permission_changes_are_recorded_without_secrets(tmp_path):
     async with serve_in_memory(tmp_path, QUIET) as server:
         admin = await server.login()
         assert isinstance(await admin.ask(vtp.Auth("zoë", "wrong secret")), ErrorReply)
@@ -113,8 +113,15 @@ async def test_gets_and_sets_in_runs_are_recorded_like_single_requests(tmp_path)
         settings = replace(QUIET, audit_commands=True, requests_per_second=rate)
         async with serve_in_memory(home, settings) as server:
             client = await server.login()
-            lone = [[command] for command in sets + gets]
-            for commands in (gets, sets, gets, sets + gets, [*sets, vtp.Incr(b"k"), *gets], *lone):
+            singles = [[command] for command in sets + gets]
+            for commands in (
+                gets,
+                sets,
+                gets,
+                sets + gets,
+                [*sets, vtp.Incr(b"k"), *gets],
+                *singles,
+            ):
                 await client.ask_all(commands)
         recorded.append([(*shown(e), e["request_id"], e["username"]) for e in events(home)])
     assert recorded[0] == recorded[1]
@@ -241,7 +248,7 @@ async def test_slow_commands_are_recorded(tmp_path):
     assert slow[-1]["details"]["threshold_ms"] == "1"
 
 
-async def test_the_chain_goes_on_after_a_restart_and_a_torn_line_is_mended(tmp_path):
+async def test_the_chain_continues_after_a_restart_and_a_torn_line_is_repaired(tmp_path):
     async with serve_in_memory(tmp_path, QUIET) as server:
         await server.login()
     with (tmp_path / "data" / "audit.log").open("ab") as file:
@@ -263,7 +270,7 @@ async def test_the_key_may_be_saved_by_an_editor(tmp_path, encoding):
     assert len(events(tmp_path)) == 2
 
 
-async def test_another_directory_goes_on_with_a_log_once_it_has_the_key(tmp_path):
+async def test_another_directory_continues_a_log_once_it_has_the_key(tmp_path):
     settings = replace(QUIET, audit_log_path=tmp_path / "audit.log")
     async with serve_in_memory(tmp_path / "old", settings) as server:
         await server.login()
@@ -288,11 +295,11 @@ async def test_a_changed_line_is_refused_with_its_number(tmp_path):
             pass
 
 
-@pytest.mark.parametrize("place", ["a file/audit.log", "a directory"])
-async def test_a_place_that_cannot_be_written_is_refused_with_its_flag(tmp_path, place):
+@pytest.mark.parametrize("name", ["a file/audit.log", "a directory"])
+async def test_an_unwritable_path_is_refused_with_its_flag(tmp_path, name):
     (tmp_path / "a file").touch()
     (tmp_path / "a directory").mkdir()
-    path = tmp_path / place
+    path = tmp_path / name
     with pytest.raises(StartupError, match=rf"{path}.*--audit-log-path"):
         async with serve_in_memory(tmp_path, replace(QUIET, audit_log_path=path)):
             pass
@@ -342,7 +349,7 @@ async def test_a_log_that_cannot_be_written_degrades_health_and_recovers(
     assert len(sequences) == (4 if policy == "warn" else 3)
 
 
-async def test_files_are_set_aside_and_old_ones_go(tmp_path):
+async def test_files_are_rotated_and_old_ones_removed(tmp_path):
     settings = Settings(audit_commands=True, audit_rotate_bytes=4096, audit_retain_files=2)
     async with serve_in_memory(tmp_path, settings) as server:
         client = await server.login()
@@ -421,7 +428,7 @@ async def test_backups_on_the_server_are_listed(tmp_path):
 
 
 @pytest.mark.parametrize("is_replaced", [False, True])
-async def test_a_log_that_is_taken_away_degrades_health_and_costs_no_event(tmp_path, is_replaced):
+async def test_a_removed_log_degrades_health_and_loses_no_event(tmp_path, is_replaced):
     path = tmp_path / "data" / "audit.log"
     async with serve_in_memory(tmp_path, QUIET) as server:
         await server.login()

@@ -72,7 +72,7 @@ def test_follows_a_forward_step_of_up_to_a_minute() -> None:
     assert keeper.now() == 1_060_000
 
 
-def test_does_not_believe_a_longer_step_until_it_has_stood_for_five_minutes() -> None:
+def test_ignores_a_longer_step_until_it_has_lasted_five_minutes() -> None:
     clocks = Clocks()
     keeper = clocks.keeper()
     clocks.wall += 60_001
@@ -169,7 +169,7 @@ def wall_ms() -> int:
     return time.time_ns() // 1_000_000
 
 
-async def test_a_log_that_is_ahead_of_the_wall_clock_is_told_everywhere(tmp_path: Path) -> None:
+async def test_a_log_that_is_ahead_of_the_wall_clock_is_reported_everywhere(tmp_path: Path) -> None:
     ahead = written_at(wall_ms() + TEN_YEARS_MS)
     async with serve_in_memory(tmp_path, OF_TEST, extra_plugins=[ahead]) as server:
         warnings = [line for line in server.output.getvalue().split("\n") if "clock" in line]
@@ -193,7 +193,7 @@ async def test_a_log_that_is_ahead_of_the_wall_clock_is_told_everywhere(tmp_path
     assert b"\nvaylix_server_clock_offset_ms 3153" in prom.data
 
 
-async def test_a_log_that_is_a_little_ahead_is_no_news(tmp_path: Path) -> None:
+async def test_a_log_that_is_slightly_ahead_is_not_reported(tmp_path: Path) -> None:
     ahead = written_at(wall_ms() + 50_000)
     async with serve_in_memory(tmp_path, OF_TEST, extra_plugins=[ahead]) as server:
         assert "clock" not in server.output.getvalue()

@@ -1,4 +1,4 @@
-"""What the `vaylix` command tells about itself, its settings and its plugins."""
+"""What the `vaylix` command reports about itself, its settings and its plugins."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ def run(*words: str, **variables: str) -> Result:
     return CliRunner().invoke(root_command(), words, env=variables, prog_name="vaylix")
 
 
-def test_it_tells_its_version() -> None:
+def test_it_prints_its_version() -> None:
     result = run("--version")
     native = "off" if take_plain is None else "on"
     expected = f"vaylix {__version__} (native module: {native})\n"
     assert (result.exit_code, result.output) == (0, expected)
 
 
-def test_help_has_a_group_for_each_kind_of_settings() -> None:
+def test_help_has_a_section_for_each_kind_of_settings() -> None:
     lines = run("--help").output.splitlines()
     titles = [line for line in lines if line.endswith(":") and not line.startswith(" ")]
     assert titles[0] == "Listeners, connections and timeouts:"

@@ -117,7 +117,7 @@ GIVEN: dict[str, tuple[str, object]] = {
     "disable_plugins": ("one,two", "one,two"),
     "strict_plugins": ("true", True),
 }
-# What has no meaning alone.
+# Flags that require another flag.
 COMPANIONS = {
     "request_burst": ["--requests-per-second=7"],
     "tls_cert": ["--ssl"],
@@ -351,7 +351,7 @@ def test_cluster_peers_may_be_repeated(command: CommandLine) -> None:
 
 
 @pytest.mark.parametrize("name", ["transport", "storage_backend", "write_ack_mode"])
-def test_a_name_that_no_plugin_gave_is_refused_with_those_there_are(
+def test_a_name_that_no_plugin_provides_is_refused_with_the_choices(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -436,7 +436,7 @@ async def test_as_many_failures_as_the_limit_says_lock_a_user_out(tmp_path: Path
     assert re.search(r"user vaylix is locked out from memory until [-\d]+ [:\d]+ UTC", line)
 
 
-async def test_a_lock_lasts_as_long_as_it_is_told_to(tmp_path: Path) -> None:
+async def test_a_lockout_lasts_as_long_as_configured(tmp_path: Path) -> None:
     settings = Settings(auth_failure_limit=1, auth_lockout_seconds=1)
     async with serve_in_memory(tmp_path, settings) as server:
         loop = asyncio.get_running_loop()

@@ -111,7 +111,7 @@ async def test_a_server_that_is_not_ready_is_alive() -> None:
 @pytest.mark.parametrize(
     "flags", [["--kind=well"], ["--tls-ca-cert=ca"], ["--ssl", "--tls-client-key=key"]]
 )
-async def test_wrong_usage_ends_with_2(flags: list[str]) -> None:
+async def test_a_usage_error_exits_with_2(flags: list[str]) -> None:
     assert (await check("--port=0", *flags)).exit_code == 2
 
 

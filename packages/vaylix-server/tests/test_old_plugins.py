@@ -1,4 +1,4 @@
-"""Plugins written for 0.10.0 serve a node that stands alone."""
+"""Plugins written for 0.10.0 serve a standalone server."""
 
 import asyncio
 import io

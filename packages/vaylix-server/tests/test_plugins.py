@@ -1,4 +1,4 @@
-"""Built-ins and guests come through the same hooks; a broken guest harms nobody but itself."""
+"""Built-in and external plugins use the same hooks; a broken plugin affects no other."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def committed(progress: Progress) -> int:
     return progress.commit
 
 
-class Guest:
+class External:
     @hookimpl
     def vaylix_ack_modes(self) -> list[AckMode]:
         return [AckMode(name="committed", acknowledged=committed)]
@@ -73,13 +73,13 @@ def test_the_built_in_features_are_plugins() -> None:
     assert all(info.problem is None for info in plugins.found)
 
 
-def test_a_guest_adds_to_them() -> None:
-    plugins = load_plugins(extra=[Guest()], installed=list)
+def test_an_external_plugin_adds_to_them() -> None:
+    plugins = load_plugins(extra=[External()], installed=list)
     assert plugins.ack_mode("committed").acknowledged is committed
 
 
-def test_an_installed_guest_is_found_by_its_entry_point() -> None:
-    plugins = load_plugins(installed=lambda: [entry("zones", Guest)])
+def test_an_installed_plugin_is_found_by_its_entry_point() -> None:
+    plugins = load_plugins(installed=lambda: [entry("zones", External)])
     assert plugins.found[-1] == PluginInfo("zones", "vaylix-zones")
     assert "committed" in plugins.ack_modes
 
@@ -108,11 +108,11 @@ class Numbers:
         (Numbers, "5 is not of type AckMode"),
     ],
 )
-def test_a_broken_guest_is_left_out_and_named(load: Callable[[], object], problem: str) -> None:
+def test_a_broken_plugin_is_skipped_and_named(load: Callable[[], object], problem: str) -> None:
     def instance() -> object:
         return load()
 
-    plugins = load_plugins(installed=lambda: [entry("bad", instance), entry("good", Guest)])
+    plugins = load_plugins(installed=lambda: [entry("bad", instance), entry("good", External)])
     assert "local" in plugins.ack_modes
     info = next(info for info in plugins.found if info.name == "bad")
     assert info.problem is not None
@@ -120,7 +120,7 @@ def test_a_broken_guest_is_left_out_and_named(load: Callable[[], object], proble
     assert info.distribution == "vaylix-bad"
 
 
-def test_strict_makes_a_broken_guest_fatal() -> None:
+def test_strict_makes_a_broken_plugin_fatal() -> None:
     with pytest.raises(PluginError, match=r"plugin bad of vaylix-bad cannot be loaded.*nothing"):
         load_plugins(strict=True, installed=lambda: [entry("bad", broken)])
 
@@ -133,7 +133,7 @@ def test_the_ack_modes_are_those_of_the_replication(name: str, answered: int) ->
     assert load_plugins(installed=list).ack_mode(name).acknowledged(progress) == answered
 
 
-def test_a_disabled_guest_is_not_even_loaded() -> None:
+def test_a_disabled_plugin_is_not_even_loaded() -> None:
     plugins = load_plugins(disabled=["bad"], strict=True, installed=lambda: [entry("bad", broken)])
     assert plugins.found[-1] == PluginInfo("bad", "vaylix-bad", "disabled by --disable-plugins")
 
@@ -150,14 +150,14 @@ def test_a_plugin_keeps_a_name_that_the_server_took_later() -> None:
         load_plugins(extra=[Earlier()], installed=lambda: [entry("another", Earlier)])
 
 
-def test_an_unknown_name_is_answered_with_those_there_are() -> None:
+def test_an_unknown_name_is_refused_with_the_choices() -> None:
     plugins = load_plugins(installed=list)
     with pytest.raises(SettingsError, match="'quic' for --transport: expected one of memory, tcp"):
         plugins.transport("quic")
 
 
 def test_a_module_can_be_a_plugin() -> None:
-    module = ModuleType("guest")
+    module = ModuleType("external")
     vars(module)["vaylix_ack_modes"] = hookimpl(
         lambda: [AckMode(name="committed", acknowledged=committed)]
     )

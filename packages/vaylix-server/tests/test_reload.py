@@ -1,9 +1,9 @@
-"""SIGHUP: what was registered is read again; what cannot be used stays as it was."""
+"""SIGHUP: every registered component is reloaded; one that fails keeps its old state."""
 
 from vaylix_server.testing import serve_in_memory
 
 
-async def test_each_part_is_read_again_whatever_becomes_of_the_others(tmp_path):
+async def test_each_component_is_reloaded_even_if_another_fails(tmp_path):
     def fail():
         raise OSError("no such file")
 

@@ -40,7 +40,7 @@ def test_a_switch_variable_is_exactly_true_or_false(text: str) -> None:
     assert settings_from_text({}, {"VAYLIX_DISABLE_AUTH": "true"}).disable_auth
 
 
-def test_a_choice_names_the_words_there_are() -> None:
+def test_an_invalid_choice_lists_the_valid_ones() -> None:
     with pytest.raises(SettingsError, match=r"'never' for --wal-sync.*buffered, flush, sync"):
         settings_from_text({"wal_sync": "never"}, {})
 
@@ -62,7 +62,7 @@ def test_a_burst_needs_a_rate() -> None:
         ("key_provider", "file"),
     ],
 )
-def test_what_only_a_disk_has_a_use_for_is_refused_beside_memory(name: str, text: str) -> None:
+def test_disk_settings_are_refused_with_the_memory_backend(name: str, text: str) -> None:
     memory = {"storage_backend": "memory"}
     with pytest.raises(SettingsError, match=f"{flag_of(name)} cannot be used with.*memory"):
         settings_from_text(memory | {name: text}, {})
@@ -73,19 +73,19 @@ def test_what_only_a_disk_has_a_use_for_is_refused_beside_memory(name: str, text
 
 
 @pytest.mark.parametrize(
-    "place", [".", "wal", "snapshots/x", "backups/archive", "../link/wal", "new/x"]
+    "relative", [".", "wal", "snapshots/x", "backups/archive", "../link/wal", "new/x"]
 )
-def test_an_archive_must_not_lie_among_the_live_files(tmp_path: Path, place: str) -> None:
+def test_an_archive_must_not_lie_among_the_live_files(tmp_path: Path, relative: str) -> None:
     data = tmp_path / "data"
     (data / "wal").mkdir(parents=True)
     (tmp_path / "link").symlink_to(data)
     with pytest.raises(SettingsError, match="--wal-archive-dir must not be among"):
-        Settings(data_dir=data, wal_archive_dir=data / place)
+        Settings(data_dir=data, wal_archive_dir=data / relative)
 
 
-@pytest.mark.parametrize("place", ["archive", "data2", "data.archive/x", "data/archive"])
-def test_an_archive_may_lie_beside_the_data(tmp_path: Path, place: str) -> None:
-    archive = tmp_path / place
+@pytest.mark.parametrize("relative", ["archive", "data2", "data.archive/x", "data/archive"])
+def test_an_archive_may_lie_beside_the_data(tmp_path: Path, relative: str) -> None:
+    archive = tmp_path / relative
     assert Settings(data_dir=tmp_path / "data", wal_archive_dir=archive).wal_archive_dir == archive
 
 
@@ -228,7 +228,7 @@ def test_a_file_gives_settings_and_variables_and_flags_win_over_it(tmp_path: Pat
         ('password = "p"\npassword-file = "f"', "are mutually exclusive"),
     ],
 )
-def test_a_file_with_a_fault_is_refused_with_its_place(
+def test_an_invalid_file_is_refused_with_the_location_of_the_error(
     tmp_path: Path, text: str, said: str
 ) -> None:
     file = tmp_path / "vaylix.toml"

@@ -34,7 +34,7 @@ from vaylix_server.telemetry.event_log import EventLog
 from vaylix_storage.backend import Storage, memory_storage
 
 HOST = "127.0.0.1"
-PATIENCE_SECONDS = 30.0
+TIMEOUT_SECONDS = 30.0
 
 NewLoop = Callable[[], asyncio.AbstractEventLoop]
 LOOPS = pytest.mark.parametrize(
@@ -86,7 +86,7 @@ def test_a_second_server_is_refused_while_the_first_recovers(
 
     def recover() -> None:
         with pytest.raises(StartupError) as caught:
-            pool.submit(asyncio.run, start_second()).result(PATIENCE_SECONDS)
+            pool.submit(asyncio.run, start_second()).result(TIMEOUT_SECONDS)
         refusals.append(caught.value)
 
     async def start_first() -> None:
@@ -108,7 +108,7 @@ def test_a_client_that_comes_during_recovery_is_served_after_it(
     early: list[socket.socket] = []
 
     def recover() -> None:
-        early.append(socket.create_connection((HOST, port), PATIENCE_SECONDS))
+        early.append(socket.create_connection((HOST, port), TIMEOUT_SECONDS))
         early[0].sendall(protocol.hello())
 
     async def serve() -> None:
@@ -211,7 +211,7 @@ def test_a_loop_that_does_not_listen_is_an_error(port: int, new_loop: NewLoop) -
 
 
 @LOOPS
-def test_of_two_that_bind_together_the_slower_is_refused_and_lets_go(
+def test_the_loser_of_a_bind_race_is_refused_and_releases_the_port(
     port: int, new_loop: NewLoop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def listen(rival: socket.socket) -> None:
@@ -239,7 +239,7 @@ def test_of_two_that_bind_together_the_slower_is_refused_and_lets_go(
 
 
 async def hints(settings: Settings) -> tuple[str, list[str]]:
-    """Start a server; return its address, and the lines that tell how to talk to it."""
+    """Start a server; return its address, and the log lines that show how to connect."""
     output = io.StringIO()
     async with compose(settings, log=EventLog(output)) as server:
         address = server.address
@@ -290,10 +290,10 @@ async def test_when_one_of_several_addresses_is_taken_the_others_are_released(po
 @pytest.mark.parametrize(
     ("bind", "host"), [(HOST, HOST), pytest.param("[::1]", "::1", marks=needs_ipv6)]
 )
-async def test_the_log_tells_how_to_talk_to_the_server(bind: str, host: str) -> None:
-    address, told = await hints(Settings(bind=bind, port=0, storage_backend="memory"))
+async def test_the_log_shows_how_to_connect(bind: str, host: str) -> None:
+    address, lines = await hints(Settings(bind=bind, port=0, storage_backend="memory"))
     port = address.removeprefix(f"{bind}:")
-    assert told == [
+    assert lines == [
         f"[INFO] [server.startup] connect with: vaylix-client --host {host} --port {port}"
     ]
 
@@ -340,6 +340,6 @@ async def test_a_mistyped_name_in_disable_plugins_is_named() -> None:
         assert "--disable-plugins mistyped has no effect" in output.getvalue()
 
 
-async def test_no_client_is_named_where_none_gets_in() -> None:
-    _, told = await hints(Settings(transport="memory", storage_backend="memory"))
-    assert told == []
+async def test_the_log_suggests_no_client_for_another_transport() -> None:
+    _, lines = await hints(Settings(transport="memory", storage_backend="memory"))
+    assert lines == []

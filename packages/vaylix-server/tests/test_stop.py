@@ -1,4 +1,4 @@
-"""A stop gives up what takes too long, and loses nothing by it."""
+"""A shutdown abandons work that takes too long, and loses no acknowledged write."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from vaylix_server.settings import Settings
 from vaylix_server.testing import serve_in_memory
 
 
-async def test_a_command_without_end_and_the_last_snapshot_are_given_up(tmp_path: Path) -> None:
+async def test_a_hung_command_and_the_final_snapshot_are_abandoned(tmp_path: Path) -> None:
     async def wait_for_ever() -> Reply:
         await asyncio.Event().wait()
         raise AssertionError

@@ -224,7 +224,7 @@ async def test_what_came_before_the_end_is_answered(files: Files) -> None:
         assert connection.receive_data(await asyncio.to_thread(talk, running.address))
 
 
-async def test_bytes_behind_the_end_of_tls_end_that_connection_alone(files):
+async def test_bytes_after_close_notify_close_only_that_connection(files):
     async with serve(files.settings()) as running:
         reader, writer = await asyncio.open_connection(*running.address)
         incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -255,7 +255,7 @@ async def test_more_clients_than_may_wait_in_one_turn_get_their_own_replies(file
         await asyncio.gather(*(talk(one, b"%d" % number) for number, one in enumerate(clients)))
 
 
-async def test_a_broken_record_ends_that_connection_alone(files: Files) -> None:
+async def test_a_broken_record_closes_only_that_connection(files: Files) -> None:
     def talk(address: tuple[str, int]) -> None:
         connection = Connection(Role.CLIENT, ConnectionSettings())
         with (
@@ -282,11 +282,11 @@ async def test_wrong_and_half_finished_handshakes_do_not_affect_others(files: Fi
     async with serve(settings) as running:
         # Nothing; the beginning of a record that never ends; another protocol.
         openings = [b"", b"\x16\x03\x01\x02\x00", b"GET / HTTP/1.1\r\n\r\n"]
-        strangers = [await asyncio.open_connection(*running.address) for _ in openings]
-        for (_, writer), opening in zip(strangers, openings, strict=True):
+        bad_clients = [await asyncio.open_connection(*running.address) for _ in openings]
+        for (_, writer), opening in zip(bad_clients, openings, strict=True):
             writer.write(opening)
         client = await running.connect()
-        for reader, writer in strangers:
+        for reader, writer in bad_clients:
             # An alert at most, which is shorter than the header of a frame.
             assert len(await reader.read()) < 14
             writer.close()

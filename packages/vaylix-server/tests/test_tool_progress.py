@@ -10,7 +10,7 @@ from vaylix_server.cli.tools import _common
 
 
 class Clock:
-    """Stands in for the module `time`; it goes when it is told to."""
+    """Stands in for the module `time`; the test advances it."""
 
     def __init__(self) -> None:
         self.now = 1000.0
@@ -27,7 +27,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
 
 
 def work(clock: Clock, seconds: int) -> None:
-    """Do something in steps of a quarter of a second, and tell of each."""
+    """Do something in steps of a quarter of a second, and report each."""
     show = _common.progress()
     steps = 4 * seconds
     for done in range(steps + 1):
@@ -44,7 +44,7 @@ def test_without_a_terminal_a_line_comes_every_few_seconds(
     assert err == "verifying: 30 %\nverifying: 60 %\nverifying: 90 %\nverifying: 100 %\n"
 
 
-def test_without_a_terminal_short_work_is_not_worth_a_line(
+def test_without_a_terminal_short_work_prints_nothing(
     clock: Clock, capsys: pytest.CaptureFixture[str]
 ) -> None:
     work(clock, seconds=2)
