@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 import msgspec
 import pytest
 
-from vaylix_replication import _leading, _sending
+from vaylix_replication import _leader, _sending
 from vaylix_replication._progress import Progress, ProgressMode
 from vaylix_replication.errors import CorruptionError
 from vaylix_replication.testing.planted_bugs import BUGS, PlantedBug, plant
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from vaylix_replication.messages import AppendReply
 
 _is_overdue = _sending._is_overdue
-_on_refusal = _leading._on_refusal
+_on_refusal = _leader._on_refusal
 _replicate = _sending.replicate
 
 
@@ -71,7 +71,7 @@ LOST_PIECE = PlantedBug(
     ("liveness: the nodes do not converge",),
     (
         (_sending, "_is_overdue", lambda *_: False),
-        (_leading, "replicate", _replicate_pieces_after_replies),
+        (_leader, "replicate", _replicate_pieces_after_replies),
     ),
 )
 JUDGED_BELOW_THE_BASE = PlantedBug(
@@ -79,7 +79,7 @@ JUDGED_BELOW_THE_BASE = PlantedBug(
     "a refusal of a probe below the compacted log is taken for corruption",
     2164,
     ("refuses what it claims to have",),
-    ((_leading, "_on_refusal", _judge_what_is_compacted),),
+    ((_leader, "_on_refusal", _judge_what_is_compacted),),
 )
 UNHEALED = PlantedBug(
     "unhealed",

@@ -22,7 +22,7 @@ A voter refuses, without adopting the newer term:
 from __future__ import annotations
 
 from vaylix_replication._configuration import Configuration, MemberKind
-from vaylix_replication._leading import become_leader
+from vaylix_replication._leader import become_leader
 from vaylix_replication._quorum import majority_size
 from vaylix_replication._state import NodeState, Role
 from vaylix_replication.errors import LeaderHeardError, MembershipRefusedError

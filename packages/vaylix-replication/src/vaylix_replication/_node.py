@@ -11,12 +11,12 @@ from typing import Any
 import msgspec
 
 from vaylix_replication import (
-    _changes,
+    _conf_change,
     _elections,
-    _following,
-    _leading,
+    _follower,
+    _leader,
     _proposing,
-    _reading,
+    _read_index,
     _sending,
 )
 from vaylix_replication._ack_modes import AckProgress
@@ -54,19 +54,19 @@ Handler = Callable[[NodeState, Any], None]
 _ANYBODY: dict[type, Handler] = {
     PreVote: _elections.on_pre_vote,
     Vote: _elections.on_vote,
-    ReadIndex: _reading.on_read_index,
+    ReadIndex: _read_index.on_read_index,
 }
 _FROM_LEADER: dict[type, Handler] = {
-    Append: _following.on_append,
-    Heartbeat: _following.on_heartbeat,
-    InstallSnapshot: _following.on_install_snapshot,
+    Append: _follower.on_append,
+    Heartbeat: _follower.on_heartbeat,
+    InstallSnapshot: _follower.on_install_snapshot,
 }
 HANDLERS: dict[Role, dict[type, Handler]] = {
     Role.FOLLOWER: {
         **_ANYBODY,
         **_FROM_LEADER,
         TimeoutNow: _elections.on_timeout_now,
-        ReadIndexReply: _reading.on_read_index_reply,
+        ReadIndexReply: _read_index.on_read_index_reply,
     },
     Role.PRE_CANDIDATE: {
         **_ANYBODY,
@@ -76,10 +76,10 @@ HANDLERS: dict[Role, dict[type, Handler]] = {
     Role.CANDIDATE: {**_ANYBODY, **_FROM_LEADER, VoteReply: _elections.on_vote_reply},
     Role.LEADER: {
         **_ANYBODY,
-        **dict.fromkeys(_FROM_LEADER, _following.on_rival),
-        AppendReply: _leading.on_append_reply,
-        HeartbeatReply: _leading.on_heartbeat_reply,
-        InstallSnapshotReply: _leading.on_install_snapshot_reply,
+        **dict.fromkeys(_FROM_LEADER, _follower.on_rival),
+        AppendReply: _leader.on_append_reply,
+        HeartbeatReply: _leader.on_heartbeat_reply,
+        InstallSnapshotReply: _leader.on_install_snapshot_reply,
     },
 }
 
@@ -163,11 +163,11 @@ class RaftNode:
         state.tick += 1
         state.time_ms = max(state.time_ms, time_ms)
         if state.leading is not None:
-            _leading.tick_leader(state, state.leading, lease_deadline)
+            _leader.tick_leader(state, state.leading, lease_deadline)
         else:
             _elections.tick_follower(state)
             if state.remote_reads:
-                _reading.drop_overdue_reads(state)
+                _read_index.drop_overdue_reads(state)
 
     def step(self, message: Message) -> None:
         """Handle a message from a peer.
@@ -202,7 +202,7 @@ class RaftNode:
         A leader may pass `time_ms` as with `tick`, so that the read sees the present.
         """
         self._state.time_ms = max(self._state.time_ms, time_ms)
-        _reading.read_index(self._state, context)
+        _read_index.read_index(self._state, context)
 
     def lease_index(self, now: int) -> int | None:
         """Return the index that must be applied for a linearizable read at `now` under the lease.
@@ -210,22 +210,22 @@ class RaftNode:
         None without a valid lease; then use `read_index`. Ask when the read is executed, and answer
         as of `confirmed_time_ms`.
         """
-        return _reading.lease_index(self._state, now)
+        return _read_index.lease_index(self._state, now)
 
     def transfer_leadership(self, to: str) -> None:
         """Transfer leadership to a voter. It is given up after one maximal election timeout."""
-        _leading.transfer_leadership(self._state, to)
+        _leader.transfer_leadership(self._state, to)
 
     def propose_membership(self, change: MembershipChange) -> int:
         """Append a change of the membership; it is complete when the returned index is committed.
 
         Raises `MembershipRefusedError`, or another `RefusedError`, when nothing was changed.
         """
-        return _changes.propose_membership(self._state, change)
+        return _conf_change.propose_membership(self._state, change)
 
     def propose_semantics(self, version: int) -> int:
         """Append the switch to a version of the semantics that every member supports."""
-        return _changes.propose_semantics(self._state, version)
+        return _conf_change.propose_semantics(self._state, version)
 
     def campaign(self) -> None:
         """Start an election now. Raises `LeaderHeardError` while there is a leader."""
@@ -244,7 +244,7 @@ class RaftNode:
             or self._needs_write()
             or (
                 leading is not None
-                and (leading.appends_due or _reading.may_begin_round(state, leading))
+                and (leading.appends_due or _read_index.may_begin_round(state, leading))
             )
             or (state.applied == state.handed_out < self._apply_limit())
             or state.chunks
@@ -257,7 +257,7 @@ class RaftNode:
         state = self._state
         leading = state.leading
         if leading is not None:
-            _reading.begin_round(state, leading)
+            _read_index.begin_round(state, leading)
             if leading.appends_due:
                 leading.appends_due = False
                 _sending.broadcast_appends(state, leading)
@@ -266,7 +266,7 @@ class RaftNode:
             messages=state.messages,
             messages_after_write=state.messages_after_write,
             committed=self._take_committed(),
-            reads=_reading.take_applied_reads(state),
+            reads=_read_index.take_applied_reads(state),
             reads_dropped=state.dropped_reads,
             snapshot_chunks=state.chunks,
         )
@@ -289,7 +289,7 @@ class RaftNode:
             state.applied = max(state.applied, write.install.index)
         _elections.count_own_vote(state)
         if state.leading is not None:
-            _leading.own_log_durable(state, state.leading)
+            _leader.own_log_durable(state, state.leading)
 
     def applied(self, index: int) -> None:
         """Report that everything up to `index`, the end of a committed batch, is applied."""
@@ -299,7 +299,7 @@ class RaftNode:
 
     def snapshot_received(self, meta: SnapshotMeta, *, valid: bool) -> None:
         """Report that all pieces of a snapshot have arrived, and whether the file is valid."""
-        _following.snapshot_received(self._state, meta, valid=valid)
+        _follower.snapshot_received(self._state, meta, valid=valid)
 
     def describe_snapshot(self, index: int, snapshot_id: bytes, size_bytes: int) -> SnapshotMeta:
         """Return what to store with a snapshot of the state as of `index`, which is applied."""
@@ -542,7 +542,7 @@ def _admit(state: NodeState, message: Message) -> bool:
 def _answer_stale(state: NodeState, message: Message) -> None:
     """Tell a sender of an older term about the newer one, if it expects an answer."""
     if isinstance(message, Append | Heartbeat | InstallSnapshot):
-        _following.reply_to_stale_leader(state, message)
+        _follower.reply_to_stale_leader(state, message)
     elif isinstance(message, PreVote):
         _elections.on_pre_vote(state, message)
     elif isinstance(message, Vote):

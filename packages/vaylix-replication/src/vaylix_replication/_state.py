@@ -1,7 +1,7 @@
 """The state of a node, and the operations that all parts of the algorithm share.
 
-The rules are functions over this state, in modules of their own: `_elections`, `_following`,
-`_leading`, `_sending`, `_reading`, `_changes`. `_node` has the table of message handlers.
+The rules are functions over this state, in modules of their own: `_elections`, `_follower`,
+`_leader`, `_sending`, `_read_index`, `_conf_change`. `_node` has the table of message handlers.
 
 Why a message may have to wait
 ------------------------------

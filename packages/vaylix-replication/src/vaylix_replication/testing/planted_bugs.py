@@ -20,12 +20,12 @@ import msgspec
 from vaylix_replication import (
     HardState,
     Settings,
-    _changes,
+    _conf_change,
     _elections,
-    _following,
-    _leading,
+    _follower,
+    _leader,
     _proposing,
-    _reading,
+    _read_index,
     _sending,
 )
 from vaylix_replication._node import RaftNode
@@ -325,7 +325,7 @@ BUGS = (
         13,
         ("state machine safety",),
         (
-            _following,
+            _follower,
             "commit_limit",
             lambda state, message, _: min(message.commit, state.log.last_index),
         ),
@@ -335,7 +335,7 @@ BUGS = (
         "a short or late append cuts what follows it",
         7,
         ("fsync before message", "commit never falls", "leader completeness"),
-        (_following, "_skip_present", _cut_behind_a_short_append),
+        (_follower, "_skip_present", _cut_behind_a_short_append),
     ),
     _bug(
         "applied-uncommitted",
@@ -349,14 +349,14 @@ BUGS = (
         "a leader answers reads without asking whether it still leads",
         10,
         _STALE,
-        (_reading, "majority_reached", max),
+        (_read_index, "majority_reached", max),
     ),
     _bug(
         "read-index-of-a-new-leader",
         "a new leader reads at a commit point it has not learned yet",
         4,
         ("linearizability",),
-        (_reading, "may_begin_round", lambda _, leading: bool(leading.reads_waiting)),
+        (_read_index, "may_begin_round", lambda _, leading: bool(leading.reads_waiting)),
     ),
     _bug(
         "lease-on-a-jumping-clock",
@@ -370,21 +370,21 @@ BUGS = (
         "a lease outlives the request to take over",
         30,
         _STALE,
-        (_leading, "send_timeout_now", _transfer_with_the_lease),
+        (_leader, "send_timeout_now", _transfer_with_the_lease),
     ),
     _bug(
         "change-without-own-commit",
         "a new leader changes the membership before it has committed anything",
         201,
         _LOST,
-        (_changes, "may_change", _always),
+        (_conf_change, "may_change", _always),
     ),
     _bug(
         "two-changes-at-once",
         "a change of the membership does not wait for the one before",
         26,
         _LOST,
-        (_changes, "_is_settled", _always),
+        (_conf_change, "_is_settled", _always),
     ),
     _bug(
         "membership-not-undone",
@@ -398,7 +398,7 @@ BUGS = (
         "an old snapshot replaces newer state",
         62,
         ("self.applied <= handed_out",),
-        (_following, "is_behind", _never),
+        (_follower, "is_behind", _never),
     ),
     _bug(
         "snapshot-of-another-moment",
@@ -420,7 +420,7 @@ BUGS = (
         2,
         ("liveness: the nodes do not converge",),
         (_sending, "send_empty_append", _nothing),
-        (_leading, "send_empty_append", _nothing),
+        (_leader, "send_empty_append", _nothing),
     ),
     _bug(
         "answer-of-a-former-life",

@@ -7,11 +7,11 @@ timeout (check-quorum: it may already have a successor), and when its own remova
 from __future__ import annotations
 
 from vaylix_replication._batch import Batch, BatchKind
-from vaylix_replication._changes import consider_promotion, synchronise_peers
+from vaylix_replication._conf_change import consider_promotion, synchronise_peers
 from vaylix_replication._progress import Progress, ProgressMode
 from vaylix_replication._proposing import advance_commit, append_own, require_leadership
 from vaylix_replication._quorum import majority_size
-from vaylix_replication._reading import confirm_rounds, offer_lease
+from vaylix_replication._read_index import confirm_rounds, offer_lease
 from vaylix_replication._sending import (
     broadcast_heartbeats,
     replicate,
