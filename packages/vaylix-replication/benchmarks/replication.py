@@ -3,7 +3,7 @@
     python packages/vaylix-replication/benchmarks/replication.py
 
 Each figure counts payloads of 64 bytes that are committed on the leader and, at the end, applied
-by all three nodes. Time is that of the processor, so that neighbours do not count. `encoded`:
+by all three nodes. The time is CPU time, so that other load does not count. `encoded`:
 every message is also encoded once and decoded by each recipient.
 """
 

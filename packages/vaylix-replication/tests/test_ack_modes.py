@@ -1,4 +1,4 @@
-"""When a client is answered, and that the kit for rivals tells good from bad."""
+"""When writes are acknowledged, and that the contract test rejects wrong ack modes."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def progress(commit: int, **match: int) -> AckProgress:
     [(LocalDisk(), 9), (Majority(), 7), (AllVoters(), 5)],
     ids=["local", "majority", "all"],
 )
-def test_each_mode_answers_what_it_promises(mode: AckMode, expected: int) -> None:
+def test_each_mode_acknowledges_what_it_promises(mode: AckMode, expected: int) -> None:
     assert mode.acknowledged(progress(7, a=9, b=7, c=5)) == expected
 
 
@@ -87,11 +87,11 @@ class Backwards:
     [
         (AnyDisk(), "does not have"),
         (OnlyKnown(), "absent"),
-        (Backwards(), "falls"),
+        (Backwards(), "decreases"),
         (LocalDisk(), "before"),
     ],
 )
-def test_the_kit_finds_what_breaks_them(mode: AckMode, rule: str) -> None:
+def test_the_contract_test_rejects_wrong_modes(mode: AckMode, rule: str) -> None:
     with pytest.raises(AssertionError, match=rule):
         check_ack_mode(mode, may_precede_commit=isinstance(mode, AnyDisk))
 

@@ -1,4 +1,4 @@
-"""Quorums, memberships and histories against naive twins."""
+"""Quorums, memberships and histories against naive reference models."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ class NaiveMembership:
 
 @given(st.lists(CHANGES, max_size=12))
 @settings(max_examples=200)
-def test_memberships_change_as_a_naive_twin_does(changes: list[MembershipChange]) -> None:
+def test_memberships_change_as_in_the_reference_model(changes: list[MembershipChange]) -> None:
     configuration, naive = Configuration.of_voters({"a": ""}), NaiveMembership()
     for change in changes:
         before = configuration.voters

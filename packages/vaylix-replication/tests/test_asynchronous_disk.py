@@ -1,4 +1,4 @@
-"""Several writes on their way at once, and what the report of each of them proves."""
+"""Several outstanding writes, and what the report of each of them proves."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def test_several_writes_may_be_outstanding_and_are_reported_in_order() -> None:
     assert (node.raft.commit, len(node.applied)) == (4, 4)
 
 
-def test_a_report_out_of_order_is_a_mistake_of_the_driver() -> None:
+def test_a_report_out_of_order_is_a_driver_bug() -> None:
     node = SoloNode(voters="a")
     node.lead()
     node.disk_held = True
@@ -47,8 +47,8 @@ def test_a_report_out_of_order_is_a_mistake_of_the_driver() -> None:
         node.raft.persisted(3, 1)
 
 
-def test_a_late_report_does_not_vouch_for_an_entry_that_was_cut_and_came_back() -> None:
-    """The story of `_writes`, step by step."""
+def test_a_late_report_does_not_confirm_an_entry_that_was_truncated_and_reappended() -> None:
+    """The scenario in `_writes`, step by step."""
     node = SoloNode([1] * 4)
     entry = make_batches([1], first_index=5)
     node.disk_held = True
@@ -65,7 +65,7 @@ def test_a_late_report_does_not_vouch_for_an_entry_that_was_cut_and_came_back() 
 
 
 def test_a_report_from_before_an_install_proves_nothing_about_the_log_after_it() -> None:
-    """The batch that it reports was cut, and came back as the end of the snapshot and beyond."""
+    """The batch that it reports was truncated, and came back within and after the snapshot."""
     node = SoloNode([1] * 4)
     entries = make_batches([1] * 5, first_index=5)
     node.disk_held = True
@@ -102,7 +102,7 @@ def test_a_report_from_before_an_install_proves_nothing_about_the_log_after_it()
     assert durable == [0, 0, 0, 8, 9]
 
 
-def test_a_repeated_append_is_acknowledged_at_once_only_if_it_is_durable() -> None:
+def test_a_repeated_append_is_acknowledged_immediately_only_if_it_is_durable() -> None:
     node = SoloNode([1])
     entry = make_batches([1], first_index=2)
     node.disk_held = True
@@ -114,7 +114,7 @@ def test_a_repeated_append_is_acknowledged_at_once_only_if_it_is_durable() -> No
     assert isinstance(answer, AppendReply)
 
 
-def test_nothing_leaves_in_a_term_that_is_not_durable() -> None:
+def test_nothing_is_sent_in_a_term_that_is_not_durable() -> None:
     node = SoloNode([1])
     node.disk_held = True
     assert node.receive(node.heartbeat(term=3)) == []
@@ -122,7 +122,7 @@ def test_nothing_leaves_in_a_term_that_is_not_durable() -> None:
     assert [m.term for m in node.of_kind(HeartbeatReply)] == [3]
 
 
-def test_a_write_holds_the_hard_state_and_the_cut_beside_the_batches() -> None:
+def test_a_write_holds_the_hard_state_and_the_truncation_with_the_batches() -> None:
     node = SoloNode([1, 1])
     node.disk_held = True
     node.receive(node.append(*make_batches([4], first_index=2), term=4, prev=(1, 1)))
@@ -132,7 +132,7 @@ def test_a_write_holds_the_hard_state_and_the_cut_beside_the_batches() -> None:
 
 
 def test_memory_has_a_bound_although_nothing_may_be_applied() -> None:
-    """Behind a version that the node does not speak, the log goes on to grow, on disk only."""
+    """Past a version that the node does not support, the log keeps growing, on disk only."""
     node = SoloNode([1], window_bytes_max=1000)
     switch = Batch.create(
         first_index=2, term=1, kind=BatchKind.SEMANTICS, payload=(2).to_bytes(4, "big")
@@ -202,16 +202,16 @@ def _write_everything(log: RaftLog, disk: MemoryLog) -> None:
         index=log.last_index,
         term=log.last_term,
         hard_state=HardState(),
-        truncate_after=log.pending_cut,
+        truncate_after=log.pending_truncation,
         batches=log.unhanded(),
     )
-    log.pending_cut = None
+    log.pending_truncation = None
     disk.write(write)
     log.durable_index = log.last_index
 
 
 @pytest.mark.parametrize(("field", "value"), [("commit", 9), ("handed_out", 0), ("applied", 2)])
-def test_a_broken_invariant_stops_the_node_before_anything_leaves(field: str, value: int) -> None:
+def test_a_broken_invariant_stops_the_node_before_anything_is_sent(field: str, value: int) -> None:
     node = SoloNode([1])
     node.receive(node.append(term=1, commit=1))
     setattr(node.raft._state, field, value)

@@ -1,4 +1,4 @@
-"""The batch is the unit: what it holds makes no difference to what it costs in calls."""
+"""The batch is the unit: the number of calls does not depend on its number of entries."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ def calls_of(count: int) -> int:
     """Propose, append, acknowledge and commit one batch on three nodes; return the calls made."""
     group = LockstepGroup("abc")
     group.elect()
-    # Whatever is done once has been done.
+    # Warm up, so that one-time work is not counted.
     group.propose(b"warm")
     group.settle()
     calls = 0

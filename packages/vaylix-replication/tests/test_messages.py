@@ -1,4 +1,4 @@
-"""The encoding of messages: everything comes back, and nothing else gets in."""
+"""The encoding of messages: every message round-trips, and other bytes are rejected."""
 
 from __future__ import annotations
 
@@ -115,7 +115,7 @@ def make_append(payload: bytes = b"value", count: int = 3) -> Append:
 
 @given(MESSAGES)
 @settings(max_examples=300)
-def test_every_message_comes_back(message: Message) -> None:
+def test_every_message_round_trips(message: Message) -> None:
     assert decode_message(encode_message(message)) == message
 
 
@@ -163,14 +163,14 @@ def test_a_damaged_batch_is_refused() -> None:
     ],
     ids=["gap", "older than prev", "newer than the leader", "terms fall"],
 )
-def test_batches_that_do_not_follow_each_other_are_refused(batches: tuple[Batch, ...]) -> None:
-    with pytest.raises(MalformedMessageError, match="follow"):
+def test_batches_that_are_not_contiguous_are_refused(batches: tuple[Batch, ...]) -> None:
+    with pytest.raises(MalformedMessageError, match="contiguous"):
         decode_message(encode_message(msgspec.structs.replace(make_append(), batches=batches)))
 
 
 @pytest.mark.parametrize("field", ["sender", "cluster_id"])
 def test_a_name_has_a_bound_in_bytes(field: str) -> None:
-    """The disk has room for a vote of 255 bytes, so a candidate's name must not have more."""
+    """A vote has 255 bytes on disk, so a candidate's name must not have more."""
     vote = Vote(cluster_id="g", sender="a", term=7, last_index=300, last_term=6, forced=False)
     longest = msgspec.structs.replace(vote, **{field: "Ä" * 127 + "d"})
     assert decode_message(encode_message(longest)) == longest

@@ -25,7 +25,7 @@ def imported(path: Path) -> set[str]:
 
 
 @pytest.mark.parametrize("path", CORE, ids=lambda path: path.name)
-def test_the_core_knows_no_clock_no_socket_no_thread_and_no_chance(path: Path) -> None:
+def test_the_core_imports_no_clock_socket_thread_or_randomness(path: Path) -> None:
     roots = {name.partition(".")[0] for name in imported(path)}
     assert not roots & IMPURE
     assert not {root for root in roots if root.startswith("vaylix_")} - {"vaylix_replication"}

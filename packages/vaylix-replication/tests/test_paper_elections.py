@@ -112,7 +112,7 @@ def test_3_6_1_a_request_names_the_log_and_waits_until_that_is_durable() -> None
     assert {(m.last_index, m.last_term) for m in node.of_kind(Vote)} == {(1, 1)}
 
 
-def test_3_6_1_the_own_vote_counts_when_it_is_durable() -> None:
+def test_3_6_1_a_nodes_own_vote_counts_when_it_is_durable() -> None:
     node = SoloNode(voters="a")
     node.disk_held = True
     node.time_out()
@@ -149,7 +149,7 @@ def test_3_10_the_target_is_brought_up_to_date_first() -> None:
     assert len(node.of_kind(TimeoutNow)) == 1
 
 
-def test_3_10_the_target_starts_an_election_at_once() -> None:
+def test_3_10_the_target_starts_an_election_immediately() -> None:
     node = SoloNode([1])
     node.receive(node.heartbeat(term=1))
     node.receive(node.timeout_now())
@@ -164,7 +164,7 @@ def test_3_10_voters_that_hear_a_leader_elect_the_target_all_the_same() -> None:
     assert granted(node, node.vote(sender="c", term=2, last=(1, 1), forced=True))
 
 
-def test_3_10_a_transfer_that_takes_an_election_timeout_is_given_up() -> None:
+def test_3_10_a_transfer_that_takes_an_election_timeout_is_aborted() -> None:
     node = leader_of_three()
     node.raft.transfer_leadership("b")
     for _ in range(20):
@@ -199,7 +199,7 @@ def test_4_2_3_a_server_that_hears_a_leader_neither_votes_nor_adopts_the_term() 
     assert node.raft.term == 1
 
 
-def test_4_2_3_the_silence_counts_whatever_terms_were_seen_since() -> None:
+def test_4_2_3_stickiness_holds_whatever_terms_were_seen_since() -> None:
     """A newer term learned elsewhere must not shorten what a lease rests on."""
     node = SoloNode([1])
     node.receive(node.heartbeat(term=1))
@@ -273,14 +273,14 @@ def test_9_6_a_partitioned_server_disturbs_nobody_when_it_returns() -> None:
     assert {node.raft.term for node in group.nodes.values()} == {term}
 
 
-def test_9_6_an_answer_to_an_older_question_does_not_count() -> None:
+def test_9_6_a_reply_to_an_older_pre_vote_does_not_count() -> None:
     node = SoloNode([1])
     node.time_out()
     node.receive(PreVoteReply(cluster_id=GROUP, sender="b", term=1, granted=True))
     assert node.role() is Role.PRE_CANDIDATE
 
 
-# -- Standing on request --------------------------------------------------------------------------
+# -- Campaigning on request -----------------------------------------------------------------------
 
 
 def test_campaign_is_an_ordinary_election() -> None:

@@ -69,7 +69,7 @@ def test_state_commit_and_applied_start_at_0_and_only_grow() -> None:
     assert (node.raft.commit, len(node.applied)) == (2, 2)
 
 
-def test_state_next_index_starts_behind_the_leaders_log_and_match_index_at_0() -> None:
+def test_state_next_index_starts_after_the_leaders_log_and_match_index_at_0() -> None:
     """nextIndex is initialised to leader last log index + 1, matchIndex to 0, after election."""
     node = SoloNode([1, 1, 1])
     node.lead()
@@ -190,7 +190,7 @@ def test_followers_answer_candidates_and_leaders() -> None:
     assert node.receive(node.vote(sender="c", term=2))
 
 
-def test_followers_stand_for_election_when_they_hear_nobody() -> None:
+def test_followers_campaign_when_they_hear_nobody() -> None:
     """If election timeout elapses without AppendEntries or granting vote: become candidate."""
     node = SoloNode([1])
     node.tick(10)
@@ -251,7 +251,7 @@ def test_candidates_start_over_when_the_election_fails() -> None:
     assert len(node.of_kind(PreVote)) > asked
 
 
-def test_leaders_make_themselves_heard_at_once_and_again_and_again() -> None:
+def test_leaders_send_heartbeats_on_election_and_periodically() -> None:
     """Upon election: send initial empty AppendEntries; repeat during idle periods."""
     node = SoloNode([1])
     node.lead()
@@ -325,15 +325,15 @@ def test_leaders_own_disk_is_one_vote_like_any_other() -> None:
 # -- Properties -------------------------------------------------------------------------------
 
 
-def test_election_safety_two_leaders_of_one_term_are_an_alarm() -> None:
+def test_election_safety_two_leaders_of_one_term_are_corruption() -> None:
     """At most one leader can be elected in a given term."""
     node = SoloNode()
     node.lead()
-    with pytest.raises(CorruptionError, match="leads term 1 too"):
+    with pytest.raises(CorruptionError, match="also claims to lead term 1"):
         node.raft.step(node.append(sender="b", prev=(0, 0)))
 
 
-def test_leader_append_only_a_leader_never_cuts_its_log() -> None:
+def test_leader_append_only_a_leader_never_truncates_its_log() -> None:
     """A leader never overwrites or deletes entries in its log; it only appends new entries."""
     node = SoloNode([1, 1])
     node.lead()
@@ -343,7 +343,7 @@ def test_leader_append_only_a_leader_never_cuts_its_log() -> None:
     assert all(w.truncate_after is None for w in node.held_writes)
 
 
-def test_state_machine_safety_what_is_committed_is_never_cut() -> None:
+def test_state_machine_safety_what_is_committed_is_never_truncated() -> None:
     """No other server will ever apply a different entry for the same index."""
     node = SoloNode([1, 1])
     node.receive(node.append(term=1, commit=2))
@@ -353,7 +353,7 @@ def test_state_machine_safety_what_is_committed_is_never_cut() -> None:
         )
 
 
-def test_a_log_that_is_older_than_its_commit_point_is_an_alarm() -> None:
+def test_a_log_that_is_older_than_its_commit_index_is_corruption() -> None:
     """Stable storage that forgets is outside the model; a node must not go on with it."""
     node = SoloNode([1])
     with pytest.raises(CorruptionError):

@@ -135,7 +135,7 @@ def test_4_1_a_server_votes_for_a_candidate_outside_its_membership_that_is_ahead
 
 
 @pytest.mark.parametrize("last", [(1, 1), (0, 0)])
-def test_17_4_a_candidate_outside_the_membership_that_is_not_ahead_changes_nothing(
+def test_a_candidate_outside_the_membership_that_is_not_ahead_changes_nothing(
     last: tuple[int, int],
 ) -> None:
     """Equal logs hold equal memberships, so nobody knows this one; its term does not count."""
@@ -161,7 +161,7 @@ def test_4_2_1_a_new_server_has_no_vote_until_it_has_caught_up() -> None:
     assert voters(node) == "abcd"
 
 
-def test_4_2_1_a_new_server_becomes_a_voter_only_when_no_other_change_is_on_its_way() -> None:
+def test_4_2_1_a_new_server_becomes_a_voter_only_when_no_other_change_is_pending() -> None:
     node = leader()
     node.raft.propose_membership(Join("d", "d:1"))
     node.run()
@@ -176,7 +176,7 @@ def test_4_2_1_a_new_server_becomes_a_voter_only_when_no_other_change_is_on_its_
 
 
 def test_4_2_1_an_operator_gives_up_a_server_that_never_catches_up() -> None:
-    """It has no voice, so it delays nobody but the change that would follow its own."""
+    """It has no vote, so it delays nobody but the change that would follow its own."""
     node = leader()
     node.raft.propose_membership(Join("d", "d:1"))
     node.run()
@@ -225,8 +225,10 @@ def test_4_2_1_a_learner_stays_one() -> None:
     assert first.raft.status().configuration.voters == ("a", "b")
 
 
-def test_4_1_a_silent_member_is_asked_by_an_append_since_it_may_not_know_the_leader() -> None:
-    """It ignores the heartbeats of a stranger, and the entry that names this one may be lost."""
+def test_4_1_an_unresponsive_member_is_probed_by_an_append_since_it_may_not_know_the_leader() -> (
+    None
+):
+    """It ignores the heartbeats of a non-member, and the entry that names this one may be lost."""
     node = leader()
     node.propose()
     node.sent.clear()
@@ -236,7 +238,7 @@ def test_4_1_a_silent_member_is_asked_by_an_append_since_it_may_not_know_the_lea
     assert {peer for peer, message in node.sent if isinstance(message, Append)} == {"c"}
 
 
-def test_4_2_1_a_server_joins_that_does_not_speak_the_semantics_only_once_it_does() -> None:
+def test_4_2_1_a_joining_server_is_promoted_only_once_it_supports_the_version() -> None:
     node = SoloNode(voters="a", semantics_version_max=2)
     node.lead()
     node.raft.propose_semantics(2)
@@ -370,7 +372,7 @@ def semantics_batch(index: int, term: int, version: int) -> Batch:
     return Batch.create(first_index=index, term=term, kind=BatchKind.SEMANTICS, payload=payload)
 
 
-def test_a_node_does_not_pass_semantics_it_does_not_speak() -> None:
+def test_a_node_does_not_apply_past_an_unsupported_version() -> None:
     node = SoloNode([1])
     later = make_batches([1], first_index=3)
     node.receive(node.append(semantics_batch(2, 1, 2), *later, term=1, commit=3))
@@ -381,16 +383,16 @@ def test_a_node_does_not_pass_semantics_it_does_not_speak() -> None:
     assert node.of_kind(PreVote) == []
 
 
-def test_a_node_does_not_start_on_a_snapshot_of_semantics_it_does_not_speak() -> None:
-    """The barrier is behind it: it would lead, and apply by rules that it does not know."""
+def test_a_node_does_not_start_on_a_snapshot_of_an_unsupported_version() -> None:
+    """It is already past the barrier: it would lead, and apply with the wrong version."""
     snapshot = SnapshotMeta(
         index=5, term=3, configuration=Configuration.of_voters({"a": ""}), semantics_version=2
     )
     restored = Restored(hard_state=HardState(term=3, commit=5), snapshot=snapshot)
 
-    def start(speaks: int) -> RaftNode:
+    def start(version: int) -> RaftNode:
         return RaftNode(
-            Settings(cluster_id="group", node_id="a", semantics_version_max=speaks),
+            Settings(cluster_id="group", node_id="a", semantics_version_max=version),
             restored,
             log=MemoryLog(base_index=5),
             snapshots=MemorySnapshots(),
@@ -402,14 +404,14 @@ def test_a_node_does_not_start_on_a_snapshot_of_semantics_it_does_not_speak() ->
     assert start(2).status().semantics_version == 2
 
 
-def test_a_node_that_speaks_them_passes() -> None:
+def test_a_node_applies_past_a_supported_version() -> None:
     node = SoloNode([1], semantics_version_max=2)
     node.receive(node.append(semantics_batch(2, 1, 2), term=1, commit=2))
     assert len(node.applied) == 2
     assert node.raft.status().semantics_version == 2
 
 
-def test_a_leader_moves_on_only_when_every_voter_speaks_the_version() -> None:
+def test_a_leader_activates_a_version_only_when_every_voter_supports_it() -> None:
     node = SoloNode(semantics_version_max=2)
     node.lead()
     node.acknowledge("b", 1, speaks=2)
@@ -441,13 +443,15 @@ def test_learners_are_not_asked_for_votes() -> None:
     assert {to for to, m in node.sent if isinstance(m, PreVote | Vote)} == {"b"}
 
 
-@pytest.mark.parametrize(("identity", "stands"), [("old disk", True), ("new disk", False)])
-def test_a_node_does_not_stand_for_a_predecessor_of_its_name(identity: str, stands: bool) -> None:
-    alone = Configuration((Member("a", "", identity="old disk"),))
+@pytest.mark.parametrize(("identity", "campaigns"), [("old disk", True), ("new disk", False)])
+def test_a_node_does_not_campaign_as_a_predecessor_with_its_name(
+    identity: str, campaigns: bool
+) -> None:
+    single = Configuration((Member("a", "", identity="old disk"),))
     entry = Batch.create(
-        first_index=1, term=1, kind=BatchKind.CONFIGURATION, payload=alone.encode()
+        first_index=1, term=1, kind=BatchKind.CONFIGURATION, payload=single.encode()
     )
     node = SoloNode(voters="", batches=[entry], identity=identity)
     for _ in range(node.settings.election_ticks_max):
         node.raft.tick()
-    assert (node.raft.role is not Role.FOLLOWER) is stands
+    assert (node.raft.role is not Role.FOLLOWER) is campaigns

@@ -39,12 +39,12 @@ def leader(voters: str = "abc") -> SoloNode:
     return node
 
 
-def answer_to(question: ReadIndex, *, index: int, time_ms: int = 0) -> ReadIndexReply:
+def answer_to(request: ReadIndex, *, index: int, time_ms: int = 0) -> ReadIndexReply:
     return ReadIndexReply(
         cluster_id=GROUP,
         sender="b",
-        term=question.term,
-        question=question.question,
+        term=request.term,
+        question=request.question,
         granted=True,
         index=index,
         time_ms=time_ms,
@@ -133,12 +133,12 @@ def test_6_4_a_deposed_leader_answers_nothing() -> None:
     assert (contexts(node), node.reads_dropped) == ([], [7])
 
 
-def test_6_4_without_a_leader_a_read_is_refused_at_once() -> None:
+def test_6_4_without_a_leader_a_read_is_refused_immediately() -> None:
     with pytest.raises(NotLeaderError):
         SoloNode().raft.read_index(1)
 
 
-def test_6_4_a_leader_alone_confirms_itself() -> None:
+def test_6_4_a_single_voter_confirms_itself() -> None:
     node = leader("a")
     node.raft.read_index(3)
     node.run()
@@ -180,7 +180,7 @@ def test_reads_of_a_follower_end_when_it_follows_somebody_else() -> None:
     assert node.reads_dropped == [4]
 
 
-def test_a_lost_answer_does_not_occupy_its_place_for_ever() -> None:
+def test_a_read_whose_reply_is_lost_frees_its_slot() -> None:
     node = SoloNode([1], reads_waiting_max=1)
     node.receive(node.append(term=1))
     node.raft.read_index(1)
@@ -191,8 +191,8 @@ def test_a_lost_answer_does_not_occupy_its_place_for_ever() -> None:
     node.raft.read_index(2)
 
 
-def test_an_answer_to_a_former_life_answers_nothing_in_this_one() -> None:
-    """Same leader, same term, same context: only the number of the question tells them apart."""
+def test_a_reply_from_before_a_restart_confirms_no_read() -> None:
+    """Same leader, same term, same context: only the request id tells them apart."""
     former = SoloNode([1], seed=1)
     former.receive(former.append(term=1, commit=1))
     former.raft.read_index(7)
@@ -208,7 +208,7 @@ def test_an_answer_to_a_former_life_answers_nothing_in_this_one() -> None:
     assert contexts(node) == [7]
 
 
-def test_a_late_answer_to_a_read_that_was_given_up_answers_nothing() -> None:
+def test_a_late_answer_to_a_read_that_was_dropped_answers_nothing() -> None:
     node = SoloNode([1])
     node.receive(node.append(term=1, commit=1))
     node.raft.read_index(7)
@@ -270,7 +270,7 @@ def test_lease_needs_an_own_entry_that_is_committed() -> None:
 
 
 def test_lease_ends_before_leadership_is_transferred_and_stays_ended() -> None:
-    """The request to take over may arrive any time later, also after the transfer was given up."""
+    """TimeoutNow may arrive at any later time, even after the transfer was aborted."""
     node = leader()
     offer(node, 800)
     confirm(node, "b")
@@ -333,7 +333,7 @@ def test_heartbeats_carry_the_leaders_time_and_no_node_falls_behind_it() -> None
     assert {n.raft.time_ms for n in group.nodes.values()} == {777}
 
 
-def test_a_batch_tells_its_time_to_whoever_appends_it() -> None:
+def test_a_batch_carries_its_time_to_whoever_appends_it() -> None:
     """So a leader does not stamp anything before what its predecessors have stamped."""
     node = SoloNode([1])
     batch = Batch.create(first_index=2, term=1, kind=COMMAND, payload=b"", timestamp_ms=700)

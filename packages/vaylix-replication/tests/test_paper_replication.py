@@ -72,7 +72,7 @@ def test_3_5_equal_index_and_term_mean_equal_logs_up_to_there() -> None:
         node.raft.step(damaged)
 
 
-def test_3_5_a_refusal_skips_a_whole_term() -> None:
+def test_3_5_a_rejection_skips_a_whole_term() -> None:
     """One round trip per conflicting term, not per entry (the optimisation at the end of 3.5)."""
     node = SoloNode([1, *[4] * 100])
     answers = node.receive(node.append(sender="b", term=6, prev=(101, 5)))
@@ -91,7 +91,7 @@ def test_3_5_a_follower_with_a_shorter_log_is_found_in_one_step() -> None:
     assert node.of_kind(Append)[-1].prev_index == 7
 
 
-def test_3_5_an_old_refusal_is_ignored() -> None:
+def test_3_5_an_old_rejection_is_ignored() -> None:
     node = SoloNode([1] * 5)
     node.lead()
     node.acknowledge("b", 6)
@@ -101,8 +101,8 @@ def test_3_5_an_old_refusal_is_ignored() -> None:
     assert node.raft.status().peers[0].mode is ProgressMode.REPLICATE
 
 
-def test_3_5_a_refusal_of_an_earlier_probe_does_not_move_the_search() -> None:
-    """Doubled by the network, it would start the search anew while an answer is on its way."""
+def test_3_5_a_rejection_of_an_earlier_probe_does_not_move_the_search() -> None:
+    """Duplicated by the network, it would restart the search while a reply is in flight."""
     node = SoloNode([1] * 50)
     node.lead()
     refusal = node.append_reply("b", 50, hint=(7, 1))
@@ -175,7 +175,7 @@ def test_3_5_batches_travel_whole_within_the_bound_of_a_message() -> None:
 
 
 def test_10_2_1_appends_are_pipelined_within_the_bound_of_bytes_in_flight() -> None:
-    """Without waiting for answers, but not without end (dissertation 10.2.1)."""
+    """Without waiting for replies, up to the inflight limit (dissertation 10.2.1)."""
     node = SoloNode(inflight_bytes_max=400)
     node.lead()
     node.acknowledge("b", 1)
@@ -196,15 +196,15 @@ def test_10_2_1_a_probe_waits_for_its_answer() -> None:
     assert [len(m.batches) for to, m in node.sent if to == "b" and isinstance(m, Append)] == [1]
 
 
-def test_3_5_lost_appends_are_noticed_by_the_next_sign_of_life() -> None:
+def test_3_5_lost_appends_are_detected_by_the_next_heartbeat_reply() -> None:
     node = SoloNode([1])
     node.lead()
     node.acknowledge("b", 2)
     node.propose()
     node.propose()
     alive(node, "b")
-    question = node.of_kind(Append)[-1]
-    assert (question.prev_index, question.batches) == (4, ())
+    probe = node.of_kind(Append)[-1]
+    assert (probe.prev_index, probe.batches) == (4, ())
     node.receive(node.append_reply("b", 4, hint=(2, 2)))
     assert [b.first_index for b in node.of_kind(Append)[-1].batches] == [3, 4]
 
@@ -233,7 +233,7 @@ def test_3_6_2_a_new_leader_appends_an_entry_of_its_own_term() -> None:
     assert (noop.kind, noop.term, noop.count, noop.payload) == (BatchKind.NOOP, 2, 1, b"")
 
 
-def test_3_6_3_a_commit_point_is_never_taken_from_unverified_entries() -> None:
+def test_3_6_3_a_commit_index_is_never_taken_from_unverified_entries() -> None:
     """A heartbeat may call committed only what it proves to be the same entry."""
     node = SoloNode([1, 1, 2])
     node.receive(node.heartbeat(term=5, commit=(3, 4)))
@@ -244,7 +244,7 @@ def test_3_6_3_a_commit_point_is_never_taken_from_unverified_entries() -> None:
     assert node.raft.commit == 2
 
 
-def test_3_8_only_what_is_on_the_own_disk_is_applied() -> None:
+def test_3_8_only_what_is_on_the_local_disk_is_applied() -> None:
     node = SoloNode([1])
     node.disk_held = True
     node.receive(node.append(*make_batches([1], first_index=2), term=1, commit=2))
@@ -256,7 +256,7 @@ def test_3_8_only_what_is_on_the_own_disk_is_applied() -> None:
 # -- Proposals ------------------------------------------------------------------------------------
 
 
-def test_a_proposal_must_be_made_for_its_place() -> None:
+def test_a_proposal_must_be_made_for_the_next_index_and_term() -> None:
     node = SoloNode()
     with pytest.raises(NotLeaderError):
         node.propose()
@@ -278,7 +278,7 @@ def test_an_application_may_log_a_noop() -> None:
     assert node.applied[-1] == noop
 
 
-def test_a_node_goes_on_behind_what_its_state_was_restored_to() -> None:
+def test_a_node_resumes_after_its_restored_state() -> None:
     node = SoloNode([1, 1, 1, 1], applied=2)
     assert (node.raft.commit, node.raft.status().first_index) == (2, 1)
     node.lead()
@@ -302,7 +302,7 @@ def test_a_node_goes_on_behind_what_its_state_was_restored_to() -> None:
     assert append.prev_index == 0
 
 
-def test_the_backlog_has_a_bound_and_room_again_after_a_commit() -> None:
+def test_a_full_backlog_applies_backpressure_until_a_commit() -> None:
     node = SoloNode(uncommitted_bytes_max=300)
     node.lead()
     node.acknowledge("b", 1)
@@ -367,7 +367,7 @@ def test_a_proposal_is_not_stamped_before_the_present_time() -> None:
     node.raft.propose(in_time)
 
 
-def test_an_append_holds_no_more_batches_than_a_peer_takes() -> None:
+def test_an_append_holds_no_more_batches_than_a_peer_accepts() -> None:
     """A disk counts the bytes of payloads only, so empty batches fit in any number."""
     empty = [
         Batch.create(first_index=index, term=1, kind=COMMAND, payload=b"")
@@ -423,8 +423,8 @@ def test_5_1_a_follower_that_needs_what_is_compacted_receives_the_snapshot(
     assert group.nodes[slow].snapshots.data == leader.snapshots.data
 
 
-def test_5_1_a_refusal_of_what_is_compacted_meanwhile_leads_to_the_snapshot() -> None:
-    """What a compacted log had there is not known any more: nobody can be accused of anything."""
+def test_5_1_a_rejection_of_what_is_compacted_meanwhile_leads_to_the_snapshot() -> None:
+    """The compacted entries are no longer known, so this is no evidence of corruption."""
     node = SoloNode([1, 2])
     node.lead()
     refusal = node.append_reply("b", 2, hint=(2, 1))
@@ -437,10 +437,10 @@ def test_5_1_a_refusal_of_what_is_compacted_meanwhile_leads_to_the_snapshot() ->
     assert node.of_kind(InstallSnapshot)[-1].meta == meta
 
 
-def test_a_refusal_of_what_the_member_has_by_its_own_word_is_reported() -> None:
+def test_a_rejection_of_entries_that_the_member_claims_to_have_is_reported() -> None:
     node = SoloNode([1, 2])
     node.lead()
-    with pytest.raises(CorruptionError, match="refuses what it claims to have"):
+    with pytest.raises(CorruptionError, match="rejects entries that it claims to have"):
         node.receive(node.append_reply("b", 2, hint=(2, 2)))
 
 
@@ -473,7 +473,7 @@ def test_5_1_terms_and_votes_hold_across_a_snapshot() -> None:
 
 
 def compacted_leader() -> SoloNode:
-    """A leader of three whose log begins behind entry 5, and that has heard only from b."""
+    """A leader of three whose log begins after entry 5, and that has heard only from b."""
     node = SoloNode([1] * 5)
     node.lead()
     node.acknowledge("b", 6)
@@ -485,7 +485,7 @@ def compacted_leader() -> SoloNode:
     return node
 
 
-def pieces(node: SoloNode) -> list[tuple[int, bytes]]:
+def chunks(node: SoloNode) -> list[tuple[int, bytes]]:
     return [(m.offset_bytes, m.data) for to, m in node.sent if isinstance(m, InstallSnapshot)]
 
 
@@ -504,23 +504,23 @@ def wants(node: SoloNode, received_bytes: int) -> None:
     )
 
 
-def test_5_1_a_transfer_begins_with_a_question_and_resumes_where_it_stopped() -> None:
+def test_5_1_a_transfer_begins_with_a_probe_and_resumes_where_it_stopped() -> None:
     node = compacted_leader()
-    assert pieces(node) == [(0, b"")]
+    assert chunks(node) == [(0, b"")]
     wants(node, 7)
-    assert pieces(node)[1:] == [(7, b"789")]
+    assert chunks(node)[1:] == [(7, b"789")]
 
 
-def test_5_1_a_lost_piece_is_asked_for_again_although_the_member_is_silent() -> None:
+def test_5_1_a_lost_chunk_is_asked_for_again_although_the_member_is_silent() -> None:
     """A member whose membership is old does not know this leader and ignores its heartbeats."""
     node = compacted_leader()
     for _ in range(10):
         node.acknowledge("b", 6)
         node.tick()
-    assert pieces(node) == [(0, b""), (0, b"")]
+    assert chunks(node) == [(0, b""), (0, b"")]
 
 
-def test_5_1_after_the_snapshot_appends_go_on_behind_it() -> None:
+def test_5_1_after_the_snapshot_appends_continue_from_its_index() -> None:
     node = compacted_leader()
     wants(node, 0)
     node.acknowledge("c", 6)

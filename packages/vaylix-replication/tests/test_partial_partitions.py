@@ -1,8 +1,8 @@
 """Whatever links are broken: if some node reaches a majority, there is a leader that commits.
 
 All graphs of three and of four nodes, and every seventh one of five. Pre-vote, check-quorum and
-voters that stay with their leader must be in balance for this: each of them alone can keep a group
-without a leader for ever in one of these graphs.
+voters that stay with their leader must work together for this: each of them by itself can keep a
+group without a leader for ever in one of these graphs.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The checkers bite: every planted mistake is given away by the seed that stands beside it."""
+"""The checkers work: every planted bug is detected with its recorded seed."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ pytestmark = pytest.mark.long
 
 
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)
-def test_a_planted_mistake_is_found_for_what_it_is_and_its_absence_is_not(
+def test_a_planted_bug_is_detected_and_its_seed_passes_without_it(
     bug: PlantedBug,
 ) -> None:
     options = SimulationOptions.draw(bug.seed)
@@ -32,13 +32,13 @@ def test_a_planted_mistake_is_found_for_what_it_is_and_its_absence_is_not(
         (KeyError("log"), None),
     ],
 )
-def test_only_a_failure_that_shows_the_mistake_gives_it_away(
+def test_only_a_failure_that_identifies_the_bug_is_evidence(
     error: Exception, expected: str | None
 ) -> None:
     assert PlantedBug("name", "mistake", 0, ("log matching",), ()).evidence(error) == expected
 
 
-def test_a_bare_assertion_gives_a_mistake_away_by_what_it_asserts() -> None:
+def test_a_bare_assertion_is_evidence_by_its_condition() -> None:
     bug = next(bug for bug in BUGS if bug.name == "applied-uncommitted")
     with plant(bug), pytest.raises(AssertionError) as caught:
         simulate(SimulationOptions.draw(bug.seed))
@@ -56,7 +56,7 @@ def test_two_rival_changes_of_the_membership_are_enough_to_lose_a_committed_entr
 
 
 def test_the_search_stops_at_its_bound() -> None:
-    harmless = PlantedBug("none", "no mistake at all", 0, ("liveness",), ())
+    harmless = PlantedBug("none", "no bug at all", 0, ("liveness",), ())
     assert find(harmless, seconds_max=0.2) is None
     obvious = next(bug for bug in BUGS if bug.name == "probe-not-repeated")
     assert find(obvious, seconds_max=60) is not None

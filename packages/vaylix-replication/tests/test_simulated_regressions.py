@@ -2,7 +2,7 @@
 
 Their options are written down rather than drawn, and stripped of every fault that the defect does
 not need, so a seed keeps its meaning whatever else is drawn one day. Each is run twice: as things
-are, and with the defect planted again, which must be given away. Otherwise a change to the
+are, and with the defect planted again, which must be detected. Otherwise a change to the
 simulator could turn such a seed into a run like any other, and nobody would notice.
 """
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from vaylix_replication.messages import AppendReply
 
 _is_overdue = _sending._is_overdue
-_on_refusal = _leader._on_refusal
+_on_rejection = _leader._on_rejection
 _replicate = _sending.replicate
 
 
@@ -39,22 +39,22 @@ class Regression(msgspec.Struct, frozen=True):
     defect: PlantedBug
 
 
-def _replicate_pieces_after_replies(
+def _replicate_chunks_after_replies(
     state: NodeState, leading: LeaderState, peer: str, progress: Progress
 ) -> None:
-    """Send a piece again when the member has answered something, and only then."""
+    """Send a chunk again when the member has answered something, and only then."""
     if progress.mode is not ProgressMode.SNAPSHOT:
         _replicate(state, leading, peer, progress)
     elif _is_overdue(state, progress):
-        _sending.send_chunk(state, leading, peer, progress, ask=True)
+        _sending.send_chunk(state, leading, peer, progress, probe=True)
 
 
-def _judge_what_is_compacted(state: NodeState, progress: Progress, message: AppendReply) -> None:
-    """Take the terms below the base for equal, because none is known there."""
+def _compare_compacted_terms(state: NodeState, progress: Progress, message: AppendReply) -> None:
+    """Assume that the terms below the base match, because none is known there."""
     probed = progress.mode is ProgressMode.PROBE and message.index == progress.next_index - 1
     if probed and progress.match < message.index == message.hint_index < state.log.base_index:
-        raise CorruptionError(f"{message.sender} refuses what it claims to have")
-    _on_refusal(state, progress, message)
+        raise CorruptionError(f"{message.sender} rejects entries that it claims to have")
+    _on_rejection(state, progress, message)
 
 
 def _break_although_healed(
@@ -64,22 +64,22 @@ def _break_although_healed(
 
 
 REMOVED_TOO_EARLY = next(bug for bug in BUGS if bug.name == "removed-too-early")
-LOST_PIECE = PlantedBug(
-    "lost-piece",
-    "a lost piece of a snapshot is sent again only to a member that answers heartbeats",
+LOST_CHUNK = PlantedBug(
+    "lost-chunk",
+    "a lost chunk of a snapshot is sent again only to a member that answers heartbeats",
     19,
     ("liveness: the nodes do not converge",),
     (
         (_sending, "_is_overdue", lambda *_: False),
-        (_leader, "replicate", _replicate_pieces_after_replies),
+        (_leader, "replicate", _replicate_chunks_after_replies),
     ),
 )
-JUDGED_BELOW_THE_BASE = PlantedBug(
-    "judged-below-the-base",
-    "a refusal of a probe below the compacted log is taken for corruption",
+COMPARED_BELOW_THE_BASE = PlantedBug(
+    "compared-below-the-base",
+    "a rejection of a probe below the compacted log is taken for corruption",
     2164,
-    ("refuses what it claims to have",),
-    ((_leader, "_on_refusal", _judge_what_is_compacted),),
+    ("rejects entries that it claims to have",),
+    ((_leader, "_on_rejection", _compare_compacted_terms),),
 )
 UNHEALED = PlantedBug(
     "unhealed",
@@ -96,7 +96,7 @@ REGRESSIONS = (
         REMOVED_TOO_EARLY,
     ),
     Regression(
-        "a member that does not know the leader yet has lost the first piece of its snapshot",
+        "a member that does not know the leader yet has lost the first chunk of its snapshot",
         SimulationOptions(
             seed=19,
             spares=2,
@@ -106,10 +106,10 @@ REGRESSIONS = (
             membership_interval_ms=30,
             snapshot_entries=3,
         ),
-        LOST_PIECE,
+        LOST_CHUNK,
     ),
     Regression(
-        "a leader compacts its log while the refusal of what was there is on its way",
+        "a leader compacts its log while a rejection of the compacted entries is in flight",
         SimulationOptions(
             seed=2164,
             loss=0.1,
@@ -119,7 +119,7 @@ REGRESSIONS = (
             snapshot_entries=1,
             append_bytes=1,
         ),
-        JUDGED_BELOW_THE_BASE,
+        COMPARED_BELOW_THE_BASE,
     ),
     Regression(
         "nodes are cut off one after the other, and the healing comes in between",

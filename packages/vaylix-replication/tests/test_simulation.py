@@ -1,4 +1,4 @@
-"""The simulator: fixed seeds pass, a seed decides everything, and the checkers bite."""
+"""The simulator: fixed seeds pass, runs are deterministic, and the checkers work."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def test_99_of_100_seeds_have_a_leader_within_two_timeouts_of_the_healing() -> N
     assert len(slow) <= 1, slow
 
 
-def test_whatever_can_happen_has_happened_in_the_fixed_seeds() -> None:
+def test_every_kind_of_event_occurs_in_the_fixed_seeds() -> None:
     """A fault that never strikes proves nothing, and nobody would notice that it does not."""
     total: Counter[Happening] = Counter()
     for seed in FIXED_SEEDS:
@@ -82,7 +82,7 @@ def test_a_decoder_that_crashes_on_damaged_bytes_is_not_overlooked(
         simulate(SimulationOptions(seed=1, corruption=0.5))
 
 
-def test_semantics_are_raised_step_by_step_and_nodes_upgraded_for_it() -> None:
+def test_the_state_machine_version_is_raised_step_by_step_and_nodes_upgraded_for_it() -> None:
     simulation = Simulation(SimulationOptions(seed=2, semantics_interval_ms=50))
     simulation.run()
     assert simulation.happenings[Happening.UPGRADE] > 0
@@ -108,7 +108,7 @@ def test_a_node_behind_the_others_waits_at_the_barrier_until_it_is_upgraded() ->
     assert all(p.raft.status().semantics_barrier is None for p in simulation.processes.values())
 
 
-def test_a_seed_decides_everything() -> None:
+def test_a_run_is_determined_by_its_seed() -> None:
     runs = [simulate(SimulationOptions.draw(17)) for _ in range(2)]
     assert runs[0] == runs[1]
     assert runs[0] != simulate(SimulationOptions.draw(18))
@@ -144,7 +144,7 @@ def test_the_command_names_the_seed_that_fails(
 
 @pytest.mark.parametrize("seed", [4, 8, 9, 17, 21, 38, 48])
 def test_healing_is_final(seed: int) -> None:
-    """Each of these seeds has a fault on its way, or a node asleep, when everything is healed."""
+    """Each of these seeds has a fault scheduled, or a node paused, when everything is healed."""
     simulation = Simulation(SimulationOptions.draw(seed))
     simulation.schedule.run_until(simulation.options.duration_ms * MILLISECOND)
     simulation._heal()
@@ -184,7 +184,7 @@ def test_the_command_fails_when_more_than_one_in_a_hundred_waits_long_for_a_lead
     assert ("more than 1 %" in output.err) == (code == 1)
 
 
-def test_a_torn_write_may_have_cut_but_neither_appended_nor_remembered() -> None:
+def test_a_torn_write_may_truncate_without_storing_batches_or_hard_state() -> None:
     disk = Disk(Configuration(), Counter())
     before = HardState(term=1, vote="a", commit=1)
     disk.log.write(Write(index=2, term=1, hard_state=before, batches=(batch(1, 1), batch(2, 1))))
@@ -202,7 +202,7 @@ def test_a_torn_write_may_have_cut_but_neither_appended_nor_remembered() -> None
     assert not disk.pending
 
 
-def test_a_failed_sync_may_lose_what_was_on_its_way_for_ever() -> None:
+def test_a_failed_sync_may_lose_pending_writes_for_good() -> None:
     disk = Disk(Configuration(), Counter())
     for index in (1, 2):
         write = Write(index=index, term=1, hard_state=HardState(), batches=(batch(index, 1),))
@@ -240,7 +240,7 @@ def test_state_machine_safety_is_checked() -> None:
         checks.restored("b", 1, 8)
 
 
-def test_nobody_passes_semantics_that_it_does_not_speak() -> None:
+def test_applying_an_unsupported_version_is_a_violation() -> None:
     Checks().semantics("a", 2, 2)
     with pytest.raises(ViolationError, match="unspoken semantics"):
         Checks().semantics("a", 3, 2)
@@ -258,7 +258,7 @@ def acknowledgement(index: int) -> AppendReply:
     )
 
 
-def test_an_acknowledgement_must_vouch_for_the_very_entry_that_is_durable() -> None:
+def test_an_acknowledgement_must_confirm_exactly_the_entry_that_is_durable() -> None:
     process = Simulation(SimulationOptions(seed=1)).processes["a"]
     checks, disk = Checks(), process.disk
     disk.log.put(batch(1, 1))
@@ -269,7 +269,7 @@ def test_an_acknowledgement_must_vouch_for_the_very_entry_that_is_durable() -> N
             checks.leaves(process, "b", acknowledgement(entry[0]), entry)
 
 
-def test_an_acknowledgement_must_not_be_taken_back_by_a_write_on_its_way() -> None:
+def test_an_acknowledgement_must_not_be_undone_by_a_pending_write() -> None:
     process = Simulation(SimulationOptions(seed=1)).processes["a"]
     checks, disk = Checks(), process.disk
     disk.log.put(batch(1, 1))
@@ -283,7 +283,7 @@ def test_an_acknowledgement_must_not_be_taken_back_by_a_write_on_its_way() -> No
     checks.leaves(process, "b", late, (2, 1))
 
 
-def test_a_candidate_must_vouch_for_the_log_that_is_durable() -> None:
+def test_a_candidate_must_confirm_the_log_that_is_durable() -> None:
     process = Simulation(SimulationOptions(seed=1)).processes["a"]
     process.disk.log.put(batch(1, 1))
     process.disk.log.hard_state = HardState(term=2, vote="a")
@@ -296,7 +296,7 @@ def test_a_candidate_must_vouch_for_the_log_that_is_durable() -> None:
             Checks().leaves(process, "b", vote, entry)
 
 
-def test_the_commit_point_is_checked() -> None:
+def test_the_commit_index_is_checked() -> None:
     with pytest.raises(ViolationError, match="never falls"):
         Checks().commit_moved("a", 5, 4)
 
@@ -310,7 +310,7 @@ def test_no_answer_is_as_of_a_time_before_one_that_was_observed() -> None:
         times.observed(210_000, floor, TimeFloor(heard_ms=49, stamped_ms=49))
 
 
-def test_after_a_crash_only_stamps_and_what_was_confirmed_since_hold() -> None:
+def test_after_a_crash_only_timestamps_and_what_was_confirmed_since_hold() -> None:
     times = TimeCheck()
     times.observed(200_000, times.floor, TimeFloor(heard_ms=50, stamped_ms=40))
     asked = times.floor
@@ -381,7 +381,7 @@ def test_options_differ_from_seed_to_seed_and_cover_every_fault() -> None:
             assert len({getattr(options, field) for options in drawn}) > 1, field
 
 
-def test_an_option_depends_on_the_seed_and_its_own_name_alone() -> None:
+def test_an_option_depends_on_the_seed_and_its_own_name_only() -> None:
     """Otherwise every new option would give all seeds that are written down another meaning."""
     for seed in range(20):
         options = SimulationOptions.draw(seed)
@@ -404,7 +404,7 @@ def test_a_group_that_starts_with_one_voter_grows() -> None:
     assert any(p.raft.status().configuration != first for p in simulation.processes.values())
 
 
-def test_members_come_as_learners_too_and_get_a_voice_later() -> None:
+def test_members_come_as_learners_too_and_are_promoted_later() -> None:
     options = SimulationOptions(seed=4, spares=3, membership_interval_ms=30)
     simulation = Simulation(options)
     kinds: set[tuple[str, MemberKind]] = set()

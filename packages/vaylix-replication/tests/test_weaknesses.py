@@ -1,4 +1,4 @@
-"""Defects of the replication of Vaylix 0.9, each under its number, and a test that finds it."""
+"""Regression tests for defects in the replication of Vaylix 0.9."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def test_w1_a_long_log_survives_a_leader_that_is_killed_right_after_it_won() -> 
         assert [b for b in applied if b.kind == COMMAND] == batches
 
 
-def test_w1_w3_a_late_duplicate_of_an_older_append_cuts_nothing() -> None:
+def test_a_late_duplicate_of_an_older_append_truncates_nothing() -> None:
     node = SoloNode([1] * 10)
     node.receive(node.append(*make_batches([1, 1], first_index=3), term=1, prev=(2, 1), commit=4))
     assert len(node.terms()) == 10
@@ -107,7 +107,7 @@ def test_w5_figure_8_with_more_inherited_entries_than_one_message() -> None:
 
 
 def test_w6_a_node_with_nothing_but_a_snapshot_refuses_shorter_logs() -> None:
-    """And it takes the next append behind the snapshot."""
+    """And it takes the next append after the snapshot."""
     node = SoloNode(hard_state=HardState(term=1))
     node.receive(snapshot_message(META, 0, b"0123456789"))
     node.raft.snapshot_received(META, valid=True)
@@ -146,7 +146,7 @@ META = SnapshotMeta(
 )
 
 
-def test_w7_a_snapshot_that_is_not_ahead_of_the_commit_point_is_ignored() -> None:
+def test_a_snapshot_that_is_not_ahead_of_the_commit_index_is_ignored() -> None:
     node = SoloNode([1] * 9)
     node.receive(node.append(term=1, commit=9))
     ((_, answer),) = node.receive(snapshot_message(META, 0, b"0123456789"))
@@ -155,7 +155,7 @@ def test_w7_a_snapshot_that_is_not_ahead_of_the_commit_point_is_ignored() -> Non
     assert node.chunks == []
 
 
-def test_w7_a_matching_log_is_kept_with_everything_behind_the_snapshot() -> None:
+def test_a_matching_log_is_kept_with_everything_after_the_snapshot() -> None:
     node = SoloNode([1] * 9)
     node.receive(snapshot_message(META, 0, b"0123456789"))
     assert (node.raft.commit, len(node.terms()), node.chunks) == (8, 9, [])
@@ -163,7 +163,7 @@ def test_w7_a_matching_log_is_kept_with_everything_behind_the_snapshot() -> None
 
 @pytest.mark.parametrize("commit", [0, 9])
 @pytest.mark.parametrize("wrong", [{"checksum": 5}, {"term": 2}], ids=["checksum", "term"])
-def test_w7_a_snapshot_that_contradicts_the_log_is_an_alarm(
+def test_a_snapshot_that_contradicts_the_log_is_corruption(
     wrong: dict[str, int], commit: int
 ) -> None:
     """Of another term it contradicts only what is committed; the rest may still be replaced."""
@@ -178,7 +178,7 @@ def test_w7_a_snapshot_that_contradicts_the_log_is_an_alarm(
         assert node.raft.status().receives_snapshot
 
 
-def test_w7_a_received_snapshot_that_contradicts_the_log_by_now_is_an_alarm() -> None:
+def test_a_received_snapshot_that_contradicts_the_log_by_now_is_corruption() -> None:
     """The batches arrived from somebody else while the driver verified the file."""
     node = SoloNode([1] * 3)
     other = msgspec.structs.replace(META, checksum=5)
@@ -188,7 +188,7 @@ def test_w7_a_received_snapshot_that_contradicts_the_log_by_now_is_an_alarm() ->
         node.raft.snapshot_received(other, valid=True)
 
 
-def test_w7_a_snapshot_that_is_overtaken_while_it_is_verified_rewinds_nothing() -> None:
+def test_a_snapshot_that_is_overtaken_while_it_is_verified_rewinds_nothing() -> None:
     node = SoloNode([1] * 3)
     node.receive(snapshot_message(META, 0, b"0123456789"))
     later = make_batches([1] * 6, first_index=4)
@@ -200,7 +200,7 @@ def test_w7_a_snapshot_that_is_overtaken_while_it_is_verified_rewinds_nothing() 
     assert (status.commit, status.applied, status.first_index, status.last_index) == (9, 9, 10, 9)
 
 
-def test_w7_an_incomplete_or_damaged_snapshot_changes_nothing() -> None:
+def test_an_incomplete_or_damaged_snapshot_changes_nothing() -> None:
     node = SoloNode([1] * 3)
     node.receive(snapshot_message(META, 0, b"01234"))
     assert node.raft.status().receives_snapshot
@@ -227,7 +227,7 @@ def test_w9_w18_w19_only_what_is_committed_is_ever_applied() -> None:
     assert [b.last_index for b in node.applied] == [1, 2, 3, 4]
 
 
-def test_w14_standing_on_request_takes_votes() -> None:
+def test_a_requested_campaign_needs_votes() -> None:
     node = SoloNode([1])
     node.tick(11)
     if node.role() is Role.FOLLOWER:
@@ -287,7 +287,7 @@ def test_w21_w22_w49_a_silent_leader_is_replaced_within_two_election_timeouts(se
         assert ticks <= 40
 
 
-def test_w22_all_voters_are_asked_at_once() -> None:
+def test_all_voters_are_asked_in_parallel() -> None:
     node = SoloNode([1], voters="abcde")
     node.time_out()
     assert {to for to, m in node.sent if isinstance(m, PreVote)} == set("bcde")
@@ -307,14 +307,14 @@ def test_w23_w46_a_member_that_never_answers_holds_up_nobody() -> None:
         assert leader.applied[-1] is batch
 
 
-def test_w25_a_conflict_below_the_own_snapshot_is_an_alarm_not_an_endless_loop() -> None:
+def test_a_conflict_below_the_local_snapshot_is_corruption_not_an_endless_loop() -> None:
     node = SoloNode([1] * 5)
     node.receive(node.append(term=1, commit=5))
     with pytest.raises(CorruptionError):
         node.raft.step(node.append(term=2, sender="c", prev=(4, 2)))
 
 
-def test_w26_retention_keeps_what_a_living_voter_lacks() -> None:
+def test_retention_keeps_what_a_living_voter_lacks() -> None:
     group = LockstepGroup("abc")
     leader = group.elect()
     group.propose(b"1")
@@ -329,7 +329,7 @@ def test_w26_retention_keeps_what_a_living_voter_lacks() -> None:
     assert leader.raft.retention_index == 8
 
 
-def test_w30_any_node_can_win_with_equal_logs() -> None:
+def test_any_node_can_win_with_equal_logs() -> None:
     winners = set()
     for seed in range(40):
         group = LockstepGroup("abc", seed=seed)
@@ -337,7 +337,7 @@ def test_w30_any_node_can_win_with_equal_logs() -> None:
     assert winners == {"a", "b", "c"}
 
 
-def test_w32_messages_for_another_group_or_in_the_own_name_are_refused() -> None:
+def test_messages_for_another_group_or_from_the_node_itself_are_refused() -> None:
     node = SoloNode([1])
     foreign = VoteReply(cluster_id="other", sender="b", term=9, granted=True, time_ms=0)
     own = VoteReply(cluster_id=GROUP, sender="a", term=9, granted=True, time_ms=0)
@@ -347,7 +347,7 @@ def test_w32_messages_for_another_group_or_in_the_own_name_are_refused() -> None
     assert node.raft.term == 1
 
 
-def test_17_5_a_heartbeat_from_a_stranger_changes_nothing() -> None:
+def test_a_heartbeat_from_a_non_member_changes_nothing() -> None:
     node = SoloNode([1])
     message = Heartbeat(
         cluster_id=GROUP, sender="z", term=9, commit=1, commit_term=1, round=1, time_ms=9
@@ -356,14 +356,14 @@ def test_17_5_a_heartbeat_from_a_stranger_changes_nothing() -> None:
     assert (node.raft.term, node.raft.commit, node.raft.leader_id) == (1, 0, None)
 
 
-def test_w45_a_leader_of_an_older_term_is_told_so_and_not_followed() -> None:
+def test_a_leader_of_an_older_term_learns_the_new_term_and_is_not_followed() -> None:
     node = SoloNode([5])
     answers = node.receive(node.append(term=4, prev=(1, 5)))
     assert [m.term for _, m in answers] == [5]
     assert node.raft.leader_id is None
 
 
-def test_w47_the_commit_point_never_falls() -> None:
+def test_the_commit_index_never_decreases() -> None:
     node = SoloNode(voters="a")
     node.lead()
     seen = []
@@ -373,7 +373,7 @@ def test_w47_the_commit_point_never_falls() -> None:
     assert seen == sorted(seen)
 
 
-def test_17_1_a_candidate_answers_the_question_before_the_vote_and_keeps_its_vote() -> None:
+def test_a_candidate_answers_a_pre_vote_and_keeps_its_vote() -> None:
     node = SoloNode([1])
     node.time_out()
     node.grant_pre_votes("b")
@@ -382,7 +382,7 @@ def test_17_1_a_candidate_answers_the_question_before_the_vote_and_keeps_its_vot
     assert (node.role(), node.raft.status().vote) == (Role.CANDIDATE, "a")
 
 
-def test_17_2_a_candidate_gives_its_vote_to_nobody_else() -> None:
+def test_a_candidate_gives_its_vote_to_nobody_else() -> None:
     node = SoloNode([1])
     node.time_out()
     node.grant_pre_votes("b")
@@ -391,7 +391,7 @@ def test_17_2_a_candidate_gives_its_vote_to_nobody_else() -> None:
     assert not answer.granted
 
 
-def test_17_3_a_question_at_a_newer_term_changes_nothing_while_a_leader_is_heard() -> None:
+def test_a_pre_vote_at_a_newer_term_changes_nothing_while_a_leader_is_heard() -> None:
     node = SoloNode([1])
     node.receive(node.heartbeat(term=1))
     ((_, answer),) = node.receive(node.pre_vote(sender="c", term=9, last=(9, 8)))
@@ -399,8 +399,8 @@ def test_17_3_a_question_at_a_newer_term_changes_nothing_while_a_leader_is_heard
     assert (answer.granted, node.raft.term) == (False, 1)
 
 
-def test_17_6_the_commit_point_follows_as_entries_arrive() -> None:
-    """A heartbeat that is ahead of the log moves nothing; the old server took it on trust."""
+def test_the_commit_index_follows_as_entries_arrive() -> None:
+    """A heartbeat that is ahead of the log moves nothing; 0.9 adopted it unchecked."""
     node = SoloNode([1] * 3)
     node.receive(node.heartbeat(term=1, commit=(9, 1)))
     assert node.raft.commit == 0
@@ -412,7 +412,7 @@ def test_17_6_the_commit_point_follows_as_entries_arrive() -> None:
     assert reached == [5, 9]
 
 
-def test_17_13_an_acknowledgement_of_another_term_is_ignored() -> None:
+def test_an_acknowledgement_of_another_term_is_ignored() -> None:
     node = SoloNode()
     node.lead()
     node.propose()
@@ -421,7 +421,7 @@ def test_17_13_an_acknowledgement_of_another_term_is_ignored() -> None:
     assert node.raft.commit == 0
 
 
-def test_17_14_a_new_term_clears_the_progress_and_keeps_the_commit_point() -> None:
+def test_a_new_term_clears_the_progress_and_keeps_the_commit_index() -> None:
     group = LockstepGroup("abc")
     first = group.elect()
     group.propose(b"x")
@@ -434,15 +434,15 @@ def test_17_14_a_new_term_clears_the_progress_and_keeps_the_commit_point() -> No
     assert (status.term, status.commit, status.peers) == (9, commit, ())
 
 
-def test_17_15_a_restarted_node_follows_and_waits() -> None:
+def test_a_restarted_node_follows_and_waits() -> None:
     node = SoloNode([1, 1], hard_state=HardState(term=3, vote="a", commit=1))
     assert (node.role(), node.raft.term, node.raft.commit) == (Role.FOLLOWER, 3, 1)
     node.tick(10)
     assert node.role() is Role.FOLLOWER
 
 
-def test_w28_a_batch_is_compared_whole_and_skipped_whole() -> None:
-    """Many entries in one batch cost one comparison, and one message to find the place."""
+def test_a_batch_is_compared_whole_and_skipped_whole() -> None:
+    """Many entries in one batch cost one comparison, and one message to find the index."""
     group = LockstepGroup("abc")
     group.elect()
     slow = others(group)[0]

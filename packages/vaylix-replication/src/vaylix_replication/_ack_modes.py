@@ -1,7 +1,7 @@
-"""Ack modes: up to which index a write may be answered. They never change what is committed.
+"""Ack modes: up to which index writes may be acknowledged. They never change what is committed.
 
 An ack mode is any object with a `name` and the method of `AckMode`; the kit in
-`vaylix_replication.testing` checks the rules that one must keep.
+`vaylix_replication.testing` checks the contract.
 """
 
 from collections.abc import Mapping
@@ -22,28 +22,28 @@ class AckProgress(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class AckMode(Protocol):
-    """Decides when the client is answered."""
+    """Decides when a write is acknowledged to the client."""
 
     @property
     def name(self) -> str:
         """The name that operators choose it by."""
 
     def acknowledged(self, progress: AckProgress) -> int:
-        """Return the index up to which writes may be answered."""
+        """Return the index up to which writes may be acknowledged."""
 
 
 class LocalDisk:
-    """`local`: the write is durable on the leader. A failover can lose answered writes."""
+    """`local`: the write is durable on the leader. A failover can lose acknowledged writes."""
 
     name = "local"
 
     def acknowledged(self, progress: AckProgress) -> int:
-        """Return the index up to which the disk of the leader has the log."""
+        """Return the index up to which the leader's log is durable."""
         return max(progress.match.get(progress.own_id, 0), progress.commit)
 
 
 class Majority:
-    """`majority`: the write is committed. Failures of a minority lose no answered write."""
+    """`majority`: the write is committed. It survives the failure of any minority."""
 
     name = "majority"
 
@@ -53,7 +53,7 @@ class Majority:
 
 
 class AllVoters:
-    """`all`: the write is committed and on every voter. One dead voter delays every answer."""
+    """`all`: the write is committed and on every voter. One dead voter blocks every ack."""
 
     name = "all"
 

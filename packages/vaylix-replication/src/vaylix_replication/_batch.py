@@ -1,9 +1,9 @@
-"""The batch: the unit that is proposed, persisted, sent, acknowledged, committed and cut.
+"""The batch: the unit that is proposed, persisted, sent, acknowledged, committed and truncated.
 
-A batch holds `count` entries of the log in one opaque payload. It is made by one leader, at one
-position, in one term, and is never split or merged afterwards. So two logs that hold the same
-index in the same term hold the same batch there, with the same boundaries. All code that handles
-batches instead of entries relies on this.
+A batch holds `count` entries of the log in one opaque payload. It is created by one leader, at one
+index, in one term, and is never split or merged afterwards. So two logs that hold the same index in
+the same term hold the same batch there, with the same boundaries. All code that handles batches
+instead of entries relies on this.
 """
 
 import struct
@@ -85,7 +85,7 @@ class Batch(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
         return cls(first_index, count, term, kind, timestamp_ms, payload, checksum)
 
     def verify(self) -> bool:
-        """Tell whether the checksum fits the rest: CRC-32 of the header fields, then the payload.
+        """Return whether the checksum matches: CRC-32 of the header fields, then the payload.
 
         The header is first_index u64, count u32, term u64, kind u8, timestamp_ms u64, big endian.
         """
@@ -106,7 +106,7 @@ def check_name(name: str) -> None:
 
 
 def find_fault(batch: Batch) -> str | None:
-    """Return why no peer could read a batch, None if every peer can."""
+    """Return why peers could not decode a batch, or None if they can."""
     if len(batch.payload) > PAYLOAD_BYTES_MAX:
         return f"its payload has {len(batch.payload)} bytes, more than {PAYLOAD_BYTES_MAX}"
     if not 1 <= batch.count <= _COUNT_MAX:
@@ -114,9 +114,9 @@ def find_fault(batch: Batch) -> str | None:
     if not 0 <= batch.kind <= _KIND_MAX:
         return f"its kind is {batch.kind}"
     if not 0 <= batch.timestamp_ms <= _NUMBER_MAX:
-        return f"its time is {batch.timestamp_ms}"
+        return f"its timestamp is {batch.timestamp_ms}"
     if not batch.verify():
-        return "its checksum does not fit"
+        return "its checksum does not match"
     return None
 
 

@@ -1,9 +1,9 @@
-"""Changes of the membership and of the semantics, as entries of the log (dissertation 4.1, 4.2).
+"""Membership changes and state machine version changes, as log entries (dissertation 4.1, 4.2).
 
-A new membership takes effect when it is appended, and is undone when its entry is cut. A leader
-proposes one only after the previous one and an entry of its own term are committed. Without the
-latter, two leaders could each commit a change that the other has never seen, with majorities that
-share no voter (the correction of 2015 to section 4.1).
+A new membership takes effect when it is appended, and is undone when its entry is truncated. A
+leader proposes one only after the previous one and an entry of its own term are committed. Without
+the latter, two leaders could each commit a change that the other has never seen, with majorities
+that share no voter (the correction of 2015 to section 4.1).
 
 A joining member becomes a voter when it has caught up: within one election timeout it has reached
 the index at which the log ended when the round began. Otherwise the next round begins.
@@ -56,9 +56,9 @@ def propose_membership(state: NodeState, change: MembershipChange) -> int:
 def propose_semantics(state: NodeState, version: int) -> int:
     """Append the switch to a newer version, if every member has reported that it supports it.
 
-    A member without a vote counts, too: it would apply nothing behind the switch.
-    The first version of a log needs no report: the driver forms groups only of nodes that support
-    it, and a voter that has failed since then must not block the others.
+    A non-voting member counts, too: it could apply nothing after the switch.
+    The first version of a log needs no report: the driver bootstraps groups only from nodes that
+    support it, and a voter that has failed since then must not block the others.
     """
     leading = require_leadership(state)
     if version <= state.semantics.latest:
@@ -66,9 +66,9 @@ def propose_semantics(state: NodeState, version: int) -> int:
     _require_settled(state, leading)
     for member in state.configuration.members if state.semantics.latest else ():
         name = member.node_id
-        if _semantics_spoken(state, leading, name) < version:
+        if _supported_version(state, leading, name) < version:
             kind = "voter" if name in state.voters else "member"
-            raise MembershipRefusedError(f"{kind} {name} is not known to speak version {version}")
+            raise MembershipRefusedError(f"{kind} {name} is not known to support version {version}")
     index = state.log.last_index + 1
     append_own(state, leading, _make(state, BatchKind.SEMANTICS, version.to_bytes(4, "big")))
     return index
@@ -82,9 +82,9 @@ def consider_promotion(state: NodeState, leading: LeaderState, peer: str) -> Non
     if progress.match < progress.caught_up_target:
         return
     elapsed = state.tick - progress.caught_up_since_tick
-    quick = elapsed <= state.settings.election_ticks_min
-    speaks = progress.semantics_version_max >= state.semantics.latest
-    if quick and speaks and _is_settled(state, leading) and leading.transferee is None:
+    in_time = elapsed <= state.settings.election_ticks_min
+    supported = progress.semantics_version_max >= state.semantics.latest
+    if in_time and supported and _is_settled(state, leading) and leading.transferee is None:
         _append_configuration(state, leading, promote_member(state.configuration, peer))
         return
     progress.caught_up_target = state.log.last_index
@@ -104,7 +104,7 @@ def synchronise_peers(state: NodeState, leading: LeaderState) -> None:
 
 
 def may_change(state: NodeState, leading: LeaderState) -> bool:
-    """Tell whether this leader has committed an entry of its own term."""
+    """Return whether this leader has committed an entry of its own term."""
     return state.commit >= leading.own_term_index
 
 
@@ -121,7 +121,7 @@ def _require_settled(state: NodeState, leading: LeaderState) -> None:
         raise ChangeInProgressError("an earlier change is not committed yet")
 
 
-def _semantics_spoken(state: NodeState, leading: LeaderState, member: str) -> int:
+def _supported_version(state: NodeState, leading: LeaderState, member: str) -> int:
     if member == state.node_id:
         return state.settings.semantics_version_max
     return leading.peers[member].semantics_version_max

@@ -1,6 +1,6 @@
 """The membership of a group, and its changes.
 
-A configuration is the complete membership, not a difference. It is the payload of a CONFIGURATION
+A configuration is the complete membership, not a delta. It is the payload of a CONFIGURATION
 batch and part of every snapshot. Consecutive configurations differ by at most one
 voter, so any majority of one shares a voter with any majority of the next (dissertation 4.1).
 
@@ -8,7 +8,7 @@ voter, so any majority of one shares a voter with any majority of the next (diss
     (absent) --JoinAsLearner--> LEARNER --Join--> JOINING
 
 JOINING and LEARNER receive the log and have no vote. The leader turns a JOINING member into a
-VOTER by itself once it has caught up (dissertation 4.2.1). Not in the table: a voter never becomes
+VOTER by itself once it has caught up (dissertation 4.2.1). A voter never becomes
 a learner, and the last voter never leaves.
 """
 
@@ -48,8 +48,8 @@ class MemberKind(IntEnum):
 class Member(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True):
     """A node of the group. `address` is for its peers; the core does not interpret it.
 
-    `identity` tells nodes of one name apart, such as the id of a disk; empty where the driver knows
-    it from elsewhere. Raises `InvalidNameError` for an invalid id.
+    `identity` distinguishes nodes of the same name, such as by the id of a disk; empty where the
+    driver knows it from elsewhere. Raises `InvalidNameError` for an invalid id.
     """
 
     node_id: Identifier
@@ -89,7 +89,7 @@ class Configuration(msgspec.Struct, frozen=True, array_like=True, forbid_unknown
 
     @classmethod
     def decode(cls, payload: bytes) -> Self:
-        """Read `encode` back; raises `msgspec.MsgspecError` or `UnicodeDecodeError`."""
+        """Decode the result of `encode`; raises `msgspec.MsgspecError` or `UnicodeDecodeError`."""
         return msgspec.msgpack.decode(payload, type=cls)
 
 
@@ -102,7 +102,7 @@ class Join(msgspec.Struct, frozen=True):
 
 
 class JoinAsLearner(msgspec.Struct, frozen=True):
-    """Add a member without a vote; or change the address of a learner."""
+    """Add a learner (a non-voting member); or change the address of a learner."""
 
     node_id: str
     address: str
@@ -137,14 +137,14 @@ def change_configuration(
     if present is not None:
         if identity and present.identity not in ("", identity):
             raise MembershipRefusedError(
-                f"{change.node_id} is a member that has lost what it knew; remove it first"
+                f"{change.node_id} is a member that has lost its state; remove it first"
             )
         identity = present.identity
     wanted = _make_member(change, kind, identity)
     if wanted == present:
         return None
     if present is None and len(configuration.members) == _MEMBERS_MAX:
-        raise MembershipRefusedError(f"a group has at most {_MEMBERS_MAX} members")
+        raise MembershipRefusedError(f"a cluster has at most {_MEMBERS_MAX} members")
     return _replace(configuration, change.node_id, wanted)
 
 
@@ -161,7 +161,7 @@ def _kind_after_join(change: Join | JoinAsLearner, present: Member | None) -> Me
         voter = present is not None and present.kind is MemberKind.VOTER
         return MemberKind.VOTER if voter else MemberKind.JOINING
     if present is not None and present.kind is MemberKind.VOTER:
-        raise MembershipRefusedError("a voter does not become a learner; remove it first")
+        raise MembershipRefusedError("a voter cannot be demoted to a learner; remove it first")
     return MemberKind.LEARNER
 
 

@@ -2,17 +2,18 @@
 
     FOLLOWER --timeout--> PRE_CANDIDATE --majority would vote--> CANDIDATE --majority--> LEADER
        ^                        |                                   |
-       +---- leader heard, newer term, refused by a majority -------+
+       +---- leader heard, newer term, rejected by a majority ------+
 
-A PRE_CANDIDATE asks first, without a new term, so that a node that cannot win does not depose the
-leader (dissertation 9.6). A candidate's own vote counts only when it is durable.
+A PRE_CANDIDATE runs a pre-vote first, without incrementing its term, so that a node that cannot win
+does not depose the leader (dissertation 9.6). A candidate's own vote counts only when it is
+durable.
 
-A voter refuses, without adopting the newer term:
+A voter rejects a request, without adopting the newer term:
 
-- if it has heard a leader within the minimal election timeout (dissertation 4.2.3). So removed
-  nodes cannot depose a leader, and leases are safe. The time counts from the last leader heard,
-  whatever terms were seen since. A request of the leader itself lifts this rule.
-- a candidate that its membership does not contain, unless the candidate's log is strictly ahead.
+- if it has heard from a leader within the minimum election timeout (leader stickiness, dissertation
+  4.2.3). So removed nodes cannot depose a leader, and leases are safe. The time counts from the
+  last leader heard, whatever terms were seen since. A leader transfer overrides this rule.
+- from a candidate outside its membership, unless the candidate's log is strictly ahead.
   A member that this voter does not know has an entry that the voter lacks: the one that made it a
   member. Dissertation 4.1 requires that it can be elected, or a group could lose its majority in
   the middle of a change. Equal logs contain equal memberships, so a candidate whose log is not
@@ -37,7 +38,7 @@ __all__ = [
     "on_timeout_now",
     "on_vote",
     "on_vote_reply",
-    "refuse_vote",
+    "reject_vote",
     "tick_follower",
 ]
 
@@ -48,33 +49,34 @@ def tick_follower(state: NodeState) -> None:
     state.election_elapsed += 1
     if state.election_elapsed < state.election_timeout:
         return
-    if may_stand(state):
+    if may_campaign(state):
         _start_pre_vote(state)
     else:
         state.reset_election_timer()
 
 
 def campaign(state: NodeState) -> None:
-    """Stand for election now, at the request of an operator. The voters decide as always."""
+    """Start an election now, at the request of an operator. The voters decide as always."""
     if state.leading is not None:
         return
-    if not may_stand(state):
-        raise MembershipRefusedError("this node is not a voter that can lead")
+    if not may_campaign(state):
+        raise MembershipRefusedError("this node is not a voter that is eligible to lead")
     if is_sticky(state):
-        raise LeaderHeardError("a leader was heard within the minimal election timeout")
+        raise LeaderHeardError("a leader was active within the minimum election timeout")
     _start_pre_vote(state)
 
 
-def may_stand(state: NodeState) -> bool:
-    """Say whether this node may lead: it is a voter and supports every version in its log.
+def may_campaign(state: NodeState) -> bool:
+    """Return whether this node may lead: it is a voter and supports every version in its log.
 
-    A voter whose removal is not committed yet still stands, although its own vote no longer counts.
-    It may be the only one with the entry of its removal, and then no other node can be elected: of
-    two voters, the remaining one lacks the entry and needs the vote of the leaving one, whose log
-    is longer (dissertation 4.2.2).
+    A voter whose removal is not committed yet still campaigns, although its own vote no longer
+    counts. It may be the only one with the entry of its removal, and then no other node can be
+    elected: of two voters, the remaining one lacks the entry and needs the vote of the leaving one,
+    whose log is longer (dissertation 4.2.2).
 
     A node that has joined under the name of a removed one finds that voter in the log while it
-    catches up. It has none of that voter's votes and acknowledgements, so it does not stand for it.
+    catches up. It has none of that voter's votes and acknowledgements, so it must not campaign as
+    that voter.
     """
     if state.semantics_barrier is not None:
         return False
@@ -92,28 +94,28 @@ def _votes_in(state: NodeState, configuration: Configuration) -> bool:
 
 
 def is_sticky(state: NodeState) -> bool:
-    """Say whether a leader was heard so recently that this node refuses to elect another."""
+    """Return whether this node has heard from a leader too recently to elect another."""
     return state.leading is not None or state.contact_elapsed <= state.settings.election_ticks_min
 
 
 def is_up_to_date(state: NodeState, message: PreVote | Vote) -> bool:
-    """Tell whether the candidate's log is at least as complete as ours (dissertation 3.6.1)."""
+    """Return whether the candidate's log is at least as up-to-date as ours (dissertation 3.6.1)."""
     log = state.log
     return (message.last_term, message.last_index) >= (log.last_term, log.last_index)
 
 
 def has_free_vote(state: NodeState, message: Vote) -> bool:
-    """Tell whether the vote of this term is not given yet, or given to this very candidate."""
+    """Return whether this node has not voted in this term, or has voted for this candidate."""
     return state.vote is None or state.vote == message.sender
 
 
 def _is_unknown(state: NodeState, message: PreVote | Vote) -> bool:
     log = state.log
     ahead = (message.last_term, message.last_index) > (log.last_term, log.last_index)
-    return not ahead and state.is_stranger(message.sender)
+    return not ahead and state.is_non_member(message.sender)
 
 
-# -- Asking -------------------------------------------------------------------------------------
+# -- Candidate ----------------------------------------------------------------------------------
 
 
 def _start_pre_vote(state: NodeState) -> None:
@@ -136,7 +138,7 @@ def _start_pre_vote(state: NodeState) -> None:
 def _start_election(state: NodeState, *, forced: bool) -> None:
     """Ask for votes in a new term.
 
-    The requests wait for the disk like the own vote does. They name the end of this log, and
+    The requests wait for the disk like this node's own vote. They name the end of this log, and
     voters rely on it: if the log were shorter after a crash, votes given for the longer one would
     still arrive and elect a leader that lacks committed entries.
     """
@@ -157,7 +159,7 @@ def _start_election(state: NodeState, *, forced: bool) -> None:
 
 
 def count_own_vote(state: NodeState) -> None:
-    """Count the own vote once it is durable."""
+    """Count this node's own vote once it is durable."""
     if state.role is not Role.CANDIDATE or state.node_id in state.votes:
         return
     if (state.writes.durable_term, state.writes.durable_vote) == (state.term, state.node_id):
@@ -166,7 +168,7 @@ def count_own_vote(state: NodeState) -> None:
 
 
 def on_pre_vote_reply(state: NodeState, message: PreVoteReply) -> None:
-    """Pre-candidate: count the answer, if it is for the present question."""
+    """Pre-candidate: count the reply, if it belongs to the current pre-vote."""
     if message.granted and message.term != state.term + 1:
         return
     state.votes[message.sender] = message.granted
@@ -174,7 +176,7 @@ def on_pre_vote_reply(state: NodeState, message: PreVoteReply) -> None:
 
 
 def on_vote_reply(state: NodeState, message: VoteReply) -> None:
-    """Candidate: count the answer, and adopt the latest time of the voters.
+    """Candidate: count the vote, and adopt the latest time of the voters.
 
     A read is answered as of a time that a majority has heard, and one of that majority is among the
     voters. So a new leader never begins before an answered read, which leaves no entry in the log.
@@ -186,29 +188,29 @@ def on_vote_reply(state: NodeState, message: VoteReply) -> None:
 
 
 def on_timeout_now(state: NodeState, message: TimeoutNow) -> None:
-    """Follower: take over from the leader, without pre-vote and without waiting."""
-    if message.sender == state.leader_id and may_stand(state):
+    """Follower: accept a leader transfer and campaign immediately, without a pre-vote."""
+    if message.sender == state.leader_id and may_campaign(state):
         _start_election(state, forced=True)
 
 
 def _count(state: NodeState) -> None:
     """Decide the election if enough votes are known."""
     granted = sum(state.votes.get(voter) is True for voter in state.voters)
-    refused = sum(state.votes.get(voter) is False for voter in state.voters)
+    rejected = sum(state.votes.get(voter) is False for voter in state.voters)
     if granted >= majority_size(len(state.voters)):
         if state.role is Role.PRE_CANDIDATE:
             _start_election(state, forced=False)
         elif state.node_id in state.votes:
             become_leader(state)
-    elif refused >= majority_size(len(state.voters)):
+    elif rejected >= majority_size(len(state.voters)):
         state.become_follower(state.term, None)
 
 
-# -- Answering ----------------------------------------------------------------------------------
+# -- Voter --------------------------------------------------------------------------------------
 
 
 def on_pre_vote(state: NodeState, message: PreVote) -> None:
-    """Any role: say whether this node would vote for the sender. Changes nothing."""
+    """Any role: report whether this node would vote for the sender. Changes nothing."""
     granted = (
         message.term >= state.term
         and not is_sticky(state)
@@ -225,22 +227,22 @@ def on_pre_vote(state: NodeState, message: PreVote) -> None:
 
 
 def admits_vote(state: NodeState, message: Vote) -> bool:
-    """Say whether a request is considered. If not, its term is ignored, too."""
+    """Return whether a request is considered. If not, its term is ignored, too."""
     if is_sticky(state) and not message.forced:
         return False
     return not _is_unknown(state, message)
 
 
-def refuse_vote(state: NodeState, message: Vote) -> None:
-    """Refuse the vote, and name the own term."""
+def reject_vote(state: NodeState, message: Vote) -> None:
+    """Reject the request, and report this node's term."""
     state.send(message.sender, _vote_reply(state, granted=False))
 
 
 def on_vote(state: NodeState, message: Vote) -> None:
-    """Any role, in the term of the candidate: give the one vote of the term, or refuse."""
+    """Any role, in the term of the candidate: grant the one vote of the term, or reject."""
     eligible = has_free_vote(state, message) and is_up_to_date(state, message)
     if not (eligible and admits_vote(state, message)):
-        refuse_vote(state, message)
+        reject_vote(state, message)
         return
     if state.role is not Role.FOLLOWER:
         state.become_follower(state.term, None)

@@ -1,10 +1,10 @@
-"""How a follower takes over the leader's log, its commit point and its snapshots.
+"""The follower: how it accepts the leader's entries, commit index and snapshots.
 
 Each of these rules protects acknowledged entries:
 
-- Only a proven conflict is cut: an entry of another term at the same index. A short, late or
-  repeated append cuts nothing.
-- Nothing is cut at or below the commit index. A leader that asks for it is a case of corruption.
+- Only a conflict truncates the log: an entry of another term at the same index. A short, late or
+  repeated append truncates nothing.
+- Nothing is truncated at or below the commit index. A leader that asks for it indicates corruption.
 - The commit index follows the leader only up to the last entry that this message has verified.
 - An acceptance names the last verified entry, not the end of the log, and waits until that entry
   is durable.
@@ -35,7 +35,7 @@ __all__ = [
     "on_append",
     "on_heartbeat",
     "on_install_snapshot",
-    "on_rival",
+    "on_second_leader",
     "reply_to_stale_leader",
     "snapshot_received",
 ]
@@ -43,9 +43,9 @@ __all__ = [
 FromLeader = Append | Heartbeat | InstallSnapshot
 
 
-def on_rival(state: NodeState, message: FromLeader) -> None:
+def on_second_leader(state: NodeState, message: FromLeader) -> None:
     """Leader: another node claims to lead the same term."""
-    raise CorruptionError(f"{message.sender} leads term {state.term} too")
+    raise CorruptionError(f"{message.sender} also claims to lead term {state.term}")
 
 
 def reply_to_stale_leader(state: NodeState, message: FromLeader) -> None:
@@ -54,8 +54,8 @@ def reply_to_stale_leader(state: NodeState, message: FromLeader) -> None:
 
 
 def on_heartbeat(state: NodeState, message: Heartbeat) -> None:
-    """Note the leader, its time, and the commit index, if its term proves it."""
-    if state.is_stranger(message.sender):
+    """Record the leader and its time; adopt its commit index if that entry's term matches."""
+    if state.is_non_member(message.sender):
         return
     _follow(state, message)
     if message.commit > state.commit and (state.log.term_at(message.commit) == message.commit_term):
@@ -64,7 +64,7 @@ def on_heartbeat(state: NodeState, message: Heartbeat) -> None:
 
 
 def on_append(state: NodeState, message: Append) -> None:
-    """Append the batches that follow this log, and cut what conflicts with them."""
+    """Append the batches that follow this log, and truncate what conflicts with them."""
     _follow(state, message)
     state.leader_commit = max(state.leader_commit, message.commit)
     log = state.log
@@ -73,7 +73,7 @@ def on_append(state: NodeState, message: Append) -> None:
         _accept(state, message, state.commit)
         return
     if log.term_at(message.prev_index) != message.prev_term:
-        _refuse(state, message)
+        _reject(state, message)
         return
     if log.checksum_at(message.prev_index) != message.prev_checksum:
         _report_difference(message.prev_index, message.prev_term)
@@ -94,7 +94,7 @@ def on_install_snapshot(state: NodeState, message: InstallSnapshot) -> None:
     state.leader_commit = max(state.leader_commit, message.meta.index)
     meta = message.meta
     held = _is_held(state, meta)
-    if is_behind(state, meta):
+    if is_obsolete(state, meta):
         _accept(state, message, state.commit)
         return
     if held:
@@ -106,10 +106,10 @@ def on_install_snapshot(state: NodeState, message: InstallSnapshot) -> None:
         return
     if state.incoming != meta:
         state.incoming, state.incoming_bytes = meta, 0
-    fits = message.offset_bytes == state.incoming_bytes
+    in_order = message.offset_bytes == state.incoming_bytes
     complete = state.incoming_bytes == meta.size_bytes and meta.size_bytes > 0
-    if fits and not complete and (message.data or meta.size_bytes == 0):
-        _take_chunk(state, meta, message.data)
+    if in_order and not complete and (message.data or meta.size_bytes == 0):
+        _accept_chunk(state, meta, message.data)
     reply = InstallSnapshotReply(
         cluster_id=state.cluster_id,
         sender=state.node_id,
@@ -128,7 +128,7 @@ def snapshot_received(state: NodeState, meta: SnapshotMeta, *, valid: bool) -> N
     if state.incoming != meta:
         return
     state.incoming, state.incoming_bytes = None, 0
-    if not valid or is_behind(state, meta) or state.role is Role.LEADER:
+    if not valid or is_obsolete(state, meta) or state.role is Role.LEADER:
         return
     if _is_held(state, meta):
         state.commit_to(meta.index)
@@ -145,13 +145,13 @@ def snapshot_received(state: NodeState, meta: SnapshotMeta, *, valid: bool) -> N
 
 
 def _follow(state: NodeState, message: FromLeader) -> None:
-    """Recognise the sender as the leader of the present term."""
+    """Recognise the sender as the leader of the current term."""
     assert message.term == state.term
     if state.leader_id != message.sender or state.role is not Role.FOLLOWER:
         if state.leader_id is not None:
             raise CorruptionError(f"{state.leader_id} and {message.sender} lead term {state.term}")
         state.become_follower(state.term, message.sender)
-    state.heard_leader()
+    state.record_leader_contact()
     state.time_ms = max(state.time_ms, message.time_ms)
 
 
@@ -161,13 +161,13 @@ def commit_limit(state: NodeState, message: Append, verified: int) -> int:
     return min(message.commit, verified)
 
 
-def is_behind(state: NodeState, meta: SnapshotMeta) -> bool:
-    """Say whether everything in a snapshot is already committed here."""
+def is_obsolete(state: NodeState, meta: SnapshotMeta) -> bool:
+    """Return whether everything in a snapshot is already committed here."""
     return meta.index <= state.commit
 
 
 def _is_held(state: NodeState, meta: SnapshotMeta) -> bool:
-    """Say whether the log holds the batch that a snapshot ends with.
+    """Return whether the log holds the batch that a snapshot ends with.
 
     A snapshot holds committed state. So a batch of the same index and term must be the same batch,
     and a committed one cannot have another term.
@@ -178,7 +178,7 @@ def _is_held(state: NodeState, meta: SnapshotMeta) -> bool:
         if log.checksum_at(meta.index) != meta.checksum:
             _report_difference(meta.index, meta.term)
         return True
-    if term is not None and is_behind(state, meta):
+    if term is not None and is_obsolete(state, meta):
         _report_difference(meta.index, meta.term)
     return False
 
@@ -221,7 +221,7 @@ def _send_acceptance(state: NodeState, leader_id: str, index: int, number: int) 
         state.send_after_write(leader_id, reply)
 
 
-def _refuse(state: NodeState, message: Append) -> None:
+def _reject(state: NodeState, message: Append) -> None:
     log = state.log
     if message.prev_index <= state.commit:
         _report_difference(message.prev_index, message.prev_term)
@@ -254,7 +254,7 @@ def _reply_to_heartbeat(state: NodeState, recipient: str, number: int) -> None:
     state.send(recipient, reply)
 
 
-def _take_chunk(state: NodeState, meta: SnapshotMeta, data: bytes) -> None:
+def _accept_chunk(state: NodeState, meta: SnapshotMeta, data: bytes) -> None:
     if state.incoming_bytes + len(data) > meta.size_bytes:
         return
     state.chunks.append(SnapshotChunk(meta, state.incoming_bytes, data))

@@ -13,8 +13,8 @@ Value = TypeVar("Value")
 class History(Generic[Value]):
     """Which value holds at which index of the log.
 
-    Always: `_indexes` ascend strictly, there is at least one value, and the first one is that of
-    the snapshot before the log.
+    Invariants: `_indexes` ascend strictly, there is at least one value, and the first one is that
+    of the snapshot before the log.
     """
 
     __slots__ = ("_indexes", "_values")
@@ -30,7 +30,7 @@ class History(Generic[Value]):
 
     @property
     def latest_index(self) -> int:
-        """The index of the entry that made the latest value."""
+        """The index of the entry that set the latest value."""
         return self._indexes[-1]
 
     def at(self, index: int) -> Value:

@@ -1,7 +1,8 @@
 """The leader: how it begins, how it handles ticks and replies, and when it steps down.
 
-It steps down on a newer term, when it has heard no majority of the voters for one maximal election
-timeout (check-quorum: it may already have a successor), and when its own removal is committed.
+It steps down on a newer term, when it has not heard from a majority of the voters for one maximum
+election timeout (check-quorum: it may already have a successor), and when its own removal is
+committed.
 """
 
 from __future__ import annotations
@@ -66,7 +67,7 @@ def tick_leader(state: NodeState, leading: LeaderState, lease_deadline: int | No
     if leading.heartbeat_elapsed < settings.heartbeat_ticks:
         return
     leading.heartbeat_elapsed = 0
-    if not _heard_majority(state, leading):
+    if not _is_quorum_active(state, leading):
         state.become_follower(state.term, None)
         return
     broadcast_heartbeats(state, leading)
@@ -78,14 +79,14 @@ def tick_leader(state: NodeState, leading: LeaderState, lease_deadline: int | No
 
 
 def on_append_reply(state: NodeState, message: AppendReply) -> None:
-    """Note how much of the log a member has, or find where its log differs from this one."""
+    """Update a member's match index, or find where its log differs from this one."""
     leading = state.leading
     assert leading is not None
-    progress = _note_reply(state, leading, message)
+    progress = _record_reply(state, leading, message)
     if progress is None:
         return
     if not message.accepted:
-        _on_refusal(state, progress, message)
+        _on_rejection(state, progress, message)
     elif message.index > state.log.last_index:
         raise CorruptionError(f"{message.sender} acknowledges more than this leader has")
     elif progress.accepted(message.index):
@@ -100,10 +101,10 @@ def on_append_reply(state: NodeState, message: AppendReply) -> None:
 
 
 def on_heartbeat_reply(state: NodeState, message: HeartbeatReply) -> None:
-    """Note that a member is alive, and ask again if appends or their replies may be lost."""
+    """Mark a member as active, and probe again if appends or their replies may be lost."""
     leading = state.leading
     assert leading is not None
-    progress = _note_reply(state, leading, message)
+    progress = _record_reply(state, leading, message)
     if progress is None:
         return
     replicate(state, leading, message.sender, progress)
@@ -112,10 +113,10 @@ def on_heartbeat_reply(state: NodeState, message: HeartbeatReply) -> None:
 
 
 def on_install_snapshot_reply(state: NodeState, message: InstallSnapshotReply) -> None:
-    """Send a member the next piece of the snapshot it asks for."""
+    """Send a member the next chunk of the snapshot it asks for."""
     leading = state.leading
     assert leading is not None
-    progress = _note_reply(state, leading, message)
+    progress = _record_reply(state, leading, message)
     if progress is None or progress.snapshot is None:
         return
     meta = progress.snapshot
@@ -123,11 +124,11 @@ def on_install_snapshot_reply(state: NodeState, message: InstallSnapshotReply) -
         return
     progress.snapshot_offset_bytes = min(message.received_bytes, meta.size_bytes)
     if progress.snapshot_offset_bytes < meta.size_bytes or meta.size_bytes == 0:
-        send_chunk(state, leading, message.sender, progress, ask=False)
+        send_chunk(state, leading, message.sender, progress, probe=False)
 
 
 def own_log_durable(state: NodeState, leading: LeaderState) -> None:
-    """Count what has become durable on this node."""
+    """Advance the commit index after this node's log has become durable."""
     if advance_commit(state, leading):
         on_committed(state, leading)
 
@@ -142,7 +143,7 @@ def on_committed(state: NodeState, leading: LeaderState) -> None:
 
 
 def transfer_leadership(state: NodeState, transferee: str) -> None:
-    """Transfer leadership: refuse proposals, bring the voter up to date, tell it to take over."""
+    """Transfer leadership: refuse proposals, bring the voter up to date, send TimeoutNow."""
     leading = require_leadership(state)
     if transferee == state.node_id:
         return
@@ -159,8 +160,8 @@ def _try_transfer(state: NodeState, leading: LeaderState) -> None:
         send_timeout_now(state, leading, leading.transferee)
 
 
-def _note_reply(state: NodeState, leading: LeaderState, message: Reply) -> Progress | None:
-    """Note what every reply contains. Return None if the sender is no longer a member."""
+def _record_reply(state: NodeState, leading: LeaderState, message: Reply) -> Progress | None:
+    """Record the fields common to all replies. Return None if the sender is no longer a member."""
     progress = leading.peers.get(message.sender)
     if progress is None:
         return None
@@ -172,8 +173,8 @@ def _note_reply(state: NodeState, leading: LeaderState, message: Reply) -> Progr
     return progress
 
 
-def _on_refusal(state: NodeState, progress: Progress, message: AppendReply) -> None:
-    """Go back to where the logs may agree, unless the refusal is outdated."""
+def _on_rejection(state: NodeState, progress: Progress, message: AppendReply) -> None:
+    """Move `next_index` back to where the logs may match, unless the rejection is stale."""
     if progress.mode is ProgressMode.SNAPSHOT or message.index <= progress.match:
         return
     if progress.mode is ProgressMode.PROBE and message.index != progress.next_index - 1:
@@ -185,11 +186,11 @@ def _on_refusal(state: NodeState, progress: Progress, message: AppendReply) -> N
     if hint >= log.base_index:
         hint = log.boundary_at_or_before(hint)
         if hint >= message.index:
-            raise CorruptionError(f"{message.sender} refuses what it claims to have")
+            raise CorruptionError(f"{message.sender} rejects entries that it claims to have")
     progress.probe(hint + 1)
 
 
-def _heard_majority(state: NodeState, leading: LeaderState) -> bool:
+def _is_quorum_active(state: NodeState, leading: LeaderState) -> bool:
     oldest = state.tick - state.settings.election_ticks_max
     heard = 0
     for voter in state.voters:

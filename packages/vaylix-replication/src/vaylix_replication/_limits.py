@@ -1,4 +1,4 @@
-"""Limits of decoding, which a sender must keep, too."""
+"""Decoder limits, which senders must observe too."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ __all__ = [
 
 # Batches in one append.
 BATCHES_MAX = 65_536
-# The data of one piece of a snapshot.
+# The data of one chunk of a snapshot.
 CHUNK_BYTES_MAX = 16 * 1024 * 1024
-# The name of a node or of a group, in UTF-8: a vote has this much room on the disk.
+# The name of a node or of a group, in UTF-8: the size of a vote on disk.
 NAME_BYTES_MAX = 255
 # The payload of one batch.
 PAYLOAD_BYTES_MAX = 16 * 1024 * 1024
-# A version of the semantics: four bytes in its entry.
+# A state machine version: four bytes in its entry.
 SEMANTICS_VERSION_MAX = 2**32 - 1

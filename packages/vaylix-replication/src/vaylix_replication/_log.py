@@ -27,11 +27,11 @@ _START_READ_BYTES = 1024 * 1024
 
 
 class RaftLog:
-    """Batches behind a snapshot.
+    """The batches after a snapshot.
 
-    Always: `base_index <= handed_index <= last_index` and `durable_index <= handed_index`; batches
-    are contiguous and their terms never fall; all positions are ends of batches. `durable_index`
-    is 0 from `restore` until the snapshot is on disk, otherwise at least the base.
+    Invariants: `base_index <= handed_index <= last_index` and `durable_index <= handed_index`;
+    batches are contiguous and their terms never decrease; all positions are ends of batches.
+    `durable_index` is 0 from `restore` until the snapshot is on disk, otherwise at least the base.
     """
 
     __slots__ = (
@@ -50,7 +50,7 @@ class RaftLog:
         "last_checksum",
         "last_index",
         "last_term",
-        "pending_cut",
+        "pending_truncation",
         "window_bytes",
     )
 
@@ -58,8 +58,8 @@ class RaftLog:
         self._reader = reader
         self._window_bytes_max = window_bytes_max
         self._reset(snapshot)
-        # The cut that the next write to disk has to make first, None when there is none.
-        self.pending_cut: int | None = None
+        # The truncation that the next write to disk must do first, None when there is none.
+        self.pending_truncation: int | None = None
 
     def _reset(self, snapshot: SnapshotMeta) -> None:
         self.base_index = self.last_index = snapshot.index
@@ -78,16 +78,16 @@ class RaftLog:
     # -- Reading ------------------------------------------------------------------------------
 
     def load(self) -> list[Batch]:
-        """Take over what is on disk at start; return the batches whose kind concerns the core."""
-        special: list[Batch] = []
+        """Load the log from disk at startup; return the batches whose kind concerns the core."""
+        control: list[Batch] = []
         while self.last_index < self._reader.last_index:
             for batch in self._reader.read(self.last_index + 1, _START_READ_BYTES):
                 self.append(batch)
                 if batch.kind in (BatchKind.CONFIGURATION, BatchKind.SEMANTICS):
-                    special.append(batch)
+                    control.append(batch)
             self.handed_index = self.durable_index = self.last_index
             self.evict()
-        return special
+        return control
 
     def term_at(self, index: int) -> int | None:
         """Return the term of an entry or of the base, None for what is not in the log."""
@@ -119,7 +119,7 @@ class RaftLog:
         return self._reader.read(index, 0)[0]
 
     def boundary_at_or_before(self, index: int) -> int:
-        """Return the largest end of a batch, or the base, that is not behind `index`."""
+        """Return the largest end of a batch, or the base, that is at most `index`."""
         if index >= self.last_index:
             return self.last_index
         if index <= self.base_index:
@@ -128,7 +128,7 @@ class RaftLog:
         return index if batch.last_index == index else batch.first_index - 1
 
     def last_index_with_term_at_most(self, term: int, index: int) -> int:
-        """Return the largest place not behind `index` whose term is `term` or less.
+        """Return the largest index up to `index` whose term is `term` or less.
 
         Everything above it cannot match a log that has `term` at `index`, so a whole run of
         mismatches is skipped in one step (dissertation 3.3, end). May be below the base.
@@ -180,7 +180,7 @@ class RaftLog:
         self.window_bytes += batch_cost_bytes(batch)
 
     def truncate_after(self, index: int) -> None:
-        """Cut everything after `index`, the end of a batch. Only followers do this."""
+        """Truncate everything after `index`, the end of a batch. Only followers do this."""
         assert self.base_index <= index < self.last_index
         checksum, term = self.checksum_at(index), self.term_at(index)
         assert checksum is not None
@@ -192,8 +192,8 @@ class RaftLog:
         del self._run_starts[runs:], self._run_terms[runs:]
         self.last_index, self.last_term, self.last_checksum = index, term, checksum
         if index < self.handed_index:
-            cut = self.pending_cut
-            self.pending_cut = index if cut is None else min(cut, index)
+            cut = self.pending_truncation
+            self.pending_truncation = index if cut is None else min(cut, index)
             self.handed_index = index
         self.durable_index = min(self.durable_index, index)
 
@@ -205,7 +205,7 @@ class RaftLog:
         if index <= self.base_index:
             return
         if index > self.durable_index:
-            raise CorruptionError(f"compacted at {index}, behind the durable log")
+            raise CorruptionError(f"compacted at {index}, beyond the durable log")
         checksum, term = self.checksum_at(index), self.term_at(index)
         assert checksum is not None
         assert term is not None
@@ -221,10 +221,10 @@ class RaftLog:
         """Replace the whole log by a snapshot; nothing of it is on disk yet."""
         self._reset(snapshot)
         self.durable_index = 0
-        self.pending_cut = None
+        self.pending_truncation = None
 
     def evict(self) -> None:
-        """Drop the oldest batches from memory while they weigh more than the bound.
+        """Drop the oldest batches from memory while their size exceeds the bound.
 
         Only durable batches are dropped, applied or not: otherwise a node that must not apply what
         it receives would keep all of it. Up to a quarter more than the bound may be kept, so that a
@@ -232,9 +232,9 @@ class RaftLog:
         """
         if self.window_bytes <= self._window_bytes_max + self._window_bytes_max // 4:
             return
-        drop, weight = 0, self.window_bytes
-        while weight > self._window_bytes_max and self._lasts[drop] <= self.durable_index:
-            weight -= batch_cost_bytes(self._window[drop])
+        drop, size = 0, self.window_bytes
+        while size > self._window_bytes_max and self._lasts[drop] <= self.durable_index:
+            size -= batch_cost_bytes(self._window[drop])
             drop += 1
         self._forget(drop)
 

@@ -1,8 +1,8 @@
 """`RaftNode`, the interface for a driver, and the table of message handlers.
 
 The term of a message is compared with that of the node first (`_admit`). Then the handler for its
-kind and the present role is called. Messages without a handler are ignored: they are replies to
-outdated requests.
+kind and the current role is called. Messages without a handler are ignored: they are replies to
+stale requests.
 """
 
 from collections.abc import Callable
@@ -51,7 +51,7 @@ __all__ = ["PeerStatus", "RaftNode", "Status"]
 # the kind depends on the key.
 Handler = Callable[[NodeState, Any], None]
 
-_ANYBODY: dict[type, Handler] = {
+_ANY_ROLE: dict[type, Handler] = {
     PreVote: _elections.on_pre_vote,
     Vote: _elections.on_vote,
     ReadIndex: _read_index.on_read_index,
@@ -63,20 +63,20 @@ _FROM_LEADER: dict[type, Handler] = {
 }
 HANDLERS: dict[Role, dict[type, Handler]] = {
     Role.FOLLOWER: {
-        **_ANYBODY,
+        **_ANY_ROLE,
         **_FROM_LEADER,
         TimeoutNow: _elections.on_timeout_now,
         ReadIndexReply: _read_index.on_read_index_reply,
     },
     Role.PRE_CANDIDATE: {
-        **_ANYBODY,
+        **_ANY_ROLE,
         **_FROM_LEADER,
         PreVoteReply: _elections.on_pre_vote_reply,
     },
-    Role.CANDIDATE: {**_ANYBODY, **_FROM_LEADER, VoteReply: _elections.on_vote_reply},
+    Role.CANDIDATE: {**_ANY_ROLE, **_FROM_LEADER, VoteReply: _elections.on_vote_reply},
     Role.LEADER: {
-        **_ANYBODY,
-        **dict.fromkeys(_FROM_LEADER, _follower.on_rival),
+        **_ANY_ROLE,
+        **dict.fromkeys(_FROM_LEADER, _follower.on_second_leader),
         AppendReply: _leader.on_append_reply,
         HeartbeatReply: _leader.on_heartbeat_reply,
         InstallSnapshotReply: _leader.on_install_snapshot_reply,
@@ -85,9 +85,9 @@ HANDLERS: dict[Role, dict[type, Handler]] = {
 
 
 class PeerStatus(msgspec.Struct, frozen=True):
-    """What a leader knows about a member. `contact_ticks`: time since it was last heard.
+    """What a leader knows about a member. `contact_ticks`: ticks since its last reply.
 
-    The last three are 0 but for a member that receives a snapshot.
+    The last three are 0 unless the member is receiving a snapshot.
     """
 
     node_id: str
@@ -120,7 +120,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     receives_snapshot: bool
     transferee: str | None
     peers: tuple[PeerStatus, ...]
-    # On a follower: ticks since it has heard of its leader.
+    # On a follower: ticks since the last message from its leader.
     contact_ticks: int = 0
     # The highest index that an append or a snapshot has shown to be committed, here or not.
     leader_commit: int = 0
@@ -129,7 +129,7 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
 class RaftNode:
     """One member of a Raft group, as a pure state machine.
 
-    `draw(low, high)` returns a random whole number from low to high, both included; it is the
+    `draw(low, high)` returns a random integer from low to high, inclusive; it is the
     only randomness. `log` and `snapshots` are read, never written. Not thread-safe: all calls come
     from one thread. No call blocks, except that `log` and `snapshots` may read their disk.
 
@@ -156,7 +156,7 @@ class RaftNode:
         """Let one tick pass. After a pause call it once, not once for every tick missed.
 
         `lease_deadline` offers a lease: the time, on a clock that also runs while the machine is
-        suspended, at which 0.8 of the minimal election timeout will have passed from now.
+        suspended, at which 0.8 of the minimum election timeout will have passed from now.
         `time_ms` is the time of the state machine, which heartbeats carry.
         """
         state = self._state
@@ -177,7 +177,7 @@ class RaftNode:
         """
         state = self._state
         if message.cluster_id != state.cluster_id:
-            raise ForeignMessageError(f"a message for the group {message.cluster_id!r}")
+            raise ForeignMessageError(f"a message for the cluster {message.cluster_id!r}")
         if message.sender == state.node_id:
             raise ForeignMessageError(f"a message that claims to come from {state.node_id!r}")
         if message.term != state.term and not _admit(state, message):
@@ -207,24 +207,24 @@ class RaftNode:
     def lease_index(self, now: int) -> int | None:
         """Return the index that must be applied for a linearizable read at `now` under the lease.
 
-        None without a valid lease; then use `read_index`. Ask when the read is executed, and answer
-        as of `confirmed_time_ms`.
+        None without a valid lease; then use `read_index`. Call this when the read is executed, and
+        answer as of `confirmed_time_ms`.
         """
         return _read_index.lease_index(self._state, now)
 
     def transfer_leadership(self, to: str) -> None:
-        """Transfer leadership to a voter. It is given up after one maximal election timeout."""
+        """Transfer leadership to a voter. It is aborted after one maximum election timeout."""
         _leader.transfer_leadership(self._state, to)
 
     def propose_membership(self, change: MembershipChange) -> int:
-        """Append a change of the membership; it is complete when the returned index is committed.
+        """Append a membership change; it is complete when the returned index is committed.
 
         Raises `MembershipRefusedError`, or another `RefusedError`, when nothing was changed.
         """
         return _conf_change.propose_membership(self._state, change)
 
     def propose_semantics(self, version: int) -> int:
-        """Append the switch to a version of the semantics that every member supports."""
+        """Append the switch to a state machine version that every member supports."""
         return _conf_change.propose_semantics(self._state, version)
 
     def campaign(self) -> None:
@@ -262,11 +262,11 @@ class RaftNode:
                 leading.appends_due = False
                 _sending.broadcast_appends(state, leading)
         ready = Ready(
-            write=self._take_write(),
+            write=self._next_write(),
             messages=state.messages,
             messages_after_write=state.messages_after_write,
-            committed=self._take_committed(),
-            reads=_read_index.take_applied_reads(state),
+            committed=self._next_committed(),
+            reads=_read_index.pop_applied_reads(state),
             reads_dropped=state.dropped_reads,
             snapshot_chunks=state.chunks,
         )
@@ -298,7 +298,7 @@ class RaftNode:
         state.applied = index
 
     def snapshot_received(self, meta: SnapshotMeta, *, valid: bool) -> None:
-        """Report that all pieces of a snapshot have arrived, and whether the file is valid."""
+        """Report that all chunks of a snapshot have arrived, and whether the file is valid."""
         _follower.snapshot_received(self._state, meta, valid=valid)
 
     def describe_snapshot(self, index: int, snapshot_id: bytes, size_bytes: int) -> SnapshotMeta:
@@ -350,7 +350,7 @@ class RaftNode:
 
     @property
     def is_transferring(self) -> bool:
-        """Whether leadership is being handed over, and nothing can be proposed until that ends."""
+        """Whether a leader transfer is in progress; nothing can be proposed until it ends."""
         leading = self._state.leading
         return leading is not None and leading.transferee is not None
 
@@ -366,12 +366,12 @@ class RaftNode:
 
     @property
     def is_settled(self) -> bool:
-        """Whether the present membership is committed."""
+        """Whether the current membership is committed."""
         return self._state.configurations.latest_index <= self._state.commit
 
     @property
     def semantics_version(self) -> int:
-        """The version of the semantics at the end of the log, committed or not."""
+        """The state machine version at the end of the log, committed or not."""
         return self._state.semantics.latest
 
     @property
@@ -388,8 +388,8 @@ class RaftNode:
     def confirmed_time_ms(self) -> int:
         """Leader: the latest time that a majority knows. It is the time of reads under the lease.
 
-        As with `ReadState.time_ms`, the stamp of the newest applied batch may be later. A majority
-        has that stamp, too, so it is the time of the read then.
+        As with `ReadState.time_ms`, the timestamp of the newest applied batch may be later. A
+        majority has that timestamp, too, so it is the time of the read then.
         """
         leading = self._state.leading
         return leading.confirmed_time_ms if leading is not None else 0
@@ -456,11 +456,11 @@ class RaftNode:
             log.handed_index != log.last_index
             or state.term != writes.handed_term
             or state.vote != writes.handed_vote
-            or log.pending_cut is not None
+            or log.pending_truncation is not None
             or state.installing is not None
         )
 
-    def _take_write(self) -> Write | None:
+    def _next_write(self) -> Write | None:
         if not self._needs_write():
             return None
         state = self._state
@@ -470,12 +470,12 @@ class RaftNode:
             term=log.last_term,
             hard_state=HardState(state.term, state.vote, state.commit),
             install=state.installing,
-            truncate_after=log.pending_cut,
+            truncate_after=log.pending_truncation,
             batches=log.unhanded(),
         )
-        log.pending_cut = None
+        log.pending_truncation = None
         state.installing = None
-        state.writes.note(write)
+        state.writes.add(write)
         return write
 
     def _apply_limit(self) -> int:
@@ -485,7 +485,7 @@ class RaftNode:
         barrier = state.semantics_barrier
         return limit if barrier is None else min(limit, barrier - 1)
 
-    def _take_committed(self) -> tuple[Batch, ...]:
+    def _next_committed(self) -> tuple[Batch, ...]:
         """Hand out the next committed batches, if those handed out before are applied."""
         state = self._state
         limit = self._apply_limit()
@@ -517,7 +517,7 @@ def _describe_peer(peer: str, progress: Progress, tick: int) -> PeerStatus:
 
 
 def _admit(state: NodeState, message: Message) -> bool:
-    """Compare the terms, and say whether the message is to be handled.
+    """Compare the terms, and report whether the message is to be handled.
 
     A newer term is adopted, except from pre-votes, from requests for votes that are not considered,
     and from nodes that the membership does not contain. Appends and snapshots of an unknown leader
@@ -525,25 +525,25 @@ def _admit(state: NodeState, message: Message) -> bool:
     """
     kind = type(message)
     if message.term < state.term:
-        _answer_stale(state, message)
+        _reply_to_stale(state, message)
         return False
     if kind is PreVote or (isinstance(message, PreVoteReply) and message.granted):
         return True
     if isinstance(message, Vote):
         if not _elections.admits_vote(state, message):
-            _elections.refuse_vote(state, message)
+            _elections.reject_vote(state, message)
             return False
-    elif kind is not Append and kind is not InstallSnapshot and state.is_stranger(message.sender):
+    elif kind is not Append and kind is not InstallSnapshot and state.is_non_member(message.sender):
         return False
     state.become_follower(message.term, message.sender if kind in _FROM_LEADER else None)
     return True
 
 
-def _answer_stale(state: NodeState, message: Message) -> None:
-    """Tell a sender of an older term about the newer one, if it expects an answer."""
+def _reply_to_stale(state: NodeState, message: Message) -> None:
+    """Tell a sender of an older term about the newer one, if it expects a reply."""
     if isinstance(message, Append | Heartbeat | InstallSnapshot):
         _follower.reply_to_stale_leader(state, message)
     elif isinstance(message, PreVote):
         _elections.on_pre_vote(state, message)
     elif isinstance(message, Vote):
-        _elections.refuse_vote(state, message)
+        _elections.reject_vote(state, message)

@@ -1,12 +1,13 @@
 """What the leader knows about one other member, and how much it may send there.
 
     PROBE -----an append is accepted---> REPLICATE
-    REPLICATE -an append is refused----> PROBE
+    REPLICATE -an append is rejected---> PROBE
     any -------needs what is compacted-> SNAPSHOT
     SNAPSHOT --it is installed---------> PROBE
 
-PROBE sends one append and waits for its answer, because it is not known yet where the logs differ.
-REPLICATE sends ahead of the answers, up to a bound in bytes. SNAPSHOT sends no appends at all.
+PROBE sends one append and waits for the reply, because it is not known yet where the logs differ.
+REPLICATE pipelines appends; the limit on inflight bytes is the backpressure. SNAPSHOT sends no
+appends at all.
 """
 
 from __future__ import annotations
@@ -32,9 +33,9 @@ class ProgressMode(IntEnum):
 class Progress:
     """One member, as seen by the leader, within one term.
 
-    Always: `match < next_index`. `match` only grows, and only by the member's own replies in this
-    term, because a member cannot lose what it has acknowledged. While a snapshot is being sent,
-    `next_index` is `match + 1` and has no meaning.
+    Invariants: `match < next_index`. `match` only grows, and only by the member's own replies in
+    this term, because a member cannot lose what it has acknowledged. While a snapshot is being
+    sent, `next_index` is `match + 1` and has no meaning.
     """
 
     __slots__ = (
@@ -59,14 +60,14 @@ class Progress:
         self.next_index = next_index
         self.mode = ProgressMode.PROBE
         self.probe_sent = False
-        # (last index, cost) of each append in flight, oldest first, and the sum of the costs.
+        # (last index, cost) of each inflight append, oldest first, and the sum of the costs.
         self._inflight: deque[tuple[int, int]] = deque()
         self.inflight_bytes = 0
-        # The newest round of this leader that the member has answered.
+        # The newest round of this leader that the member has acknowledged.
         self.confirmed_round = 0
         self.contact_tick = tick
         self.semantics_version_max = 0
-        # The snapshot that is being sent, how much of it has arrived, when a piece was last sent.
+        # The snapshot that is being sent, how much of it has arrived, when a chunk was last sent.
         self.snapshot: SnapshotMeta | None = None
         self.snapshot_offset_bytes = 0
         self.snapshot_tick = 0
@@ -75,7 +76,7 @@ class Progress:
         self.caught_up_since_tick = tick
 
     def probe(self, next_index: int) -> None:
-        """Search for the last equal entry, beginning with `next_index - 1`."""
+        """Search for the last matching entry, beginning with `next_index - 1`."""
         self.mode = ProgressMode.PROBE
         self.next_index = max(next_index, self.match + 1)
         self.probe_sent = False
@@ -84,14 +85,14 @@ class Progress:
         self.inflight_bytes = 0
 
     def send_snapshot(self, meta: SnapshotMeta) -> None:
-        """Send the snapshot; appends in flight no longer count."""
+        """Switch to sending a snapshot; inflight appends no longer count."""
         self.probe(self.match + 1)
         self.mode = ProgressMode.SNAPSHOT
         self.snapshot = meta
         self.snapshot_offset_bytes = 0
 
     def sent(self, last_index: int, cost_bytes: int) -> None:
-        """Note an append that was sent."""
+        """Record an append that was sent."""
         assert last_index >= self.next_index
         if self.mode is ProgressMode.PROBE:
             self.probe_sent = True
@@ -101,9 +102,9 @@ class Progress:
         self.inflight_bytes += cost_bytes
 
     def accepted(self, index: int) -> bool:
-        """Note that the member has all up to `index`; say whether that is new."""
-        news = index > self.match
-        if news:
+        """Record that the member's log matches up to `index`; return whether `match` advanced."""
+        advanced = index > self.match
+        if advanced:
             self.match = index
         if self.mode is ProgressMode.SNAPSHOT:
             assert self.snapshot is not None
@@ -111,13 +112,13 @@ class Progress:
                 self.probe(self.match + 1)
             else:
                 self.next_index = self.match + 1
-                return news
+                return advanced
         if self.mode is ProgressMode.PROBE:
             self.mode = ProgressMode.REPLICATE
             self.probe_sent = False
             self.next_index = self.match + 1
-            return news
+            return advanced
         self.next_index = max(self.next_index, self.match + 1)
         while self._inflight and self._inflight[0][0] <= self.match:
             self.inflight_bytes -= self._inflight.popleft()[1]
-        return news
+        return advanced

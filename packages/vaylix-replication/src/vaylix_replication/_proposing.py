@@ -1,9 +1,9 @@
 """How the leader appends to its own log, and when its entries are committed.
 
-A leader never cuts or replaces anything in its own log (Leader Append-Only). It commits an entry of
-its own term when it is durable on a majority of the voters, this node included. Earlier entries are
-committed with it, never by counting: an entry of an older term on a majority of the voters can
-still be replaced (dissertation 3.6.2).
+A leader never truncates or overwrites anything in its own log (Leader Append-Only). It commits an
+entry of its own term when it is durable on a majority of the voters, this node included. Earlier
+entries are committed with it, never by counting replicas: an entry of an older term on a majority
+of the voters can still be replaced (dissertation 3.6.2).
 """
 
 from __future__ import annotations
@@ -34,7 +34,9 @@ def require_leadership(state: NodeState) -> LeaderState:
     if state.leading is None:
         raise NotLeaderError(state.leader_id)
     if state.leading.transferee is not None:
-        raise TransferInProgressError(f"leadership goes to {state.leading.transferee}")
+        raise TransferInProgressError(
+            f"leadership is being transferred to {state.leading.transferee}"
+        )
     return state.leading
 
 
@@ -50,11 +52,11 @@ def propose(state: NodeState, batch: Batch) -> None:
         raise ProposalMismatchError(f"batches of kind {batch.kind} are made by the core itself")
     if batch.timestamp_ms < state.time_ms:
         raise ProposalMismatchError(
-            f"the batch is stamped {batch.timestamp_ms}, but it is {state.time_ms} already"
+            f"the batch timestamp {batch.timestamp_ms} is before the log time {state.time_ms}"
         )
     fault = find_fault(batch)
     if fault is not None:
-        raise UnreadableBatchError(f"no peer could read the batch: {fault}")
+        raise UnreadableBatchError(f"peers could not decode the batch: {fault}")
     cost = batch_cost_bytes(batch)
     if leading.backlog and leading.backlog_bytes + cost > state.settings.uncommitted_bytes_max:
         raise BacklogFullError(f"{leading.backlog_bytes} bytes are not committed yet")
@@ -71,7 +73,7 @@ def append_own(state: NodeState, leading: LeaderState, batch: Batch) -> None:
 
 
 def advance_commit(state: NodeState, leading: LeaderState) -> bool:
-    """Commit what is durable on a majority of the voters; say whether that was anything new."""
+    """Commit what is durable on a majority of the voters; return whether the index advanced."""
     index = majority_reached(
         [
             state.log.durable_index if voter == state.node_id else leading.peers[voter].match
@@ -87,5 +89,5 @@ def advance_commit(state: NodeState, leading: LeaderState) -> bool:
 
 
 def may_commit(state: NodeState, index: int) -> bool:
-    """Tell whether counting voters is enough to commit the entry at `index`."""
+    """Return whether counting replicas is enough to commit the entry at `index`."""
     return state.log.term_at(index) == state.term

@@ -1,8 +1,8 @@
-"""Linearizable reads without a log entry (dissertation 6.4), and the lease.
+"""Linearizable reads without a log entry: read index (dissertation 6.4) and leader lease.
 
 A read may be answered when the state is applied up to the commit index at its arrival, and it is
-certain that no newer leader existed then. A majority that answers a *round* begun after the arrival
-proves that:
+certain that no newer leader existed then. This is proved by a majority that acknowledges a
+heartbeat *round* begun after the arrival:
 
     read_index -> waiting --next Ready--> round n --majority answered n or later--> confirmed
                                                          --index applied--> Ready.reads
@@ -10,26 +10,26 @@ proves that:
 All reads that wait when a Ready is made share one round. A leader that has not committed an entry
 of its own term does not know the commit index yet, so its reads wait for that first.
 
-A follower asks its leader. An answer may arrive after the follower was restarted in the same term,
-and would then confirm a read that began after the round. So each question has a number that this
-node has never used before, not even before a restart.
+A follower sends a read index request to its leader. The reply may arrive after the follower was
+restarted in the same term, and would then confirm a read that began after the round. So each
+request has an id that this node has never used before, not even before a restart.
 
-A read is answered as of a time, which decides what has expired. The round has told that time to a
-majority, and votes tell it to the next leader, so what a client saw expire stays expired. The
+A read is answered as of a time, which decides what has expired. The round has carried that time to
+a majority, and votes carry it to the next leader, so what a client saw expire stays expired. The
 leader's own `time_ms` is not sufficient, because no other node may know it yet.
 
 The lease
 ---------
 
-The driver passes with each tick the time at which the lease ends if a majority answers the
-heartbeats of this tick: their sending time plus 0.8 of the minimal election timeout. Each member of
-that majority refuses every vote for the whole minimal timeout after the heartbeat, whatever
+The driver passes with each tick the time at which the lease ends if a majority acknowledges the
+heartbeats of this tick: their sending time plus 0.8 of the minimum election timeout. Each member of
+that majority rejects every vote request for the whole minimum timeout after the heartbeat, whatever
 messages come in between, and so does a restarted one after its start. So no leader can be elected
 before the lease ends. Two events invalidate that argument, and each ends the lease:
 
-- A transfer of leadership asks voters not to refuse, and the request may arrive at any later time.
+- A leader transfer overrides that rule, and its TimeoutNow may arrive at any later time.
   So a leader that has sent one gives no lease for the rest of its term.
-- After a change of the membership, a new majority need not share a voter with the old answers.
+- After a membership change, a new majority need not share a voter with the old acknowledgements.
 """
 
 from __future__ import annotations
@@ -58,31 +58,31 @@ __all__ = [
     "offer_lease",
     "on_read_index",
     "on_read_index_reply",
+    "pop_applied_reads",
     "read_index",
-    "take_applied_reads",
 ]
 
 
 def read_index(state: NodeState, context: int) -> None:
     """Queue a read on the leader; a follower asks its leader."""
     if is_full(state):
-        raise ReadBacklogFullError("too many reads wait to be answered")
+        raise ReadBacklogFullError("too many reads are pending")
     if state.leading is not None:
         _queue(state.leading, WaitingRead(None, context))
         return
     if state.leader_id is None:
         raise NotLeaderError(None)
-    question = state.next_question
-    state.next_question += 1
-    state.remote_reads[question] = RemoteRead(context, state.tick)
+    request_id = state.next_request_id
+    state.next_request_id += 1
+    state.remote_reads[request_id] = RemoteRead(context, state.tick)
     message = ReadIndex(
-        cluster_id=state.cluster_id, sender=state.node_id, term=state.term, question=question
+        cluster_id=state.cluster_id, sender=state.node_id, term=state.term, question=request_id
     )
     state.send(state.leader_id, message)
 
 
 def is_full(state: NodeState) -> bool:
-    """Say whether the largest number of reads wait, for a round or to be applied."""
+    """Return whether the pending reads, waiting for a round or for apply, are at their limit."""
     waiting = len(state.remote_reads) + len(state.confirmed_reads)
     if state.leading is not None:
         waiting += state.leading.reads_waiting_count
@@ -90,24 +90,24 @@ def is_full(state: NodeState) -> bool:
 
 
 def drop_overdue_reads(state: NodeState) -> None:
-    """Drop reads that the leader was asked about long ago: the question or answer was lost."""
+    """Drop read index requests that have timed out: the request or its reply was lost."""
     oldest = state.tick - state.settings.election_ticks_max
     overdue = [
-        question for question, read in state.remote_reads.items() if read.asked_tick < oldest
+        request_id for request_id, read in state.remote_reads.items() if read.sent_tick < oldest
     ]
-    state.dropped_reads.extend(state.remote_reads.pop(question).context for question in overdue)
+    state.dropped_reads.extend(state.remote_reads.pop(key).context for key in overdue)
 
 
 def on_read_index(state: NodeState, message: ReadIndex) -> None:
-    """Leader: queue the read of a follower. Other roles, and a full leader, refuse it."""
+    """Leader: queue the read of a follower. Other roles, and a leader at its limit, reject it."""
     if state.leading is None or is_full(state):
-        _answer(state, message.sender, message.question, None)
+        _reply(state, message.sender, message.question, None)
         return
     _queue(state.leading, WaitingRead(message.sender, message.question))
 
 
 def on_read_index_reply(state: NodeState, message: ReadIndexReply) -> None:
-    """Follower: the leader has confirmed, or refused."""
+    """Follower: handle the leader's reply to a read index request."""
     read = state.remote_reads.pop(message.question, None)
     if read is None:
         return
@@ -119,7 +119,7 @@ def on_read_index_reply(state: NodeState, message: ReadIndexReply) -> None:
 
 
 def may_begin_round(state: NodeState, leading: LeaderState) -> bool:
-    """Say whether reads wait and the commit index is known (an own entry is committed)."""
+    """Return whether reads are waiting and an entry of this term is committed."""
     return bool(leading.reads_waiting) and state.commit >= leading.own_term_index
 
 
@@ -135,7 +135,7 @@ def begin_round(state: NodeState, leading: LeaderState) -> None:
 
 
 def confirm_rounds(state: NodeState, leading: LeaderState) -> None:
-    """Answer the reads, and extend the lease, of every round that a majority has answered."""
+    """Answer the reads, and extend the lease, of every round acknowledged by a majority."""
     if not leading.rounds and not leading.lease_offers:
         return
     confirmed = majority_reached(
@@ -153,7 +153,7 @@ def confirm_rounds(state: NodeState, leading: LeaderState) -> None:
 
 
 def offer_lease(state: NodeState, leading: LeaderState, deadline: int) -> None:
-    """Note the lease that a majority of answers to the present round will give."""
+    """Record the lease that becomes valid when a majority acknowledges the current round."""
     if not leading.lease_forfeited:
         leading.lease_offers.append(LeaseOffer(leading.round, deadline, state.time_ms))
 
@@ -168,7 +168,7 @@ def lease_index(state: NodeState, now: int) -> int | None:
     return state.commit
 
 
-def take_applied_reads(state: NodeState) -> list[ReadState]:
+def pop_applied_reads(state: NodeState) -> list[ReadState]:
     """Return the confirmed reads whose index is applied."""
     if not state.confirmed_reads:
         return []
@@ -193,15 +193,15 @@ def _release(state: NodeState, leading: LeaderState, read_round: ReadRound) -> N
                 ReadState(read.context, read_round.index, read_round.time_ms)
             )
         else:
-            _answer(state, read.origin, read.context, read_round)
+            _reply(state, read.origin, read.context, read_round)
 
 
-def _answer(state: NodeState, recipient: str, question: int, granted: ReadRound | None) -> None:
+def _reply(state: NodeState, recipient: str, request_id: int, granted: ReadRound | None) -> None:
     message = ReadIndexReply(
         cluster_id=state.cluster_id,
         sender=state.node_id,
         term=state.term,
-        question=question,
+        question=request_id,
         granted=granted is not None,
         index=granted.index if granted is not None else 0,
         time_ms=granted.time_ms if granted is not None else 0,

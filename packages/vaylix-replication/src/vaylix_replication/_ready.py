@@ -13,7 +13,7 @@ Outgoing = tuple[str, Message]
 
 
 class Write(msgspec.Struct, frozen=True, kw_only=True):
-    """One unit of writing, in this order: install, cut, append, hard state.
+    """One unit of writing, in this order: install, truncate, append, hard state.
 
     `index` and `term` are the end of the log afterwards. When all of it is durable, pass them to
     `RaftNode.persisted`, once for each write and in the order of the writes.
@@ -24,15 +24,15 @@ class Write(msgspec.Struct, frozen=True, kw_only=True):
     hard_state: HardState
     # Replace log and state by this snapshot, which has been received and verified.
     install: SnapshotMeta | None = None
-    # Cut everything after this index.
+    # Truncate everything after this index.
     truncate_after: int | None = None
     batches: tuple[Batch, ...] = ()
 
 
 class SnapshotChunk(msgspec.Struct, frozen=True):
-    """A piece of a snapshot to store. Offset 0 begins a new file and replaces an unfinished one.
+    """A chunk of a snapshot to store. Offset 0 begins a new file and replaces an unfinished one.
 
-    After the last piece the driver verifies the file and calls `RaftNode.snapshot_received`.
+    After the last chunk the driver verifies the file and calls `RaftNode.snapshot_received`.
     """
 
     meta: SnapshotMeta
@@ -41,7 +41,7 @@ class SnapshotChunk(msgspec.Struct, frozen=True):
 
     @property
     def is_last(self) -> bool:
-        """Whether this piece completes the file."""
+        """Whether this chunk completes the file."""
         return self.offset_bytes + len(self.data) == self.meta.size_bytes
 
 
@@ -49,7 +49,7 @@ class ReadState(msgspec.Struct, frozen=True):
     """The read `context` may now be answered from the applied state.
 
     `time_ms` decides what has expired; a majority knows it. If the newest applied batch has a later
-    stamp, that stamp decides.
+    timestamp, that one applies.
     """
 
     context: int
@@ -61,13 +61,13 @@ class Ready(msgspec.Struct, frozen=True, kw_only=True):
     """New work for the driver. "The driver's duties" in docs/replication.md gives the order."""
 
     write: Write | None
-    # To be sent at once.
+    # To be sent immediately.
     messages: list[Outgoing]
     # To be sent when this write and every earlier one are durable.
     messages_after_write: list[Outgoing]
     # To be applied, in order; then pass the last index to `RaftNode.applied`.
     committed: tuple[Batch, ...]
     reads: list[ReadState]
-    # Reads that will not be answered: leadership was lost, or the leader refused.
+    # Reads that will not be answered: leadership was lost, or the leader rejected them.
     reads_dropped: list[int]
     snapshot_chunks: list[SnapshotChunk]

@@ -1,8 +1,8 @@
 """How the leader updates the other members: appends, heartbeats, snapshots.
 
 `replicate` is called after every event that may allow a member to receive more: a proposal, an
-acknowledgement, a reply after silence. It sends what the progress of the member allows and is cheap
-if that is nothing.
+acknowledgement, a reply from a member that was unreachable. It sends what the progress of the
+member allows and is cheap if that is nothing.
 """
 
 from __future__ import annotations
@@ -39,14 +39,14 @@ def broadcast_heartbeats(state: NodeState, leading: LeaderState) -> None:
     leading.round += 1
     for peer, progress in leading.peers.items():
         if progress.mode is ProgressMode.PROBE:
-            # It is not known where the logs differ, and the probe may be lost: ask again, without
+            # It is not known where the logs differ, and the probe may be lost: probe again, without
             # its batches.
             send_empty_append(state, leading, peer, progress)
             continue
         if progress.mode is ProgressMode.SNAPSHOT and _is_overdue(state, progress):
-            # The piece or its answer is lost. A heartbeat is not sufficient: a member with an old
+            # The chunk or its reply is lost. A heartbeat is not sufficient: a member with an old
             # membership that does not contain this leader ignores it.
-            send_chunk(state, leading, peer, progress, ask=True)
+            send_chunk(state, leading, peer, progress, probe=True)
             continue
         if _is_stuck(state, progress):
             # Likewise for lost appends: the entry that names this leader may be among them.
@@ -73,7 +73,7 @@ def replicate(
     progress: Progress,
     shared: dict[int, Append] | None = None,
 ) -> None:
-    """Send appends to one member until it has everything or its bound is reached.
+    """Send appends to one member until it is up to date or its inflight limit is reached.
 
     `shared` holds the first append for each index, so that members at the same index receive the
     same object and it is encoded once.
@@ -87,11 +87,11 @@ def replicate(
         if progress.next_index <= log.base_index:
             _begin_snapshot(state, leading, peer, progress)
             return
-        room_bytes = state.settings.inflight_bytes_max - progress.inflight_bytes
-        if room_bytes <= 0:
+        free_bytes = state.settings.inflight_bytes_max - progress.inflight_bytes
+        if free_bytes <= 0:
             return
-        if room_bytes < state.settings.append_bytes_max or shared is None:
-            bytes_max = min(room_bytes, state.settings.append_bytes_max)
+        if free_bytes < state.settings.append_bytes_max or shared is None:
+            bytes_max = min(free_bytes, state.settings.append_bytes_max)
             message = _append_from(state, leading, progress.next_index, bytes_max)
         else:
             message = shared.get(progress.next_index) or _append_from(
@@ -108,7 +108,7 @@ def replicate(
 def send_empty_append(
     state: NodeState, leading: LeaderState, peer: str, progress: Progress
 ) -> None:
-    """Ask whether the logs agree before `next_index`; the answer says where to continue."""
+    """Probe whether the logs match before `next_index`; the reply says where to continue."""
     if progress.next_index <= state.log.base_index:
         _begin_snapshot(state, leading, peer, progress)
         return
@@ -117,20 +117,20 @@ def send_empty_append(
 
 
 def send_timeout_now(state: NodeState, leading: LeaderState, peer: str) -> None:
-    """Tell a member to take over. This leader gives no lease for the rest of its term."""
+    """Tell the transferee to campaign. This leader holds no lease for the rest of its term."""
     leading.lease_forfeited = True
     message = TimeoutNow(cluster_id=state.cluster_id, sender=state.node_id, term=state.term)
     state.send(peer, message)
 
 
 def send_chunk(
-    state: NodeState, leading: LeaderState, peer: str, progress: Progress, *, ask: bool
+    state: NodeState, leading: LeaderState, peer: str, progress: Progress, *, probe: bool
 ) -> None:
-    """Send the next piece of the snapshot; with `ask`, only ask how much has arrived."""
+    """Send the next chunk of the snapshot; with `probe`, only ask how much has arrived."""
     meta = progress.snapshot
     assert meta is not None
     offset, bytes_max = progress.snapshot_offset_bytes, state.settings.chunk_bytes_max
-    data = b"" if ask else state.snapshots.read(meta, offset, bytes_max)
+    data = b"" if probe else state.snapshots.read(meta, offset, bytes_max)
     if data is None:
         # A newer snapshot has replaced it: start again with that.
         _begin_snapshot(state, leading, peer, progress)
@@ -155,7 +155,7 @@ def _begin_snapshot(state: NodeState, leading: LeaderState, peer: str, progress:
         # There is none at present. The next reply of the member leads here again.
         return
     progress.send_snapshot(meta)
-    send_chunk(state, leading, peer, progress, ask=True)
+    send_chunk(state, leading, peer, progress, probe=True)
 
 
 def _append_from(state: NodeState, leading: LeaderState, index: int, bytes_max: int) -> Append:

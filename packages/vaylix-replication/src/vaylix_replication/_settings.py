@@ -17,17 +17,18 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """The constants of one node. Times are in ticks, the length of which is the driver's choice.
 
     `cluster_id` and `node_id`: names of 1 to 255 bytes of UTF-8.
-    `election_ticks_min` to `election_ticks_max`: a follower that hears no leader for a random
-    time between them starts an election; a leader that hears no majority for the longer one steps
-    down; a voter that heard a leader within the shorter one refuses to elect another. A lease needs
-    at least 10, because its margin of 0.2 must exceed one tick and the drift of the clocks.
+    `election_ticks_min` to `election_ticks_max`: a follower that hears from no leader for a random
+    time between them starts an election; a leader that hears from no majority for the longer one
+    steps down; a voter that heard from a leader within the shorter one refuses to elect another. A
+    lease needs at least 10, because its margin of 0.2 must exceed one tick and the drift of the
+    clocks.
     `heartbeat_ticks`: the interval of heartbeats.
     `append_bytes_max`: target for one append; a single larger batch is still sent whole.
-    `inflight_bytes_max`: how much may be unacknowledged by one follower.
-    `uncommitted_bytes_max`: how much may be proposed and not committed; more is refused.
+    `inflight_bytes_max`: how much may be inflight to one follower.
+    `uncommitted_bytes_max`: how much may be uncommitted; more is refused (backpressure).
     `apply_bytes_max`: how much is handed out to be applied at a time.
     `window_bytes_max`: how much of the durable log is kept in memory for slow followers.
-    `chunk_bytes_max`: the size of one piece of a snapshot, at most 16 MiB.
+    `chunk_bytes_max`: the size of one chunk of a snapshot, at most 16 MiB.
     `reads_waiting_max`: how many reads may wait for the confirmation of leadership.
     `semantics_version_max`: the newest version of the state machine that this node supports.
     `identity`: see `Member`. A member of this name with another identity is a predecessor.
@@ -78,10 +79,10 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
 class Restored(msgspec.Struct, frozen=True, kw_only=True):
     """What a node finds on its disk when it starts, besides the log itself.
 
-    A first start has no hard state and a snapshot at index 0 with the first members. A node that
+    A first start has no hard state and a snapshot at index 0 with the initial members. A node that
     will join a running group starts without members.
 
-    `applied`: what the state machine has been restored to, if that is behind `snapshot`. It is the
+    `applied`: what the state machine has been restored to, if that is past `snapshot`. It is the
     end of a batch; the log before it is still there for followers that lack it.
     """
 
@@ -91,5 +92,5 @@ class Restored(msgspec.Struct, frozen=True, kw_only=True):
 
     @classmethod
     def first_start(cls, configuration: Configuration) -> Self:
-        """Return the state of a node that has never run, in a group of these members."""
+        """Return the bootstrap state of a node that has never run, with these initial members."""
         return cls(snapshot=SnapshotMeta(configuration=configuration))

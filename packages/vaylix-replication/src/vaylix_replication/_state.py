@@ -39,8 +39,8 @@ if TYPE_CHECKING:
 
 __all__ = ["LeaderState", "LeaseOffer", "NodeState", "RemoteRead", "Role"]
 
-# The numbers above suffice for all questions until the next restart.
-_FIRST_QUESTION_MAX = 2**62
+# Leaves enough ids for all read index requests until the next restart.
+_FIRST_REQUEST_ID_MAX = 2**62
 
 
 class Role(IntEnum):
@@ -59,16 +59,16 @@ class WaitingRead:
     __slots__ = ("context", "origin")
 
     def __init__(self, origin: str | None, context: int) -> None:
-        # None for a read of this node; otherwise the follower, and `context` is its question.
+        # None for a read of this node; otherwise the follower, and `context` is its request id.
         self.origin = origin
         self.context = context
 
 
 class RemoteRead(NamedTuple):
-    """A read that a follower has asked its leader about."""
+    """A read for which a follower has sent a read index request."""
 
     context: int
-    asked_tick: int
+    sent_tick: int
 
 
 class ReadRound:
@@ -94,9 +94,9 @@ class LeaseOffer(NamedTuple):
 class LeaderState:
     """State that exists only while leading.
 
-    Always: `peers` holds every member but this node. `round` grows with every heartbeat and every
-    group of reads. `lease_end` is void once `lease_forfeited` is set, which holds to the end of
-    the term.
+    Invariants: `peers` holds every member but this node. `round` grows with every heartbeat and
+    every group of reads. `lease_end` is void once `lease_forfeited` is set, which holds to the end
+    of the term.
     """
 
     __slots__ = (
@@ -145,8 +145,8 @@ class LeaderState:
 class NodeState:
     """The state of one node.
 
-    Always: `applied <= handed_out <= commit <= log.last_index`, and `handed_out` does not pass
-    the durable log: the applied state is never ahead of the own disk. `leading` is set exactly
+    Invariants: `applied <= handed_out <= commit <= log.last_index`, and `handed_out` does not pass
+    the durable log: the applied state is never ahead of the local disk. `leading` is set exactly
     while the role is LEADER. `vote` is the vote of `term`.
     """
 
@@ -167,14 +167,14 @@ class NodeState:
         "incoming_bytes",
         "installing",
         "joining",
-        "known",
         "leader_commit",
         "leader_id",
         "leading",
         "log",
+        "member_ids",
         "messages",
         "messages_after_write",
-        "next_question",
+        "next_request_id",
         "node_id",
         "remote_reads",
         "role",
@@ -200,10 +200,10 @@ class NodeState:
     ) -> None:
         settings.validate()
         snapshot, hard_state = restored.snapshot, restored.hard_state
-        # A node can wait before an unsupported version in its log, but not in its snapshot.
+        # A node can stop before an unsupported version in its log, but not in its snapshot.
         if snapshot.semantics_version > settings.semantics_version_max:
             raise UnknownSemanticsError(
-                f"the snapshot at index {snapshot.index} is of version "
+                f"the snapshot at index {snapshot.index} has state machine version "
                 f"{snapshot.semantics_version}, this node supports {settings.semantics_version_max}"
             )
         self.settings = settings
@@ -217,16 +217,16 @@ class NodeState:
         self.configurations = History(snapshot.index, snapshot.configuration)
         self.semantics = History(snapshot.index, snapshot.semantics_version)
         self.voters: tuple[str, ...] = ()
-        self.known: frozenset[str] = frozenset()
+        self.member_ids: frozenset[str] = frozenset()
         self.joining: frozenset[str] = frozenset()
         for batch in self.log.load():
-            self.note_special(batch)
+            self.apply_control_batch(batch)
         self.refresh_configuration()
         self.writes = Writes(hard_state.term, hard_state.vote)
         self.handed_out = self.applied = max(snapshot.index, restored.applied)
         self.commit = max(self.applied, hard_state.commit)
         if self.commit > self.log.last_index or self.term < self.log.last_term:
-            raise CorruptionError("the log is older than the term and commit point beside it")
+            raise CorruptionError("the log is inconsistent with the stored term and commit index")
         self.role = Role.FOLLOWER
         self.leader_id: str | None = None
         self.leading: LeaderState | None = None
@@ -234,8 +234,8 @@ class NodeState:
         self.tick = 0
         # Only for reports; see `Status`.
         self.leader_commit = 0
-        # Ticks since a leader was heard. A restarted node may have just acknowledged a heartbeat
-        # that confirmed a lease, so it begins as if it had heard one now.
+        # Ticks since the last message from a leader. A restarted node may have just acknowledged a
+        # heartbeat that confirmed a lease, so it begins as if it had heard one now.
         self.contact_elapsed = 0
         self.election_elapsed = 0
         self.election_timeout = 0
@@ -249,10 +249,10 @@ class NodeState:
         self.chunks: list[SnapshotChunk] = []
         self.messages: list[Outgoing] = []
         self.messages_after_write: list[Outgoing] = []
-        # Reads that a follower has asked its leader about, oldest first, by the number of the
-        # question. The first number is random, so that an answer from before a restart fits none.
+        # A follower's pending read index requests, oldest first, by request id. The first id is
+        # random, so that a reply from before a restart matches none.
         self.remote_reads: dict[int, RemoteRead] = {}
-        self.next_question = draw(0, _FIRST_QUESTION_MAX)
+        self.next_request_id = draw(0, _FIRST_REQUEST_ID_MAX)
         # Confirmed reads whose index may not be applied yet, by ascending index per leader.
         self.confirmed_reads: list[ReadState] = []
         self.dropped_reads: list[int] = []
@@ -282,11 +282,11 @@ class NodeState:
     # -- Roles and terms ----------------------------------------------------------------------
 
     def become_follower(self, term: int, leader_id: str | None) -> None:
-        """Follow, in `term`, which is not older than the present one."""
+        """Become a follower in `term`, which is not older than the current one."""
         assert term >= self.term
         if self.leading is not None:
             # A former leader has acknowledged no heartbeat, so no lease depends on it, and it may
-            # vote at once. Its own lease ended with its leadership.
+            # vote immediately. Its own lease ended with its leadership.
             self.contact_elapsed = self.settings.election_ticks_min + 1
         if term > self.term:
             self.term = term
@@ -299,8 +299,8 @@ class NodeState:
         self.votes.clear()
         self.reset_election_timer()
 
-    def heard_leader(self) -> None:
-        """Note that the leader of the present term was heard."""
+    def record_leader_contact(self) -> None:
+        """Record contact with the leader of the current term."""
         self.contact_elapsed = 0
         self.election_elapsed = 0
 
@@ -317,38 +317,38 @@ class NodeState:
         if self.leading is not None:
             leading = self.leading
             for read_round in leading.rounds:
-                self.refuse_reads(read_round.reads)
-            self.refuse_reads(leading.reads_waiting)
+                self.drop_local_reads(read_round.reads)
+            self.drop_local_reads(leading.reads_waiting)
             leading.rounds.clear()
             leading.reads_waiting = []
             leading.reads_waiting_count = 0
         self.dropped_reads.extend(read.context for read in self.remote_reads.values())
         self.remote_reads.clear()
 
-    def refuse_reads(self, reads: list[WaitingRead]) -> None:
+    def drop_local_reads(self, reads: list[WaitingRead]) -> None:
         """Drop the reads of this node. Followers that asked notice the change of leader."""
         self.dropped_reads.extend(read.context for read in reads if read.origin is None)
 
-    # -- Membership and semantics -------------------------------------------------------------
+    # -- Membership and state machine version -------------------------------------------------
 
     @property
     def configuration(self) -> Configuration:
         """The membership in force: the latest in the log, committed or not."""
         return self.configurations.latest
 
-    def is_stranger(self, node_id: str) -> bool:
-        """Say whether there is a membership and it does not contain this node."""
-        return bool(self.known) and node_id not in self.known
+    def is_non_member(self, node_id: str) -> bool:
+        """Return whether there is a membership and it does not contain this node."""
+        return bool(self.member_ids) and node_id not in self.member_ids
 
     def refresh_configuration(self) -> None:
         """Recompute what is derived from the membership."""
         members = self.configurations.latest.members
         self.voters = tuple(m.node_id for m in members if m.kind is MemberKind.VOTER)
-        self.known = frozenset(m.node_id for m in members)
+        self.member_ids = frozenset(m.node_id for m in members)
         self.joining = frozenset(m.node_id for m in members if m.kind is MemberKind.JOINING)
 
-    def note_special(self, batch: Batch) -> None:
-        """Let a configuration or a version of the semantics take effect."""
+    def apply_control_batch(self, batch: Batch) -> None:
+        """Let a configuration or a state machine version take effect."""
         if batch.kind == BatchKind.CONFIGURATION:
             try:
                 configuration = Configuration.decode(batch.payload)
@@ -369,18 +369,18 @@ class NodeState:
     # -- The log ------------------------------------------------------------------------------
 
     def append(self, batch: Batch) -> None:
-        """Append one batch; a change of the membership takes effect now."""
+        """Append one batch; a membership change takes effect now."""
         self.log.append(batch)
         self.time_ms = max(self.time_ms, batch.timestamp_ms)
         if batch.kind in (BatchKind.CONFIGURATION, BatchKind.SEMANTICS):
-            self.note_special(batch)
+            self.apply_control_batch(batch)
             self.refresh_configuration()
 
     def truncate_after(self, index: int) -> None:
-        """Cut conflicting entries, and undo changes of the membership in them."""
+        """Truncate conflicting entries, and undo changes of the membership in them."""
         if index < self.commit:
             raise CorruptionError(
-                f"the leader of term {self.term} contradicts this log behind index {index}, "
+                f"the leader of term {self.term} conflicts with this log after index {index}, "
                 f"but everything up to {self.commit} is committed"
             )
         self.log.truncate_after(index)

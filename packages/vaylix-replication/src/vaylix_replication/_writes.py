@@ -1,16 +1,16 @@
 """Outstanding writes, and what the report of a durable write proves.
 
 Several writes may be outstanding. The driver makes them durable in order and reports each of them
-once. A report proves less than it seems to if the log has been cut meanwhile:
+once. A report proves less than it seems to if the log has been truncated meanwhile:
 
  1. A follower appends entry 5 of term 1 and asks for write A.
- 2. The leader of term 2 replaces it: write B cuts behind 4 and appends entry 5 of term 2.
- 3. The leader of term 3 has the very entry of term 1 and replaces it again: write C.
- 4. The report of A arrives. Index and term fit what is in memory, and A did make them durable.
+ 2. The leader of term 2 replaces it: write B truncates after 4 and appends entry 5 of term 2.
+ 3. The leader of term 3 has the original entry of term 1 and replaces it again: write C.
+ 4. The report of A arrives. Index and term match what is in memory, and A did make them durable.
  5. If the node counted that, it would acknowledge entry 5 of term 1 to the leader of term 3.
  6. B reaches the disk, C does not, the power fails: the acknowledged entry is gone.
 
-So a report counts only up to the first cut in a write that is still outstanding.
+So a report counts only up to the first truncation in a write that is still outstanding.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ class Writes:
         self.durable_vote = self.handed_vote = vote
         self._outstanding: deque[Write] = deque()
 
-    def note(self, write: Write) -> None:
+    def add(self, write: Write) -> None:
         """Remember a write that was handed to the driver."""
         self._outstanding.append(write)
         self.handed_term = write.hard_state.term
@@ -52,7 +52,7 @@ class Writes:
         self.durable_vote = write.hard_state.vote
         if log.term_at(index) != term or any(later.install for later in self._outstanding):
             return write
-        proven = index if log.pending_cut is None else min(index, log.pending_cut)
+        proven = index if log.pending_truncation is None else min(index, log.pending_truncation)
         for later in self._outstanding:
             if later.truncate_after is not None:
                 proven = min(proven, later.truncate_after)

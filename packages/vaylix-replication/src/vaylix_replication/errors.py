@@ -44,9 +44,9 @@ class InvalidNameError(SettingsError, ValueError):
 
 
 class UnknownSemanticsError(ReplicationError):
-    """The state on disk is of a newer version than this program supports; nothing was started.
+    """The state machine version on disk is newer than this program supports.
 
-    Start the newer program again: an older one cannot apply such a log.
+    Nothing was started. Run the newer program again: an older one cannot apply such a log.
     """
 
 
@@ -83,7 +83,7 @@ class NotReadyError(RefusedError):
 
 
 class LeaderHeardError(RefusedError):
-    """No election now, because a leader was heard just before. Ask that leader for a transfer."""
+    """No election now, because a leader was active just before. Ask that leader for a transfer."""
 
 
 class TransferInProgressError(RefusedError):
@@ -91,15 +91,15 @@ class TransferInProgressError(RefusedError):
 
 
 class BacklogFullError(RefusedError):
-    """Too many bytes are proposed and not committed; try again when some are."""
+    """Backpressure: too many proposed bytes are uncommitted; retry when some are committed."""
 
 
 class ReadBacklogFullError(RefusedError):
-    """Too many reads wait for their confirmation; try again when some are answered."""
+    """Backpressure: too many reads await confirmation; retry when some are answered."""
 
 
 class ProposalMismatchError(RefusedError):
-    """The batch has a wrong index or term, or an outdated time. Make a new one."""
+    """The batch has a wrong index or term, or a stale timestamp. Make a new one."""
 
 
 class UnreadableBatchError(RefusedError):
@@ -107,7 +107,7 @@ class UnreadableBatchError(RefusedError):
 
 
 class MembershipRefusedError(RefusedError):
-    """The change of the membership is not possible; the message says why."""
+    """The membership change is not possible; the message says why."""
 
 
 class ChangeInProgressError(MembershipRefusedError):

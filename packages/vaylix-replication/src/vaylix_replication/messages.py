@@ -62,13 +62,13 @@ class PreVote(_Message, frozen=True, tag=1, kw_only=True):
 
 
 class PreVoteReply(_Message, frozen=True, tag=2, kw_only=True):
-    """Granted: `term` is the one asked for. Refused: `term` is the sender's own."""
+    """Granted: `term` is the one asked for. Rejected: `term` is the sender's own."""
 
     granted: bool
 
 
 class Vote(_Message, frozen=True, tag=3, kw_only=True):
-    """Ask for a vote in `term`. `forced`: the leader itself asked for this election."""
+    """Ask for a vote in `term`. `forced`: the election is part of a leader transfer."""
 
     last_index: Number
     last_term: Number
@@ -76,7 +76,7 @@ class Vote(_Message, frozen=True, tag=3, kw_only=True):
 
 
 class VoteReply(_Message, frozen=True, tag=4, kw_only=True):
-    """The answer to `Vote`. A granted vote is durable.
+    """The reply to `Vote`. A granted vote is durable.
 
     `time_ms` is the latest time that the sender knows. A new leader continues from the latest of
     its voters, so that it does not fall behind what they have confirmed for earlier leaders.
@@ -89,7 +89,7 @@ class VoteReply(_Message, frozen=True, tag=4, kw_only=True):
 class Append(_Message, frozen=True, tag=5, kw_only=True):
     """Batches after `prev_index`, whose term and checksum identify all entries up to it.
 
-    `round` numbers the leader's confirmations of its leadership; `time_ms` is its time.
+    `round` is the leader's current heartbeat round; `time_ms` is its time.
     """
 
     prev_index: Number
@@ -104,7 +104,7 @@ class Append(_Message, frozen=True, tag=5, kw_only=True):
 class AppendReply(_Message, frozen=True, tag=6, kw_only=True):
     """Accepted: all up to `index` equals the leader's log and is durable.
 
-    Refused: the logs differ at `index`, the `prev_index` of the request. They may be equal at
+    Rejected: the logs differ at `index`, the `prev_index` of the request. They may be equal at
     `hint_index`, where the sender has `hint_term`, but not after it.
     """
 
@@ -133,7 +133,7 @@ class HeartbeatReply(_Message, frozen=True, tag=8, kw_only=True):
 
 
 class InstallSnapshot(_Message, frozen=True, tag=9, kw_only=True):
-    """A piece of the snapshot `meta`; an empty piece asks how much the recipient has."""
+    """A chunk of the snapshot `meta`; an empty chunk asks how much the recipient has."""
 
     meta: SnapshotMeta
     offset_bytes: Number
@@ -156,20 +156,20 @@ class InstallSnapshotReply(_Message, frozen=True, tag=10, kw_only=True):
 
 
 class TimeoutNow(_Message, frozen=True, tag=11, kw_only=True):
-    """Start an election at once: the sender transfers leadership (dissertation 3.10)."""
+    """Start an election immediately: the sender transfers leadership (dissertation 3.10)."""
 
 
 class ReadIndex(_Message, frozen=True, tag=12, kw_only=True):
-    """A follower asks from which index on it may answer a read (dissertation 6.4).
+    """A follower's read index request (dissertation 6.4).
 
-    `question` is a number that the sender has never used before, not even before a restart.
+    `question` is the request id. The sender never reuses one, not even after a restart.
     """
 
     question: Number
 
 
 class ReadIndexReply(_Message, frozen=True, tag=13, kw_only=True):
-    """The read of `question` may be answered once `index` is applied, if it is `granted`."""
+    """If `granted`, the read of request `question` may be served once `index` is applied."""
 
     question: Number
     granted: bool
@@ -193,7 +193,7 @@ Message = (
     | ReadIndexReply
 )
 
-# Made once: to look at all these types takes far longer than a message.
+# Built once: compiling these types takes far longer than decoding a message.
 _DECODER: Final[msgspec.msgpack.Decoder[Message]] = msgspec.msgpack.Decoder(Message)
 
 
@@ -205,7 +205,7 @@ def encode_message(message: Message) -> bytes:
 def decode_message(data: bytes) -> Message:
     """Decode one message; raises `MalformedMessageError` for any other bytes."""
     if data[:1] != _VERSION:
-        raise MalformedMessageError("the encoding of the message is of another version")
+        raise MalformedMessageError("the message has an unsupported encoding version")
     try:
         message = _DECODER.decode(memoryview(data)[1:])
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
@@ -218,7 +218,7 @@ def decode_message(data: bytes) -> Message:
 
 
 def _check_names(message: Message) -> None:
-    """Refuse names that have more bytes than characters, and too many of them."""
+    """Reject non-ASCII names that are too long in bytes; the decoder counts characters."""
     try:
         check_name(message.sender)
         check_name(message.cluster_id)
@@ -227,11 +227,11 @@ def _check_names(message: Message) -> None:
 
 
 def _check_batches(message: Append) -> None:
-    """Refuse batches that do not follow each other, or whose payload does not fit its checksum."""
+    """Reject batches that are not contiguous, or whose checksum does not match."""
     index, term = message.prev_index, message.prev_term
     for batch in message.batches:
         if batch.first_index != index + 1 or not term <= batch.term <= message.term:
-            raise MalformedMessageError("the batches of an append do not follow each other")
+            raise MalformedMessageError("the batches of an append are not contiguous")
         if not batch.verify():
-            raise MalformedMessageError("a batch does not fit its checksum")
+            raise MalformedMessageError("a batch does not match its checksum")
         index, term = batch.last_index, batch.term

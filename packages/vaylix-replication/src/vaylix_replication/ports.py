@@ -19,7 +19,7 @@ class HardState(msgspec.Struct, frozen=True):
     """What a node must keep on disk: its term, its vote in that term, and its commit index.
 
     Term and vote must be durable before a message that relies on them is sent. The commit index on
-    disk may be outdated; the leader tells it again.
+    disk may be stale; the leader sends it again.
     """
 
     term: int = 0
@@ -55,7 +55,7 @@ class LogReader(Protocol):
         """Return batches in order, from the one that holds `index` on.
 
         At least that one, and further ones as long as all payloads together stay within
-        `bytes_max`. The caller asks only for what was neither compacted nor cut.
+        `bytes_max`. The caller asks only for what was neither compacted nor truncated.
         """
 
 
@@ -65,8 +65,8 @@ class SnapshotReader(Protocol):
     def latest(self) -> SnapshotMeta | None:
         """Return the newest complete snapshot, None while there is none at all.
 
-        Once the log is compacted, there is one at or behind the compaction point.
+        Once the log is compacted, there is one at or after the compaction point.
         """
 
     def read(self, meta: SnapshotMeta, offset_bytes: int, bytes_max: int) -> bytes | None:
-        """Return a piece of the snapshot's file, or None when that snapshot is gone."""
+        """Return a chunk of the snapshot's file, or None when that snapshot is gone."""

@@ -4,7 +4,7 @@
     SoloNode         one node, whose peers are played by the test (module `solo`)
     simulation       whole groups under faults, decided by a seed
     simulate         the same from the command line
-    planted_bugs     classic mistakes, to prove that the simulator finds them
+    planted_bugs     classic bugs, to prove that the simulator finds them
     check_ack_mode   the rules of ack modes
 
 The core imports none of this, and none of it is for production.

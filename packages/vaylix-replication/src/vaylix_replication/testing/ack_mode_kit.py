@@ -1,4 +1,4 @@
-"""The rules that every ack mode must keep, as a check for your own.
+"""The contract of ack modes, as a check for custom ones.
 
 def test_my_mode() -> None:
     check_ack_mode(MyMode(), may_precede_commit=False)
@@ -25,9 +25,9 @@ def check_ack_mode(mode: AckMode, *, may_precede_commit: bool) -> None:
     """Check all small groups; raise AssertionError for the first that breaks a rule.
 
     - The result never decreases while the group makes progress.
-    - No write is answered that this node does not have, unless it is committed.
+    - No write is acknowledged that this node does not have, unless it is committed.
     - An absent member counts as a member with nothing.
-    - Unless `may_precede_commit`, no write is answered before it is committed.
+    - Unless `may_precede_commit`, no write is acknowledged before it is committed.
     """
     assert mode.name, "an ack mode has a name"
     for progress in _small_groups():
@@ -35,15 +35,15 @@ def check_ack_mode(mode: AckMode, *, may_precede_commit: bool) -> None:
         assert index >= 0, f"{progress}: negative"
         own = progress.match.get(progress.own_id, 0)
         assert index <= max(own, progress.commit), (
-            f"{progress}: answers {index}, which this node does not have"
+            f"{progress}: acknowledges {index}, which this node does not have"
         )
         if not may_precede_commit:
-            assert index <= progress.commit, f"{progress}: answers {index} before its commit"
+            assert index <= progress.commit, f"{progress}: acknowledges {index} before its commit"
         known = {node_id: match for node_id, match in progress.match.items() if match}
         without = _with(progress, known, progress.commit)
         assert mode.acknowledged(without) == index, f"{progress}: absent is not the same as 0"
         for further in _steps(progress):
-            assert mode.acknowledged(further) >= index, f"{progress} to {further}: falls"
+            assert mode.acknowledged(further) >= index, f"{progress} to {further}: decreases"
 
 
 def _small_groups() -> Iterator[AckProgress]:

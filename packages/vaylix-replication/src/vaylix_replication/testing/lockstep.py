@@ -45,7 +45,7 @@ class LockstepNode:
             Restored.first_start(configuration),
             log=self.log,
             snapshots=self.snapshots,
-            draw=random.Random(seed).randint,  # noqa: S311 - a seed decides, not a secret
+            draw=random.Random(seed).randint,  # noqa: S311 - seeded, not a secret
         )
 
     def handle(self, ready: Ready, send: Callable[[str, str, Message], None]) -> None:

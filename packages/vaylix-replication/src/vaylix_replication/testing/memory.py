@@ -31,7 +31,7 @@ class MemoryLog:
 
     def read(self, index: int, bytes_max: int) -> Sequence[Batch]:
         """Return batches from the one that holds `index` on; see `LogReader`."""
-        assert self.base_index < index <= self.last_index, "read of what is not there"
+        assert self.base_index < index <= self.last_index, "read outside the log"
         start = bisect_left(self._lasts, index)
         payload_bytes = len(self.batches[start].payload)
         end = start + 1
@@ -69,7 +69,7 @@ class MemoryLog:
 
 
 class MemorySnapshots:
-    """The newest snapshot, and the pieces of one that is being received."""
+    """The newest snapshot, and the chunks of one that is being received."""
 
     def __init__(self) -> None:
         self.meta: SnapshotMeta | None = None
@@ -81,7 +81,7 @@ class MemorySnapshots:
         return self.meta
 
     def read(self, meta: SnapshotMeta, offset_bytes: int, bytes_max: int) -> bytes | None:
-        """Return a piece of it, None if it is not the newest any more."""
+        """Return a chunk of it, None if it is not the newest any more."""
         if meta != self.meta:
             return None
         return self.data[offset_bytes : offset_bytes + bytes_max]
@@ -92,10 +92,10 @@ class MemorySnapshots:
         self.meta, self.data = meta, data
 
     def receive(self, offset_bytes: int, data: bytes) -> None:
-        """Store a piece; offset 0 begins a new snapshot."""
+        """Store a chunk; offset 0 begins a new snapshot."""
         if offset_bytes == 0:
             self._received.clear()
-        assert offset_bytes == len(self._received), "a piece that does not follow"
+        assert offset_bytes == len(self._received), "a chunk out of order"
         self._received += data
 
     def received(self) -> bytes:

@@ -1,8 +1,8 @@
-"""Classic mistakes that can be planted, to prove that the simulator finds them.
+"""Classic Raft bugs that can be planted, to prove that the simulator finds them.
 
     python -m vaylix_replication.testing.planted_bugs     search for each of them, print a table
 
-A mistake is planted by replacing a function of the core, or a method of the simulated driver,
+A bug is planted by replacing a function of the core, or a method of the simulated driver,
 while a block runs. `BUGS` lists them, each with a seed that finds it.
 """
 
@@ -50,9 +50,9 @@ Replacement = tuple[object, str, object]
 
 
 class PlantedBug(msgspec.Struct, frozen=True):
-    """A mistake: what is wrong, how to plant it, and a seed that finds it.
+    """A bug: what is wrong, how to plant it, and a seed that finds it.
 
-    `given_away_by` holds parts of error messages that identify this mistake: rules of a
+    `given_away_by` holds parts of error messages that identify this bug: rules of a
     `ViolationError`, or the condition of an assertion of the core. Other failures do not count.
     """
 
@@ -63,7 +63,7 @@ class PlantedBug(msgspec.Struct, frozen=True):
     replacements: tuple[Replacement, ...]
 
     def evidence(self, error: Exception) -> str | None:
-        """Return the part of a failure that identifies this mistake, None if there is none."""
+        """Return the part of a failure that identifies this bug, None if there is none."""
         text = str(error)
         if not text:
             # An assertion without a message has only its source line.
@@ -73,14 +73,14 @@ class PlantedBug(msgspec.Struct, frozen=True):
 
 @contextmanager
 def plant(bug: PlantedBug) -> Iterator[None]:
-    """Plant the mistake while the block runs."""
+    """Plant the bug while the block runs."""
     with ExitStack() as stack:
         for owner, name, replacement in bug.replacements:
             stack.enter_context(mock.patch.object(owner, name, replacement))
         yield
 
 
-# -- The mistakes -------------------------------------------------------------------------------
+# -- The bugs -----------------------------------------------------------------------------------
 
 _restore = Disk.restore
 _truncate_after = NodeState.truncate_after
@@ -102,7 +102,7 @@ def _restore_without_term(disk: Disk) -> Restored:
     return msgspec.structs.replace(restored, hard_state=forgetful)
 
 
-def _restore_hastily(disk: Disk) -> Restored:
+def _restore_without_tail(disk: Disk) -> Restored:
     """Drop the newest batch, as if a complete, synced tail were torn."""
     restored = _restore(disk)
     if disk.batches:
@@ -131,18 +131,20 @@ def _send_too_early(kind: type) -> Callable[[NodeState, str, Message], None]:
     return send_after_write
 
 
-def _cut_behind_a_short_append(state: NodeState, batches: tuple[Batch, ...]) -> tuple[Batch, ...]:
+def _truncate_after_a_short_append(
+    state: NodeState, batches: tuple[Batch, ...]
+) -> tuple[Batch, ...]:
     """Treat the end of the message as the end of the log."""
     for position, batch in enumerate(batches):
         if state.log.term_at(batch.first_index) != batch.term:
             return batches[position:]
     if batches and batches[-1].last_index < state.log.last_index:
-        _cut_regardless(state, batches[-1].last_index)
+        _truncate_unchecked(state, batches[-1].last_index)
     return ()
 
 
-def _cut_regardless(state: NodeState, index: int) -> None:
-    """Cut without checking the commit index."""
+def _truncate_unchecked(state: NodeState, index: int) -> None:
+    """Truncate without checking the commit index."""
     state.commit = min(state.commit, index)
     _truncate_after(state, index)
 
@@ -177,7 +179,7 @@ def _save_later_state(process: Process, life: int, meta: SnapshotMeta, data: byt
         _snapshot_saved(process, life, late, data)
 
 
-def _ask_from_zero_on(
+def _init_with_request_id_zero(
     state: NodeState,
     settings: Settings,
     restored: Restored,
@@ -185,8 +187,8 @@ def _ask_from_zero_on(
     snapshots: SnapshotReader,
     draw: Callable[[int, int], int],
 ) -> None:
-    _begin_life(state, settings, restored, reader, snapshots, draw)
-    state.next_question = 0
+    _init(state, settings, restored, reader, snapshots, draw)
+    state.next_request_id = 0
 
 
 def _vote_without_time(state: NodeState, *, granted: bool) -> VoteReply:
@@ -203,9 +205,9 @@ def _sync_again(process: Process) -> None:
     process.pump()
 
 
-_begin_life = NodeState.__init__
-_vote_reply = _elections._vote_reply  # noqa: SLF001 - the mistake is made in its place
-_snapshot_saved = Process._snapshot_saved  # noqa: SLF001 - the mistake is made in its place
+_init = NodeState.__init__
+_vote_reply = _elections._vote_reply  # noqa: SLF001 - replaced by a planted bug
+_snapshot_saved = Process._snapshot_saved  # noqa: SLF001 - replaced by a planted bug
 
 
 def _never(*_: object) -> bool:
@@ -225,7 +227,7 @@ def _voters_only(state: NodeState) -> bool:
 
 
 def _apply_what_is_durable(node: RaftNode) -> int:
-    return node._state.log.durable_index  # noqa: SLF001 - the mistake is made in its place
+    return node._state.log.durable_index  # noqa: SLF001 - replaced by a planted bug
 
 
 def _bug(
@@ -236,7 +238,7 @@ def _bug(
 
 # Both append something of their term, so two leaders of one show in the logs too.
 _TWO_LEADERS = ("election safety", "log matching")
-# Whatever was committed is missing where the next leader is, or something else is in its place.
+# A committed entry is missing on the next leader, or is overwritten there.
 _LOST = ("leader completeness", "state machine safety")
 # An old value, or the time of an old leader.
 _STALE = ("linearizability", "time never falls")
@@ -261,7 +263,7 @@ BUGS = (
         "a restarted node drops its newest, synced batch",
         0,
         _LOST,
-        (Disk, "restore", _restore_hastily),
+        (Disk, "restore", _restore_without_tail),
     ),
     _bug(
         "double-vote",
@@ -332,10 +334,10 @@ BUGS = (
     ),
     _bug(
         "cut-by-short-append",
-        "a short or late append cuts what follows it",
+        "a short or late append truncates what follows it",
         7,
         ("fsync before message", "commit never falls", "leader completeness"),
-        (_follower, "_skip_present", _cut_behind_a_short_append),
+        (_follower, "_skip_present", _truncate_after_a_short_append),
     ),
     _bug(
         "applied-uncommitted",
@@ -353,7 +355,7 @@ BUGS = (
     ),
     _bug(
         "read-index-of-a-new-leader",
-        "a new leader reads at a commit point it has not learned yet",
+        "a new leader reads at a commit index it has not learned yet",
         4,
         ("linearizability",),
         (_read_index, "may_begin_round", lambda _, leading: bool(leading.reads_waiting)),
@@ -367,7 +369,7 @@ BUGS = (
     ),
     _bug(
         "lease-kept-in-transfer",
-        "a lease outlives the request to take over",
+        "a lease outlives a leader transfer",
         30,
         _STALE,
         (_leader, "send_timeout_now", _transfer_with_the_lease),
@@ -398,7 +400,7 @@ BUGS = (
         "an old snapshot replaces newer state",
         62,
         ("self.applied <= handed_out",),
-        (_follower, "is_behind", _never),
+        (_follower, "is_obsolete", _never),
     ),
     _bug(
         "snapshot-of-another-moment",
@@ -409,10 +411,10 @@ BUGS = (
     ),
     _bug(
         "removed-too-early",
-        "a node does not stand once its removal is appended",
+        "a node does not campaign once its removal is appended",
         486,
         ("liveness: no leader",),
-        (_elections, "may_stand", _voters_only),
+        (_elections, "may_campaign", _voters_only),
     ),
     _bug(
         "probe-not-repeated",
@@ -424,14 +426,14 @@ BUGS = (
     ),
     _bug(
         "answer-of-a-former-life",
-        "questions to the leader are numbered anew in every life",
+        "read index request ids start at 0 after every restart",
         972,
         _STALE,
-        (NodeState, "__init__", _ask_from_zero_on),
+        (NodeState, "__init__", _init_with_request_id_zero),
     ),
     _bug(
         "vote-without-time",
-        "a vote does not tell the time that the voter has heard",
+        "a vote does not carry the latest time that the voter knows",
         119,
         ("time never falls",),
         (_elections, "_vote_reply", _vote_without_time),
@@ -445,7 +447,7 @@ BUGS = (
     ),
     _bug(
         "semantics-unspoken",
-        "a node goes on behind a version of the semantics that it does not speak",
+        "a node applies entries past a state machine version that it does not support",
         478,
         ("unspoken semantics",),
         (NodeState, "semantics_barrier", None),
@@ -454,9 +456,9 @@ BUGS = (
 
 
 def find(bug: PlantedBug, *, seconds_max: float) -> tuple[int, float, str] | None:
-    """Search from seed 0 on; return the seed, the time it took and what gave the bug away.
+    """Search from seed 0 on; return the seed, the time it took and the evidence.
 
-    Time is that of the processor, so that neighbours do not count.
+    The time is CPU time, so that other load does not count.
     """
     begin = time.process_time()
     with plant(bug):
@@ -473,7 +475,7 @@ def find(bug: PlantedBug, *, seconds_max: float) -> tuple[int, float, str] | Non
 
 
 def main() -> int:
-    """Search for all mistakes; print for each the seed and the check that found it."""
+    """Search for all bugs; print for each the seed and the check that found it."""
     missed = 0
     for bug in BUGS:
         found = find(bug, seconds_max=120)

@@ -4,9 +4,9 @@
     python -m vaylix_replication.testing.simulate --seeds 0..2000   a range, the end excluded
     python -m vaylix_replication.testing.simulate --minutes 5       new seeds for five minutes
 
-A failure prints the options, the seed and the command that replays it, and ends with code 1. So
-does a run of 200 seeds or more of which more than one in a hundred has no leader within two maximal
-election timeouts of the healing.
+A failure prints the options, the seed and the command that replays it, and exits with code 1. So
+does a run of 200 seeds or more of which more than one in a hundred has no leader within two maximum
+election timeouts after the faults are healed.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     which = parser.add_mutually_exclusive_group(required=True)
     which.add_argument("--seed", type=int, help="replay one seed")
     which.add_argument("--seeds", type=_parse_range, metavar="A..B", help="a range of seeds")
-    which.add_argument("--minutes", type=float, help="new seeds for this time")
+    which.add_argument("--minutes", type=float, help="run fresh seeds for this long")
     chosen = parser.parse_args(arguments)
     if chosen.seed is not None:
         seeds: Iterable[int] = [chosen.seed]
@@ -90,7 +90,7 @@ def _run(seeds: Iterable[int]) -> int:
     if len(reports) >= _SEEDS_FOR_SHARE and len(slow) > len(reports) // 100:
         sys.stderr.write(
             f"\n{len(slow)} of {len(reports)} seeds, more than 1 %, had no leader within "
-            f"{QUICK_TIMEOUTS} maximal election timeouts: {', '.join(map(str, slow))}\n"
+            f"{QUICK_TIMEOUTS} maximum election timeouts: {', '.join(map(str, slow))}\n"
         )
         return 1
     return 0
@@ -105,14 +105,14 @@ def _summarise(reports: list[Report], seconds: float) -> str:
         f"{len(reports)} seeds without a violation in {seconds:.1f} s of one core\n"
         f"{events} events, {events / max(seconds, 1e-9):.0f} per second\n"
         f"{operations} operations, {answered} of them answered\n"
-        f"{_list_happenings(reports)}\n"
-        f"leader after healing, in maximal election timeouts: "
+        f"{_list_events(reports)}\n"
+        f"leader after healing, in maximum election timeouts: "
         f"p99 {waits[int(len(waits) * 0.99)]:.2f}, maximum {waits[-1]:.2f}, "
         f"{sum(not report.is_quick for report in reports)} seeds over {QUICK_TIMEOUTS}\n"
     )
 
 
-def _list_happenings(reports: list[Report]) -> str:
+def _list_events(reports: list[Report]) -> str:
     total: Counter[str] = Counter()
     for report in reports:
         total.update(report.happenings)

@@ -1,7 +1,7 @@
 """One node, whose peers are played by the test: for tests of single rules.
 
-The node's group, its log and its place in both are made up by the test; messages are handed in one
-by one, and whatever the node answers is looked at. Its disk is instant unless `disk_held` is set.
+The node's group, its log and its position in both are set up by the test, which delivers messages
+one by one and inspects the replies. Its disk is instant unless `disk_held` is set.
 """
 
 from __future__ import annotations
@@ -98,14 +98,14 @@ class SoloNode:
             ),
             log=self.log,
             snapshots=self.snapshots,
-            draw=random.Random(seed).randint,  # noqa: S311 - a seed decides, not a secret
+            draw=random.Random(seed).randint,  # noqa: S311 - seeded, not a secret
         )
         self.run()
 
     # -- Input ----------------------------------------------------------------------------------
 
     def receive(self, message: Message) -> list[tuple[str, Message]]:
-        """Hand in a message; return what the node sends because of it."""
+        """Deliver a message; return what the node sends because of it."""
         already = len(self.sent)
         self.raft.step(message)
         self.run()
@@ -148,7 +148,7 @@ class SoloNode:
     # -- Shortcuts ------------------------------------------------------------------------------
 
     def time_out(self) -> None:
-        """Let time pass until the node asks for a pre-vote, or wins alone."""
+        """Let time pass until the node asks for a pre-vote, or wins as the only voter."""
         for _ in range(self.settings.election_ticks_max):
             self.tick()
             if self.raft.role is not Role.FOLLOWER:
@@ -164,7 +164,7 @@ class SoloNode:
                 return
 
     def grant_votes(self, *voters: str, time_ms: int = 0) -> None:
-        """Let voters vote for it, who have heard of `time_ms`."""
+        """Let voters vote for it, with `time_ms` as their latest time."""
         for voter in voters:
             reply = VoteReply(
                 cluster_id=GROUP,
@@ -198,11 +198,11 @@ class SoloNode:
         return batch
 
     def acknowledge(self, sender: str, index: int, *, speaks: int = 1) -> None:
-        """Let a peer confirm everything up to `index`."""
+        """Let a peer acknowledge up to `index`; `speaks` is its newest state machine version."""
         self.receive(self.append_reply(sender, index, speaks=speaks))
 
     def role(self) -> Role:
-        """Return the present role."""
+        """Return the current role."""
         return self.raft.role
 
     def of_kind(self, kind: type[Kind]) -> list[Kind]:
@@ -224,7 +224,7 @@ class SoloNode:
         commit: int = 0,
         number: int = 0,
     ) -> Append:
-        """Return an append behind `prev` = (index, term), by default behind the whole log."""
+        """Return an append after `prev` = (index, term), by default after the whole log."""
         status = self.raft.status()
         own_end = (status.last_index, self.terms()[-1] if self.log.batches else 0)
         index, prev_term = own_end if prev is None else prev
@@ -251,7 +251,7 @@ class SoloNode:
         hint: tuple[int, int] | None = None,
         speaks: int = 1,
     ) -> AppendReply:
-        """Return a peer's consent up to `index`, or with `hint` = (index, term) its refusal."""
+        """Return an acceptance up to `index`, or with `hint` = (index, term) a rejection."""
         hint_index, hint_term = hint or (0, 0)
         return AppendReply(
             cluster_id=GROUP,
@@ -293,11 +293,11 @@ class SoloNode:
         )
 
     def pre_vote(self, *, sender: str, term: int, last: tuple[int, int] = (0, 0)) -> PreVote:
-        """Return the question that comes before `vote`."""
+        """Return the pre-vote that precedes `vote`."""
         return PreVote(
             cluster_id=GROUP, sender=sender, term=term, last_index=last[0], last_term=last[1]
         )
 
     def timeout_now(self, *, sender: str = "b") -> TimeoutNow:
-        """Return the leader's request to take over."""
+        """Return the message that completes a leader transfer."""
         return TimeoutNow(cluster_id=GROUP, sender=sender, term=self.raft.term)

@@ -35,14 +35,14 @@ _HIDDEN = {"cluster_id", "sender", "term", "time_ms", "semantics_version_max", "
 
 def run_transcript(text: str) -> str:
     """Run the commands of a transcript; return it with the output as it is now."""
-    stage = _Stage()
+    interpreter = _Interpreter()
     lines = []
     for line in text.splitlines():
         if line.startswith("#") or not line.strip():
             lines.append(line)
         elif line.startswith(">"):
             lines.append(line)
-            lines.extend(stage.perform(line[1:].split()))
+            lines.extend(interpreter.perform(line[1:].split()))
     return "\n".join(lines) + "\n"
 
 
@@ -59,7 +59,7 @@ class _TracedGroup(LockstepGroup):
         super()._send(sender, recipient, message)
 
 
-class _Stage:
+class _Interpreter:
     """Carries out commands."""
 
     def __init__(self) -> None:
@@ -142,7 +142,7 @@ class _Stage:
             self._group.nodes[node_id].raft.campaign()
             return []
         leader = self._group.leader
-        assert leader is not None, "nobody leads"
+        assert leader is not None, "no leader"
         if name == "transfer":
             leader.raft.transfer_leadership(node_id)
             return []

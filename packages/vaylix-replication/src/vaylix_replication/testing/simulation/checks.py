@@ -6,10 +6,10 @@ The five of Raft (dissertation figure 3.2), and those of a driver:
 - log matching: an index and a term name one batch, with one predecessor
 - leader completeness: a new leader has what was committed before
 - state machine safety: an index is applied with one batch, and leads to one state
-- no node applies entries after a version of the semantics that it does not support
+- no node applies entries after a state machine version that it does not support
 - the commit index of a process never decreases
-- the time of an answer is not before that of any answer given before the request
-- no message confirms something that is not durable, or that an outstanding write will cut
+- the time of a response is not before that of any response sent before the request
+- no message confirms something that is not durable, or that an outstanding write will truncate
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class Driver(Protocol):
 
 
 class TimeFloor(NamedTuple):
-    """Two times: one that voters know from messages, and a stamp in the log."""
+    """Two times: one that voters know from messages, and a timestamp in the log."""
 
     heard_ms: int = 0
     stamped_ms: int = 0
@@ -55,10 +55,10 @@ class TimeFloor(NamedTuple):
 class TimeCheck:
     """The time that clients have observed, which must not decrease.
 
-    A stamp is on the disk of a majority. A time that came with messages only is lost by a restart,
-    which docs/replication.md ("Time") allows. So after a crash only stamps count, and times that
-    were confirmed after it. The time of a read under the lease was confirmed up to one minimal
-    election timeout before the request.
+    A timestamp is on the disk of a majority. A time that came with messages only is lost by a
+    restart, which docs/replication.md ("Time") allows. So after a crash only timestamps count, and
+    times that were confirmed after it. The time of a read under the lease was confirmed up to one
+    minimum election timeout before the request.
     """
 
     def __init__(self) -> None:
@@ -97,11 +97,11 @@ class Checks:
     def appended(self, batches: tuple[Batch, ...], prev_term: int) -> None:
         """Check log matching for what a node is about to write."""
         for batch in batches:
-            place = (batch.last_index, batch.term)
+            position = (batch.last_index, batch.term)
             identity = (batch.first_index, batch.checksum, prev_term)
-            known = self._batches.setdefault(place, identity)
+            known = self._batches.setdefault(position, identity)
             if known != identity:
-                raise ViolationError("log matching", f"{place} is {known} and {identity}")
+                raise ViolationError("log matching", f"{position} is {known} and {identity}")
             prev_term = batch.term
 
     def applied(self, node_id: str, term: int, batch: Batch, digest: int) -> None:
@@ -120,9 +120,9 @@ class Checks:
             raise ViolationError("state machine safety", f"snapshot at {index} on {node_id}")
 
     def semantics(self, node_id: str, version: int, spoken: int) -> None:
-        """Check that a node supports the version of the semantics that it applies."""
+        """Check that a node supports the state machine version that it applies."""
         if version > spoken:
-            detail = f"{node_id} speaks {spoken} and passes {version}"
+            detail = f"{node_id} supports version {spoken} but applies {version}"
             raise ViolationError("unspoken semantics", detail)
 
     def leads(self, driver: Driver) -> None:
@@ -142,7 +142,7 @@ class Checks:
                 raise ViolationError("leader completeness", detail)
 
     def commit_moved(self, node_id: str, before: int, after: int) -> None:
-        """Check that the commit point has not fallen."""
+        """Check that the commit index has not decreased."""
         if after < before:
             raise ViolationError("commit never falls", f"{node_id}: {before} to {after}")
 
@@ -161,9 +161,10 @@ class Checks:
             if kind is not PreVote and not granted:
                 raise ViolationError("fsync before message", f"{sender}: term of {message}")
         if isinstance(message, AppendReply):
-            # Only the leader of the present term matters, and it never cuts acknowledged entries.
+            # Only the leader of the current term matters, and it never truncates acknowledged
+            # entries.
             if entry is not None and message.term == driver.raft.term and disk.will_cut(entry[0]):
-                raise ViolationError("fsync before message", f"{sender}: cut is {entry}")
+                raise ViolationError("fsync before message", f"{sender}: {entry} is truncated")
         elif isinstance(message, VoteReply):
             promised = (durable.term, durable.vote)
             if message.granted and promised != (message.term, recipient):

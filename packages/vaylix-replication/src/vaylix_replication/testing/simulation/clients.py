@@ -48,9 +48,9 @@ class Client:
         self._current = None
         if self.works:
             delay_us = int(self._random.random() * _THINK_US_MAX)
-            self._world.schedule.after(delay_us, self._ask)
+            self._world.schedule.after(delay_us, self._send)
 
-    def _ask(self) -> None:
+    def _send(self) -> None:
         world, source = self._world, self._random
         process = self._processes[self._target]
         if not process.reachable or source.random() < 0.02:
@@ -83,9 +83,10 @@ class Client:
         )
 
     def answered(self, operation: Operation, answer: int, heard_ms: int, stamped_ms: int) -> None:
-        """Take an answer, unless it comes too late.
+        """Accept a response, unless it comes too late.
 
-        It is as of the later of two times: one that a majority has heard, and a stamp in the log.
+        It is as of the later of two times: one that a majority has heard, and a timestamp in the
+        log.
         """
         if operation is not self._current:
             return

@@ -20,7 +20,8 @@ if TYPE_CHECKING:
 
 __all__ = ["QUICK_TIMEOUTS", "Report", "Simulation", "simulate"]
 
-# From the healing to a leader, in maximal election timeouts: for 99 of 100 seeds, and for all.
+# Time to elect a leader after healing, in maximum election timeouts: the p99 over seeds, and the
+# maximum.
 QUICK_TIMEOUTS = 2
 _TIMEOUTS_MAX = 10
 
@@ -35,14 +36,14 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     operation_count: int
     answered_count: int
     term: int
-    # Maximal election timeouts from the healing to a leader that has committed.
+    # Maximum election timeouts from the healing to a leader that has committed.
     leader_after_timeouts: float
     # How often each kind of event has happened.
     happenings: dict[Happening, int] = {}
 
     @property
     def is_quick(self) -> bool:
-        """Whether there was a leader within the time that 99 of 100 runs must keep."""
+        """Whether there was a leader within the bound for 99 of 100 runs."""
         return self.leader_after_timeouts <= QUICK_TIMEOUTS
 
 
@@ -66,7 +67,7 @@ class Simulation:
 
     @property
     def semantics_version(self) -> int:
-        """The newest version of the semantics that any log may hold."""
+        """The newest state machine version that any log may hold."""
         return self._nemesis.semantics_version
 
     def run(self) -> Report:

@@ -2,7 +2,7 @@
 
 In a crash, any number of the outstanding writes may have reached the disk, but never a later one
 without an earlier one. The batches and the hard state of a write are one unit, like the frame of a
-log: a torn one does not count. A cut is a step of its own before that.
+log: a torn one does not count. A truncation is a separate step before that.
 """
 
 from __future__ import annotations
@@ -57,16 +57,16 @@ class Disk:
     def crash(self, survivors: int, *, torn: bool) -> None:
         """Let the first `survivors` writes reach the disk, and lose all others.
 
-        Of the next one, the cut still arrives if it is `torn`.
+        Of the next one, the truncation still arrives if it is `torn`.
         """
         for _ in range(min(survivors, len(self.pending))):
             self.complete_oldest()
-        if torn and self.pending and self._cut_only(self.pending[0].write):
+        if torn and self.pending and self._truncate_only(self.pending[0].write):
             self._happenings[Happening.TORN_CUT] += 1
         self.pending.clear()
 
     def writes_before_cut(self) -> int:
-        """Return the number of outstanding writes before the first that cuts the log."""
+        """Return the number of outstanding writes before the first that truncates the log."""
         cuts = (n for n, p in enumerate(self.pending) if p.write.truncate_after is not None)
         return next(cuts, len(self.pending))
 
@@ -77,7 +77,7 @@ class Disk:
         """
         self.pending.clear()
 
-    def _cut_only(self, write: Write) -> bool:
+    def _truncate_only(self, write: Write) -> bool:
         cut = write.truncate_after
         if cut is None or write.install is not None:
             return False
@@ -96,14 +96,14 @@ class Disk:
         self.log.drop_before(meta.index)
 
     def holds(self, index: int, term: int) -> bool:
-        """Tell whether the entry of this term is durable, in the log or in the snapshot."""
+        """Return whether the entry of this term is durable, in the log or in the snapshot."""
         snapshot = self.snapshots.latest() or self.first_snapshot
         if index <= snapshot.index:
             return index < snapshot.index or term == snapshot.term
         return index <= self.log.last_index and self.log.read(index, 0)[0].term == term
 
     def will_cut(self, index: int) -> bool:
-        """Say whether an outstanding write will cut an entry from the log."""
+        """Return whether an outstanding write will truncate an entry from the log."""
         for pending in self.pending:
             install, cut = pending.write.install, pending.write.truncate_after
             if (install and install.index < index) or (cut is not None and cut < index):

@@ -16,7 +16,7 @@ class Caller(Protocol):
     """The client that waits for an answer."""
 
     def answered(self, operation: Operation, answer: int, heard_ms: int, stamped_ms: int) -> None:
-        """Take an answer as of two times: one that a majority has heard, a stamp in the log."""
+        """Accept a response as of two times: one known to a majority, and a log timestamp."""
 
     def refused(self, operation: Operation) -> None:
         """Learn that an operation has certainly not happened."""

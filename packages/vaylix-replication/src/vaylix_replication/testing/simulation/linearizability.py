@@ -1,14 +1,14 @@
 """Search for an order of all operations that explains every answer (Wing and Gong, Lowe).
 
-Each key is a register of its own, so each is checked alone. The search tries, at every step, all
-operations that may come next: those that began before any remaining one has ended. It does not
+Each key is a register of its own, so each is checked separately. The search tries, at every step,
+all operations that may come next: those that began before any remaining one has ended. It does not
 repeat a state, which is the set of operations done and the value. Two rules keep it short:
 
-- If an operation that may come next does not change the value, it is taken at once, and no other
+- If an operation that may come next does not change the value, it is taken directly, and no other
   is tried: in any valid order it can be moved to this position.
 - The others are tried in the order of their `rank`, a guess of the caller. The order of the log is
   such a guess, so a correct history needs no search, however many operations overlap. After a
-  limit the search is given up, and counts as failed.
+  limit the search is aborted, and counts as failed.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ class Interval(msgspec.Struct, frozen=True):
 
 
 def is_linearizable(operations: Sequence[Interval], initial: State = 0) -> bool:
-    """Say whether an order exists that is compatible with all times and answers."""
+    """Return whether an order exists that is compatible with all times and answers."""
     ordered = sorted(operations, key=lambda operation: operation.begin)
     everything = (1 << len(ordered)) - 1
     # (done as bits, state, first operation that is not done)

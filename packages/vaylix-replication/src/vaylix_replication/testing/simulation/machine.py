@@ -35,7 +35,7 @@ class Machine:
         return msgspec.msgpack.encode((self.digest, self.time_ms, self.values))
 
     def take(self, batch: Batch) -> None:
-        """Note a batch of any kind."""
+        """Add a batch of any kind to the digest."""
         self.digest = (self.digest * 1_000_003 + batch.checksum + 1) & _DIGEST_BITS
         if batch.timestamp_ms < self.time_ms:
             raise ViolationError("time never falls", f"{batch.timestamp_ms} at {batch.last_index}")

@@ -29,7 +29,7 @@ class Nemesis:
         self._happenings = world.happenings
         self._random = world.source("nemesis")
         self._processes = processes
-        # The newest version of the semantics that any log may hold.
+        # The newest state machine version that any log may hold.
         self.semantics_version = 1
         # The leader whose change of the membership no other node has received, see `_rival`.
         self._first_rival: Process | None = None
@@ -152,15 +152,15 @@ class Nemesis:
     ) -> None:
         duration_us = int(self._random.uniform(shortest_ms, longest_ms) * MILLISECOND)
         self._network.cut(links)
-        self._later(duration_us, self._mend, links)
+        self._later(duration_us, self._reconnect, links)
 
-    def _mend(self, links: set[tuple[str, str]]) -> None:
+    def _reconnect(self, links: set[tuple[str, str]]) -> None:
         self._network.cut_links -= links
 
     def _isolate(self, nodes: list[str]) -> None:
         leaders = [p for p in self._processes.values() if p.is_leader]
-        alone = leaders[0] if leaders and self._random.random() < 0.7 else None
-        self._isolate_node(alone or self._processes[nodes[0]])
+        victim = leaders[0] if leaders and self._random.random() < 0.7 else None
+        self._isolate_node(victim or self._processes[nodes[0]])
 
     def _roll(self, process: Process) -> None:
         self._happenings[Happening.ROLLING_ISOLATION] += 1
@@ -257,7 +257,7 @@ class Nemesis:
             leader.pump()
 
     def _campaign(self) -> None:
-        """Let some nodes stand for election, as at the request of an operator."""
+        """Let some nodes campaign, as at the request of an operator."""
         for process in list(self._processes.values()):
             if self._random.random() < 0.5 or not process.reachable or process.is_leader:
                 continue
@@ -269,7 +269,7 @@ class Nemesis:
             process.pump()
 
     def _raise_semantics(self) -> None:
-        """Raise the semantics, or upgrade a node if a member does not support the next one."""
+        """Raise the state machine version, or upgrade a node if a member does not support it."""
         for leader in self._leaders():
             version = leader.raft.status().semantics_version + 1
             index = leader.raft.next_index

@@ -16,9 +16,9 @@ class SimulationOptions(msgspec.Struct, frozen=True, kw_only=True):
     `sync_ms_max`: how long a sync takes at most, except `sync_stall` of them, which stall.
     `sync_failure`: the share of syncs that fail, which ends the process. Half of them lose their
     data, although a second sync would succeed.
-    `semantics_interval_ms`: how often the semantics are raised, or a node upgraded if they cannot.
+    `semantics_interval_ms`: how often the state machine version is raised, or a node upgraded.
     `append_bytes`, `chunk_bytes`: the size of one message.
-    `leader_trouble`: the share of new leaders that crash or lose their links at once.
+    `leader_trouble`: the share of new leaders that crash or lose their links immediately.
     `cut_trouble`: the share of nodes that crash while they replace the end of their log.
     `rolling_isolation`: each new leader soon loses its links, and the previous one gets its own
     back, as in figure 8 of the paper.
@@ -26,7 +26,7 @@ class SimulationOptions(msgspec.Struct, frozen=True, kw_only=True):
     same, and then each of them is connected to one half of the nodes.
     `deaf_transfer`: the share of leaders that receive nothing more after a transfer.
     `drift`: the relative drift of the clocks. `wire`: whether messages are encoded and decoded.
-    `power_cut`: all nodes crash at the end of the faults, and start again at once.
+    `power_cut`: all nodes crash at the end of the faults, and restart immediately.
     `verify_ms_max`: how long it takes at most to verify a snapshot that was received.
     `snapshot_entries`: a snapshot is taken, and the log compacted, after so many entries.
     """
@@ -90,7 +90,7 @@ class SimulationOptions(msgspec.Struct, frozen=True, kw_only=True):
             sync_failure=draw.sometimes("sync_failure", 0.005),
             verify_ms_max=draw.choice("verify_ms_max", 0, 5, 50, 500),
             drift=draw.sometimes("drift", 0.05),
-            leader_trouble=draw.sometimes("leader_trouble", 0.8) if draw.haste > 1 else 0.0,
+            leader_trouble=draw.sometimes("leader_trouble", 0.8) if draw.speedup > 1 else 0.0,
             cut_trouble=float(draw.whether("cut_trouble", 0.5)),
             rolling_isolation=draw.whether("rolling_isolation", 0.15),
             rival_changes=draw.whether("rival_changes", 0.15),
@@ -121,11 +121,11 @@ class _Draw:
 
     def __init__(self, seed: int) -> None:
         self._seed = seed
-        # In some runs all faults come faster, since some mistakes need several close together.
-        self.haste = 4 if self.whether("haste", 0.3) else 1
+        # In some runs all faults come faster, since some bugs need several close together.
+        self.speedup = 4 if self.whether("haste", 0.3) else 1
 
     def of(self, option: str) -> random.Random:
-        return random.Random(f"{self._seed} {option}")  # noqa: S311 - a seed decides, not a secret
+        return random.Random(f"{self._seed} {option}")  # noqa: S311 - seeded, not a secret
 
     def whether(self, option: str, share: float) -> bool:
         return self.of(option).random() < share
@@ -141,4 +141,4 @@ class _Draw:
         source = self.of(option)
         if source.random() < 0.5:
             return 0
-        return source.randint(shortest // self.haste, longest // self.haste)
+        return source.randint(shortest // self.speedup, longest // self.speedup)

@@ -23,20 +23,20 @@ if TYPE_CHECKING:
 __all__ = ["SEMANTICS_VERSION_MAX", "Observer", "Process"]
 
 _COMMAND = 1
-# The newest version of the semantics that any simulated program supports.
+# The newest state machine version that any simulated program supports.
 SEMANTICS_VERSION_MAX = 4
 _GATHER_US_MAX = 1000
 _STALL_MS = 150
 
 
 class Observer(Protocol):
-    """Is told the moments at which faults are most likely to show mistakes."""
+    """Callbacks for the moments at which faults are most likely to expose bugs."""
 
     def leader_elected(self, process: Process) -> None:
         """Note that a process has become the leader and has sent nothing yet."""
 
     def handing_over(self, process: Process) -> None:
-        """Note that a leader has asked another node to take over."""
+        """Note that a leader has sent TimeoutNow to transfer leadership."""
 
     def log_cut(self, process: Process) -> None:
         """Note that an outstanding write replaces the end of the log."""
@@ -54,7 +54,7 @@ class Process:
         self.disk = Disk(configuration, world.happenings)
         self.alive = False
         self.paused_until = 0
-        # Counts the starts. Events that were scheduled before the last one are ignored.
+        # The incarnation number. Events that were scheduled before the last one are ignored.
         self.life = 0
         self._random = world.source(f"process {node_id}")
         drift = world.options.drift
@@ -109,7 +109,8 @@ class Process:
     def crash(self, *, in_cut: bool = False) -> None:
         """Crash. Outstanding writes may or may not reach the disk.
 
-        With `in_cut`, the first outstanding cut reaches it, and what was to be appended does not.
+        With `in_cut`, the first outstanding truncation reaches it, and what was to be appended does
+        not.
         """
         assert self.alive
         self.alive = False
@@ -225,7 +226,7 @@ class Process:
     # -- Driving the core -----------------------------------------------------------------------
 
     def receive(self, message: Message) -> None:
-        """Take a message from the network."""
+        """Handle a message from the network."""
         if not self.alive:
             return
         remaining = self.paused_until - self._world.schedule.now
@@ -252,7 +253,7 @@ class Process:
         for waiting in self._outgoing(ready.messages):
             self.send(*waiting)
         for chunk in ready.snapshot_chunks:
-            self._take_chunk(chunk)
+            self._store_chunk(chunk)
         if ready.write is not None:
             self._begin_write(ready)
         else:
@@ -384,7 +385,7 @@ class Process:
             self.raft.compact(meta.index)
             self.disk.save_snapshot(meta, data)
 
-    def _take_chunk(self, chunk: SnapshotChunk) -> None:
+    def _store_chunk(self, chunk: SnapshotChunk) -> None:
         snapshots, source = self.disk.snapshots, self._random
         snapshots.receive(chunk.offset_bytes, chunk.data)
         if chunk.is_last:

@@ -36,4 +36,4 @@ class World:
 
     def source(self, part: str) -> random.Random:
         """Return the random source of one part, which does not depend on the draws of others."""
-        return random.Random(f"{self.options.seed} {part}")  # noqa: S311 - a seed decides
+        return random.Random(f"{self.options.seed} {part}")  # noqa: S311 - seeded
