@@ -87,19 +87,19 @@ def test_refusals_are_counted_with_their_messages(server):
     assert report.errors == ("[SRV-013] Quota Exceeded: request exceeds configured quotas",)
 
 
-def test_a_refused_login_is_no_run(server):
+def test_a_refused_login_fails_the_run(server):
     with pytest.raises(ConnectionError, match="SRV-008"):
         asyncio.run(run(plan_for("get"), target_of(server, password="wrong")))
 
 
-def test_a_server_without_room_ends_the_run_with_its_reason(tmp_path):
+def test_a_full_server_ends_the_run_with_its_reason(tmp_path):
     with ServerProcess(tmp_path / "data", "--max-connections=2") as full:
         full.wait_until_listening()
         with pytest.raises(ConnectionError, match="SRV-003"):
             asyncio.run(run(plan_for("get", connections=5), target_of(full)))
         words = ["transaction-flow", f"--addr={target_of(full).address}", "--duration-seconds=1"]
         result = CliRunner().invoke(main, [*words, "--username=vaylix", "--password=vaylix"])
-        assert result.output.startswith("no run: ")
+        assert result.output.startswith("cannot run: ")
 
 
 def test_a_fixed_rate_is_kept(server):
@@ -137,7 +137,7 @@ def test_a_profile_takes_other_sizes_than_its_own(server):
 @pytest.mark.parametrize(
     ("words", "code", "message"),
     [
-        (["run", "--addr=127.0.0.1:0", "--duration-seconds=1"], 1, "no run: "),
+        (["run", "--addr=127.0.0.1:0", "--duration-seconds=1"], 1, "cannot run: "),
         (["run", "--addr=nowhere"], 2, "is not HOST:PORT"),
         (["run", "--addr=127.0.0.1:0", "--tls"], 2, "--tls needs --tls-ca-cert"),
         (["run", "--addr=127.0.0.1:0", "--tls-ca-cert=x"], 2, "certificates need --tls"),
@@ -146,7 +146,7 @@ def test_a_profile_takes_other_sizes_than_its_own(server):
         (["run", "--addr=127.0.0.1:0", "--compare=http://x"], 2, "--compare takes redis://"),
         (["run", "--addr=127.0.0.1:0", "--compare=redis://x:y"], 2, "--compare takes redis://"),
         (["managed-single-node", "--mtls"], 2, "--mtls needs --tls"),
-        (["managed-single-node", "--server-bin=/missing"], 1, "no run: "),
+        (["managed-single-node", "--server-bin=/missing"], 1, "cannot run: "),
     ],
 )
 def test_what_cannot_be_run_says_why(monkeypatch, tmp_path, words, code, message):
@@ -156,14 +156,14 @@ def test_what_cannot_be_run_says_why(monkeypatch, tmp_path, words, code, message
     assert message in result.output
 
 
-def test_a_server_that_hangs_is_said_to(monkeypatch):
+def test_a_server_that_hangs_is_reported(monkeypatch):
     monkeypatch.setattr("vaylix_bench.load._CONNECT_SECONDS", 0.1)
     with socket.create_server(("127.0.0.1", 0)) as mute:
         result = CliRunner().invoke(main, ["run", f"--addr=127.0.0.1:{mute.getsockname()[1]}"])
-    assert result.output == "no run: the server does not answer\n"
+    assert result.output == "cannot run: the server timed out\n"
 
 
-def test_a_server_of_its_own_speaks_mutual_tls_and_ends_with_the_run(tmp_path):
+def test_a_managed_server_uses_mutual_tls_and_ends_with_the_run(tmp_path):
     command = Path(sys.executable).with_name("vaylix")
     words = ["managed-single-node", f"--server-bin={command}", f"--workdir={tmp_path}"]
     sizes = ["--duration-seconds=1", "--connections=2", "--seed-keys=0", "--keyspace=10"]

@@ -1,4 +1,4 @@
-"""The engine `postgres` keeps the rules of data engines, and says what is wrong with it."""
+"""The engine `postgres` meets the contract of data engines, and reports its failures."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ async def until_healthy(client: WireClient) -> None:
 
 
 @pytest.mark.parametrize("check", ENGINE_CHECKS)
-async def test_it_keeps_the_rules(check, postgres: Postgres) -> None:
+async def test_it_passes_the_engine_checks(check, postgres: Postgres) -> None:
     (engine,) = vaylix_data_engines()
     await check(EngineUnderTest(engine=engine, url=postgres.new_database()))
 
@@ -62,7 +62,7 @@ async def test_a_restart_between_two_requests_is_not_noticed(
         assert await client.ask(vtp.Incr(b"a")) == vtp.Integer(2)
 
 
-async def test_an_engine_that_is_away_is_named_and_found_again(
+async def test_an_unreachable_engine_is_reported_and_reconnected(
     postgres: Postgres, tmp_path: Path
 ) -> None:
     url = postgres.new_database()
@@ -132,7 +132,7 @@ async def test_reads_go_on_while_nothing_can_be_written(
         assert await client.ask(vtp.Set(b"a", b"3")) == vtp.Ok()
 
 
-async def test_a_lock_of_somebody_else_delays_clients_for_the_time_limit_only(
+async def test_a_foreign_lock_delays_clients_only_until_the_timeout(
     postgres: Postgres, tmp_path: Path
 ) -> None:
     url = postgres.new_database()
@@ -149,7 +149,7 @@ async def test_a_lock_of_somebody_else_delays_clients_for_the_time_limit_only(
         assert await client.ask(vtp.Get(b"a")) == vtp.NotFound()
 
 
-async def test_a_connection_that_breaks_in_the_commit_leaves_the_outcome_open(
+async def test_a_connection_that_breaks_in_the_commit_leaves_the_outcome_unknown(
     postgres: Postgres, tmp_path: Path
 ) -> None:
     url = postgres.new_database()
@@ -225,7 +225,7 @@ async def test_the_sweep_reads_no_key_that_is_still_alive(postgres: Postgres) ->
     assert "Rows Removed" not in str(plan)
 
 
-async def test_a_host_that_is_silent_is_passed_over(postgres: Postgres, tmp_path: Path) -> None:
+async def test_an_unresponsive_host_is_skipped(postgres: Postgres, tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
         hosts = f"port={silent.getsockname()[1]},5432&host=127.0.0.1,"
         url = postgres.new_database().replace("host=", hosts)

@@ -1,4 +1,4 @@
-"""Puts load on a Vaylix server, or on a Redis, and reports rates and latencies."""
+"""A load generator for Vaylix and Redis that reports throughput and latency."""
 
 from vaylix_bench.load import run
 from vaylix_bench.plan import Plan, Target, Workload

@@ -1,4 +1,4 @@
-"""Certificates for trials on one machine: an authority, a server and a client."""
+"""Certificates for tests on one machine: a CA, a server and a client."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _DAYS: Final = 365
 def write_certificates(directory: Path, *, with_client: bool) -> None:
     """Write `ca.crt`, `server.crt` and `server.key`, and the same for a client.
 
-    The key of the authority is not kept, so nothing else can be signed.
+    The key of the CA is not kept, so nothing else can be signed.
     """
     directory.mkdir(parents=True, exist_ok=True)
     authority_key = ec.generate_private_key(ec.SECP256R1())
@@ -61,7 +61,7 @@ def _sign(
     names: x509.SubjectAlternativeName | None = None,
     usage: x509.ObjectIdentifier | None = None,
 ) -> x509.Certificate:
-    """Make a certificate; without an issuer that of an authority, signed by itself."""
+    """Make a certificate; without an issuer, a self-signed CA certificate."""
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
     now = dt.datetime.now(dt.UTC)
     is_authority = issuer is None

@@ -1,6 +1,6 @@
 """The command `vaylix-bench`.
 
-Exit codes: 0 after a run, also if operations failed; 1 when there was none; 2 for a usage error.
+Exit codes: 0 after a run, also if operations failed; 1 if it could not run; 2 for a usage error.
 """
 
 from __future__ import annotations
@@ -59,24 +59,24 @@ _PRESETS: Final = {
 
 
 def _option(name: str, **attributes: Any) -> Callable[[Any], Any]:
-    """Return an option with its variable."""
+    """Return an option with its environment variable."""
     variable = "VAYLIX_BENCH_" + name.upper().replace("-", "_")
     return click.option(f"--{name}", envvar=variable, show_envvar=True, **attributes)
 
 
 _SIZES: Final = (
-    _option("connections", type=click.IntRange(1), help="Connections at once."),
-    _option("pipeline-depth", type=click.IntRange(0), help="Requests sent together."),
-    _option("keyspace", type=click.IntRange(1), help="Different keys."),
-    _option("value-size", type=click.IntRange(0), help="Bytes of a value."),
+    _option("connections", type=click.IntRange(1), help="Concurrent connections."),
+    _option("pipeline-depth", type=click.IntRange(0), help="Requests per pipeline."),
+    _option("keyspace", type=click.IntRange(1), help="Number of distinct keys."),
+    _option("value-size", type=click.IntRange(0), help="Value size in bytes."),
     _option("seed-keys", type=click.IntRange(0), help="Keys written before the run."),
 )
 _ALWAYS: Final = (
     _option("duration-seconds", type=click.IntRange(1), default=30, show_default=True),
     _option(
-        "rate", type=click.IntRange(1), help="Operations a second, however slow the server is."
+        "rate", type=click.IntRange(1), help="Operations per second, however slow the server is."
     ),
-    _option("compare", metavar="redis://HOST:PORT", help="Put the same load on a Redis, too."),
+    _option("compare", metavar="redis://HOST:PORT", help="Also run the same load against Redis."),
     click.option(
         "--output",
         type=click.Choice(["json", "text"]),
@@ -84,7 +84,7 @@ _ALWAYS: Final = (
     ),
 )
 _TARGET: Final = (
-    _option("addr", required=True, metavar="HOST:PORT", help="The server."),
+    _option("addr", required=True, metavar="HOST:PORT", help="Server address."),
     _option("username"),
     _option("password"),
     _option("tls", is_flag=True, help="Connect with TLS; needs --tls-ca-cert."),
@@ -95,10 +95,10 @@ _TARGET: Final = (
 _MANAGED: Final = (
     _option("username", default="vaylix", show_default=True),
     _option("password", default="vaylix", show_default=True),
-    _option("tls", is_flag=True, help="Serve with certificates made for the run."),
-    _option("mtls", is_flag=True, help="Demand them of clients, too; needs --tls."),
-    _option("server-bin", default="vaylix", show_default=True, help="Command of the server."),
-    _option("workdir", type=click.Path(path_type=Path), help="Where its files stay."),
+    _option("tls", is_flag=True, help="Serve with certificates generated for the run."),
+    _option("mtls", is_flag=True, help="Also require client certificates; needs --tls."),
+    _option("server-bin", default="vaylix", show_default=True, help="Server executable."),
+    _option("workdir", type=click.Path(path_type=Path), help="Directory for the server's files."),
     _option("wal-sync", type=click.Choice(["buffered", "flush", "sync"]), default="sync"),
     _option("write-ack-mode", type=click.Choice(["local", "majority", "all"]), default="majority"),
 )
@@ -113,7 +113,7 @@ _WORKLOAD: Final = _option(
 @click.group(context_settings={"max_content_width": 100})
 @click.version_option(package_name="vaylix-bench")
 def main() -> None:
-    """Put load on a Vaylix server and report rates and latencies."""
+    """Generate load on a Vaylix server and report throughput and latency."""
 
 
 def _with(*options: Callable[[Any], Any]) -> Callable[[Any], Any]:
@@ -128,14 +128,14 @@ def _with(*options: Callable[[Any], Any]) -> Callable[[Any], Any]:
 @main.command("run")
 @_with(*_TARGET, _WORKLOAD, *_SIZES, *_ALWAYS)
 def _run(workload: str, **given: Any) -> None:
-    """Put a load of your choice on a server."""
+    """Run a custom workload against a server."""
     _measure(_plan("custom", Workload(workload), None, given), _target(given), given)
 
 
 @main.command("example-certs")
 @click.option("--out-dir", type=click.Path(path_type=Path), required=True)
 def _example_certs(out_dir: Path) -> None:
-    """Write certificates for a trial with mutual TLS."""
+    """Write certificates for trying mutual TLS."""
     write_certificates(out_dir, with_client=True)
     plan = Plan(
         profile="example-certs", workload=Workload.PING, keyspace=1, value_size=0, seed_keys=0
@@ -146,11 +146,11 @@ def _example_certs(out_dir: Path) -> None:
 
 
 def _add_profile(name: str, preset: _Preset) -> None:
-    """Add the command of a profile, and that with servers of its own."""
+    """Add the command of a profile, and its variant with managed servers."""
     # Baselines are compared between versions.
     sizes = () if name.startswith("baseline-") else _SIZES
 
-    @main.command(name, help=f"Put the load `{preset.workload}` on a server.")
+    @main.command(name, help=f"Run the workload `{preset.workload}` against a server.")
     @_with(*_TARGET, *sizes, *_ALWAYS)
     def on_target(**given: Any) -> None:
         _measure(_plan(name, preset.workload, preset, given), _target(given), given)
@@ -159,9 +159,9 @@ def _add_profile(name: str, preset: _Preset) -> None:
     takes_workload = managed == "managed-single-node"
     choice = (_WORKLOAD,) if takes_workload else ()
 
-    @main.command(managed, help="Do the same on servers that are started for the run.")
+    @main.command(managed, help=f"Start servers and run `{name}` against them.")
     @_with(*_MANAGED, *choice, *_SIZES, *_ALWAYS)
-    def on_own(workload: str | None = None, **given: Any) -> None:
+    def on_managed(workload: str | None = None, **given: Any) -> None:
         if given["mtls"] and not given["tls"]:
             raise click.UsageError("--mtls needs --tls")
         chosen = preset.workload if workload is None else Workload(workload)
@@ -181,7 +181,7 @@ def _add_profile(name: str, preset: _Preset) -> None:
         )
         # The servers must end with this process.
         signal.signal(signal.SIGTERM, lambda *_: sys.exit(_EXIT_TERMINATED))
-        with _failures_told(), serve(servers) as target:
+        with _exit_on_failure(), serve(servers) as target:
             _measure(plan, target, given)
 
 
@@ -228,7 +228,7 @@ def _target(given: dict[str, Any]) -> Target:
     if given["tls"]:
         if given["tls_ca_cert"] is None:
             raise click.UsageError("--tls needs --tls-ca-cert")
-        with _failures_told():
+        with _exit_on_failure():
             context = ssl.create_default_context(cafile=given["tls_ca_cert"])
             if certificate is not None:
                 context.load_cert_chain(certificate, key)
@@ -243,14 +243,14 @@ def _target(given: dict[str, Any]) -> Target:
 
 
 def _redis(url: str) -> Target:
-    mistake = click.UsageError("--compare takes redis://[USER:PASSWORD@]HOST[:PORT]")
+    usage_error = click.UsageError("--compare takes redis://[USER:PASSWORD@]HOST[:PORT]")
     try:
         parts = urlsplit(url)
         port = parts.port or _REDIS_PORT
     except ValueError:
-        raise mistake from None
+        raise usage_error from None
     if parts.scheme != "redis" or not parts.hostname:
-        raise mistake
+        raise usage_error
     return Target(
         address=f"redis {parts.hostname}:{port}",
         host=parts.hostname,
@@ -262,13 +262,13 @@ def _redis(url: str) -> Target:
 
 
 def _measure(plan: Plan, target: Target, given: dict[str, Any]) -> None:
-    rival = None if given["compare"] is None else _redis(given["compare"])
-    if rival is not None and not plan.workload.is_plain:
-        raise click.UsageError(f"a Redis has no workload {plan.workload}")
+    redis = None if given["compare"] is None else _redis(given["compare"])
+    if redis is not None and not plan.workload.is_plain:
+        raise click.UsageError(f"the workload {plan.workload} cannot run against Redis")
     as_text = given["output"] == "text" or (given["output"] is None and sys.stdout.isatty())
-    with _failures_told():
+    with _exit_on_failure():
         # First, so that a wrong address costs no run.
-        other = None if rival is None else _run_plan(plan, rival)
+        other = None if redis is None else _run_plan(plan, redis)
         report = _run_plan(plan, target)
     if not as_text:
         click.echo(report.as_json(other))
@@ -295,13 +295,13 @@ def _run_plan(plan: Plan, target: Target) -> Report:
 
 
 @contextmanager
-def _failures_told() -> Iterator[None]:
-    """End the process with one line for what keeps a run from taking place."""
+def _exit_on_failure() -> Iterator[None]:
+    """Exit with a one-line message if the run cannot take place."""
     try:
         yield
     except (OSError, ClientError) as error:
         # A timeout has no text.
-        click.echo(f"no run: {str(error) or 'the server does not answer'}", err=True)
+        click.echo(f"cannot run: {str(error) or 'the server timed out'}", err=True)
         sys.exit(1)
 
 

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 __all__ = ["run_flows"]
 
 _SEED: Final = 0x5EED
-_PASSWORD: Final = "password1234"  # noqa: S105 - of users that live for a moment
+_PASSWORD: Final = "password1234"  # noqa: S105 - of short-lived test users
 
 
 async def run_flows(plan: Plan, target: Target, tally: Tally) -> None:

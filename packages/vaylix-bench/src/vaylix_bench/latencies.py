@@ -36,7 +36,7 @@ class Latencies:
         self._counts[value // step * step] += count
 
     def merge(self, other: Latencies) -> None:
-        """Add those of another."""
+        """Add the counts of another histogram."""
         self._counts.update(other._counts)
 
     def summary(self) -> Summary:

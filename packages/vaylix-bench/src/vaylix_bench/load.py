@@ -22,31 +22,31 @@ if TYPE_CHECKING:
 __all__ = ["run"]
 
 _SEED: Final = 0x5EED
-# So much is encoded before a run and sent again and again.
+# Limits on the requests that are encoded before a run and then reused.
 _ENCODED_OPERATIONS: Final = 32_768
 _ENCODED_BYTES: Final = 64 * 1024 * 1024
 _CONNECT_SECONDS: Final = 10.0
 _PAUSE_SECONDS: Final = 0.1
-_ANSWER_SECONDS: Final = 30.0
+_REPLY_TIMEOUT_SECONDS: Final = 30.0
 _GET_SHARE: Final = 0.7
-# With a fixed rate: operations without an answer, and the pause between two looks at the clock.
-_ON_THEIR_WAY_MAX: Final = 16_384
+# With a fixed rate: the limit on inflight operations, and the polling interval.
+_INFLIGHT_MAX: Final = 16_384
 _TICK_SECONDS: Final = 0.001
 
 
 async def run(
     plan: Plan, target: Target, progress: Callable[[float], None] | None = None
 ) -> Report:
-    """Carry out a plan. `progress` is told the seconds that have passed, once a second.
+    """Run a plan. `progress` is called with the elapsed seconds, once a second.
 
     Raises OSError when the server cannot be reached or refuses the login.
     """
     await _seed(plan, target)
     tally = Tally()
-    ticking = asyncio.create_task(_tell(progress, plan.duration_seconds))
+    ticking = asyncio.create_task(_report_progress(progress, plan.duration_seconds))
     try:
         if plan.workload.is_plain:
-            await _run_plain(plan, target, tally)
+            await _run_pipelines(plan, target, tally)
         else:
             await run_flows(plan, target, tally)
     finally:
@@ -61,7 +61,7 @@ async def run(
     )
 
 
-async def _tell(progress: Callable[[float], None] | None, seconds: int) -> None:
+async def _report_progress(progress: Callable[[float], None] | None, seconds: int) -> None:
     for passed in range(seconds):
         if progress is not None:
             progress(passed)
@@ -69,7 +69,7 @@ async def _tell(progress: Callable[[float], None] | None, seconds: int) -> None:
 
 
 async def _seed(plan: Plan, target: Target) -> None:
-    """Write the keys that are there before the run; any refusal ends it."""
+    """Write the keys that are there before the run; any error ends it."""
     value = b"x" * plan.value_size
     tally = Tally()
     connection = await _open(target, tally)
@@ -83,7 +83,7 @@ async def _seed(plan: Plan, target: Target) -> None:
         raise ConnectionError(f"the keys could not be written: {tally.errors[0]}")
 
 
-async def _run_plain(plan: Plan, target: Target, tally: Tally) -> None:
+async def _run_pipelines(plan: Plan, target: Target, tally: Tally) -> None:
     with ExitStack() as opened:
         connections = []
         for _ in range(plan.connections):
@@ -103,14 +103,14 @@ async def _run_plain(plan: Plan, target: Target, tally: Tally) -> None:
 async def _send_at_rate(
     plan: Plan, connections: Sequence[_LoadConnection], batches: Sequence[bytes], end: float
 ) -> None:
-    """Start operations in time, round robin; one that has to wait counts its waiting, too.
+    """Start operations on schedule, round robin; latencies include the time spent queued.
 
-    Only so many are on their way at once. What a slow server leaves no time for is not sent, so the
-    reported rate stays below the wanted one.
+    Inflight operations are limited (backpressure). Operations that are still queued at the end are
+    not sent, so with a slow server the reported rate stays below the target.
     """
     assert plan.rate is not None
     depth, count = plan.pipeline_depth, len(connections)
-    most = max(1, _ON_THEIR_WAY_MAX // (depth * count))
+    most = max(1, _INFLIGHT_MAX // (depth * count))
     interval, due, number = depth / plan.rate, time.perf_counter(), 0
     while (now := time.perf_counter()) < end:
         while due <= now and connections[number % count].unanswered < most:
@@ -179,13 +179,13 @@ class _LoadConnection(asyncio.Protocol):
         self._tally = tally
         self._transport: asyncio.Transport | None = None
         self._input = bytearray()
-        # Of each pipeline on its way: how many replies are missing, how many it has, its start.
+        # For each inflight pipeline: replies outstanding, number of requests, start time.
         self._waiting: list[tuple[int, int, float]] = []
         self._idle: asyncio.Future[None] | None = None
         self._next: Callable[[], None] | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Send the greeting."""
+        """Start the handshake."""
         # The transports of uvloop have the interface, but not the base class.
         self._transport = transport = cast("asyncio.Transport", transport)
         transport.write(self.wire.greeting(self._target.username, self._target.password))
@@ -193,7 +193,7 @@ class _LoadConnection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         """Count replies."""
         if not self.is_ready.done():
-            self._greet(data)
+            self._continue_handshake(data)
             return
         self._input += data
         answered = self.wire.count(self._input)
@@ -204,9 +204,9 @@ class _LoadConnection(asyncio.Protocol):
         del self._input[: answered.end]
         self._tally.failed += answered.failed
         self._tally.completed += answered.replies - answered.failed
-        self._settle(answered.replies)
+        self._record_replies(answered.replies)
 
-    def _greet(self, data: bytes) -> None:
+    def _continue_handshake(self, data: bytes) -> None:
         try:
             if self.wire.is_welcome(data):
                 self.is_ready.set_result(None)
@@ -216,7 +216,7 @@ class _LoadConnection(asyncio.Protocol):
             assert self._transport is not None
             self._transport.write(self.wire.take_to_send())
 
-    def _settle(self, count: int) -> None:
+    def _record_replies(self, count: int) -> None:
         now, waiting = time.perf_counter(), self._waiting
         while count and waiting:
             missing, size, started = waiting[0]
@@ -276,13 +276,13 @@ class _LoadConnection(asyncio.Protocol):
         return len(self._waiting)
 
     async def answered(self) -> None:
-        """Return when all replies are there, or the connection is lost, or it takes too long."""
+        """Return when all replies are there, or the connection is lost, or the wait times out."""
         if self._waiting:
             self._idle = asyncio.get_running_loop().create_future()
-            async with asyncio.timeout(_ANSWER_SECONDS):
+            async with asyncio.timeout(_REPLY_TIMEOUT_SECONDS):
                 await self._idle
 
     def close(self) -> None:
-        """Hang up."""
+        """Close the connection."""
         if self._transport is not None:
             self._transport.close()

@@ -58,7 +58,7 @@ class ManagedServers:
                 "node-id": name,
                 "cluster-peers": ",".join(peers),
                 "write-ack-mode": self.write_ack_mode,
-                # Any one will do, but not the well-known one.
+                # Any one will do, but not the default.
                 "replication-password": "vaylix-bench",
             }
         if self.uses_tls:
@@ -75,7 +75,7 @@ class ManagedServers:
 
 @contextmanager
 def serve(servers: ManagedServers) -> Iterator[Target]:
-    """Run the servers; yield the one that takes writes. Their files stay in the directory.
+    """Run the servers; yield the one that accepts writes. Their files stay in the directory.
 
     Raises OSError when none of them does within 20 seconds.
     """
@@ -129,7 +129,7 @@ def _find_writable(
     ports: list[int],
     tls: ssl.SSLContext | None,
 ) -> Target:
-    """Return the first server that takes a write; a cluster has to find its leader first."""
+    """Return the first server that accepts a write; a cluster has to elect its leader first."""
     options: vaylix_client.ConnectOptions = {
         "user": servers.username,
         "password": servers.password,
@@ -142,7 +142,7 @@ def _find_writable(
         for number, process in enumerate(processes, 1):
             if process.poll() is not None:
                 errors = servers.directory / f"node-{number}.logs" / "stderr.log"
-                raise ConnectionError(f"node-{number} has ended: {errors.read_text().strip()}")
+                raise ConnectionError(f"node-{number} has exited: {errors.read_text().strip()}")
         for port in ports:
             address = f"127.0.0.1:{port}"
             try:
@@ -160,5 +160,5 @@ def _find_writable(
                     tls=tls,
                 )
         time.sleep(_PAUSE_SECONDS)
-    told = "; ".join(f"{address}: {problem}" for address, problem in problems.items())
-    raise ConnectionError(f"no server takes writes: {told}; see {servers.directory}")
+    details = "; ".join(f"{address}: {problem}" for address, problem in problems.items())
+    raise ConnectionError(f"no server accepts writes: {details}; see {servers.directory}")

@@ -30,15 +30,15 @@ class Workload(enum.StrEnum):
         return self not in (self.TRANSACTION_FLOW, self.BACKUP_RESTORE, self.AUTH_RBAC_CHURN)
 
 
-# Requests that a connection sends together, unless told otherwise; 1 for all others.
+# Default pipeline depths; 1 for all other workloads.
 DEPTHS: Final = {Workload.GET: 16, Workload.PING: 16, Workload.MIXED: 4}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Target:
-    """A server: `protocol` is `vtp2` or `resp`. Without user and password it is asked for no login.
+    """A server: `protocol` is `vtp2` or `resp`. Without user and password there is no login.
 
-    `address` is how the report calls it.
+    `address` is its label in the report.
     """
 
     address: str
@@ -52,11 +52,11 @@ class Target:
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """A run. Raises ValueError for what no run can do.
+    """A run. Raises ValueError for invalid parameters.
 
     With `rate`, operations start at that many a second however slow the server is, and a latency
     counts from when its operation should have started. Without it, each connection sends as soon as
-    it has its answers.
+    it has its replies.
     """
 
     profile: str

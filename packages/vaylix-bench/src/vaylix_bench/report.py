@@ -1,4 +1,4 @@
-"""The result of a run, for programs and for people."""
+"""The result of a run, as JSON and as text."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ ERROR_SAMPLES_MAX: Final = 8
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Report:
-    """What a run has measured. Refused operations count in the latencies, too."""
+    """What a run has measured. Failed operations count in the latencies, too."""
 
     plan: Plan
     address: str
@@ -40,7 +40,7 @@ class Report:
         return json.dumps(fields, indent=2, ensure_ascii=False)
 
     def ratios(self, rival: Report) -> tuple[float, float]:
-        """Return how many times the rate, and the p99 latency, of another run this one has."""
+        """Return the ratios of this run's rate and p99 latency to those of another run."""
         rate, p99 = max(1, rival.completed), max(1, rival.latencies.p99)
         return round(self.completed / rate, 3), round(self.latencies.p99 / p99, 3)
 
@@ -65,7 +65,7 @@ class Report:
         return fields
 
     def as_text(self) -> str:
-        """Return a few lines for people."""
+        """Return a short human-readable summary."""
         plan, latencies = self.plan, self.latencies
         shape = f"{plan.connections} connections x {plan.pipeline_depth}"
         times = f"{_time(latencies.p50)}, p95 {_time(latencies.p95)}, p99 {_time(latencies.p99)}"

@@ -1,4 +1,4 @@
-"""What a run counts while it goes on."""
+"""The counters of a run in progress."""
 
 from __future__ import annotations
 
@@ -18,6 +18,6 @@ class Tally:
         self.errors: list[str] = []
 
     def note_error(self, message: str) -> None:
-        """Keep a message if it is new and there are few."""
+        """Keep a message if it is new, up to the sample limit."""
         if len(self.errors) < ERROR_SAMPLES_MAX and message not in self.errors:
             self.errors.append(message)

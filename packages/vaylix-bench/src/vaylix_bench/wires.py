@@ -1,7 +1,7 @@
-"""Requests as bytes, and replies counted where they lie: VTP2, and RESP for a Redis.
+"""Requests as bytes, and replies counted in place: VTP2, and RESP for Redis.
 
 A generator that builds each request and reads each reply as an object measures itself. So requests
-are encoded once, before the run, and of a reply only its length and its status are looked at.
+are encoded once, before the run, and only the length and status of a reply are parsed.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ class Operation(NamedTuple):
 
 
 class Answered(NamedTuple):
-    """What a look at the input found: whole replies, refusals among them, and where they end."""
+    """The complete replies in the input, the errors among them, and the offset of their end."""
 
     replies: int
     failed: int
@@ -66,7 +66,7 @@ class Vtp2Wire:
         self._to_send = b""
 
     def greeting(self, username: str | None, password: str | None) -> bytes:
-        """Return what is sent first."""
+        """Return the first message of the handshake."""
         if username is not None and password is not None:
             self._auth: Command = Auth(username, password)
         else:
@@ -74,7 +74,7 @@ class Vtp2Wire:
         return self._connection.hello()
 
     def is_welcome(self, data: bytes) -> bool:
-        """Take input until the login is answered; ConnectionError when it is refused."""
+        """Handle handshake input; return True once logged in. ConnectionError if refused."""
         for event in self._connection.receive_data(data):
             if isinstance(event, ServerHello):
                 if event.status is not Status.OK:
@@ -85,17 +85,18 @@ class Vtp2Wire:
                     raise ConnectionError(f"[{event.reply.code}] {event.reply.message}")
                 return True
             else:
-                raise ConnectionError(f"the server does not take the connection: {event}")
+                raise ConnectionError(f"the server refused the connection: {event}")
         return False
 
     def take_to_send(self) -> bytes:
-        """Return and forget what follows the server's hello."""
+        """Pop the bytes to send after the server's hello."""
         data, self._to_send = self._to_send, b""
         return data
 
     def encode(self, operations: Sequence[Operation]) -> bytes:
         """Return requests that are sent together."""
-        # The encoding connection never hears of replies, and it remembers a limited number.
+        # The encoding connection never receives replies, and it tracks a limited number of
+        # requests.
         self._unanswered += len(operations)
         if self._unanswered > _UNANSWERED_MAX:
             self._encoder, self._unanswered = _ready_connection(self._settings), len(operations)
@@ -106,7 +107,7 @@ class Vtp2Wire:
         )
 
     def count(self, data: bytearray) -> Answered:
-        """Look for whole replies at the beginning of the input."""
+        """Count the complete replies at the beginning of the input."""
         count = failed = position = 0
         end = len(data)
         while end - position >= _HEADER_BYTES:
@@ -119,7 +120,7 @@ class Vtp2Wire:
         return Answered(count, failed, position)
 
     def explain(self, data: bytes) -> str:
-        """Return the message of the first refusal among whole replies."""
+        """Return the message of the first error among complete replies."""
         position = 0
         while position < len(data):
             stop = position + _HEADER_BYTES + _HEADER.unpack_from(data, position)[1]
@@ -136,7 +137,7 @@ class Vtp2Wire:
 
 
 def _ready_connection(settings: ConnectionSettings) -> Connection:
-    """Return the client's end of a connection that has been negotiated with nobody."""
+    """Return the client's end of a connection whose handshake was done in memory."""
     connection = Connection(Role.CLIENT, settings)
     server = Connection(Role.SERVER, ConnectionSettings(compression=Compression.NONE))
     (hello,) = server.receive_data(connection.hello())
@@ -157,14 +158,14 @@ class RespWire:
         self._buffer = bytearray()
 
     def greeting(self, username: str | None, password: str | None) -> bytes:
-        """Return what is sent first."""
+        """Return the first message of the handshake."""
         if password is None:
             return _resp(b"PING")
         names = [username.encode()] if username else []
         return _resp(b"AUTH", *names, password.encode())
 
     def is_welcome(self, data: bytes) -> bool:
-        """Take input until the login is answered; ConnectionError when it is refused."""
+        """Handle handshake input; return True once logged in. ConnectionError if refused."""
         self._buffer += data
         if b"\r\n" not in self._buffer:
             return False
@@ -187,7 +188,7 @@ class RespWire:
         return b"".join(parts)
 
     def count(self, data: bytearray) -> Answered:
-        """Look for whole replies at the beginning of the input."""
+        """Count the complete replies at the beginning of the input."""
         count = failed = position = 0
         while True:
             line_end = data.find(b"\r\n", position)
@@ -205,7 +206,7 @@ class RespWire:
         return Answered(count, failed, position)
 
     def explain(self, data: bytes) -> str:
-        """Return the message of the first refusal among whole replies."""
+        """Return the message of the first error among complete replies."""
         for line in data.split(b"\r\n"):
             if line.startswith(b"-"):
                 return line[1:].decode(errors="replace")

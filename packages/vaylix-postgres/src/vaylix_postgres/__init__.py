@@ -19,7 +19,7 @@ def vaylix_data_engines() -> list[DataEngine]:
             how_to_count="count with SELECT count(*) FROM vaylix_entries",
             how_to_clear="clear with TRUNCATE vaylix_entries",
             how_to_back_up="back up and restore with the tools of the database, such as pg_dump",
-            # An item of a B-tree has 2704 bytes at most.
+            # A B-tree index entry is limited to 2704 bytes.
             key_bytes_max=2600,
         )
     ]

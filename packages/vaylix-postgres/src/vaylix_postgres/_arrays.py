@@ -1,4 +1,4 @@
-"""Arrays as PostgreSQL sends them. The lists of psycopg take ten times longer for these types."""
+"""PostgreSQL's binary array format. psycopg's list adapters take ten times longer for these."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Texts(list[bytes]):
 
 
 class Numbers(list[int]):
-    """The elements of a `bigint[]`: unsigned numbers of 64 bits, of which it keeps the bits."""
+    """The elements of a `bigint[]`: unsigned 64-bit numbers, stored bit for bit."""
 
 
 class _TextsDumper(Dumper):
@@ -50,7 +50,7 @@ class _NumbersDumper(Dumper):
 
 
 def register(context: AdaptContext) -> None:
-    """Let a connection send both."""
+    """Register both array types with a connection."""
     assert context.adapters is not None
     context.adapters.register_dumper(Texts, _TextsDumper)
     context.adapters.register_dumper(Numbers, _NumbersDumper)

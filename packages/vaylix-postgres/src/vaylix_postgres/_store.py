@@ -1,10 +1,10 @@
 """Entries in a table, and transactions on them.
 
-All transactions are serializable, so the database notices each conflict, also about keys that do
-not exist. It then ends one of the two, which begins again after a short random pause.
+All transactions are serializable, so the database detects every conflict, even on keys that do
+not exist. It then aborts one of the two, which is retried after a short random backoff.
 
 The table is sorted by the position of a key in a SCAN, which is a hash. So neighbours in the table
-have nothing in common, and a database that divides the table by ranges spreads the load.
+have nothing in common, and a database that shards the table by range spreads the load.
 """
 
 from __future__ import annotations
@@ -39,13 +39,13 @@ _U64_MAX: Final = 2**64 - 1
 # Serialization failure and deadlock.
 _CONFLICTS: Final = ("40001", "40P01")
 # Another server creates the same table at this moment.
-_ALREADY_THERE: Final = ("23505", "42P07")
-_PAUSE_SECONDS: Final = 0.002
-_PAUSE_SECONDS_MAX: Final = 0.1
+_ALREADY_EXISTS: Final = ("23505", "42P07")
+_BACKOFF_SECONDS: Final = 0.002
+_BACKOFF_SECONDS_MAX: Final = 0.1
 
 # The planner knows nothing about a new table and would read all of it, which is a conflict with
-# every write. YugabyteDB divides tables by a hash unless it is told otherwise. A server that
-# vanishes in a transaction would keep its locks until TCP gives up.
+# every write. YugabyteDB shards tables by hash by default. A server that
+# vanishes in a transaction would keep its locks until TCP times out.
 _SESSION: Final = """
 SET default_transaction_isolation = 'serializable';
 SET enable_seqscan = off;
@@ -56,8 +56,8 @@ SET idle_in_transaction_session_timeout = '5s';
 SELECT set_config(name, 'off', false) FROM pg_settings
     WHERE name = 'yb_use_hash_splitting_by_default'
 """
-# The table of the care comes last: with it, all is there. Unsigned numbers keep their bits, so one
-# of 2**63 or more is negative.
+# `vaylix_care` is created last, so its existence means that the schema is complete. Unsigned
+# numbers are stored bit for bit, so one of 2**63 or more is negative.
 _TABLES: Final = (
     """
 CREATE TABLE IF NOT EXISTS vaylix_entries (
@@ -74,7 +74,7 @@ CREATE INDEX IF NOT EXISTS vaylix_entries_expiry ON vaylix_entries (expires_at_m
     "CREATE TABLE IF NOT EXISTS vaylix_care (id int PRIMARY KEY, tended_at_ms bigint NOT NULL)",
 )
 _NOW: Final = "(extract(epoch FROM clock_timestamp()) * 1000)::bigint"
-# A row for each key, since the time is wanted in any case.
+# A row for each key, since the time is needed even if no key exists.
 _READ: Final = f"""
 SELECT {_NOW}, wanted.key, value, version, expires_at_ms
 FROM unnest(%s::bigint[], %s::bytea[]) AS wanted (position, key)
@@ -90,10 +90,10 @@ DELETE FROM vaylix_entries WHERE (position, key) IN
 _SCAN: Final = f"""
 SELECT {_NOW}, key, ''::bytea, version, expires_at_ms FROM vaylix_entries
 WHERE position >= %s ORDER BY position, key LIMIT %s"""  # noqa: S608
-_TEND: Final = f"""
+_RECORD_SWEEP: Final = f"""
 INSERT INTO vaylix_care VALUES (1, {_NOW})
 ON CONFLICT (id) DO UPDATE SET tended_at_ms = excluded.tended_at_ms"""  # noqa: S608
-# The subquery reads the clock once; a time that changes with each row is no bound for an index.
+# The subquery reads the clock once; a time that changes with each row cannot bound an index scan.
 _SWEEP: Final = f"""
 DELETE FROM vaylix_entries WHERE (position, key) IN
     (SELECT position, key FROM vaylix_entries
@@ -103,29 +103,29 @@ _T = TypeVar("_T")
 
 
 class PostgresStore:
-    """An `EngineStore`. It has as many connections as calls run at once, and keeps them."""
+    """An `EngineStore`. Its connection pool grows to the number of concurrent calls."""
 
     def __init__(self, url: str) -> None:
-        """Take a URL or the keywords of libpq; ValueError for anything else."""
+        """Accept a URL or a libpq keyword string; ValueError for anything else."""
         try:
             given = conninfo_to_dict(url)
         except psycopg.Error:
             # Its message repeats parts of the text, which can be the password.
             raise ValueError("expected postgresql://USER:PASSWORD@HOST:PORT/DATABASE") from None
-        # Errors name host and port, and libpq takes a part of such a password for them.
+        # Errors name host and port, and libpq parses part of an unescaped password as those.
         host, port = str(given.get("host", "")), str(given.get("port", ""))
         if re.match("[^/]*[^/,]@", host) or re.search("[^0-9, ]", port):
             raise ValueError("no valid host and port; in a password write @ as %40 and / as %2F")
-        # A silent host must leave time for the next one. libpq takes no less than two seconds.
+        # An unresponsive host must leave time for the next one. libpq's minimum is two seconds.
         self._url = make_conninfo(url, connect_timeout=given.get("connect_timeout", 2))
         self._idle: list[_Connection] = []
 
     async def read(self, keys: Sequence[bytes]) -> EngineView:
-        """Return the entries that exist under `keys`, all of one moment."""
+        """Return the entries that exist under `keys`, from one snapshot."""
         return await self._run(lambda connection: _read(connection, keys))
 
     async def transact(self, keys: Sequence[bytes], change: Change) -> None:
-        """Read, change, write and commit; begin again on a conflict."""
+        """Read, change, write and commit; retry on a conflict."""
 
         async def attempt(connection: _Connection) -> None:
             await connection.execute("BEGIN")
@@ -145,7 +145,7 @@ class PostgresStore:
                     prepare=True,
                 )
             if removed:
-                await connection.execute(_REMOVE, _places(removed), prepare=True)
+                await connection.execute(_REMOVE, _primary_keys(removed), prepare=True)
             await _commit(connection)
 
         await self._run(attempt)
@@ -159,15 +159,15 @@ class PostgresStore:
         return await self._run(attempt)
 
     async def tend(self) -> int:
-        """Write the time of the care, and remove some dead entries.
+        """Run maintenance: record the time of this sweep, and remove some expired entries.
 
-        Of several servers that do so at once, one goes on and the others come back later.
+        If several servers do so concurrently, one proceeds and the others retry later.
         """
 
         async def attempt(connection: _Connection) -> int:
             try:
                 await connection.execute("BEGIN")
-                await connection.execute(_TEND)
+                await connection.execute(_RECORD_SWEEP)
                 swept = await connection.execute(_SWEEP)
                 await connection.execute("COMMIT")
             except psycopg.Error as error:
@@ -185,9 +185,9 @@ class PostgresStore:
             await self._idle.pop().close()
 
     async def _run(self, attempt: Callable[[_Connection], Awaitable[_T]]) -> _T:
-        """Do something with a connection, from the beginning after each conflict."""
-        pause_seconds = _PAUSE_SECONDS
-        async with self._lend() as connection:
+        """Run `attempt` on a pooled connection, and retry it after each conflict."""
+        backoff_seconds = _BACKOFF_SECONDS
+        async with self._acquire() as connection:
             while True:
                 try:
                     return await attempt(connection)
@@ -195,17 +195,17 @@ class PostgresStore:
                     if error.sqlstate not in _CONFLICTS:
                         raise
                 await connection.execute("ROLLBACK")
-                await asyncio.sleep(random.uniform(0, pause_seconds))  # noqa: S311
-                pause_seconds = min(2 * pause_seconds, _PAUSE_SECONDS_MAX)
+                await asyncio.sleep(random.uniform(0, backoff_seconds))  # noqa: S311
+                backoff_seconds = min(2 * backoff_seconds, _BACKOFF_SECONDS_MAX)
 
     @asynccontextmanager
-    async def _lend(self) -> AsyncIterator[_Connection]:
-        """Lend a connection, which is closed if anything goes wrong."""
+    async def _acquire(self) -> AsyncIterator[_Connection]:
+        """Yield a pooled connection, which is closed on any error."""
         connection: _Connection | None = None
         try:
             while self._idle and connection is None:
                 connection = self._idle.pop()
-                if _is_cut(connection):
+                if _is_disconnected(connection):
                     await connection.close()
                     connection = None
             if connection is None:
@@ -231,13 +231,13 @@ async def _prepare(connection: _Connection) -> None:
             for statement in _TABLES:
                 await connection.execute(statement)
         except psycopg.Error as error:
-            if error.sqlstate not in (*_ALREADY_THERE, *_CONFLICTS):
+            if error.sqlstate not in (*_ALREADY_EXISTS, *_CONFLICTS):
                 raise
         found = await connection.execute("SELECT to_regclass('vaylix_care') IS NULL")
 
 
 async def _read(connection: _Connection, keys: Sequence[bytes]) -> EngineView:
-    return await _view(connection, _READ, _places(keys))
+    return await _view(connection, _READ, _primary_keys(keys))
 
 
 async def _view(connection: _Connection, query: str, values: Sequence[object]) -> EngineView:
@@ -253,7 +253,7 @@ async def _view(connection: _Connection, query: str, values: Sequence[object]) -
 
 
 async def _commit(connection: _Connection) -> None:
-    """Commit; an error leaves the outcome open unless the database has decided against it."""
+    """Commit; an error leaves the outcome unknown unless the database has rolled back."""
     try:
         await connection.execute("COMMIT")
     except psycopg.Error as error:
@@ -267,12 +267,12 @@ async def _commit(connection: _Connection) -> None:
         raise OutcomeUnknownError(f"during the commit: {_text_of(error)}") from error
 
 
-def _places(keys: Sequence[bytes]) -> tuple[Numbers, Texts]:
+def _primary_keys(keys: Sequence[bytes]) -> tuple[Numbers, Texts]:
     return Numbers(map(position_of, keys)), Texts(keys)
 
 
-def _is_cut(connection: _Connection) -> bool:
-    """Say whether the other end has closed an idle connection: it has nothing else to say."""
+def _is_disconnected(connection: _Connection) -> bool:
+    """Return whether the peer has closed an idle connection; nothing else makes it readable."""
     if connection.closed:
         return True
     poll = select.poll()
@@ -281,5 +281,5 @@ def _is_cut(connection: _Connection) -> bool:
 
 
 def _text_of(error: psycopg.Error) -> str:
-    """Return what an error says, in one line."""
+    """Return the message of an error as one line."""
     return " ".join((error.diag.message_primary or str(error)).split())
