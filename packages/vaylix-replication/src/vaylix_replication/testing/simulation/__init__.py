@@ -27,7 +27,7 @@ from vaylix_replication.testing.simulation.cluster import (
     Simulation,
     simulate,
 )
-from vaylix_replication.testing.simulation.happenings import Happening
+from vaylix_replication.testing.simulation.events import Happening
 from vaylix_replication.testing.simulation.options import SimulationOptions
 
 __all__ = [

@@ -9,7 +9,7 @@ import msgspec
 from vaylix_replication import Configuration
 from vaylix_replication.testing.simulation.checks import ViolationError
 from vaylix_replication.testing.simulation.clients import Client
-from vaylix_replication.testing.simulation.happenings import Happening
+from vaylix_replication.testing.simulation.events import Happening
 from vaylix_replication.testing.simulation.nemesis import Nemesis
 from vaylix_replication.testing.simulation.process import Process
 from vaylix_replication.testing.simulation.schedule import MILLISECOND

@@ -14,7 +14,7 @@ import msgspec
 
 from vaylix_replication import Message, Restored, SnapshotMeta, Write
 from vaylix_replication.testing.memory import MemoryLog, MemorySnapshots
-from vaylix_replication.testing.simulation.happenings import Happening
+from vaylix_replication.testing.simulation.events import Happening
 
 if TYPE_CHECKING:
     from vaylix_replication import Batch, Configuration

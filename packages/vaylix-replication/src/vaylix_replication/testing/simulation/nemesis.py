@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from vaylix_replication import Configuration, Join, JoinAsLearner, Leave, MemberKind
 from vaylix_replication.errors import RefusedError
-from vaylix_replication.testing.simulation.happenings import Happening
+from vaylix_replication.testing.simulation.events import Happening
 from vaylix_replication.testing.simulation.process import SEMANTICS_VERSION_MAX, Process
 from vaylix_replication.testing.simulation.schedule import MILLISECOND
 

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from vaylix_replication import decode_message, encode_message
 from vaylix_replication.errors import MalformedMessageError
-from vaylix_replication.testing.simulation.happenings import Happening
+from vaylix_replication.testing.simulation.events import Happening
 from vaylix_replication.testing.simulation.schedule import MILLISECOND
 
 if TYPE_CHECKING:

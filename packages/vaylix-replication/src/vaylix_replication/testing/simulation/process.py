@@ -11,7 +11,7 @@ from vaylix_replication.errors import RefusedError
 from vaylix_replication.messages import TimeoutNow
 from vaylix_replication.testing.simulation.checks import vouched_entry
 from vaylix_replication.testing.simulation.disk import Disk, Entry, PendingWrite, Waiting
-from vaylix_replication.testing.simulation.happenings import Happening
+from vaylix_replication.testing.simulation.events import Happening
 from vaylix_replication.testing.simulation.history import Operation, OperationKind
 from vaylix_replication.testing.simulation.machine import Machine
 from vaylix_replication.testing.simulation.schedule import MILLISECOND

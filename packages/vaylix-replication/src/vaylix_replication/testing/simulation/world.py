@@ -12,7 +12,7 @@ from vaylix_replication.testing.simulation.network import Network
 from vaylix_replication.testing.simulation.schedule import Schedule
 
 if TYPE_CHECKING:
-    from vaylix_replication.testing.simulation.happenings import Happening
+    from vaylix_replication.testing.simulation.events import Happening
     from vaylix_replication.testing.simulation.options import SimulationOptions
 
 __all__ = ["World"]
