@@ -23,7 +23,7 @@ from vaylix_replication.errors import MalformedMessageError
 from vaylix_replication.messages import AppendReply, Vote
 from vaylix_replication.testing.simulate import main
 from vaylix_replication.testing.simulation import (
-    Happening,
+    EventKind,
     Report,
     Simulation,
     SimulationOptions,
@@ -56,16 +56,16 @@ def test_99_of_100_seeds_have_a_leader_within_two_timeouts_of_the_healing() -> N
 
 def test_every_kind_of_event_occurs_in_the_fixed_seeds() -> None:
     """A fault that never strikes proves nothing, and nobody would notice that it does not."""
-    total: Counter[Happening] = Counter()
+    total: Counter[EventKind] = Counter()
     for seed in FIXED_SEEDS:
         total.update(report_of(seed).happenings)
-    assert not set(Happening) - set(+total)
+    assert not set(EventKind) - set(+total)
 
 
 def test_a_group_whose_every_second_message_is_damaged_still_answers() -> None:
     report = simulate(SimulationOptions(seed=1, corruption=0.5))
     assert report.answered_count > 0
-    assert report.happenings[Happening.CORRUPTION] > 100
+    assert report.happenings[EventKind.CORRUPTION] > 100
 
 
 def test_a_decoder_that_crashes_on_damaged_bytes_is_not_overlooked(
@@ -85,7 +85,7 @@ def test_a_decoder_that_crashes_on_damaged_bytes_is_not_overlooked(
 def test_the_state_machine_version_is_raised_step_by_step_and_nodes_upgraded_for_it() -> None:
     simulation = Simulation(SimulationOptions(seed=2, semantics_interval_ms=50))
     simulation.run()
-    assert simulation.happenings[Happening.UPGRADE] > 0
+    assert simulation.events[EventKind.UPGRADE] > 0
     versions = {p.raft.status().semantics_version for p in simulation.processes.values()}
     assert versions == {simulation.semantics_version}
     assert simulation.semantics_version > 1

@@ -3,7 +3,7 @@
 Each module imports only earlier ones:
 
 options     what is simulated: sizes, faults and their rates, drawn from the seed
-happenings  the kinds of events that are counted
+events      the kinds of events that are counted
 schedule    simulated time: a queue of events
 linearizability   the check of the histories
 history     the operations of clients, with times and answers
@@ -27,11 +27,13 @@ from vaylix_replication.testing.simulation.cluster import (
     Simulation,
     simulate,
 )
-from vaylix_replication.testing.simulation.events import Happening
+from vaylix_replication.testing.simulation.events import EventKind
+from vaylix_replication.testing.simulation.happenings import Happening
 from vaylix_replication.testing.simulation.options import SimulationOptions
 
 __all__ = [
     "QUICK_TIMEOUTS",
+    "EventKind",
     "Happening",
     "Report",
     "Simulation",

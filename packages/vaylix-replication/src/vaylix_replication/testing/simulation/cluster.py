@@ -9,7 +9,7 @@ import msgspec
 from vaylix_replication import Configuration
 from vaylix_replication.testing.simulation.checks import ViolationError
 from vaylix_replication.testing.simulation.clients import Client
-from vaylix_replication.testing.simulation.events import Happening
+from vaylix_replication.testing.simulation.events import EventKind
 from vaylix_replication.testing.simulation.nemesis import Nemesis
 from vaylix_replication.testing.simulation.process import Process
 from vaylix_replication.testing.simulation.schedule import MILLISECOND
@@ -38,8 +38,8 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     term: int
     # Maximum election timeouts from the healing to a leader that has committed.
     leader_after_timeouts: float
-    # How often each kind of event has happened.
-    happenings: dict[Happening, int] = {}
+    # How often each kind of event has occurred.
+    happenings: dict[EventKind, int] = {}
 
     @property
     def is_quick(self) -> bool:
@@ -55,7 +55,8 @@ class Simulation:
         world = self._world = World(options)
         self.schedule = world.schedule
         self.network = world.network
-        self.happenings = world.happenings
+        self.events = world.events
+        self.happenings = self.events  # The former name.
         self.processes: dict[str, Process] = {}
         self._nemesis = Nemesis(world, self.processes)
         first = world.node_ids[: options.voters]
@@ -87,7 +88,7 @@ class Simulation:
             answered_count=sum(operation.end is not None for operation in operations),
             term=max(process.raft.term for process in self.processes.values()),
             leader_after_timeouts=elected_after,
-            happenings=dict(self.happenings),
+            happenings=dict(self.events),
         )
 
     def _heal(self) -> None:
@@ -96,7 +97,7 @@ class Simulation:
         for process in self.processes.values():
             process.paused_until = 0
             if self.options.power_cut and process.alive:
-                self.happenings[Happening.POWER_CUT] += 1
+                self.events[EventKind.POWER_CUT] += 1
                 process.crash()
             self._complete_upgrade(process)
             process.start()

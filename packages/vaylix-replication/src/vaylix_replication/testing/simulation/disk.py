@@ -14,7 +14,7 @@ import msgspec
 
 from vaylix_replication import Message, Restored, SnapshotMeta, Write
 from vaylix_replication.testing.memory import MemoryLog, MemorySnapshots
-from vaylix_replication.testing.simulation.events import Happening
+from vaylix_replication.testing.simulation.events import EventKind
 
 if TYPE_CHECKING:
     from vaylix_replication import Batch, Configuration
@@ -38,8 +38,8 @@ class PendingWrite(msgspec.Struct, eq=False):
 class Disk:
     """The part of a node that survives its process."""
 
-    def __init__(self, configuration: Configuration, happenings: Counter[Happening]) -> None:
-        self._happenings = happenings
+    def __init__(self, configuration: Configuration, happenings: Counter[EventKind]) -> None:
+        self._events = happenings
         self.log = MemoryLog()
         self.snapshots = MemorySnapshots()
         self.first_snapshot = SnapshotMeta(configuration=configuration)
@@ -62,7 +62,7 @@ class Disk:
         for _ in range(min(survivors, len(self.pending))):
             self.complete_oldest()
         if torn and self.pending and self._truncate_only(self.pending[0].write):
-            self._happenings[Happening.TORN_CUT] += 1
+            self._events[EventKind.TORN_CUT] += 1
         self.pending.clear()
 
     def writes_before_cut(self) -> int:

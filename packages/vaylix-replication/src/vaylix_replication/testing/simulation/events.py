@@ -2,10 +2,10 @@
 
 from enum import StrEnum
 
-__all__ = ["Happening"]
+__all__ = ["EventKind"]
 
 
-class Happening(StrEnum):
+class EventKind(StrEnum):
     """A fault or an operation of an administrator that has taken effect."""
 
     LOSS = "message lost"

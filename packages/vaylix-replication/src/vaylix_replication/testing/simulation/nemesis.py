@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from vaylix_replication import Configuration, Join, JoinAsLearner, Leave, MemberKind
 from vaylix_replication.errors import RefusedError
-from vaylix_replication.testing.simulation.events import Happening
+from vaylix_replication.testing.simulation.events import EventKind
 from vaylix_replication.testing.simulation.process import SEMANTICS_VERSION_MAX, Process
 from vaylix_replication.testing.simulation.schedule import MILLISECOND
 
@@ -26,7 +26,7 @@ class Nemesis:
         self._world = world
         self._options = world.options
         self._network = world.network
-        self._happenings = world.happenings
+        self._events = world.events
         self._random = world.source("nemesis")
         self._processes = processes
         # The newest state machine version that any log may hold.
@@ -83,7 +83,7 @@ class Nemesis:
     def handing_over(self, process: Process) -> None:
         """Cut the links to an old leader, so that it does not hear of its successor."""
         if self._world.faulty and self._random.random() < self._options.deaf_transfer:
-            self._happenings[Happening.DEAF_TRANSFER] += 1
+            self._events[EventKind.DEAF_TRANSFER] += 1
             self._cut({(other, process.node_id) for other in self._processes})
 
     def log_cut(self, process: Process) -> None:
@@ -101,17 +101,17 @@ class Nemesis:
 
     def _crash_leader(self, process: Process) -> None:
         if process.alive:
-            self._happenings[Happening.CRASH_OF_LEADER] += 1
+            self._events[EventKind.CRASH_OF_LEADER] += 1
             process.crash_and_restart()
 
     def _crash_in_cut(self, process: Process) -> None:
         if process.alive:
-            self._happenings[Happening.CRASH_IN_CUT] += 1
+            self._events[EventKind.CRASH_IN_CUT] += 1
             process.crash_and_restart(in_cut=self._random.random() < 0.5)
 
     def _crash(self) -> None:
         if self._random.random() < 0.1:
-            self._happenings[Happening.CRASH_OF_ALL] += 1
+            self._events[EventKind.CRASH_OF_ALL] += 1
             for process in self._processes.values():
                 process.crash_and_restart()
         else:
@@ -121,7 +121,7 @@ class Nemesis:
         duration_us = int(self._random.uniform(20, 500) * MILLISECOND)
         process = self._any_or_leader()
         process.pause(duration_us)
-        self._happenings[Happening.PAUSE] += 1
+        self._events[EventKind.PAUSE] += 1
         self._perhaps_set_clock(process)
 
     def _jump_clock(self) -> None:
@@ -133,7 +133,7 @@ class Nemesis:
             self._set_clock(process)
 
     def _set_clock(self, process: Process) -> None:
-        self._happenings[Happening.CLOCK_JUMP] += 1
+        self._events[EventKind.CLOCK_JUMP] += 1
         process.wall_offset_ms = self._random.randint(-5000, 5000)
 
     # -- Links ----------------------------------------------------------------------------------
@@ -163,7 +163,7 @@ class Nemesis:
         self._isolate_node(victim or self._processes[nodes[0]])
 
     def _roll(self, process: Process) -> None:
-        self._happenings[Happening.ROLLING_ISOLATION] += 1
+        self._events[EventKind.ROLLING_ISOLATION] += 1
         self._network.cut_links.clear()
         self._network.cut(_links_of(process.node_id, list(self._processes)))
 
@@ -208,17 +208,17 @@ class Nemesis:
         rest = [n for n in self._processes if n not in (first, second)]
         self._random.shuffle(rest)
         half = len(rest) // 2
-        self._happenings[Happening.RIVAL_CHANGES] += 1
+        self._events[EventKind.RIVAL_CHANGES] += 1
         self._network.cut_links.clear()
         self._cut(_links_between([first, *rest[:half]], [second, *rest[half:]]), 300, 1000)
 
     def _isolate_node(self, process: Process) -> None:
-        self._happenings[Happening.ISOLATION] += 1
+        self._events[EventKind.ISOLATION] += 1
         self._perhaps_set_clock(process)
         self._cut(_links_of(process.node_id, list(self._processes)))
 
     def _halve(self, nodes: list[str]) -> None:
-        self._happenings[Happening.HALVES] += 1
+        self._events[EventKind.HALVES] += 1
         self._cut_in_the_middle(nodes)
 
     def _cut_in_the_middle(self, nodes: list[str]) -> None:
@@ -226,17 +226,17 @@ class Nemesis:
 
     def _one_way(self, nodes: list[str]) -> None:
         left = nodes[: self._random.randint(1, len(nodes))]
-        self._happenings[Happening.ONE_WAY] += 1
+        self._events[EventKind.ONE_WAY] += 1
         self._cut({(a, b) for a in left for b in nodes if a != b and b not in left})
 
     def _bridge(self, nodes: list[str]) -> None:
         """Connect two halves only by one node that reaches both."""
-        self._happenings[Happening.BRIDGE] += 1
+        self._events[EventKind.BRIDGE] += 1
         self._cut_in_the_middle(nodes[1:])
 
     def _swizzle(self, nodes: list[str]) -> None:
         """Isolate the nodes one after the other, and reconnect them in another order."""
-        self._happenings[Happening.SWIZZLE] += 1
+        self._events[EventKind.SWIZZLE] += 1
         for node in nodes:
             delay_us = int(self._random.uniform(0, 200) * MILLISECOND)
             self._later(delay_us, self._cut, _links_of(node, nodes))
@@ -253,7 +253,7 @@ class Nemesis:
                 leader.raft.transfer_leadership(self._random.choice(voters))
             except RefusedError:
                 continue
-            self._happenings[Happening.TRANSFER] += 1
+            self._events[EventKind.TRANSFER] += 1
             leader.pump()
 
     def _campaign(self) -> None:
@@ -265,7 +265,7 @@ class Nemesis:
                 process.raft.campaign()
             except RefusedError:
                 continue
-            self._happenings[Happening.CAMPAIGN] += 1
+            self._events[EventKind.CAMPAIGN] += 1
             process.pump()
 
     def _raise_semantics(self) -> None:
@@ -278,13 +278,13 @@ class Nemesis:
                     continue
             except RefusedError:
                 continue
-            self._happenings[Happening.SEMANTICS] += 1
+            self._events[EventKind.SEMANTICS] += 1
             self.semantics_version = max(self.semantics_version, version)
             leader.pump()
             return
         oldest = min(self._processes.values(), key=lambda p: p.semantics_version_max)
         if oldest.semantics_version_max < SEMANTICS_VERSION_MAX:
-            self._happenings[Happening.UPGRADE] += 1
+            self._events[EventKind.UPGRADE] += 1
             oldest.semantics_version_max += 1
             oldest.crash_and_restart()
 
@@ -304,9 +304,9 @@ class Nemesis:
                 return
         except RefusedError:
             return
-        self._happenings[Happening.CHANGE] += 1
+        self._events[EventKind.CHANGE] += 1
         if isinstance(change, JoinAsLearner):
-            self._happenings[Happening.LEARNER] += 1
+            self._events[EventKind.LEARNER] += 1
         leader.pump()
 
     def _choose_change(self, configuration: Configuration) -> MembershipChange:

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING
 
 from vaylix_replication import decode_message, encode_message
 from vaylix_replication.errors import MalformedMessageError
-from vaylix_replication.testing.simulation.events import Happening
+from vaylix_replication.testing.simulation.events import EventKind
 from vaylix_replication.testing.simulation.schedule import MILLISECOND
 
 if TYPE_CHECKING:
@@ -31,11 +31,11 @@ class Network:
         options: SimulationOptions,
         source: random.Random,
         schedule: Schedule,
-        happenings: Counter[Happening],
+        happenings: Counter[EventKind],
     ) -> None:
         self._source = source
         self._random = source.random
-        self._happenings = happenings
+        self._events = happenings
         self._schedule = schedule
         self._receivers: dict[str, Callable[[Message], None]] = {}
         self._wire = options.wire
@@ -56,7 +56,7 @@ class Network:
         if (sender, recipient) in self.cut_links:
             return
         if self._loss and self._random() < self._loss:
-            self._happenings[Happening.LOSS] += 1
+            self._events[EventKind.LOSS] += 1
             return
         if self._corruption and self._random() < self._corruption:
             self._corrupt(message)
@@ -65,7 +65,7 @@ class Network:
             message = decode_message(encode_message(message))
         self._schedule.after(self._delay_us(), self._arrive, sender, recipient, message)
         if self._duplication and self._random() < self._duplication:
-            self._happenings[Happening.DUPLICATION] += 1
+            self._events[EventKind.DUPLICATION] += 1
             self._schedule.after(self._delay_us(), self._arrive, sender, recipient, message)
 
     def _corrupt(self, message: Message) -> None:
@@ -86,7 +86,7 @@ class Network:
         try:
             decode_message(bytes(data))
         except MalformedMessageError:
-            self._happenings[Happening.CORRUPTION] += 1
+            self._events[EventKind.CORRUPTION] += 1
 
     def _arrive(self, sender: str, recipient: str, message: Message) -> None:
         """Deliver a message, unless its link was cut meanwhile."""
@@ -108,6 +108,6 @@ class Network:
 
     def _delay_us(self) -> int:
         if self._straggling and self._random() < self._straggling:
-            self._happenings[Happening.STRAGGLING] += 1
+            self._events[EventKind.STRAGGLING] += 1
             return int(self._random() * _STRAGGLER_MS * MILLISECOND)
         return int(self._random() * self._delay_us_max) + 20

@@ -11,7 +11,7 @@ from vaylix_replication.errors import RefusedError
 from vaylix_replication.messages import TimeoutNow
 from vaylix_replication.testing.simulation.checks import vouched_entry
 from vaylix_replication.testing.simulation.disk import Disk, Entry, PendingWrite, Waiting
-from vaylix_replication.testing.simulation.events import Happening
+from vaylix_replication.testing.simulation.events import EventKind
 from vaylix_replication.testing.simulation.history import Operation, OperationKind
 from vaylix_replication.testing.simulation.machine import Machine
 from vaylix_replication.testing.simulation.schedule import MILLISECOND
@@ -51,7 +51,7 @@ class Process:
         self._world = world
         self._observer = observer
         self.node_id = node_id
-        self.disk = Disk(configuration, world.happenings)
+        self.disk = Disk(configuration, world.events)
         self.alive = False
         self.paused_until = 0
         # The incarnation number. Events that were scheduled before the last one are ignored.
@@ -123,7 +123,7 @@ class Process:
     def crash_and_restart(self, *, in_cut: bool = False) -> None:
         """Crash if the node is running, and start again after a while."""
         if self.alive:
-            self._world.happenings[Happening.CRASH] += 1
+            self._world.events[EventKind.CRASH] += 1
             self.crash(in_cut=in_cut)
             delay_us = int(self._world.outages.uniform(1, 500) * MILLISECOND)
             self._world.schedule.after(delay_us, self.start)
@@ -187,7 +187,7 @@ class Process:
     def _read(self, operation: Operation) -> None:
         index = self.raft.lease_index(self.boot_time())
         if index is not None and self.raft.status().applied >= index:
-            self._world.happenings[Happening.LEASE_READ] += 1
+            self._world.events[EventKind.LEASE_READ] += 1
             self._answer_read(operation, self.raft.confirmed_time_ms)
             return
         self._context += 1
@@ -329,7 +329,7 @@ class Process:
         delay_us = int(source.random() * options.sync_ms_max * MILLISECOND)
         if self._world.faulty and source.random() < options.sync_stall:
             delay_us += int(source.random() * _STALL_MS * MILLISECOND)
-            self._world.happenings[Happening.SYNC_STALL] += 1
+            self._world.events[EventKind.SYNC_STALL] += 1
         self._world.schedule.after(delay_us, self._synced, self.life)
 
     def _synced(self, life: int) -> None:
@@ -343,7 +343,7 @@ class Process:
         if self.disk.pending:
             self._schedule_sync()
         if pending.write.install is not None:
-            self._world.happenings[Happening.INSTALL] += 1
+            self._world.events[EventKind.INSTALL] += 1
             self.machine = Machine(pending.data)
             index = pending.write.install.index
             self._world.checks.restored(self.node_id, index, self.machine.digest)
@@ -354,9 +354,9 @@ class Process:
 
     def sync_failed(self) -> None:
         """Crash, because a failed sync is never repeated; the next start reads the disk."""
-        self._world.happenings[Happening.SYNC_FAILURE] += 1
+        self._world.events[EventKind.SYNC_FAILURE] += 1
         if self._random.random() < 0.5:
-            self._world.happenings[Happening.PAGES_LOST] += 1
+            self._world.events[EventKind.PAGES_LOST] += 1
             self.disk.lose_pending()
         self.crash_and_restart()
 
@@ -381,7 +381,7 @@ class Process:
             return
         self._snapshot_pending = False
         if meta.index >= self.raft.status().first_index:
-            self._world.happenings[Happening.SNAPSHOT] += 1
+            self._world.events[EventKind.SNAPSHOT] += 1
             self.raft.compact(meta.index)
             self.disk.save_snapshot(meta, data)
 

@@ -12,7 +12,7 @@ from vaylix_replication.testing.simulation.network import Network
 from vaylix_replication.testing.simulation.schedule import Schedule
 
 if TYPE_CHECKING:
-    from vaylix_replication.testing.simulation.events import Happening
+    from vaylix_replication.testing.simulation.events import EventKind
     from vaylix_replication.testing.simulation.options import SimulationOptions
 
 __all__ = ["World"]
@@ -26,8 +26,9 @@ class World:
         self.schedule = Schedule()
         self.checks = Checks()
         self.history = History()
-        self.happenings: Counter[Happening] = Counter()
-        self.network = Network(options, self.source("network"), self.schedule, self.happenings)
+        self.events: Counter[EventKind] = Counter()
+        self.happenings = self.events  # The former name.
+        self.network = Network(options, self.source("network"), self.schedule, self.events)
         # All nodes that take part or may join: voters first, then spares.
         self.node_ids = [chr(ord("a") + n) for n in range(options.voters + options.spares)]
         self.faulty = True
