@@ -1,6 +1,6 @@
 # Three nodes on one machine, to try a cluster:
 #   VAYLIX_PASSWORD=... podman-compose -f deploy/compose.yaml up     (or docker compose)
-# Clients of this machine find the leader, and the console all nodes, with this URL:
+# Clients on this machine find the leader, and the console all nodes, with this URL:
 #   vaylix://127.0.0.1:9173,127.0.0.1:9174,127.0.0.1:9175
 x-node: &node
   image: vaylix

@@ -1,7 +1,7 @@
-# A cluster of three nodes. First the password that they and the administrator use:
+# A cluster of three nodes. First create the password for the nodes and the administrator:
 #   kubectl create secret generic vaylix --from-literal=password=...
 #   kubectl apply -f deploy/kubernetes/vaylix.yaml
-# Only the leader takes writes. Clients find it if their URL names all nodes:
+# Only the leader accepts writes. Clients find it if their URL names all nodes:
 #   vaylix://vaylix-0.vaylix-nodes:9173,vaylix-1.vaylix-nodes:9173,vaylix-2.vaylix-nodes:9173
 apiVersion: v1
 kind: Service
@@ -9,7 +9,7 @@ metadata:
   name: vaylix-nodes
   labels: {app: vaylix}
 spec:
-  # Gives each node a name of its own. They must find each other before they are ready.
+  # Headless: gives each node its own DNS name. They must find each other before they are ready.
   clusterIP: None
   publishNotReadyAddresses: true
   selector: {app: vaylix}
@@ -22,7 +22,7 @@ metadata:
   name: vaylix
   labels: {app: vaylix}
 spec:
-  # Any node that is ready: for the console, and for reads that may be old.
+  # Any node that is ready: for the console, and for reads that may be stale.
   selector: {app: vaylix}
   ports:
     - {name: vtp, port: 9173}
@@ -45,7 +45,7 @@ metadata:
 spec:
   serviceName: vaylix-nodes
   replicas: 3
-  # A cluster is formed when all of its nodes have answered, so none waits for another to be ready.
+  # Bootstrap needs all initial members, so no pod may wait for another to be ready.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {app: vaylix}
@@ -55,7 +55,7 @@ spec:
     spec:
       # The variables that Kubernetes derives from the service `vaylix` look like settings.
       enableServiceLinks: false
-      # A stop takes five seconds at most; see --stop-timeout-seconds.
+      # Shutdown takes five seconds at most; see --stop-timeout-seconds.
       terminationGracePeriodSeconds: 30
       securityContext:
         runAsNonRoot: true

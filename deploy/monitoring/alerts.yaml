@@ -7,7 +7,7 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
+          summary: "{{ $labels.instance }} is unreachable"
       - alert: VaylixNotReady
         expr: vaylix_server_ready == 0
         for: 1m
@@ -36,13 +36,13 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "one sync of a hundred takes {{ $value }} s on {{ $labels.instance }}"
+          summary: "p99 sync latency is {{ $value }} s on {{ $labels.instance }}"
       - alert: VaylixBusy
         expr: histogram_quantile(0.99, sum by (instance, le) (rate(vaylix_server_loop_delay_seconds_bucket[5m]))) > 0.1
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "requests wait {{ $value }} s for the processor on {{ $labels.instance }}"
+          summary: "p99 event loop delay is {{ $value }} s on {{ $labels.instance }}"
       - alert: VaylixFollowerBehind
         expr: vaylix_replication_lag_entries > 10000
         for: 5m
@@ -60,4 +60,4 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} can open few more files and connections"
+          summary: "{{ $labels.instance }} uses over 90 % of its file descriptors"

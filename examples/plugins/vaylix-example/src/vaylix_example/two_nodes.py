@@ -1,4 +1,4 @@
-"""Ack mode `two-nodes`: a write is answered when two nodes have it on disk.
+"""Ack mode `two-nodes`: a write is acknowledged when two nodes have it on disk.
 
 In a cluster of five that is sooner than with `majority`, which waits for three. If both nodes are
 lost, so are the writes that no third one has.
@@ -11,7 +11,7 @@ from vaylix_server.interfaces import AckMode, Progress
 
 
 def acknowledged(progress: Progress) -> int:
-    """Return the last index that two nodes have, or the only one where there is no other."""
+    """Return the last index that two nodes have, or that a standalone server has."""
     return sorted(progress.match.values())[-2:][0]
 
 

@@ -14,7 +14,7 @@ from vaylix_server.interfaces import Listener, SessionFactory, Transport
 
 
 class UnixListener:
-    """A socket in the file system; see `vaylix_server.interfaces.Listener`."""
+    """A Unix domain socket; see `vaylix_server.interfaces.Listener`."""
 
     def __init__(self, path: str, server: asyncio.Server) -> None:
         self.address = path
@@ -35,7 +35,7 @@ class UnixListener:
 
 
 async def listen(host: str, port: int, session_factory: SessionFactory) -> Listener:
-    """Take the path `host`, but accept no client yet. A socket has no port."""
+    """Bind to the path `host`, but accept no client yet. A socket has no port."""
     del port
     loop = asyncio.get_running_loop()
     server = await loop.create_unix_server(session_factory, host, start_serving=False)
