@@ -29,14 +29,14 @@ async def draw() -> str:
             password="ada",  # noqa: S106
         )
         async with open_console(settings) as hands:
-            await hands.see("All 3 nodes are well")
+            await hands.see("All 3 nodes are healthy")
             fleet = hands.console.fleet
             for moment in range(60):
                 fleet.history.requests.append(5000 + 900 * math.sin(moment / 9))
                 fleet.history.behind.append(4 * (moment % 17 == 0))
                 fleet.history.slow.append(moment % 29 == 0)
             now = fleet.journal.lines[0].time
-            fleet.journal.note(now, Grade.GOOD, "backup nightly.json at node-3 is good")
+            fleet.journal.note(now, Grade.GOOD, "backup nightly.json at node-3 is valid")
             # Since the last answers, which were counted from 0.
             toys.say("node-1", requests=1_500, silences={"node-3": 45_000})
             toys.say("node-2", requests=70)
@@ -44,7 +44,7 @@ async def draw() -> str:
             fleet.wake()
             await hands.see("node-3 does not answer: ")
             await hands.see("No further node may fail")
-            await hands.see("silent 2 s")
+            await hands.see("no reply 2 s")
             await toys.nodes["node-3"].start()
             picture = hands.console.export_screenshot(title="vaylix-tui prod-eu")
             return _FONTS.sub("", picture).replace("Fira Code", "DejaVu Sans Mono")

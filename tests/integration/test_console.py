@@ -40,14 +40,14 @@ async def watch(cluster: ClusterProcesses, leader: str) -> None:
     host, port = cluster.nodes[leader].address
     settings = ConsoleSettings(name="here", addresses=(f"{host}:{port}",), password="secret")
     async with open_console(settings) as hands:
-        await hands.see("All 3 nodes are well", seconds=60)
+        await hands.see("All 3 nodes are healthy", seconds=60)
         others = sorted(cluster.nodes.keys() - {leader})
         cluster.nodes[leader].kill()
         await hands.see(f"{leader} does not answer: ", seconds=60)
-        await hands.see("Writes go on. No further node may fail.", seconds=60)
-        await hands.see(f"before it {leader}", seconds=60)
+        await hands.see("Writes continue. No further node may fail.", seconds=60)
+        await hands.see(f"replaced {leader} as leader", seconds=60)
         cluster.nodes[others[0]].signal(signal.SIGSTOP)
-        await hands.see("MAJORITY LOST: 1 of 3 nodes answer, 2 are needed", seconds=60)
+        await hands.see("QUORUM LOST: 1 of 3 nodes answer, 2 are needed", seconds=60)
         cluster.nodes[others[0]].signal(signal.SIGCONT)
         cluster.start(leader).wait_until_listening()
         await hands.press("r")
@@ -56,10 +56,10 @@ async def watch(cluster: ClusterProcesses, leader: str) -> None:
         rows = [node.name for node in hands.console.fleet.cluster.nodes]
         heir = next(name for name in rows if name != leading)
         await hands.press("g", *["down"] * rows.index(heir), "p")
-        await hands.see(f"type {heir} to go on")
+        await hands.see(f"type {heir} to confirm")
         await hands.write(heir)
         await hands.press("enter")
-        await hands.see(f"{heir} leads now, by vaylix", seconds=60)
+        await hands.see(f"{heir} is now the leader, by vaylix", seconds=60)
 
 
 def test_its_lists_show_what_a_server_has(tmp_path: Path) -> None:
@@ -77,7 +77,7 @@ async def look_through(server: ServerProcess) -> None:
             await hands.press("colon")
             await hands.write(line)
             await hands.press("enter")
-            await hands.see("y  go on" if consent == "y" else f"type {consent} to go on")
+            await hands.see("y  confirm" if consent == "y" else f"type {consent} to confirm")
             await hands.write(consent)
             await hands.press("enter" if consent != "y" else "r")
             await hands.see("done, by vaylix")
@@ -88,7 +88,7 @@ async def look_through(server: ServerProcess) -> None:
         await hands.see("tim                   ● enabled")
         await command("set greeting hello nx")
         await hands.press("1", "b")
-        await hands.see("y  go on")
+        await hands.see("y  confirm")
         await hands.press("y")
         await hands.see("and verified, by vaylix")
         await command("del greeting", "greeting")

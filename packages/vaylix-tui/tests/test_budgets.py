@@ -24,7 +24,7 @@ async def test_watching_a_busy_cluster_takes_60_mib_and_5_kb_a_second_at_most(ke
 
     def read():
         drawn.extend(os.read(ours, 65536))
-        if b"nodes are well" in drawn:
+        if b"nodes are healthy" in drawn:
             is_well.set()
 
     async with ToyCluster() as toys:

@@ -48,9 +48,9 @@ async def test_one_address_leads_to_all_members():
     async with ToyCluster() as toys, watching(toys.addresses["node-2"]) as fleet:
         facts = await fleet.until(lambda cluster: len(cluster.answering) == 3)
         assert [node.name for node in facts.nodes] == list(NAMES)
-        assert judge(facts).headline == "All 3 nodes are well"
+        assert judge(facts).headline == "All 3 nodes are healthy"
         assert fleet.rights.allow("admin")
-        assert "connected to 3 nodes; node-1 leads in term 7" in {
+        assert "connected to 3 nodes; node-1 is leader in term 7" in {
             line.text for line in fleet.journal.lines
         }
 
@@ -112,7 +112,7 @@ async def test_what_a_server_refuses_is_not_asked_again():
         }
         async with watching(f"127.0.0.1:{server.port}") as fleet:
             facts = await fleet.until(lambda cluster: cluster.answering)
-            assert "needs the permission admin" in judge(facts).consequence
+            assert "without the admin permission" in judge(facts).consequence
             count = len(server.received)
             fleet.wake()
             await server.arrival(count + 1)
@@ -175,5 +175,5 @@ async def test_a_removed_member_is_not_missed_although_the_user_named_it():
         await toys.nodes["node-3"].stop()
         fleet.wake()
         facts = await fleet.until(lambda cluster: len(cluster.members) == 2)
-        assert judge(facts).headline == "All 2 nodes are well"
-        assert "node-3 is no member any more" in {line.text for line in fleet.journal.lines}
+        assert judge(facts).headline == "All 2 nodes are healthy"
+        assert "node-3 is no longer a member" in {line.text for line in fleet.journal.lines}

@@ -61,11 +61,11 @@ async def test_the_sample_lists_connections_and_closes_one_after_consent(home, m
         console = Console(settings_for(toys), panels)
         async with console.run_test(size=(100, 24)) as pilot:
             hands = Hands(console, pilot)
-            await hands.see("All 3 nodes are well")
+            await hands.see("All 3 nodes are healthy")
             await hands.press("7")
             await hands.see("12      user=tim address=10.0.0.9:40112")
             await hands.press("d")
-            await hands.see("type 12 to go on")
+            await hands.see("type 12 to confirm")
             await hands.write("12")
             await hands.press("enter")
             await hands.see("1 connections")
@@ -90,15 +90,15 @@ async def test_a_panel_that_fails_is_named_and_ends_nothing(tmp_path, monkeypatc
     panels = load_panels(lambda: [bad])
     assert panels.panels == ()
     (problem,) = panels.problems
-    assert problem == "panel bad of unknown is not in use: SystemExit: no licence"
+    assert problem == "panel bad of unknown is disabled: SystemExit: no licence"
     both = type(panels)(panels=(Panel(name="broken", screen=Broken),), problems=panels.problems)
     async with ToyCluster() as toys:
         console = Console(settings_for(toys), both)
         async with console.run_test(size=(100, 24)) as pilot:
             hands = Hands(console, pilot)
-            await hands.see("panel bad of unknown is not in use")
-            await hands.see("All 3 nodes are well")
+            await hands.see("panel bad of unknown is disabled")
+            await hands.see("All 3 nodes are healthy")
             await hands.press("7")
-            await hands.see("this console made a mistake: RuntimeError('no idea')")
+            await hands.see("internal error of the console: RuntimeError('no idea')")
             await hands.press("1")
-            await hands.see("All 3 nodes are well")
+            await hands.see("All 3 nodes are healthy")

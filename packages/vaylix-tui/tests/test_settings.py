@@ -79,7 +79,7 @@ async def test_a_missing_or_refused_password_is_asked_for_once(password):
             password=password,
         )
         async with open_console(settings) as hands:
-            await hands.see("Log in at all nodes")
+            await hands.see("Log in to all nodes")
             await hands.press("escape")
             await hands.see("LOGIN REFUSED as ada")
             await hands.press("r")
@@ -90,7 +90,7 @@ async def test_a_missing_or_refused_password_is_asked_for_once(password):
             )
             assert tries == (0 if password is None else 1)
             await hands.press("l")
-            await hands.see("Log in at all nodes")
+            await hands.see("Log in to all nodes")
             await hands.write("ada")
             await hands.press("enter")
-            await hands.see("All 3 nodes are well")
+            await hands.see("All 3 nodes are healthy")

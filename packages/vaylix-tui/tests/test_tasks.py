@@ -31,7 +31,7 @@ async def console_on(toys, **options):
     fields = {"name": "prod-eu", "addresses": tuple(toys.addresses.values())}
     settings = ConsoleSettings(**fields | {"user": "ada", "password": "ada"} | options)
     async with open_console(settings) as hands:
-        await hands.see("All 3 nodes are well")
+        await hands.see("All 3 nodes are healthy")
         yield hands
 
 
@@ -43,7 +43,7 @@ def asked(toys, name):
 async def test_the_first_screen_answers_without_a_key():
     async with ToyCluster() as toys, console_on(toys) as hands:
         for text in (
-            "1 may fail, and writes still go on.",
+            "1 may fail without stopping writes.",
             "leader node-1 · term 7",
             "● streaming",
         ):
@@ -104,7 +104,7 @@ async def test_a_node_is_taken_out_for_work_and_back():
     async with ToyCluster() as toys, console_on(toys) as hands:
         toys.nodes["node-2"].replies |= {vtp.MaintenanceOn: vtp.Ok(), vtp.MaintenanceOff: vtp.Ok()}
         await hands.press("down", "m")
-        await hands.see("type node-2 to go on")
+        await hands.see("type node-2 to confirm")
         await hands.write("node-2")
         await hands.press("enter")
         await hands.see("maintenance on node-2: done, by ada")
@@ -113,11 +113,11 @@ async def test_a_node_is_taken_out_for_work_and_back():
         await hands.press("r")
         await hands.see("○ Maintenance on node-2")
         await hands.press("m")
-        await hands.see("y  go on")
+        await hands.see("y  confirm")
         await hands.press("enter")
         assert len(asked(toys, "node-2")) == 1
         await hands.press("escape", "m")
-        await hands.see("y  go on")
+        await hands.see("y  confirm")
         await hands.press("y")
         await hands.see("end maintenance on node-2: done")
 
@@ -125,7 +125,7 @@ async def test_a_node_is_taken_out_for_work_and_back():
 async def test_maintenance_on_the_leader_warns_first_and_points_to_promote():
     async with ToyCluster() as toys, console_on(toys) as hands:
         await hands.press("m")
-        await hands.see("node-1 LEADS prod-eu: ALL WRITES WOULD STOP.")
+        await hands.see("node-1 IS THE LEADER of prod-eu: ALL WRITES WOULD STOP.")
         assert "then p on that node" in hands.screen
         await hands.press("escape")
         assert asked(toys, "node-1") == []
@@ -136,7 +136,7 @@ async def test_a_backup_is_written_and_verified():
         replies = toys.nodes["node-2"].replies
         replies |= {vtp.BackupTo: vtp.Ok(), vtp.BackupVerifyFrom: entries({"status": "ok"})}
         await hands.press("down", "b")
-        await hands.see("y  go on")
+        await hands.see("y  confirm")
         await hands.press("y")
         await hands.see("written at node-2 and verified")
         (written,) = asked(toys, "node-2")
@@ -151,7 +151,7 @@ async def test_a_text_for_another_window_confirms_nothing():
         toys.nodes["node-1"].replies[vtp.BackupTo] = vtp.Ok()
         for text in ("by", "body"):
             await hands.write(text)
-            await hands.see("y  go on")
+            await hands.see("y  confirm")
             await hands.press("escape")
         assert asked(toys, "node-1") == []
 
@@ -166,7 +166,7 @@ async def test_a_backup_that_cannot_be_verified_is_not_called_good():
             ),
         }
         await hands.press("down", "b")
-        await hands.see("y  go on")
+        await hands.see("y  confirm")
         await hands.press("y")
         await hands.see("SRV-029")
         assert "verified" not in hands.screen
@@ -183,7 +183,7 @@ async def test_a_backup_is_restored_only_at_the_leader_and_after_a_check():
         await hands.press("3")
         await hands.see("node-2.json")
         await hands.press("G", "enter")
-        await hands.see("node-2 does not lead")
+        await hands.see("node-2 is not the leader")
         await hands.press("g", "enter")
         await hands.see("ALL KEYS OF prod-eu ARE REPLACED by the 7 of this backup.")
         await hands.write("prod-eu")
@@ -195,7 +195,7 @@ async def test_the_leader_is_moved_and_the_console_watches_until_it_is():
     async with ToyCluster() as toys, console_on(toys) as hands:
         toys.nodes["node-2"].replies[vtp.PromoteFollower] = vtp.Ok()
         await hands.press("p")
-        await hands.see("node-1 leads already")
+        await hands.see("node-1 is already the leader")
         await hands.press("down", "p")
         await hands.see("Make node-2 the leader of prod-eu")
         await hands.write("node-2")
@@ -203,18 +203,18 @@ async def test_the_leader_is_moved_and_the_console_watches_until_it_is():
         await hands.see("Make node-2 the leader of prod-eu …")
         for name in toys.nodes:
             toys.say(name, leader="node-2", term=8)
-        await hands.see("node-2 leads now, by ada")
-        await hands.see("node-2 leads since")
+        await hands.see("node-2 is now the leader, by ada")
+        await hands.see("node-2 became leader")
 
 
 async def test_in_a_critical_context_the_name_proves_the_cluster():
     async with ToyCluster() as toys, console_on(toys, is_critical=True) as hands:
         toys.nodes["node-2"].replies[vtp.MaintenanceOn] = vtp.Ok()
         await hands.press("down", "m")
-        await hands.see("type prod-eu/node-2 to go on")
+        await hands.see("type prod-eu/node-2 to confirm")
         await hands.write("node-2")
         await hands.press("enter")
-        await hands.see("type prod-eu/node-2 to go on")
+        await hands.see("type prod-eu/node-2 to confirm")
         assert asked(toys, "node-2") == []
         await hands.write("prod-eu/node-2")
         await hands.press("enter")
@@ -237,7 +237,7 @@ async def test_help_and_palette_show_what_this_user_can_do():
             toys.nodes[name].replies[vtp.WhoAmI] = entries({"permissions": "read,metrics"})
         async with console_on(toys) as hands:
             await hands.press("question_mark")
-            await hands.see("Show all facts about the node")
+            await hands.see("Show the details of the node")
             assert "Make the node the leader" not in hands.screen
             await hands.press("escape", "ctrl+p")
             await hands.write("a value")
@@ -246,9 +246,9 @@ async def test_help_and_palette_show_what_this_user_can_do():
             await hands.press("enter")
             await hands.see(" :get")
             await hands.press("escape", "ctrl+p")
-            await hands.write("keys of this screen")
+            await hands.write("bindings of this screen")
             await hands.press("enter")
-            await hands.see("Keys of Cluster")
+            await hands.see("Key bindings: Cluster")
 
 
 async def test_the_command_line_completes_and_runs_the_language_of_the_shell():
@@ -260,7 +260,7 @@ async def test_the_command_line_completes_and_runs_the_language_of_the_shell():
         await hands.press("escape", "colon")
         await hands.write("set greeting hello nx")
         await hands.press("enter")
-        await hands.see("y  go on")
+        await hands.see("y  confirm")
         await hands.press("y")
         await hands.see("done, by ada")
         await hands.press("colon")
@@ -270,7 +270,7 @@ async def test_the_command_line_completes_and_runs_the_language_of_the_shell():
         await hands.press("colon")
         await hands.write("del greeting")
         await hands.press("enter")
-        await hands.see("type greeting to go on")
+        await hands.see("type greeting to confirm")
         await hands.press("escape", "colon")
         await hands.write("gte greeting")
         await hands.press("enter")
@@ -295,11 +295,11 @@ async def test_nodes_join_and_go_and_the_console_says_what_that_means():
         shown["follower.node-2.snapshot_percent"] = "43"
         toys.nodes["node-1"].replies[vtp.ShowReplication] = entries(shown)
         await hands.press("escape", "r")
-        await hands.see("receives 43 %")
+        await hands.see("snapshot 43 %")
         await hands.press("colon")
         await hands.write("cluster remove node-3")
         await hands.press("enter")
-        await hands.see("2 of the 2 voters that remain must agree")
+        await hands.see("2 of the 2 remaining voters form a quorum")
         await hands.write("node-3")
         await hands.press("enter")
         await hands.see("cluster remove node-3 at node-1: done")
@@ -315,10 +315,10 @@ async def test_a_transaction_is_queued_and_runs_as_one():
             await hands.press("colon")
             await hands.write(text)
             await hands.press("enter")
-        await hands.see("type prod-eu to go on")
+        await hands.see("type prod-eu to confirm")
         await hands.write("prod-eu")
         await hands.press("enter")
-        await hands.see("2 commands as one at node-1")
+        await hands.see("Transaction of 2 commands at node-1")
 
 
 async def test_a_changed_password_is_tried_once_a_node_and_asked_for_when_nobody_types():
@@ -331,11 +331,11 @@ async def test_a_changed_password_is_tried_once_a_node_and_asked_for_when_nobody
             server.disconnect()
         hands.console.fleet.wake()
         await hands.see("LOGIN REFUSED as ada")
-        await hands.see("silent")
+        await hands.see("no reply")
         assert ":get" in hands.screen
-        assert "Log in at all nodes" not in hands.screen
+        assert "Log in to all nodes" not in hands.screen
         await hands.press("escape")
-        await hands.see("Log in at all nodes")
+        await hands.see("Log in to all nodes")
         for server in toys.nodes.values():
             assert sum(isinstance(each, vtp.Auth) for each in server.received) <= 1
 
@@ -360,7 +360,7 @@ async def test_a_removal_counts_the_nodes_that_are_lost_already():
         toys.nodes["node-1"].replies[vtp.ShowReplication] = entries(shown)
         await hands.see("node-4 does not answer")
         hands.console.take_line("cluster remove node-3")
-        await hands.see("2 of the 3 voters that remain must agree")
+        await hands.see("2 of the 3 remaining voters form a quorum")
         assert "no more may fail" in hands.screen
 
 
@@ -368,7 +368,7 @@ async def test_a_command_that_a_transaction_has_no_room_for_is_refused():
     async with ToyCluster() as toys, console_on(toys) as hands:
         for text in ("multi", *["incr visits"] * 128):
             hands.console.take_line(text)
-        await hands.see("NOT queued: a transaction holds 127 commands")
+        await hands.see("NOT queued: a transaction holds at most 127 commands")
 
 
 async def test_a_list_is_said_to_be_missing_only_by_the_word_of_a_server():
@@ -384,7 +384,7 @@ async def test_a_list_is_said_to_be_missing_only_by_the_word_of_a_server():
             await hands.press("3")
             await hands.see("0 backups at 2 nodes")
             await hands.press("1", "down", "5")
-            await hands.see("node-2 does not know SHOW AUDIT")
+            await hands.see("node-2 does not support SHOW AUDIT")
 
 
 async def test_a_list_says_when_it_was_read_and_shows_what_the_user_adds():
@@ -396,7 +396,7 @@ async def test_a_list_says_when_it_was_read_and_shows_what_the_user_adds():
         await hands.press("4")
         await hands.see("0 users, 0 locked at node-1 · as of ")
         await hands.press("n", *"tim password x", "enter")
-        await hands.see("y  go on")
+        await hands.see("y  confirm")
         replies[vtp.ShowUsers] = entries({"tim": "roles= disabled=false"})
         await hands.press("y")
         await hands.see("1 user, 0 locked")
@@ -405,7 +405,7 @@ async def test_a_list_says_when_it_was_read_and_shows_what_the_user_adds():
 async def test_the_verdict_behind_a_dialog_is_of_the_present():
     async with ToyCluster() as toys, console_on(toys) as hands:
         await hands.press("down", "p")
-        await hands.see("type node-2 to go on")
+        await hands.see("type node-2 to confirm")
         await toys.nodes["node-3"].stop()
         await hands.see("node-3 does not answer")
 

@@ -30,32 +30,32 @@ SITUATIONS = {
     "login refused": (
         cluster(*WELL, login_refusal="wrong user or password (SRV-008)"),
         "× LOGIN REFUSED as ada: wrong user or password (SRV-008)",
-        "Not tried again by itself: failures lock the name. l logs in.",
+        "Not retried, as failed logins lock the user. Press l to log in.",
     ),
     "no answer": (
         cluster(silent("node-1", 52.0, retry_seconds=4.1), silent("node-2"), silent("node-3")),
         "× No node answers",
-        "Last answer 41 s ago. Next try in 4 s, r tries now.",
+        "Last answer 41 s ago. Retry in 4 s; r retries now.",
     ),
     "majority lost": (
         cluster(electing("node-1"), silent("node-2"), silent("node-3")),
-        "× MAJORITY LOST: 1 of 3 nodes answer, 2 are needed",
-        "No writes. Reads may be old. Bring back node-2 or node-3: enter shows how.",
+        "× QUORUM LOST: 1 of 3 nodes answer, 2 are needed",
+        "No writes. Reads may be stale. Restart node-2 or node-3: enter shows how.",
     ),
     "election": (
         cluster(electing("node-1"), electing("node-2"), electing("node-3")),
         "× NO LEADER: 3 of 3 nodes answer and are electing",
-        "Writes wait. An election takes seconds.",
+        "Writes are blocked. An election takes seconds.",
     ),
     "long election": (
         cluster(electing("node-1"), electing("node-2"), leaderless_seconds=45.0),
         "× NO LEADER: 2 of 3 nodes answer and are electing",
-        "Writes wait since 45 s. Can the nodes reach each other?",
+        "Writes blocked for 45 s. Can the nodes reach each other?",
     ),
     "disk": (
         cluster(WELL[0], WELL[1], node("node-3", said=DISK)),
         "× node-3 cannot write: log_failed",
-        "It reads, and acknowledges nothing. Repair the disk, restart the server.",
+        "It serves only reads. Repair the disk, restart the server.",
     ),
     "two disks": (
         cluster(electing("node-1"), node("node-2", said=DISK), node("node-3", said=DISK)),
@@ -65,32 +65,32 @@ SITUATIONS = {
     "node lost": (
         cluster(UNHEARD, WELL[1], silent("node-3")),
         "▲ node-3 does not answer",
-        "Writes go on. No further node may fail.",
+        "Writes continue. No further node may fail.",
     ),
     "node out of our reach": (
         cluster(WELL[0], WELL[1], silent("node-3")),
         "○ node-3 does not answer this console, but follows node-1",
-        "Writes go on. 1 may fail.",
+        "Writes continue. 1 may fail.",
     ),
     "leader gone a moment ago": (
         cluster(silent("node-1", 2.0), WELL[1], WELL[2]),
         "▲ node-1, the leader, does not answer this console",
-        "If it is gone, the others elect within seconds.",
+        "If it is down, the others elect a new one within seconds.",
     ),
     "leader out of our reach": (
         cluster(silent("node-1"), WELL[1], WELL[2]),
         "▲ node-1, the leader, does not answer this console",
-        "But node-2 and node-3 can reach it: look at the way from here.",
+        "But node-2 and node-3 can reach it: check the network path from here.",
     ),
     "follower in maintenance": (
         cluster(WELL[0], node("node-2", said=MAINTENANCE), WELL[2]),
         "○ Maintenance on node-2",
-        "Writes go on at the leader.",
+        "Writes continue at the leader.",
     ),
     "leader in maintenance": (
         cluster(node("node-1", said=MAINTENANCE), WELL[1], WELL[2]),
         "▲ Maintenance on node-1",
-        "The cluster takes no writes until m on node-1 ends it.",
+        "The cluster refuses writes. Press m on node-1 to end maintenance.",
     ),
     "lost while the leader is in maintenance": (
         cluster(
@@ -108,18 +108,18 @@ SITUATIONS = {
             node("node-3", leader="node-2", term=8),
             handover=Handover(seconds_ago=6.2, before="node-1", gap_seconds=1.9),
         ),
-        "▲ node-2 leads since 6 s",
-        "Writes go on. No node may fail until node-1 has caught up.",
+        "▲ node-2 became leader 6 s ago",
+        "Writes continue. No node may fail until node-1 has caught up.",
     ),
     "laggard": (
         cluster(node("node-1", lags={"node-3": 4101}), WELL[1], WELL[2]),
         "▲ node-3 is behind by 4 101 entries",
-        "Writes go on. No node may fail until node-3 has caught up.",
+        "Writes continue. No node may fail until node-3 has caught up.",
     ),
     "one still looks for the leader": (
         cluster(WELL[0], WELL[1], electing("node-3")),
         "▲ node-3 does not follow the leader yet",
-        "Writes go on. No node may fail until node-3 has caught up.",
+        "Writes continue. No node may fail until node-3 has caught up.",
     ),
     "a problem that stops nothing": (
         cluster(WELL[0], node("node-2", said={"reason": "snapshot_failed: disk full"}), WELL[2]),
@@ -128,18 +128,18 @@ SITUATIONS = {
     ),
     "reader": (
         cluster(*(node(name, **READER) for name in NAMES)),
-        "● The 3 nodes asked are ready",
-        "ada may not see members and lag: that needs the permission admin.",
+        "● The 3 nodes polled are ready",
+        "ada cannot see members and lag without the admin permission.",
     ),
     "old server": (
         cluster(node("node-1", replication={}, refused={"SHOW REPLICATION": "SRV-016"})),
         "● One node, ready",
-        "This server does not know SHOW REPLICATION.",
+        "This server does not support SHOW REPLICATION.",
     ),
     "one node": (
         cluster(node("node-1", said={"role": "standalone"}, replication={})),
         "● One node, ready",
-        "It has no replica: while it is down, nothing answers.",
+        "Standalone: no replica takes over if it fails.",
     ),
     "starting": (
         cluster(NodeFacts(address="db1:9173")),
@@ -153,13 +153,13 @@ SITUATIONS = {
     ),
     "only one is watched": (
         cluster(WELL[1]),
-        "● 1 of 3 nodes asked: ready",
-        "Writes go on. What may fail is not known from here.",
+        "● 1 of 3 nodes polled: ready",
+        "Writes continue. Fault tolerance is unknown from here.",
     ),
     "well": (
         cluster(*WELL),
-        "● All 3 nodes are well",
-        "1 may fail, and writes still go on.",
+        "● All 3 nodes are healthy",
+        "1 may fail without stopping writes.",
     ),
 }
 
@@ -187,7 +187,7 @@ def test_of_two_leaders_the_one_with_the_higher_term_counts():
 def test_old_replies_are_not_taken_for_the_present():
     stopped = node("node-1", age_seconds=60.0)
     assert not stopped.answers
-    assert cluster(stopped).state(stopped)[1] == "silent 60 s"
+    assert cluster(stopped).state(stopped)[1] == "no reply 60 s"
 
 
 async def drawn(situations, size, *, is_ascii=False):
@@ -202,7 +202,7 @@ async def drawn(situations, size, *, is_ascii=False):
             fleet.history.requests.append(4000.0 + 30 * position)
             fleet.history.behind.append(position % 7)
             fleet.history.slow.append(0)
-        fleet.journal.note(0.0, Grade.GOOD, "connected to 3 nodes; node-1 leads in term 7")
+        fleet.journal.note(0.0, Grade.GOOD, "connected to 3 nodes; node-1 is leader in term 7")
         for name in situations:
             facts, headline, _ = SITUATIONS[name]
             fleet.cluster = facts
@@ -275,7 +275,7 @@ def test_any_replies_have_a_verdict_and_writes_go_on_only_with_a_leader(facts):
     assert summary(facts)
     for each in facts.nodes:
         assert facts.state(each)[1] or each.problem is not None
-    if "rites go on" in verdict.consequence or "still go on" in verdict.consequence:
+    if "Writes continue" in verdict.consequence or "without stopping" in verdict.consequence:
         leads = [each for each in facts.answering if each.is_ready and each.role == "leader"]
         follows = [each for each in facts.answering if each.is_ready and each.leader_name]
         assert leads or follows

@@ -109,12 +109,12 @@ class Console(App[None]):
     def _add_panel(self, panel: Panel) -> None:
         """Give a panel the next digit, or say why it has none."""
         if len(self.tabs) == _TABS_MAX:
-            self.report(f"panel {panel.name} is not in use: no digit is left", Grade.WARNING)
+            self.report(f"panel {panel.name} is disabled: no digit key is free", Grade.WARNING)
             return
         try:
             screen = panel.screen(PanelContext(self))
         except Exception as error:  # noqa: BLE001 - a panel may fail in any way
-            self.report(f"panel {panel.name} is not in use: {error!r}", Grade.WARNING)
+            self.report(f"panel {panel.name} is disabled: {error!r}", Grade.WARNING)
             return
         digit = str(len(self.tabs) + 1)
         self.tabs[digit] = screen
@@ -211,7 +211,7 @@ class Console(App[None]):
         """Show the screen of a digit."""
         permission = self._needs.get(digit)
         if not self.fleet.rights.allow(permission):
-            self.say(f"{self.tabs[digit].title_text} needs the permission {permission}")
+            self.say(f"{self.tabs[digit].title_text} needs the {permission} permission")
         elif self.tabs[digit] is not self.screen:
             self.message = line()
             self.switch_screen(digit)
@@ -256,7 +256,7 @@ class Console(App[None]):
 
     def report_mistake(self, error: BaseException | None) -> None:
         """Tell a mistake of this program or of a panel, which then goes on."""
-        self.report(f"this console made a mistake: {error!r}")
+        self.report(f"internal error of the console: {error!r}")
 
     def take_line(self, text: str) -> None:
         """Do what a line of the shell's language says."""
@@ -347,10 +347,10 @@ class Console(App[None]):
             line(("   arrows    ", KEY), f" Move; also page keys and {moves}"),
             line(("   digits    ", KEY), f" {digits}"),
             line(),
-            line("   Reading needs no consent. What can be taken back asks for y."),
-            line("   What hurts asks for the name of the node, key, user or cluster."),
+            line("   Reads need no confirmation. Reversible actions ask for y."),
+            line("   Destructive actions ask for the name of the node, key, user or cluster."),
         ]
-        self.push_screen(Reader(f"Keys of {screen.title_text}", lines))
+        self.push_screen(Reader(f"Key bindings: {screen.title_text}", lines))
 
     def show_palette(self, screen: ConsoleScreen) -> None:
         """Offer everything that can be done here by its name."""

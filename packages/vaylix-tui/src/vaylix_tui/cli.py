@@ -20,7 +20,7 @@ _EPILOG = """\b
 Examples:
   vaylix-tui                            the server on this machine, or your default context
   vaylix-tui prod-eu                    a context of ~/.config/vaylix/config.toml
-  vaylix-tui vaylix://ada@db1:9173      a server; the other members are found
+  vaylix-tui vaylix://ada@db1:9173      a server; the other members are discovered
 
 \b
 Environment: VAYLIX_URL, VAYLIX_USER, VAYLIX_PASSWORD, VAYLIX_PASSWORD_FILE, NO_COLOR."""
@@ -46,17 +46,17 @@ def _places(
 @click.argument("servers", metavar="[CONTEXT | URL...]", nargs=-1)
 @click.option("--user", help="Log in as this user.  [default: vaylix]")
 @click.option("--password-file", metavar="PATH", help="A file whose first line is the password.")
-@click.option("--only", is_flag=True, help="Watch the servers that are named, not all members.")
+@click.option("--only", is_flag=True, help="Poll only the given servers; do not discover members.")
 @click.option(
     "--address",
     "places",
     metavar="NAME=HOST:PORT",
     multiple=True,
     callback=_places,
-    help="Where a member is reached from here, for instance through a tunnel.",
+    help="Override the advertised address of a member, for example with a tunnel.",
 )
-@click.option("--ascii", "is_ascii", is_flag=True, help="Show no sign that is not ASCII.")
-@click.option("--mouse", is_flag=True, help="Take the mouse from the terminal.")
+@click.option("--ascii", "is_ascii", is_flag=True, help="Draw with ASCII characters only.")
+@click.option("--mouse", is_flag=True, help="Capture the mouse.")
 @click.version_option(package_name="vaylix-tui", message="%(prog)s %(version)s")
 def main(
     *,
@@ -68,7 +68,7 @@ def main(
     is_ascii: bool,
     mouse: bool,
 ) -> None:
-    """Show whether a cluster is well and what may still fail, and do what operators do about it."""
+    """Monitor the health and fault tolerance of a cluster, and administer it."""
     try:
         settings = resolve(
             servers,
@@ -83,9 +83,7 @@ def main(
     except ClientError as error:
         raise click.ClickException(str(error)) from error
     if not (sys.stdin.isatty() and sys.stderr.isatty()):
-        raise click.ClickException(
-            "the console needs a terminal; in a script, vaylix-client shows what it shows"
-        )
+        raise click.ClickException("the console needs a terminal; in a script, use vaylix-client")
     # Imported here, since help and mistakes need none of it.
     from vaylix_tui.app import Console  # noqa: PLC0415
     from vaylix_tui.panels import load_panels  # noqa: PLC0415

@@ -82,7 +82,7 @@ class Operations:
         try:
             reply = await console.runner.run(node.address, command)
         except OutcomeUnknownError as error:
-            console.report(f"{title}: it is not known whether it was done: {error.message}")
+            console.report(f"{title}: outcome unknown: {error.message}")
             return None
         except ClientError as error:
             console.report(f"{title}: {error.message}")
@@ -104,22 +104,22 @@ class Operations:
         console, context = self._console, self._console.settings.name
         if node.is_in_maintenance:
             title = f"End maintenance on {node.name}"
-            lines = [f"{node.name} of {context} takes writes again."]
+            lines = [f"{node.name} of {context} accepts writes again."]
             done = await self.carry_out(node, vtp.MaintenanceOff(), title, lines)
         else:
             title = f"Maintenance on {node.name}"
             lines = [f"{node.name} is a follower of {context}.", ""]
             if node.role == "leader":
                 lines = [
-                    f"{node.name} LEADS {context}: ALL WRITES WOULD STOP.",
+                    f"{node.name} IS THE LEADER of {context}: ALL WRITES WOULD STOP.",
                     "Make another node the leader first: esc, then p on that node.",
                     "",
                 ]
             elif node.role != "follower":
-                lines = [f"{node.name} stands alone: ALL WRITES WOULD STOP.", ""]
+                lines = [f"{node.name} is standalone: ALL WRITES WOULD STOP.", ""]
             lines += [
                 "It refuses writes, MULTI and restores until you end it.",
-                "Reads and replication go on. It stays so after a restart.",
+                "Reads and replication continue. The mode survives a restart.",
             ]
             done = await self.carry_out(node, vtp.MaintenanceOn(), title, lines)
         if done is not None:
@@ -132,9 +132,9 @@ class Operations:
         if node is None:
             return
         if node.name == self._console.fleet.cluster.leader_name:
-            self._console.say(f"{node.name} leads already; select the node that shall lead")
+            self._console.say(f"{node.name} is already the leader; select a follower")
         elif node.role != "follower":
-            self._console.say(f"{node.name} is no follower, so it cannot take over")
+            self._console.say(f"{node.name} is not a follower, so it cannot become the leader")
         else:
             self._console.work(self._promote(node))
 
@@ -143,8 +143,8 @@ class Operations:
         leader = console.fleet.cluster.leader_name or "The leader"
         title = f"Make {node.name} the leader of {console.settings.name}"
         lines = [
-            f"{leader} hands over once {node.name} has every entry.",
-            "Writes wait for some milliseconds; none is lost.",
+            f"{leader} transfers leadership once {node.name} has caught up.",
+            "Writes pause for a few milliseconds; none is lost.",
         ]
         if await self.carry_out(node, vtp.PromoteFollower(), title, lines) is None:
             return
@@ -153,10 +153,10 @@ class Operations:
             console.fleet.wake()
             await asyncio.sleep(0.2)
             if console.fleet.cluster.leader_name == node.name:
-                console.report(f"{node.name} leads now, by {console.user}", Grade.GOOD)
+                console.report(f"{node.name} is now the leader, by {console.user}", Grade.GOOD)
                 return
-        now = console.fleet.cluster.leader_name or "no node"
-        console.report(f"{node.name} was asked to lead, but {now} leads")
+        now = console.fleet.cluster.leader_name or "unknown"
+        console.report(f"leadership transfer to {node.name} timed out; the leader is {now}")
 
     def back_up(self) -> None:
         """Write a backup at the selected node, and verify it."""
@@ -169,8 +169,8 @@ class Operations:
         file = f"{console.settings.name}-{time.strftime('%Y%m%d-%H%M%S')}.json"
         file = "".join(each if each.isalnum() or each in ".-_" else "-" for each in file)
         title = f"Back up to {file} at {node.name}"
-        lines = ["All keys go into this file in the backup directory of the server.", ""]
-        lines.append("Then the server reads it again and verifies it.")
+        lines = ["All keys are written to this file in the backup directory.", ""]
+        lines.append("Then the server reads it back and verifies it.")
         if await self.carry_out(node, vtp.BackupTo(file), title, lines) is None:
             return
         if await self.run(node, vtp.BackupVerifyFrom(file), f"Verify {file}") is None:
@@ -204,12 +204,12 @@ class Operations:
             console.say("MULTI: commands are queued until exec or discard")
         elif isinstance(command, vtp.Discard):
             self._queue = None
-            console.say("nothing is queued any more")
+            console.say("transaction discarded")
         elif isinstance(command, vtp.Exec):
             queue, self._queue = self._queue or [], None
             console.work(self._execute(queue))
         elif self._queue is not None and len(self._queue) == _QUEUE_MAX:
-            console.say(f"NOT queued: a transaction holds {_QUEUE_MAX} commands", Grade.BAD)
+            console.say(f"NOT queued: a transaction holds at most {_QUEUE_MAX} commands", Grade.BAD)
         elif self._queue is not None:
             self._queue.append(command)
             console.say(f"{len(self._queue)} queued; exec runs them, discard drops them")
@@ -237,8 +237,8 @@ class Operations:
         left = [name for name in self._console.fleet.cluster.voters if name != command.node_id]
         spare = self._console.fleet.cluster.spare_among(left)
         return [
-            f"{len(left) // 2 + 1} of the {len(left)} voters that remain must agree.",
-            f"As they are now, {spare or 'no'} more may fail.",
+            f"{len(left) // 2 + 1} of the {len(left)} remaining voters form a quorum.",
+            f"In their current state, {spare or 'no'} more may fail.",
         ]
 
     async def _execute(self, commands: Sequence[vtp.Command]) -> None:
@@ -247,7 +247,7 @@ class Operations:
         if node is None or not commands:
             console.say("nothing is queued; multi begins a transaction")
             return
-        title = f"{len(commands)} commands as one at {node.name}"
+        title = f"Transaction of {len(commands)} commands at {node.name}"
         if not all(map(reads_only, commands)):
             lines = [type(command).__name__.upper() for command in commands[:8]]
             consent = Consent(is_needed=True, word=console.settings.name)

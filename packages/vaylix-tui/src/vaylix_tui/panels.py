@@ -39,7 +39,7 @@ def load_panels(
         except (Exception, SystemExit) as error:  # noqa: BLE001 - a plugin may fail in any way
             home = "unknown" if entry.dist is None else entry.dist.name
             why = f"{type(error).__name__}: {error}"
-            problems.append(f"panel {entry.name} of {home} is not in use: {why}")
+            problems.append(f"panel {entry.name} of {home} is disabled: {why}")
     return Panels(panels=tuple(panels), problems=tuple(problems))
 
 
@@ -53,5 +53,5 @@ def _panels_of(entry: EntryPoint) -> list[Panel]:
     panels = [panel for found in manager.hook.vaylix_tui_panels() for panel in found]
     for panel in panels:
         if not isinstance(panel, Panel):
-            raise TypeError(f"{panel!r} is no Panel")
+            raise TypeError(f"{panel!r} is not a Panel")
     return panels

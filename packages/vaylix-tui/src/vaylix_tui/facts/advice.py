@@ -21,21 +21,21 @@ def advice(cluster: ClusterFacts, node: NodeFacts) -> list[str]:
     if node.problem is not None:
         lines = [each.strip() for each in node.problem.split(";")]
         if node.has_failed:
-            lines.append("It serves again after the cause is repaired and the server restarted.")
+            lines.append("Fix the cause, then restart the server.")
         return lines
     return [f"{node.name} is {words}."]
 
 
 def _silent(cluster: ClusterFacts, node: NodeFacts) -> list[str]:
     since = "" if node.failing_seconds is None else f" for {duration(int(node.failing_seconds))}"
-    lines = [f"{node.name} does not answer{since}: {node.failure or 'too slow'}."]
+    lines = [f"{node.name} does not answer{since}: {node.failure or 'timed out'}."]
     if node in cluster.hidden:
-        return [*lines, "The leader hears it, so look at the way from this machine to it."]
+        return [*lines, "The leader can reach it, so check the network path from this machine."]
     if node.failure == "connection refused":
-        lines.append("Its machine answers, but no server listens there: start it again.")
+        lines.append("The host is up, but nothing listens on the port: restart the server.")
     else:
-        lines.append("See whether its machine runs, and whether it can be reached from here.")
+        lines.append("Check that its host is up and reachable from here.")
     if cluster.is_cluster:
         lines.append("Start it with the same data directory and the same --node-id.")
-        lines.append("If its disk is lost, remove the member and join a new one under a new name.")
+        lines.append("If its disk is lost, remove the member and add a node with a new ID.")
     return lines

@@ -194,10 +194,10 @@ class ClusterFacts:
     def state(self, node: NodeFacts) -> tuple[Grade, str]:
         """Return grade and words of the state of a node."""
         if node in self.hidden:
-            return Grade.NOTE, "only we miss it"
+            return Grade.NOTE, "up, unreachable"
         received = None if self.leader is None else self._received_percent(self.leader, node)
         if received is not None:
-            return Grade.WARNING, f"receives {received} %"
+            return Grade.WARNING, f"snapshot {received} %"
         if self.is_joining(node):
             return Grade.WARNING, "catching up"
         return node.state(self.lag(node))

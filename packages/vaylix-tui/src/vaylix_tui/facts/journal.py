@@ -18,7 +18,7 @@ __all__ = ["LINES_MAX", "Journal", "News"]
 
 LINES_MAX: Final = 500
 _REFUSALS: Final = {
-    "SRV-016": "{command} is not in the server at {node} (SRV-016)",
+    "SRV-016": "{command} is not supported by {node} (SRV-016)",
     "SRV-017": "{command} needs a permission that {user} lacks (SRV-017)",
 }
 
@@ -91,7 +91,7 @@ class Journal:
         count = len(cluster.answering)
         text = f"connected to {count} node{'s' * (count != 1)}"
         if cluster.leader is not None:
-            text += f"; {cluster.leader.name} leads"
+            text += f"; {cluster.leader.name} is leader"
             if cluster.leader.term:
                 text += f" in term {cluster.leader.term}"
         self.note(wall, Grade.GOOD, text)
@@ -108,19 +108,19 @@ class Journal:
                 self._leaderless_since = now
                 before = cluster.find(self._leader)
                 if before is not None and before.answers:
-                    self.note(wall, Grade.BAD, f"{self._leader} no longer leads")
+                    self.note(wall, Grade.BAD, f"{self._leader} is no longer leader")
             return
         if self._leader is not None and name != self._leader:
             gap = self.leaderless_seconds(now)
             self._handover = (now, self._leader, gap)
             term = "" if cluster.leader is None else f" in term {cluster.leader.term}"
-            text = f"{name} leads{term}, before it {self._leader}"
+            text = f"{name} replaced {self._leader} as leader{term}"
             if gap:
                 text += f"; {duration(gap)} without a leader"
             self.note(wall, Grade.WARNING, text)
         elif self._leaderless_since is not None:
-            silence = duration(self.leaderless_seconds(now))
-            self.note(wall, Grade.WARNING, f"{name} leads again, after {silence} without a leader")
+            gap_text = duration(self.leaderless_seconds(now))
+            self.note(wall, Grade.WARNING, f"{name} is leader again, after {gap_text} without one")
         self._leader, self._leaderless_since = name, None
 
     def _observe_node(
@@ -130,7 +130,7 @@ class Journal:
         if not node.answers:
             if seen.silent_since is None:
                 seen.silent_since = now
-                why = node.failure or "no answer for too long"
+                why = node.failure or "timed out"
                 self.note(wall, Grade.BAD, f"{node.name} does not answer: {why}")
             return
         if seen.silent_since is not None:
@@ -159,7 +159,7 @@ class Journal:
         if name == seen.problem:
             return
         if name is None:
-            self.note(wall, Grade.GOOD, f"{node.name}: {seen.problem} is over")
+            self.note(wall, Grade.GOOD, f"{node.name}: {seen.problem} is resolved")
         else:
             grade = Grade.BAD if node.has_failed else Grade.WARNING
             self.note(wall, grade, f"{node.name}: {node.problem}")
@@ -174,5 +174,5 @@ class Journal:
         elif seen.behind_since is not None and cluster.leader is not None:
             gap, most = duration(int(now - seen.behind_since)), number(seen.behind_most)
             if seen.behind_most >= BEHIND_ENTRIES:
-                self.note(wall, Grade.NOTE, f"{node.name} was behind by {most} entries for {gap}")
+                self.note(wall, Grade.NOTE, f"{node.name} lagged by {most} entries for {gap}")
             seen.behind_since, seen.behind_most = None, 0

@@ -130,7 +130,7 @@ class NodeFacts:
             if not self.is_asked:
                 return Grade.NOTE, "connecting"
             age = self.failing_seconds if self.age_seconds is None else self.age_seconds
-            return Grade.BAD, f"silent {duration(int(age or 0))}"
+            return Grade.BAD, f"no reply {duration(int(age or 0))}"
         if self.problem is not None:
             return (Grade.BAD if self.has_failed else Grade.WARNING), self.problem.split(":")[0]
         if self.reason is not None:

@@ -43,7 +43,7 @@ def judge(cluster: ClusterFacts) -> Verdict:
 def summary(cluster: ClusterFacts) -> str:
     """Return the line below the verdict."""
     if not cluster.answering:
-        return f"{len(cluster.nodes)} asked, none answers"
+        return f"{len(cluster.nodes)} polled, none answers"
     if not cluster.is_cluster:
         return " · ".join(sorted({node.role for node in cluster.answering}))
     parts = ["no leader" if cluster.leader_name is None else f"leader {cluster.leader_name}"]
@@ -62,14 +62,16 @@ def _writes(cluster: ClusterFacts) -> str:
     """Say whether writes go on, and what may still fail."""
     if not cluster.takes_writes:
         # Without a leader another situation comes first, unless this user may not see it.
-        return "No writes: the leader is in maintenance." if cluster.leader else "The others do."
+        return (
+            "No writes: the leader is in maintenance." if cluster.leader else "The others answer."
+        )
     if cluster.spare is None:
-        return "Writes go on."
+        return "Writes continue."
     if cluster.spare:
-        return f"Writes go on. {cluster.spare} {'more ' * bool(cluster.lost)}may fail."
+        return f"Writes continue. {cluster.spare} {'more ' * bool(cluster.lost)}may fail."
     if cluster.behind:
-        return f"Writes go on. No node may fail until {_names(cluster.behind)} has caught up."
-    return "Writes go on. No further node may fail."
+        return f"Writes continue. No node may fail until {_names(cluster.behind)} has caught up."
+    return "Writes continue. No further node may fail."
 
 
 def _login_refused(cluster: ClusterFacts) -> Verdict | None:
@@ -78,7 +80,7 @@ def _login_refused(cluster: ClusterFacts) -> Verdict | None:
     return Verdict(
         Grade.BAD,
         f"LOGIN REFUSED as {cluster.user}: {cluster.login_refusal}",
-        "Not tried again by itself: failures lock the name. l logs in.",
+        "Not retried, as failed logins lock the user. Press l to log in.",
     )
 
 
@@ -94,11 +96,11 @@ def _silent(cluster: ClusterFacts) -> Verdict | None:
     ages = [node.age_seconds for node in cluster.nodes if node.age_seconds is not None]
     last = f"Last answer {duration(int(min(ages)))} ago." if ages else "None has answered yet."
     waits = [node.retry_seconds for node in cluster.nodes if node.retry_seconds is not None]
-    following = f" Next try in {max(1, round(min(waits)))} s, r tries now." if waits else ""
+    following = f" Retry in {max(1, round(min(waits)))} s; r retries now." if waits else ""
     headline = "No node answers"
     if len(cluster.nodes) == 1:
         node = cluster.nodes[0]
-        headline = f"{node.name} does not answer: {node.failure or 'too slow'}"
+        headline = f"{node.name} does not answer: {node.failure or 'timed out'}"
     return Verdict(Grade.BAD, headline, last + following)
 
 
@@ -111,9 +113,9 @@ def _majority_lost(cluster: ClusterFacts) -> Verdict | None:
     away = join_names([name for name in cluster.voters if name not in there], "or")
     return Verdict(
         Grade.BAD,
-        f"MAJORITY LOST: {len(there)} of {len(cluster.voters)} nodes answer,"
+        f"QUORUM LOST: {len(there)} of {len(cluster.voters)} nodes answer,"
         f" {cluster.quorum} are needed",
-        f"No writes. Reads may be old. Bring back {away}: enter shows how.",
+        f"No writes. Reads may be stale. Restart {away}: enter shows how.",
     )
 
 
@@ -123,10 +125,10 @@ def _election(cluster: ClusterFacts) -> Verdict | None:
     if any(node.has_failed for node in cluster.answering):
         return None
     count, total = len(cluster.answering), max(len(cluster.voters), len(cluster.answering))
-    consequence = "Writes wait. An election takes seconds."
+    consequence = "Writes are blocked. An election takes seconds."
     if cluster.leaderless_seconds > _LONG_ELECTION_SECONDS:
         since = duration(int(cluster.leaderless_seconds))
-        consequence = f"Writes wait since {since}. Can the nodes reach each other?"
+        consequence = f"Writes blocked for {since}. Can the nodes reach each other?"
     return Verdict(
         Grade.BAD, f"NO LEADER: {count} of {total} nodes answer and are electing", consequence
     )
@@ -139,11 +141,11 @@ def _disk(cluster: ClusterFacts) -> Verdict | None:
     node = failed[0]
     name, _, explanation = (node.problem or "").partition(":")
     if name != "log_failed":
-        return Verdict(Grade.BAD, f"{node.name} does not serve: {name}", explanation.strip())
+        return Verdict(Grade.BAD, f"{node.name} is not serving: {name}", explanation.strip())
     alike = [each for each in failed if (each.problem or "").startswith(f"{name}:")]
-    follows = "It reads, and acknowledges nothing."
+    follows = "It serves only reads."
     if len(alike) > 1:
-        follows = "They read, and acknowledge nothing."
+        follows = "They serve only reads."
     if cluster.is_cluster and cluster.leader_name is None:
         follows = "The cluster has no leader."
     return Verdict(
@@ -162,9 +164,13 @@ def _leader_out_of_reach(cluster: ClusterFacts) -> Verdict | None:
     headline = f"{cluster.leader_name}, the leader, does not answer this console"
     followers = [each for each in cluster.answering if each.leader_name == cluster.leader_name]
     if (node.failing_seconds or 0) < _HANDS_OVER_SECONDS:
-        return Verdict(Grade.WARNING, headline, "If it is gone, the others elect within seconds.")
+        return Verdict(
+            Grade.WARNING, headline, "If it is down, the others elect a new one within seconds."
+        )
     return Verdict(
-        Grade.WARNING, headline, f"But {_names(followers)} can reach it: look at the way from here."
+        Grade.WARNING,
+        headline,
+        f"But {_names(followers)} can reach it: check the network path from here.",
     )
 
 
@@ -172,7 +178,7 @@ def _lost(cluster: ClusterFacts) -> Verdict | None:
     if not cluster.lost:
         return None
     verb = "does" if len(cluster.lost) == 1 else "do"
-    consequence = _writes(cluster) if cluster.is_cluster else "The others do."
+    consequence = _writes(cluster) if cluster.is_cluster else "The others answer."
     return Verdict(Grade.WARNING, f"{_names(cluster.lost)} {verb} not answer", consequence)
 
 
@@ -190,13 +196,15 @@ def _maintenance(cluster: ClusterFacts) -> Verdict | None:
         return None
     headline = f"Maintenance on {_names(nodes)}"
     if not cluster.is_cluster:
-        return Verdict(Grade.WARNING, headline, "It takes no writes until m ends it.")
+        return Verdict(Grade.WARNING, headline, "It refuses writes. Press m to end maintenance.")
     if cluster.leader in nodes:
         name = cluster.leader_name
         return Verdict(
-            Grade.WARNING, headline, f"The cluster takes no writes until m on {name} ends it."
+            Grade.WARNING,
+            headline,
+            f"The cluster refuses writes. Press m on {name} to end maintenance.",
         )
-    return Verdict(Grade.NOTE, headline, "Writes go on at the leader.")
+    return Verdict(Grade.NOTE, headline, "Writes continue at the leader.")
 
 
 def _hidden(cluster: ClusterFacts) -> Verdict | None:
@@ -216,7 +224,7 @@ def _new_leader(cluster: ClusterFacts) -> Verdict | None:
         return None
     return Verdict(
         Grade.WARNING if cluster.behind else Grade.NOTE,
-        f"{cluster.leader_name} leads since {duration(int(change.seconds_ago))}",
+        f"{cluster.leader_name} became leader {duration(int(change.seconds_ago))} ago",
         _writes(cluster),
     )
 
@@ -249,12 +257,12 @@ def _single(cluster: ClusterFacts) -> Verdict | None:
         return None
     if len(cluster.nodes) == 1:
         return Verdict(
-            Grade.GOOD, "One node, ready", "It has no replica: while it is down, nothing answers."
+            Grade.GOOD, "One node, ready", "Standalone: no replica takes over if it fails."
         )
     return Verdict(
         Grade.GOOD,
-        f"The {len(cluster.answering)} nodes asked are ready",
-        "Each of them stands alone: they are no cluster.",
+        f"The {len(cluster.answering)} nodes polled are ready",
+        "Each is standalone; they do not form a cluster.",
     )
 
 
@@ -262,13 +270,13 @@ def _restricted(cluster: ClusterFacts) -> Verdict | None:
     if cluster.refusal is None:
         return None
     one = len(cluster.answering) == 1
-    headline = "One node, ready" if one else f"The {len(cluster.answering)} nodes asked are ready"
+    headline = "One node, ready" if one else f"The {len(cluster.answering)} nodes polled are ready"
     if cluster.refusal == "SRV-016":
-        return Verdict(Grade.GOOD, headline, f"This server does not know {REPLICATION}.")
+        return Verdict(Grade.GOOD, headline, f"This server does not support {REPLICATION}.")
     return Verdict(
         Grade.GOOD,
         headline,
-        f"{cluster.user} may not see members and lag: that needs the permission admin.",
+        f"{cluster.user} cannot see members and lag without the admin permission.",
     )
 
 
@@ -276,13 +284,15 @@ def _well(cluster: ClusterFacts) -> Verdict:
     count = len(cluster.answering)
     if cluster.spare is None:
         # With `--only`, and with more members than the console watches.
-        headline = f"{count} of {len(cluster.voters)} nodes asked: ready"
-        return Verdict(Grade.GOOD, headline, "Writes go on. What may fail is not known from here.")
+        headline = f"{count} of {len(cluster.voters)} nodes polled: ready"
+        return Verdict(
+            Grade.GOOD, headline, "Writes continue. Fault tolerance is unknown from here."
+        )
     if cluster.spare:
-        consequence = f"{cluster.spare} may fail, and writes still go on."
+        consequence = f"{cluster.spare} may fail without stopping writes."
     else:
-        consequence = "Writes go on, but no node may fail."
-    return Verdict(Grade.GOOD, f"All {count} nodes are well", consequence)
+        consequence = "Writes continue, but no node may fail."
+    return Verdict(Grade.GOOD, f"All {count} nodes are healthy", consequence)
 
 
 _SITUATIONS: Final[tuple[Callable[[ClusterFacts], Verdict | None], ...]] = (

@@ -156,7 +156,7 @@ class Fleet:
     def _note_end(self, address: str, task: asyncio.Task[None]) -> None:
         """Say that a watcher has ended by a mistake of ours, instead of hiding it."""
         if not task.cancelled() and task.exception() is not None:
-            text = f"{address} is not watched any more: {task.exception()!r}"
+            text = f"{address} is no longer polled: {task.exception()!r}"
             self.journal.note(time.time(), Grade.BAD, text)
 
     def _find_members(self, cluster: ClusterFacts) -> bool:
@@ -179,7 +179,7 @@ class Fleet:
             # Only a leader is sure that somebody has left.
             if cluster.leader and members and watcher.member and watcher.member not in members:
                 self.journal.note(
-                    time.time(), Grade.NOTE, f"{watcher.member} is no member any more"
+                    time.time(), Grade.NOTE, f"{watcher.member} is no longer a member"
                 )
                 self._tasks.pop(address).cancel()
                 del self._watchers[address]

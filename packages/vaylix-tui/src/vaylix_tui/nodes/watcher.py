@@ -207,13 +207,13 @@ async def _whoami(client: Client) -> dict[str, str] | None:
 def _reason(error: ClientError) -> str:
     """Return the cause in few words."""
     if isinstance(error, AuthenticationError) and error.code == "SRV-007":
-        return "it asks for a login; l logs in"
+        return "login required; press l"
     cause: BaseException | None = error
     while cause is not None:
         if isinstance(cause, TimeoutError):
             return "timed out"
         if isinstance(cause, ssl.SSLCertVerificationError):
-            return f"its certificate: {cause.verify_message}"
+            return f"bad certificate: {cause.verify_message}"
         if isinstance(cause, OSError) and cause.strerror:
             # Numbers below 0 belong to the lookup of names, which has texts of its own.
             number = cause.errno or 0

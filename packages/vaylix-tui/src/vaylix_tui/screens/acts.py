@@ -45,17 +45,17 @@ class Act:
 
 
 COMMON: Final = (
-    Act("slash", "Filter", "Show only rows with some words, or with ! those without", "filter"),
-    Act("colon", "Command", "Run any command of the shell", "command"),
-    Act("question_mark", "Help", "Show the keys of this screen", "help"),
-    Act("ctrl+p", "", "Find an action by its name", "palette"),
+    Act("slash", "Filter", "Filter rows by text; a leading ! inverts the filter", "filter"),
+    Act("colon", "Command", "Run any command of vaylix-client", "command"),
+    Act("question_mark", "Help", "Show the key bindings of this screen", "help"),
+    Act("ctrl+p", "", "Open the command palette", "palette"),
     Act("escape", "", "Close, clear the filter, or go back to the cluster", "back"),
-    Act("r", "", "Ask all nodes now", "now"),
-    Act("space", "", "Pause, or go on", "pause"),
-    Act("plus", "", "Ask less often", "slower"),
-    Act("minus", "", "Ask more often", "faster"),
+    Act("r", "", "Refresh now", "now"),
+    Act("space", "", "Pause or resume polling", "pause"),
+    Act("plus", "", "Poll less often", "slower"),
+    Act("minus", "", "Poll more often", "faster"),
     Act("c", "", "Copy the row", "copy"),
-    Act("l", "", "Log in as somebody else", "login"),
+    Act("l", "", "Log in as another user", "login"),
     Act("q", "Quit", "Quit", "quit"),
 )
 # Rows by which a key moves the cursor; pages are counted by the table.

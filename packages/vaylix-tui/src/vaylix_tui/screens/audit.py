@@ -34,7 +34,7 @@ class AuditScreen(TableScreen):
         Column("TIME", 8),
         Column("USER", 8),
         Column("FROM", 13, screen_width_min=70),
-        Column("WHAT", 13),
+        Column("COMMAND", 13),
         Column("RESULT", 13),
         Column("DETAILS"),
     )

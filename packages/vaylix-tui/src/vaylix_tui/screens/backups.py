@@ -35,11 +35,11 @@ class BackupsScreen(TableScreen):
             "restore",
             changes=True,
         ),
-        Act("v", "Verify", "Let the node read the backup and verify it", "verify", "backup"),
+        Act("v", "Verify", "Verify the backup on its node", "verify", "backup"),
         Act(
             "n",
             "New",
-            "Write a backup at the node of the first screen, and verify it",
+            "Write and verify a backup on the node selected on screen 1",
             "new",
             "backup",
             changes=True,
@@ -47,7 +47,7 @@ class BackupsScreen(TableScreen):
         Act(
             "s",
             "Snapshot",
-            "Take a snapshot at that node, for a quick start",
+            "Take a snapshot on that node, for a faster restart",
             "snapshot",
             "snapshot",
             changes=True,
@@ -74,7 +74,7 @@ class BackupsScreen(TableScreen):
             found += [_row(node, name, fields_of(text)) for name, text in listed.items()]
         found.sort(key=lambda each: -each[0])
         self.rows.fill(row for _, row in found)
-        self.rows.empty_text = "There is none; n writes one."
+        self.rows.empty_text = "No backups; press n to write one."
         places = counted(len(nodes), "node")
         self.caption(f"{counted(len(found), 'backup')} at {places}" * bool(nodes))
 
@@ -101,7 +101,7 @@ class BackupsScreen(TableScreen):
         self.console.say(f"{title} …")
         reply = await self.console.operations.run(node, vtp.BackupVerifyFrom(name), title)
         if reply is not None:
-            self.console.report(f"backup {name} at {node.name} is good", Grade.GOOD)
+            self.console.report(f"backup {name} at {node.name} is valid", Grade.GOOD)
 
     def do_other(self) -> None:
         """Verify a file that is not in the list."""
@@ -120,7 +120,7 @@ class BackupsScreen(TableScreen):
 
     async def _snapshot(self, node: NodeFacts) -> None:
         title = f"Snapshot at {node.name}"
-        lines = ["The node writes its whole state, so that its next start is quick."]
+        lines = ["The node writes its whole state, so that it restarts faster."]
         if await self.console.operations.carry_out(node, vtp.Snapshot(), title, lines) is not None:
             self.console.report(f"snapshot taken at {node.name}", Grade.GOOD)
 
@@ -132,7 +132,7 @@ class BackupsScreen(TableScreen):
     async def _restore(self, node: NodeFacts, name: str) -> None:
         console, context = self.console, self.console.settings.name
         if node.role == "follower":
-            console.say(f"{node.name} does not lead: make it the leader first, with p on screen 1")
+            console.say(f"{node.name} is not the leader: promote it first, with p on screen 1")
             return
         title = f"Restore {name} at {node.name}"
         checked = await console.operations.run(node, vtp.RestoreCheckFrom(name), f"check {name}")
@@ -140,7 +140,7 @@ class BackupsScreen(TableScreen):
             return
         lines = [
             f"ALL KEYS OF {context} ARE REPLACED by the {number(checked.value)} of this backup.",
-            "What was written after it is lost. Users and roles stay.",
+            "Later writes are lost. Users and roles are kept.",
         ]
         if (
             await console.operations.carry_out(node, vtp.RestoreFrom(name), title, lines)

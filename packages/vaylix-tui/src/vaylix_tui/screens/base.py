@@ -239,7 +239,9 @@ class ConsoleScreen(Screen[None]):
 
     def do_filter(self) -> None:
         """Type words that rows must have."""
-        self.prompt.open("/", self.rows.filter, self._apply_filter, hint="words; !words excludes")
+        self.prompt.open(
+            "/", self.rows.filter, self._apply_filter, hint="text to match; !text excludes"
+        )
 
     def _apply_filter(self, text: str) -> None:
         self.rows.sift(text)
@@ -287,7 +289,7 @@ class ConsoleScreen(Screen[None]):
 
     def _change_pace(self, steps: int) -> None:
         self.console.fleet.change_pace(steps)
-        self.console.say(f"each node is asked every {self.console.fleet.interval_seconds:g} s")
+        self.console.say(f"polling each node every {self.console.fleet.interval_seconds:g} s")
 
     def do_copy(self) -> None:
         """Copy the row to the clipboard of the terminal."""

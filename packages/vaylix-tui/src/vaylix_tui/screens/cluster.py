@@ -39,7 +39,7 @@ class ClusterScreen(ConsoleScreen):
 
     title_text = "Cluster"
     acts: ClassVar = (
-        Act("enter", "Node", "Show all facts about the node", "open"),
+        Act("enter", "Node", "Show the details of the node", "open"),
         Act(
             "m", "Maint.", "Begin or end maintenance on the node", "maintain", "admin", changes=True
         ),

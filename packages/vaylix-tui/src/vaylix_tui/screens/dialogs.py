@@ -48,7 +48,7 @@ class Confirm(ModalScreen[bool]):
     A `y` right behind another key is part of a text that was meant for another window.
     """
 
-    _ESCAPE: ClassVar = line(("esc", KEY), "  leave everything as it is")
+    _ESCAPE: ClassVar = line(("esc", KEY), "  cancel")
 
     def __init__(self, title: str, lines: Sequence[str], consent: Consent) -> None:
         super().__init__()
@@ -65,7 +65,7 @@ class Confirm(ModalScreen[bool]):
             text.styles.height = len(self._lines)
             yield text
             if self._word is not None:
-                yield _Field(placeholder=f"type {self._word} to go on")
+                yield _Field(placeholder=f"type {self._word} to confirm")
             yield Lines(id="keys")
 
     def on_mount(self) -> None:
@@ -76,7 +76,7 @@ class Confirm(ModalScreen[bool]):
             self.set_timer(_PAUSE_SECONDS, self._offer)
 
     def _offer(self) -> None:
-        keys = line(("y", KEY), "  go on     ").append_text(self._ESCAPE)
+        keys = line(("y", KEY), "  confirm     ").append_text(self._ESCAPE)
         self.query_one("#keys", Lines).show([keys])
 
     def on_key(self, event: events.Key) -> None:
@@ -111,7 +111,7 @@ class LoginDialog(ModalScreen["tuple[str, str] | None"]):
     def compose(self) -> ComposeResult:
         """Return the parts."""
         with Vertical(id="dialog") as box:
-            box.border_title = "Log in at all nodes"
+            box.border_title = "Log in to all nodes"
             yield Lines(id="text")
             yield _Field(self._user, placeholder="user", id="user")
             yield _Field(placeholder="password", id="password", password=True)
@@ -120,7 +120,7 @@ class LoginDialog(ModalScreen["tuple[str, str] | None"]):
     def on_mount(self) -> None:
         """Begin with what is missing."""
         self.query_one("#text", Lines).show([line(self._reason or "User and password:")])
-        keys = line(("enter", KEY), "  log in     ", ("esc", KEY), "  stay as it is")
+        keys = line(("enter", KEY), "  log in     ", ("esc", KEY), "  cancel")
         self.query_one("#keys", Lines).show([keys])
         self.query_one("#password" if self._user else "#user").focus()
 
@@ -199,8 +199,8 @@ class Choice(ModalScreen["str | None"]):
     def compose(self) -> ComposeResult:
         """Return the parts."""
         with Vertical(id="dialog", classes="wide") as box:
-            box.border_title = "Find an action"
-            yield _Field(placeholder="some of its words")
+            box.border_title = "Command palette"
+            yield _Field(placeholder="type to search")
             yield Rows(self.COLUMNS)
 
     def on_mount(self) -> None:

@@ -37,8 +37,8 @@ class KeysScreen(TableScreen):
         Act("enter", "Value", "Show the whole value", "open", "read"),
         Act("slash", "Find", "Read a key, or find all that match a pattern with *", "find", "read"),
         Act("c", "Copy", "Copy the value", "copy", "read"),
-        Act("x", "Hex", "Show the value as hexadecimal digits, or as text", "hex", "read"),
-        Act("e", "Expire", "Let the key expire", "expire", "write", changes=True),
+        Act("x", "Hex", "Toggle between hex and text", "hex", "read"),
+        Act("e", "Expire", "Set the time to live of the key", "expire", "write", changes=True),
         Act("d", "Delete", "Delete the key", "delete", "write", changes=True),
     )
     columns: ClassVar = (Column("KEY", 30), Column("TTL", 8, is_right=True), Column("VALUE"))
@@ -175,7 +175,7 @@ class KeysScreen(TableScreen):
         return [keys[name] for name in self.rows.in_sight if name in keys]
 
     def _show_rows(self) -> None:
-        self.rows.empty_text = "There is none."
+        self.rows.empty_text = "No keys."
         self.rows.fill(self._row(key) for key in self._found)
         self._show_value()
 
@@ -241,9 +241,9 @@ class KeysScreen(TableScreen):
         def take(text: str) -> None:
             if text.isdecimal():
                 expiry = vtp.Expire(key, int(text))
-                self.console.work(self._change(expiry, f"Let {shown_key(key)} expire in {text} s"))
+                self.console.work(self._change(expiry, f"Expire {shown_key(key)} in {text} s"))
 
-        self.prompt.open("seconds ", "", take, hint="how long the key shall live")
+        self.prompt.open("seconds ", "", take, hint="the time to live of the key")
 
     def do_delete(self) -> None:
         """Delete the key."""
@@ -255,7 +255,7 @@ class KeysScreen(TableScreen):
         node = self._place
         if node is None:
             return
-        lines = [f"In {self.console.settings.name}. This cannot be taken back."]
+        lines = [f"In {self.console.settings.name}. This cannot be undone."]
         if await self.console.operations.carry_out(node, command, title, lines) is not None:
             self.console.report(f"{title.lower()}: done, by {self.console.user}", Grade.GOOD)
 

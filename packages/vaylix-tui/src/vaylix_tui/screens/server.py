@@ -24,7 +24,7 @@ class ServerScreen(TableScreen):
 
     title_text = "Server"
     acts: ClassVar = (
-        Act("d", "Differences", "Show only what differs, or everything", "differences"),
+        Act("d", "Differences", "Toggle between differences and all fields", "differences"),
     )
     columns: ClassVar = (Column("INFO", 40), Column("", 16))
 
@@ -51,8 +51,8 @@ class ServerScreen(TableScreen):
 
     def _fill(self) -> None:
         count = sum(differs for *_, differs in self._compared)
-        self.caption(f"INFO: {count} of {len(self._compared)} fields differ that should not")
-        self.rows.empty_text = "Nothing differs that should not."
+        self.caption(f"INFO: {count} of {len(self._compared)} fields differ unexpectedly")
+        self.rows.empty_text = "No unexpected differences."
         self.rows.fill(
             _row(name, values, differs=differs)
             for name, values, differs in self._compared

@@ -64,7 +64,7 @@ class TableScreen(ConsoleScreen):
         extensions = (node.health.get("extensions", "") if node else "").split(",")
         if self.extension and node and node.health and self.extension not in extensions:
             name = self.extension.replace("_", " ").upper()
-            self.caption(f"{node.name} does not know {name}")
+            self.caption(f"{node.name} does not support {name}")
             return
         self.console.work(self.load())
 
@@ -87,7 +87,7 @@ class TableScreen(ConsoleScreen):
         try:
             answer = await self.console.runner.ask(node.address, call)
         except ClientError as error:
-            self.caption(f"{node.name} gives no answer", f"{error.message} ({error.code})")
+            self.caption(f"{node.name} did not answer", f"{error.message} ({error.code})")
             return None
         self.read_at = time.time()
         return answer

@@ -25,7 +25,7 @@ class UsersScreen(TableScreen):
 
     title_text = "Users"
     acts: ClassVar = (
-        Act("enter", "Grants", "Show what the user or role may do", "open", "user_admin"),
+        Act("enter", "Grants", "Show the grants of the user or role", "open", "user_admin"),
         Act("n", "New", "Create a user or role", "new", "user_admin", changes=True),
         Act(
             "a",
@@ -38,15 +38,15 @@ class UsersScreen(TableScreen):
         Act(
             "g",
             "Grant",
-            "Give the user a role, or the role a permission",
+            "Grant a role to the user, or a permission to the role",
             "grant",
             "role_admin",
             changes=True,
         ),
-        Act("v", "Revoke", "Take a role or permission away", "revoke", "role_admin", changes=True),
-        Act("u", "Unlock", "Let a locked user log in again", "unlock", "admin", changes=True),
+        Act("v", "Revoke", "Revoke a role or permission", "revoke", "role_admin", changes=True),
+        Act("u", "Unlock", "Unlock the user", "unlock", "admin", changes=True),
         Act("d", "Drop", "Delete the user or role", "drop", "user_admin", changes=True),
-        Act("tab", "Roles", "Change between users and roles", "turn"),
+        Act("tab", "Roles", "Switch between users and roles", "turn"),
     )
     columns: ClassVar = (Column("NAME", 20), Column("STATE", 14), Column("ROLES OR GRANTS"))
 

@@ -40,7 +40,7 @@ NODE_COLUMNS: Final = (
     Column("LAG", 6, is_right=True),
     Column("REQ/S", 6, is_right=True),
     Column("CONN", 5, is_right=True),
-    Column("ANSWER", 8, is_right=True),
+    Column("LATENCY", 8, is_right=True),
     Column("TERM", 6, is_right=True),
 )
 _LABEL: Final = 13
@@ -107,8 +107,8 @@ def trend_lines(history: History, width: int) -> list[Text]:
     lines: list[Text] = []
     for label, series, height in (
         ("requests/s", history.requests, 2),
-        ("most behind", history.behind, 1),
-        ("slow", history.slow, 1),
+        ("max lag", history.behind, 1),
+        ("slow cmds", history.slow, 1),
     ):
         values = list(series)[-room:]
         graph = bars([None] * (room - len(values)) + values, height=height)
