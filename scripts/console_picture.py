@@ -28,9 +28,9 @@ async def draw() -> str:
             user="ada",
             password="ada",  # noqa: S106
         )
-        async with open_console(settings) as hands:
-            await hands.see("All 3 nodes are healthy")
-            fleet = hands.console.fleet
+        async with open_console(settings) as driver:
+            await driver.see("All 3 nodes are healthy")
+            fleet = driver.console.fleet
             for moment in range(60):
                 fleet.history.requests.append(5000 + 900 * math.sin(moment / 9))
                 fleet.history.behind.append(4 * (moment % 17 == 0))
@@ -42,11 +42,11 @@ async def draw() -> str:
             toys.say("node-2", requests=70)
             await toys.nodes["node-3"].stop()
             fleet.wake()
-            await hands.see("node-3 does not answer: ")
-            await hands.see("No further node may fail")
-            await hands.see("no reply 2 s")
+            await driver.see("node-3 does not answer: ")
+            await driver.see("No further node may fail")
+            await driver.see("no reply 2 s")
             await toys.nodes["node-3"].start()
-            picture = hands.console.export_screenshot(title="vaylix-tui prod-eu")
+            picture = driver.console.export_screenshot(title="vaylix-tui prod-eu")
             return _FONTS.sub("", picture).replace("Fira Code", "DejaVu Sans Mono")
 
 

@@ -29,84 +29,84 @@ if TYPE_CHECKING:
 pytestmark = [pytest.mark.long, pytest.mark.timeout(300)]
 
 
-def test_it_tells_what_happens_to_three_nodes_and_moves_the_leader(tmp_path: Path) -> None:
+def test_it_reports_failures_of_three_nodes_and_transfers_leadership(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path) as cluster:
         leader = cluster.wait_for_leader()
         asyncio.run(watch(cluster, leader))
 
 
 async def watch(cluster: ClusterProcesses, leader: str) -> None:
-    """Kill the leader, hold up a second node, let both come back, and promote one by keys."""
+    """Kill the leader, suspend a second node, let both come back, and promote one by keys."""
     host, port = cluster.nodes[leader].address
     settings = ConsoleSettings(name="here", addresses=(f"{host}:{port}",), password="secret")
-    async with open_console(settings) as hands:
-        await hands.see("All 3 nodes are healthy", seconds=60)
+    async with open_console(settings) as driver:
+        await driver.see("All 3 nodes are healthy", seconds=60)
         others = sorted(cluster.nodes.keys() - {leader})
         cluster.nodes[leader].kill()
-        await hands.see(f"{leader} does not answer: ", seconds=60)
-        await hands.see("Writes continue. No further node may fail.", seconds=60)
-        await hands.see(f"replaced {leader} as leader", seconds=60)
+        await driver.see(f"{leader} does not answer: ", seconds=60)
+        await driver.see("Writes continue. No further node may fail.", seconds=60)
+        await driver.see(f"replaced {leader} as leader", seconds=60)
         cluster.nodes[others[0]].signal(signal.SIGSTOP)
-        await hands.see("QUORUM LOST: 1 of 3 nodes answer, 2 are needed", seconds=60)
+        await driver.see("QUORUM LOST: 1 of 3 nodes answer, 2 are needed", seconds=60)
         cluster.nodes[others[0]].signal(signal.SIGCONT)
         cluster.start(leader).wait_until_listening()
-        await hands.press("r")
-        await hands.see("1 may fail", seconds=60)
-        leading = hands.console.fleet.cluster.leader_name
-        rows = [node.name for node in hands.console.fleet.cluster.nodes]
-        heir = next(name for name in rows if name != leading)
-        await hands.press("g", *["down"] * rows.index(heir), "p")
-        await hands.see(f"type {heir} to confirm")
-        await hands.write(heir)
-        await hands.press("enter")
-        await hands.see(f"{heir} is now the leader, by vaylix", seconds=60)
+        await driver.press("r")
+        await driver.see("1 may fail", seconds=60)
+        leading = driver.console.fleet.cluster.leader_name
+        rows = [node.name for node in driver.console.fleet.cluster.nodes]
+        successor = next(name for name in rows if name != leading)
+        await driver.press("g", *["down"] * rows.index(successor), "p")
+        await driver.see(f"type {successor} to confirm")
+        await driver.write(successor)
+        await driver.press("enter")
+        await driver.see(f"{successor} is now the leader, by vaylix", seconds=60)
 
 
 def test_its_lists_show_what_a_server_has(tmp_path: Path) -> None:
     with ServerProcess(tmp_path) as server:
-        asyncio.run(look_through(server))
+        asyncio.run(browse(server))
 
 
-async def look_through(server: ServerProcess) -> None:
+async def browse(server: ServerProcess) -> None:
     """Make a user, a key and a backup; find them, and restore the backup."""
     host, port = server.address
     settings = ConsoleSettings(name="here", addresses=(f"{host}:{port}",))
-    async with open_console(settings, size=(120, 30)) as hands:
+    async with open_console(settings, size=(120, 30)) as driver:
 
         async def command(line: str, consent: str = "y") -> None:
-            await hands.press("colon")
-            await hands.write(line)
-            await hands.press("enter")
-            await hands.see("y  confirm" if consent == "y" else f"type {consent} to confirm")
-            await hands.write(consent)
-            await hands.press("enter" if consent != "y" else "r")
-            await hands.see("done, by vaylix")
+            await driver.press("colon")
+            await driver.write(line)
+            await driver.press("enter")
+            await driver.see("y  confirm" if consent == "y" else f"type {consent} to confirm")
+            await driver.write(consent)
+            await driver.press("enter" if consent != "y" else "r")
+            await driver.see("done, by vaylix")
 
-        await hands.see("One node, ready")
+        await driver.see("One node, ready")
         await command("create user tim password Meadow-42-long!")
-        await hands.press("4")
-        await hands.see("tim                   ● enabled")
+        await driver.press("4")
+        await driver.see("tim                   ● enabled")
         await command("set greeting hello nx")
-        await hands.press("1", "b")
-        await hands.see("y  confirm")
-        await hands.press("y")
-        await hands.see("and verified, by vaylix")
+        await driver.press("1", "b")
+        await driver.see("y  confirm")
+        await driver.press("y")
+        await driver.see("and verified, by vaylix")
         await command("del greeting", "greeting")
-        await hands.press("3")
-        await hands.see("● fits")
-        await hands.press("enter")
-        await hands.see("ALL KEYS OF here ARE REPLACED by the 1 of this backup.")
-        await hands.write("here")
-        await hands.press("enter")
-        await hands.see("1 keys restored")
-        await hands.press("2", "slash")
-        await hands.write("greeting")
-        await hands.press("enter")
-        await hands.see("greeting · 5 bytes · text · never expires")
-        await hands.press("5")
-        await hands.see("CREATE_USER")
-        await hands.press("6")
-        await hands.see("persistence.wal_sync_policy")
+        await driver.press("3")
+        await driver.see("● fits")
+        await driver.press("enter")
+        await driver.see("ALL KEYS OF here ARE REPLACED by the 1 of this backup.")
+        await driver.write("here")
+        await driver.press("enter")
+        await driver.see("1 keys restored")
+        await driver.press("2", "slash")
+        await driver.write("greeting")
+        await driver.press("enter")
+        await driver.see("greeting · 5 bytes · text · never expires")
+        await driver.press("5")
+        await driver.see("CREATE_USER")
+        await driver.press("6")
+        await driver.see("persistence.wal_sync_policy")
 
 
 def test_a_user_who_may_read_some_keys_reads_them(tmp_path: Path) -> None:
@@ -118,11 +118,11 @@ def test_a_user_who_may_read_some_keys_reads_them(tmp_path: Path) -> None:
             await client.grant_permission("read", "support", pattern="app:*")
             await client.grant_role("support", "tim")
         settings = ConsoleSettings(name="here", addresses=(address,), user="tim", password=password)
-        async with open_console(settings) as hands:
-            await hands.see("One node, ready")
-            await hands.press("2", "slash", *"app:*", "enter")
-            await hands.see("app:1 · 5 bytes")
-            assert "Delete" not in hands.screen
+        async with open_console(settings) as driver:
+            await driver.see("One node, ready")
+            await driver.press("2", "slash", *"app:*", "enter")
+            await driver.see("app:1 · 5 bytes")
+            assert "Delete" not in driver.screen
 
     with ServerProcess(tmp_path) as server:
         asyncio.run(read(f"127.0.0.1:{server.address[1]}", "Meadow-42-long!"))

@@ -1,4 +1,4 @@
-"""What the real program costs: memory, and bytes on the way to the terminal."""
+"""Resource budgets of the real program: memory, and bytes written to the terminal."""
 
 from __future__ import annotations
 
@@ -17,15 +17,15 @@ pytestmark = pytest.mark.long
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
-@pytest.mark.parametrize("keys", [b"", b"m"], ids=["plain", "behind a dialog"])
+@pytest.mark.parametrize("keys", [b"", b"m"], ids=["no dialog", "behind a dialog"])
 async def test_watching_a_busy_cluster_takes_60_mib_and_5_kb_a_second_at_most(keys):
     ours, theirs = os.openpty()
-    drawn, is_well = bytearray(), asyncio.Event()
+    drawn, is_healthy = bytearray(), asyncio.Event()
 
     def read():
         drawn.extend(os.read(ours, 65536))
         if b"nodes are healthy" in drawn:
-            is_well.set()
+            is_healthy.set()
 
     async with ToyCluster() as toys:
         process = await asyncio.create_subprocess_exec(
@@ -38,7 +38,7 @@ async def test_watching_a_busy_cluster_takes_60_mib_and_5_kb_a_second_at_most(ke
         )
         asyncio.get_running_loop().add_reader(ours, read)
         try:
-            await is_well.wait()
+            await is_healthy.wait()
             os.write(ours, keys)
             # The budget is for watching, not for the first drawing.
             await asyncio.sleep(2)

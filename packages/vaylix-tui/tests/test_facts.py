@@ -1,4 +1,4 @@
-"""Consent, rights, figures and texts."""
+"""Confirmations, permissions, history and formatting."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def consent(line, *, is_critical=False):
         ("restore from a.json", "prod"),
     ],
 )
-def test_each_command_has_its_grade_of_consent(line, typed):
+def test_each_command_has_its_level_of_confirmation(line, typed):
     assert consent(line) == typed
     proof = {"": "", "y": "y", "prod": "prod"}.get(typed, f"prod/{typed}")
     assert consent(line, is_critical=True) == proof
@@ -78,7 +78,7 @@ LINES = [
 
 
 @pytest.mark.parametrize("line", LINES)
-def test_every_command_that_changes_something_needs_consent(line):
+def test_every_command_that_changes_something_needs_confirmation(line):
     assert bool(consent(line)) is not reads_only(parse_command(line))
 
 
@@ -112,7 +112,7 @@ def test_history_and_journal_are_bounded_and_rates_never_negative():
     assert len(journal.lines) == LINES_MAX
 
 
-def test_numbers_and_names_are_written_for_people():
+def test_numbers_and_names_are_formatted_for_display():
     assert [number(1284913), number(None), size(999), size(1 << 20)] == [
         "1 284 913",
         "–",

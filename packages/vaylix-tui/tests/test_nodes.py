@@ -1,4 +1,4 @@
-"""Watchers and actions against servers that misbehave."""
+"""Polling and commands against servers that misbehave."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import vaylix_protocol as vtp
 from vaylix_client.errors import ClientError
 from vaylix_client.testing import Fault, ToyServer
 from vaylix_protocol import ErrorCode, error_reply
-from vaylix_tui.facts.verdict import judge
+from vaylix_tui.facts.verdict import assess
 from vaylix_tui.nodes.access import Access, Login
 from vaylix_tui.nodes.fleet import Fleet
 from vaylix_tui.nodes.runner import Runner
@@ -21,16 +21,16 @@ from vaylix_tui.testing import NAMES, ToyCluster
 @asynccontextmanager
 async def watching(*addresses, password="ada", **options):
     """Watch nodes; `until(condition)` waits for facts."""
-    news = asyncio.Event()
+    updated = asyncio.Event()
     access = Access(login=Login("ada", password))
-    fleet = Fleet(access, addresses, tell=news.set, **options)
+    fleet = Fleet(access, addresses, tell=updated.set, **options)
     fleet.start()
 
     async def until(condition):
         async with asyncio.timeout(20):
             while not condition(fleet.look()):
-                news.clear()
-                await news.wait()
+                updated.clear()
+                await updated.wait()
         return fleet.cluster
 
     fleet.until = until
@@ -44,18 +44,18 @@ def logins(server):
     return [each for each in server.received if isinstance(each, vtp.Auth)]
 
 
-async def test_one_address_leads_to_all_members():
+async def test_all_members_are_discovered_from_one_address():
     async with ToyCluster() as toys, watching(toys.addresses["node-2"]) as fleet:
         facts = await fleet.until(lambda cluster: len(cluster.answering) == 3)
         assert [node.name for node in facts.nodes] == list(NAMES)
-        assert judge(facts).headline == "All 3 nodes are healthy"
+        assert assess(facts).headline == "All 3 nodes are healthy"
         assert fleet.rights.allow("admin")
-        assert "connected to 3 nodes; node-1 is leader in term 7" in {
+        assert "connected to 3 nodes; leader node-1, term 7" in {
             line.text for line in fleet.journal.lines
         }
 
 
-async def test_members_are_looked_for_where_the_user_says_or_not_at_all():
+async def test_discovery_can_be_turned_off_and_addresses_overridden():
     async with ToyCluster() as toys:
         real = toys.addresses
         for name in NAMES:
@@ -75,7 +75,7 @@ async def test_members_are_looked_for_where_the_user_says_or_not_at_all():
 async def test_a_refused_login_is_tried_once_in_all_until_somebody_logs_in():
     async with ToyCluster() as toys, watching(*toys.addresses.values(), password="old") as fleet:
         facts = await fleet.until(lambda cluster: all(node.is_asked for node in cluster.nodes))
-        assert judge(facts).headline.startswith("LOGIN REFUSED as ada: ")
+        assert assess(facts).headline.startswith("LOGIN REFUSED as ada: ")
         fleet.wake()
         await fleet.until(lambda cluster: all(node.is_asked for node in cluster.nodes))
         assert sum(len(logins(server)) for server in toys.nodes.values()) == 1
@@ -112,14 +112,14 @@ async def test_what_a_server_refuses_is_not_asked_again():
         }
         async with watching(f"127.0.0.1:{server.port}") as fleet:
             facts = await fleet.until(lambda cluster: cluster.answering)
-            assert "without the admin permission" in judge(facts).consequence
+            assert "without the admin permission" in assess(facts).consequence
             count = len(server.received)
             fleet.wake()
             await server.arrival(count + 1)
             assert server.received[count:] == [vtp.Health()]
 
 
-async def test_pausing_keeps_the_facts_of_the_moment_and_asks_nothing():
+async def test_pausing_freezes_the_facts_until_polling_resumes():
     async with ToyCluster() as toys, watching(*toys.addresses.values()) as fleet:
         await fleet.until(lambda cluster: len(cluster.answering) == 3)
         fleet.pause()
@@ -150,7 +150,7 @@ async def test_actions_have_a_connection_of_their_own_and_are_not_repeated():
             await runner.close()
 
 
-async def test_a_screen_that_asks_again_and_again_does_not_repeat_a_refused_login():
+async def test_repeated_commands_do_not_retry_a_refused_login():
     async with ToyServer(user="ada", password="ada") as server:
         access = Access(login=Login("ada", "ada"))
         runner, address = Runner(lambda: access), f"127.0.0.1:{server.port}"
@@ -166,7 +166,7 @@ async def test_a_screen_that_asks_again_and_again_does_not_repeat_a_refused_logi
         await runner.close()
 
 
-async def test_a_removed_member_is_not_missed_although_the_user_named_it():
+async def test_a_removed_member_is_dropped_although_it_is_a_seed_address():
     async with ToyCluster() as toys, watching(toys.addresses["node-3"]) as fleet:
         await fleet.until(lambda cluster: len(cluster.answering) == 3)
         replies = toys.nodes["node-1"].replies
@@ -175,5 +175,5 @@ async def test_a_removed_member_is_not_missed_although_the_user_named_it():
         await toys.nodes["node-3"].stop()
         fleet.wake()
         facts = await fleet.until(lambda cluster: len(cluster.members) == 2)
-        assert judge(facts).headline == "All 2 nodes are healthy"
+        assert assess(facts).headline == "All 2 nodes are healthy"
         assert "node-3 is no longer a member" in {line.text for line in fleet.journal.lines}

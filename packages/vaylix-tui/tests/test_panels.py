@@ -1,4 +1,4 @@
-"""Panels of others: installed as a stranger would, and those that fail."""
+"""Plugin panels: installed from a wheel, and failing ones."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 
 import vaylix_protocol as vtp
-from vaylix_tui import Panel, TableScreen
+from vaylix_tui import Act, Column, Panel, Row, TableScreen
 from vaylix_tui.app import Console
-from vaylix_tui.panels import load_panels
+from vaylix_tui.panels import Panels, load_panels
 from vaylix_tui.settings import ConsoleSettings
-from vaylix_tui.testing import Hands, ToyCluster, entries
+from vaylix_tui.testing import ConsoleDriver, Hands, ToyCluster, entries
 
 SAMPLE = Path(__file__).parents[3] / "examples" / "plugins" / "vaylix-busy"
 
@@ -26,22 +26,22 @@ def settings_for(toys):
 
 
 @pytest.fixture
-def home(tmp_path):
+def distribution(tmp_path):
     """Return a folder with the sample, built as a wheel and installed."""
-    wheels, home = tmp_path / "wheels", tmp_path / "home"
-    install = ["pip", "install", "--no-deps", f"--target={home}", f"--find-links={wheels}"]
+    wheels, distribution = tmp_path / "wheels", tmp_path / "distribution"
+    install = ["pip", "install", "--no-deps", f"--target={distribution}", f"--find-links={wheels}"]
     for command in (
         ["build", "--wheel", f"--out-dir={wheels}", str(SAMPLE)],
         [*install, "--no-index", "vaylix-busy"],
     ):
         subprocess.run(["uv", *command], check=True, capture_output=True)
-    return home
+    return distribution
 
 
-def test_the_command_finds_a_panel_among_all_that_is_installed(home):
+def test_the_command_finds_a_panel_among_all_that_is_installed(distribution):
     found = subprocess.run(
         [sys.executable, "-c", "from vaylix_tui.panels import *; print(load_panels())"],
-        env=os.environ | {"PYTHONPATH": str(home)},
+        env=os.environ | {"PYTHONPATH": str(distribution)},
         capture_output=True,
         text=True,
         check=True,
@@ -49,9 +49,11 @@ def test_the_command_finds_a_panel_among_all_that_is_installed(home):
     assert "name='busy'" in found.stdout
 
 
-async def test_the_sample_lists_connections_and_closes_one_after_consent(home, monkeypatch):
-    monkeypatch.syspath_prepend(home)
-    (installed,) = distributions(path=[str(home)])
+async def test_the_sample_lists_connections_and_closes_one_after_confirmation(
+    distribution, monkeypatch
+):
+    monkeypatch.syspath_prepend(distribution)
+    (installed,) = distributions(path=[str(distribution)])
     panels = load_panels(lambda: installed.entry_points)
     assert panels.problems == ()
     async with ToyCluster() as toys:
@@ -60,15 +62,15 @@ async def test_the_sample_lists_connections_and_closes_one_after_consent(home, m
         replies[vtp.CloseClient] = vtp.Bool(value=True)
         console = Console(settings_for(toys), panels)
         async with console.run_test(size=(100, 24)) as pilot:
-            hands = Hands(console, pilot)
-            await hands.see("All 3 nodes are healthy")
-            await hands.press("7")
-            await hands.see("12      user=tim address=10.0.0.9:40112")
-            await hands.press("d")
-            await hands.see("type 12 to confirm")
-            await hands.write("12")
-            await hands.press("enter")
-            await hands.see("1 connections")
+            driver = ConsoleDriver(console, pilot)
+            await driver.see("All 3 nodes are healthy")
+            await driver.press("7")
+            await driver.see("12      user=tim address=10.0.0.9:40112")
+            await driver.press("d")
+            await driver.see("type 12 to confirm")
+            await driver.write("12")
+            await driver.press("enter")
+            await driver.see("1 connections")
             assert vtp.CloseClient(12) in toys.nodes["node-1"].received
 
 
@@ -91,14 +93,43 @@ async def test_a_panel_that_fails_is_named_and_ends_nothing(tmp_path, monkeypatc
     assert panels.panels == ()
     (problem,) = panels.problems
     assert problem == "panel bad of unknown is disabled: SystemExit: no licence"
-    both = type(panels)(panels=(Panel(name="broken", screen=Broken),), problems=panels.problems)
+    both = Panels(panels=(Panel(name="broken", screen=Broken),), problems=panels.problems)
     async with ToyCluster() as toys:
         console = Console(settings_for(toys), both)
         async with console.run_test(size=(100, 24)) as pilot:
-            hands = Hands(console, pilot)
-            await hands.see("panel bad of unknown is disabled")
-            await hands.see("All 3 nodes are healthy")
-            await hands.press("7")
-            await hands.see("internal error of the console: RuntimeError('no idea')")
-            await hands.press("1")
-            await hands.see("All 3 nodes are healthy")
+            driver = ConsoleDriver(console, pilot)
+            await driver.see("panel bad of unknown is disabled")
+            await driver.see("All 3 nodes are healthy")
+            await driver.press("7")
+            await driver.see("unexpected error: RuntimeError('no idea')")
+            await driver.press("1")
+            await driver.see("All 3 nodes are healthy")
+
+
+class WithAliases(TableScreen):
+    title_text = "Aliases"
+    acts = (Act("u", "Users", "Open the users", "users"),)
+    columns = (Column("TARGET"),)
+
+    def __init__(self, _):
+        super().__init__()
+
+    async def load(self):
+        node = self.console.place_of(vtp.Del((b"k",)))
+        self.rows.fill([Row("write", (f"writes go to {node.name}",))])
+
+    def do_users(self):
+        self.console.take_line("users")
+
+
+async def test_a_panel_may_use_the_aliases_of_renamed_names():
+    panels = Panels(panels=(Panel(name="aliases", screen=WithAliases),))
+    async with ToyCluster() as toys:
+        console = Console(settings_for(toys), panels)
+        async with console.run_test() as pilot:
+            driver = Hands(console, pilot)
+            await driver.see("All 3 nodes are healthy")
+            await driver.press("7")
+            await driver.see("writes go to node-1")
+            await driver.press("u")
+            await driver.see("ROLES OR GRANTS")

@@ -65,7 +65,7 @@ def test_a_local_socket_needs_no_login():
         ({"LANG": "de_DE.ISO-8859-1"}, True),
     ],
 )
-def test_the_locale_says_whether_signs_can_be_shown(environment, is_ascii):
+def test_the_locale_says_whether_symbols_can_be_shown(environment, is_ascii):
     assert is_ascii_terminal(environment) is is_ascii
 
 
@@ -78,19 +78,19 @@ async def test_a_missing_or_refused_password_is_asked_for_once(password):
             user="ada",
             password=password,
         )
-        async with open_console(settings) as hands:
-            await hands.see("Log in to all nodes")
-            await hands.press("escape")
-            await hands.see("LOGIN REFUSED as ada")
-            await hands.press("r")
+        async with open_console(settings) as driver:
+            await driver.see("Log in to all nodes")
+            await driver.press("escape")
+            await driver.see("LOGIN REFUSED as ada")
+            await driver.press("r")
             tries = sum(
                 isinstance(each, vtp.Auth)
                 for server in toys.nodes.values()
                 for each in server.received
             )
             assert tries == (0 if password is None else 1)
-            await hands.press("l")
-            await hands.see("Log in to all nodes")
-            await hands.write("ada")
-            await hands.press("enter")
-            await hands.see("All 3 nodes are healthy")
+            await driver.press("l")
+            await driver.see("Log in to all nodes")
+            await driver.write("ada")
+            await driver.press("enter")
+            await driver.see("All 3 nodes are healthy")

@@ -1,4 +1,4 @@
-"""Every situation has its sentence, and no mix of replies an exception or a false comfort."""
+"""Each situation has its verdict, and no mix of replies raises or gives false assurance."""
 
 from __future__ import annotations
 
@@ -13,22 +13,22 @@ from vaylix_tui.facts.cluster import ClusterFacts, Handover
 from vaylix_tui.facts.journal import Journal
 from vaylix_tui.facts.node import NodeFacts
 from vaylix_tui.facts.text import Grade
-from vaylix_tui.facts.verdict import judge, summary
+from vaylix_tui.facts.verdict import assess, summary
 from vaylix_tui.settings import ConsoleSettings
 from vaylix_tui.testing import NAMES, cluster, electing, node, open_console, silent
 
-WELL = (node("node-1"), node("node-2"), node("node-3", applied=1_284_911))
+HEALTHY = (node("node-1"), node("node-2"), node("node-3", applied=1_284_911))
 
 DISK = {"ready": "false", "status": "degraded", "reason": "log_failed: no space left on device"}
 MAINTENANCE = {"maintenance_mode": "true"}
 READER = {"replication": {}, "refused": {"SHOW REPLICATION": "SRV-017"}}
-# The leader has not heard node-3 since it stopped answering the console.
-UNHEARD = node("node-1")
-UNHEARD.replication["follower.node-3.lag_ms"] = "45000"
+# The leader has not heard from node-3 since it stopped answering the console.
+MISSES_NODE_3 = node("node-1")
+MISSES_NODE_3.replication["follower.node-3.lag_ms"] = "45000"
 
 SITUATIONS = {
     "login refused": (
-        cluster(*WELL, login_refusal="wrong user or password (SRV-008)"),
+        cluster(*HEALTHY, login_refusal="wrong user or password (SRV-008)"),
         "× LOGIN REFUSED as ada: wrong user or password (SRV-008)",
         "Not retried, as failed logins lock the user. Press l to log in.",
     ),
@@ -37,10 +37,10 @@ SITUATIONS = {
         "× No node answers",
         "Last answer 41 s ago. Retry in 4 s; r retries now.",
     ),
-    "majority lost": (
+    "quorum lost": (
         cluster(electing("node-1"), silent("node-2"), silent("node-3")),
         "× QUORUM LOST: 1 of 3 nodes answer, 2 are needed",
-        "No writes. Reads may be stale. Restart node-2 or node-3: enter shows how.",
+        "No writes. Reads may be stale. Recover node-2 or node-3: enter shows how.",
     ),
     "election": (
         cluster(electing("node-1"), electing("node-2"), electing("node-3")),
@@ -53,7 +53,7 @@ SITUATIONS = {
         "Writes blocked for 45 s. Can the nodes reach each other?",
     ),
     "disk": (
-        cluster(WELL[0], WELL[1], node("node-3", said=DISK)),
+        cluster(HEALTHY[0], HEALTHY[1], node("node-3", said=DISK)),
         "× node-3 cannot write: log_failed",
         "It serves only reads. Repair the disk, restart the server.",
     ),
@@ -63,39 +63,39 @@ SITUATIONS = {
         "The cluster has no leader. Repair the disk, restart the server.",
     ),
     "node lost": (
-        cluster(UNHEARD, WELL[1], silent("node-3")),
+        cluster(MISSES_NODE_3, HEALTHY[1], silent("node-3")),
         "▲ node-3 does not answer",
         "Writes continue. No further node may fail.",
     ),
-    "node out of our reach": (
-        cluster(WELL[0], WELL[1], silent("node-3")),
+    "node unreachable from the console": (
+        cluster(HEALTHY[0], HEALTHY[1], silent("node-3")),
         "○ node-3 does not answer this console, but follows node-1",
         "Writes continue. 1 may fail.",
     ),
     "leader gone a moment ago": (
-        cluster(silent("node-1", 2.0), WELL[1], WELL[2]),
+        cluster(silent("node-1", 2.0), HEALTHY[1], HEALTHY[2]),
         "▲ node-1, the leader, does not answer this console",
         "If it is down, the others elect a new one within seconds.",
     ),
-    "leader out of our reach": (
-        cluster(silent("node-1"), WELL[1], WELL[2]),
+    "leader unreachable from the console": (
+        cluster(silent("node-1"), HEALTHY[1], HEALTHY[2]),
         "▲ node-1, the leader, does not answer this console",
         "But node-2 and node-3 can reach it: check the network path from here.",
     ),
     "follower in maintenance": (
-        cluster(WELL[0], node("node-2", said=MAINTENANCE), WELL[2]),
+        cluster(HEALTHY[0], node("node-2", said=MAINTENANCE), HEALTHY[2]),
         "○ Maintenance on node-2",
         "Writes continue at the leader.",
     ),
     "leader in maintenance": (
-        cluster(node("node-1", said=MAINTENANCE), WELL[1], WELL[2]),
+        cluster(node("node-1", said=MAINTENANCE), HEALTHY[1], HEALTHY[2]),
         "▲ Maintenance on node-1",
         "The cluster refuses writes. Press m on node-1 to end maintenance.",
     ),
     "lost while the leader is in maintenance": (
         cluster(
-            node("node-1", said=MAINTENANCE, replication=UNHEARD.replication),
-            WELL[1],
+            node("node-1", said=MAINTENANCE, replication=MISSES_NODE_3.replication),
+            HEALTHY[1],
             silent("node-3"),
         ),
         "▲ node-3 does not answer",
@@ -112,17 +112,19 @@ SITUATIONS = {
         "Writes continue. No node may fail until node-1 has caught up.",
     ),
     "laggard": (
-        cluster(node("node-1", lags={"node-3": 4101}), WELL[1], WELL[2]),
+        cluster(node("node-1", lags={"node-3": 4101}), HEALTHY[1], HEALTHY[2]),
         "▲ node-3 is behind by 4 101 entries",
         "Writes continue. No node may fail until node-3 has caught up.",
     ),
-    "one still looks for the leader": (
-        cluster(WELL[0], WELL[1], electing("node-3")),
+    "one has not found the leader": (
+        cluster(HEALTHY[0], HEALTHY[1], electing("node-3")),
         "▲ node-3 does not follow the leader yet",
         "Writes continue. No node may fail until node-3 has caught up.",
     ),
     "a problem that stops nothing": (
-        cluster(WELL[0], node("node-2", said={"reason": "snapshot_failed: disk full"}), WELL[2]),
+        cluster(
+            HEALTHY[0], node("node-2", said={"reason": "snapshot_failed: disk full"}), HEALTHY[2]
+        ),
         "▲ node-2 has a problem: snapshot_failed",
         "disk full",
     ),
@@ -147,17 +149,17 @@ SITUATIONS = {
         "to db1:9173",
     ),
     "one has not answered yet": (
-        cluster(WELL[0], WELL[1], NodeFacts(address="127.0.0.1:7003", member="node-3")),
+        cluster(HEALTHY[0], HEALTHY[1], NodeFacts(address="127.0.0.1:7003", member="node-3")),
         "○ Connecting to node-3",
         "2 of 3 nodes have answered.",
     ),
     "only one is watched": (
-        cluster(WELL[1]),
+        cluster(HEALTHY[1]),
         "● 1 of 3 nodes polled: ready",
         "Writes continue. Fault tolerance is unknown from here.",
     ),
-    "well": (
-        cluster(*WELL),
+    "healthy": (
+        cluster(*HEALTHY),
         "● All 3 nodes are healthy",
         "1 may fail without stopping writes.",
     ),
@@ -165,15 +167,15 @@ SITUATIONS = {
 
 
 @pytest.mark.parametrize("situation", SITUATIONS)
-def test_each_situation_has_its_sentence(situation):
+def test_each_situation_has_its_verdict(situation):
     facts, headline, consequence = SITUATIONS[situation]
-    verdict = judge(facts)
+    verdict = assess(facts)
     assert f"{verdict.grade.sign} {verdict.headline}" == headline
     assert verdict.consequence == consequence
 
 
 def test_the_line_below_names_leader_term_and_quorum():
-    assert summary(cluster(*WELL)) == "leader node-1 · term 7 · commit 1 284 913 · quorum 2 of 3"
+    assert summary(cluster(*HEALTHY)) == "leader node-1 · term 7 · commit 1 284 913 · quorum 2 of 3"
     lost = cluster(electing("node-1"), silent("node-2"), silent("node-3"))
     assert summary(lost).startswith("no leader · term 7")
 
@@ -184,7 +186,7 @@ def test_of_two_leaders_the_one_with_the_higher_term_counts():
     assert cluster(new, old).leader_name == "node-2"
 
 
-def test_old_replies_are_not_taken_for_the_present():
+def test_stale_replies_do_not_count_as_answers():
     stopped = node("node-1", age_seconds=60.0)
     assert not stopped.answers
     assert cluster(stopped).state(stopped)[1] == "no reply 60 s"
@@ -194,22 +196,22 @@ async def drawn(situations, size, *, is_ascii=False):
     """Return the first screen with each of these facts; times of the day are left out."""
     settings = ConsoleSettings(name="prod-eu", addresses=(), user=None, is_ascii=is_ascii)
     screens = []
-    async with open_console(settings, size=size) as hands:
-        fleet = hands.console.fleet
-        # These nodes are imaginary: nothing may be sent to them.
-        hands.console.info_of = lambda _: {}
+    async with open_console(settings, size=size) as driver:
+        fleet = driver.console.fleet
+        # These nodes are fakes: nothing may be sent to them.
+        driver.console.info_of = lambda _: {}
         for position in range(60):
             fleet.history.requests.append(4000.0 + 30 * position)
             fleet.history.behind.append(position % 7)
             fleet.history.slow.append(0)
-        fleet.journal.note(0.0, Grade.GOOD, "connected to 3 nodes; node-1 is leader in term 7")
+        fleet.journal.note(0.0, Grade.GOOD, "connected to 3 nodes; leader node-1, term 7")
         for name in situations:
             facts, headline, _ = SITUATIONS[name]
             fleet.cluster = facts
             fleet.look = lambda: fleet.cluster
-            hands.console.screen.refresh_all()
-            await hands.see(headline[2 : size[0] - 4])
-            screen = re.sub(r"\d\d:\d\d:\d\d", "hh:mm:ss", hands.screen)
+            driver.console.screen.refresh_all()
+            await driver.see(headline[2 : size[0] - 4])
+            screen = re.sub(r"\d\d:\d\d:\d\d", "hh:mm:ss", driver.screen)
             screens.append(f"=== {name}, {size[0]}x{size[1]}\n{screen}\n")
     return screens
 
@@ -217,8 +219,8 @@ async def drawn(situations, size, *, is_ascii=False):
 async def test_the_screens_are_drawn_as_before(tmp_path):
     parts = await drawn(SITUATIONS, (80, 10))
     for size in ((40, 10), (80, 24), (120, 40)):
-        parts += await drawn(["well"], size)
-    parts += await drawn(["majority lost"], (80, 24), is_ascii=True)
+        parts += await drawn(["healthy"], size)
+    parts += await drawn(["quorum lost"], (80, 24), is_ascii=True)
     now = tmp_path / "screens.txt"
     now.write_text("\n".join(parts), encoding="utf-8")
     before = Path(__file__).with_name("data") / "screens.txt"
@@ -269,8 +271,8 @@ CLUSTERS = st.builds(
 
 
 @given(facts=CLUSTERS)
-def test_any_replies_have_a_verdict_and_writes_go_on_only_with_a_leader(facts):
-    verdict = judge(facts)
+def test_any_replies_have_a_verdict_and_writes_continue_only_with_a_leader(facts):
+    verdict = assess(facts)
     assert verdict.headline
     assert summary(facts)
     for each in facts.nodes:
@@ -282,7 +284,7 @@ def test_any_replies_have_a_verdict_and_writes_go_on_only_with_a_leader(facts):
 
 
 @given(views=st.lists(CLUSTERS, max_size=5))
-def test_the_journal_takes_any_replies(views):
+def test_the_journal_accepts_any_replies(views):
     journal = Journal()
     for moment, facts in enumerate(views):
         journal.observe(facts, float(moment), float(moment))

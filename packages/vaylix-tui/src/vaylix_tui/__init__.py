@@ -1,6 +1,6 @@
-"""The console for a terminal, the command `vaylix-tui`, and what panels of others are made of.
+"""The terminal console `vaylix-tui`, and the building blocks of plugin panels.
 
-A distribution adds screens under the entry point group `vaylix.tui`; see `hookspecs`.
+A plugin adds screens through the entry point group `vaylix.tui`; see `hookspecs`.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from vaylix_tui.hookspecs import hookimpl
-    from vaylix_tui.screens.acts import Act
+    from vaylix_tui.screens.acts import Act, Action
     from vaylix_tui.screens.panel import Panel, PanelContext
     from vaylix_tui.screens.table import TableScreen
     from vaylix_tui.widgets.rows import Column, Row
@@ -19,6 +19,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "Act",
+    "Action",
     "Column",
     "Panel",
     "PanelContext",
@@ -28,9 +29,10 @@ __all__ = [
     "hookimpl",
 ]
 
-# Loaded when first asked for, so that Ctrl-C can end the command cleanly while it starts.
-_HOMES = {
+# Imported lazily, so that Ctrl-C can end the command cleanly while it starts.
+_MODULES = {
     "Act": "vaylix_tui.screens.acts",
+    "Action": "vaylix_tui.screens.acts",
     "Column": "vaylix_tui.widgets.rows",
     "Panel": "vaylix_tui.screens.panel",
     "PanelContext": "vaylix_tui.screens.panel",
@@ -44,6 +46,6 @@ def __getattr__(name: str) -> object:
     """Return a public name."""
     if name == "__version__":
         return import_module("importlib.metadata").version("vaylix-tui")
-    if name not in _HOMES:
+    if name not in _MODULES:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    return getattr(import_module(_HOMES[name]), name)
+    return getattr(import_module(_MODULES[name]), name)

@@ -1,4 +1,4 @@
-"""The program: screens, messages, and the way from new facts to the screen."""
+"""The Textual application: owns the connections and the screens, and redraws them."""
 
 from __future__ import annotations
 
@@ -48,11 +48,11 @@ if TYPE_CHECKING:
 
 __all__ = ["Console"]
 
-# The screen follows the facts at most so often; ages and the clock change once a second.
+# The minimum time between redraws; ages and the clock change once a second.
 _TICK_SECONDS: Final = 0.25
 _INFO_SECONDS: Final = 10.0
 _TABS_MAX: Final = 9
-# What is worth more is in the journal.
+# Messages that matter for longer are also in the journal.
 _MESSAGE_SECONDS: Final = 20.0
 
 
@@ -72,7 +72,7 @@ class Console(App[None]):
         self.theme = "ansi-dark"
         self.settings = settings
         self.message: Text = line()
-        self._said_at = 0.0
+        self._message_at = 0.0
         Lines.is_ascii = settings.is_ascii
         self.set_class(settings.is_ascii, "ascii")
         self.fleet = Fleet(
@@ -81,11 +81,11 @@ class Console(App[None]):
             finds_members=settings.finds_members,
             places=settings.places,
             is_read_only=settings.is_read_only,
-            tell=self._note_news,
+            tell=self._mark_dirty,
         )
         self.runner = Runner(lambda: self.fleet.access)
         self.operations = Operations(self)
-        self._needs: dict[str, str | None] = {}
+        self._tab_permissions: dict[str, str | None] = {}
         screens = (
             ClusterScreen(),
             KeysScreen(),
@@ -101,13 +101,13 @@ class Console(App[None]):
             self.report(problem, Grade.WARNING)
         for panel in panels.panels:
             self._add_panel(panel)
-        self._has_news = True
+        self._is_dirty = True
         self._shown_second = 0
-        self._asked_about: Login | None = None
+        self._prompted_login: Login | None = None
         self._infos: dict[str, tuple[float, dict[str, str]]] = {}
 
     def _add_panel(self, panel: Panel) -> None:
-        """Give a panel the next digit, or say why it has none."""
+        """Assign the next digit key to a panel, or report why it is disabled."""
         if len(self.tabs) == _TABS_MAX:
             self.report(f"panel {panel.name} is disabled: no digit key is free", Grade.WARNING)
             return
@@ -118,14 +118,14 @@ class Console(App[None]):
             return
         digit = str(len(self.tabs) + 1)
         self.tabs[digit] = screen
-        self._needs[digit] = panel.permission
+        self._tab_permissions[digit] = panel.permission
 
     def _access(self, user: str | None, password: str) -> Access:
         login = None if user is None else Login(user, password)
         return Access(login=login, options=self.settings.options)
 
     async def on_mount(self) -> None:
-        """Begin to watch, and show the first screen."""
+        """Start polling, and show the first screen."""
         login = self.fleet.access.login
         if self.settings.password is None and login is not None:
             login.refusal = "no password was given"
@@ -136,28 +136,28 @@ class Console(App[None]):
         self.set_interval(_TICK_SECONDS, self._tick)
 
     async def on_unmount(self) -> None:
-        """End all connections."""
+        """Close all connections."""
         await self.fleet.stop()
         await self.runner.close()
 
-    # From facts to the screen
+    # Redrawing
 
-    def _note_news(self) -> None:
-        self._has_news = True
+    def _mark_dirty(self) -> None:
+        self._is_dirty = True
 
     def _tick(self) -> None:
         second = int(time.time())
-        if not self._has_news and second == self._shown_second:
+        if not self._is_dirty and second == self._shown_second:
             return
         # Behind a dialog, any change sends the whole screen to the terminal.
         is_due = self._front is not None or second // 2 != self._shown_second // 2
-        self._has_news, self._shown_second = False, second
-        if time.monotonic() - self._said_at > _MESSAGE_SECONDS:
+        self._is_dirty, self._shown_second = False, second
+        if time.monotonic() - self._message_at > _MESSAGE_SECONDS:
             self.message = line()
         try:
             cluster = self.fleet.look()
-        except Exception as error:  # noqa: BLE001 - a mistake must not end the program at night
-            # Old facts must not look like new ones.
+        except Exception as error:  # noqa: BLE001 - a bug must not end an unattended console
+            # Stale data must not pass for current data.
             cluster = self.fleet.cluster = ClusterFacts()
             self.report_mistake(error)
         for screen in self._shown if is_due else ():
@@ -165,10 +165,10 @@ class Console(App[None]):
         front = self._front
         if front is not None:
             login = self.fleet.access.login
-            is_news = cluster.login_refusal is not None and login is not self._asked_about
-            # What somebody is typing must not become a password.
-            if is_news and not front.is_typing:
-                self._asked_about = login
+            is_new_refusal = cluster.login_refusal is not None and login is not self._prompted_login
+            # Text that the user is typing must not end up in the password field.
+            if is_new_refusal and not front.is_typing:
+                self._prompted_login = login
                 self.ask_for_login()
 
     @property
@@ -195,21 +195,21 @@ class Console(App[None]):
         """The leader; the selected node if there is none, or this user may not see it."""
         return self.fleet.cluster.leader or self.selected_node
 
-    def place_of(self, command: Command) -> NodeFacts | None:
+    def node_for(self, command: Command) -> NodeFacts | None:
         """Return the node that a command goes to."""
         is_local = reads_only(command) or type(command) in LOCAL
         return self.selected_node if is_local else self.leader_node
 
     @property
     def user(self) -> str:
-        """Who acts, for messages."""
+        """The name of the user, for messages."""
         return self.fleet.user or "the local user"
 
-    # What screens ask for
+    # Services for screens and operations
 
     def open_tab(self, digit: str) -> None:
-        """Show the screen of a digit."""
-        permission = self._needs.get(digit)
+        """Switch to the screen with this digit, if the user has its permission."""
+        permission = self._tab_permissions.get(digit)
         if not self.fleet.rights.allow(permission):
             self.say(f"{self.tabs[digit].title_text} needs the {permission} permission")
         elif self.tabs[digit] is not self.screen:
@@ -229,38 +229,38 @@ class Console(App[None]):
         return await self.push_screen_wait(Confirm(title, lines, consent))
 
     def ask_anew(self) -> None:
-        """Let the screen that is shown ask for its contents again."""
+        """Reload the current screen."""
         for screen in self._shown:
             screen.do_now()
 
     def say(self, text: str, grade: Grade = Grade.NOTE) -> None:
-        """Show a message above the keys."""
-        self._said_at = time.monotonic()
+        """Show a message in the status line."""
+        self._message_at = time.monotonic()
         self.message = line(" ", (grade.sign, GRADES[grade]), f" {text}") if text else line()
         if self._front is not None:
             self._front.show_message()
 
     def report(self, text: str, grade: Grade = Grade.BAD) -> None:
-        """Show what came of an action, and keep it in the journal."""
+        """Show the outcome of an action, and record it in the journal."""
         self.fleet.journal.note(time.time(), grade, text)
         self.say(text, grade)
 
     def work(self, coroutine: Coroutine[None, None, None]) -> Worker[None]:
-        """Do something beside the screens. A mistake in it does not end the program."""
+        """Run a coroutine in the background. An exception is reported and ends nothing else."""
         return self.run_worker(coroutine, exit_on_error=False)
 
     def on_worker_state_changed(self, event: Worker.StateChanged) -> None:
-        """Tell a mistake of ours, instead of hiding it."""
+        """Report the exception of a worker."""
         if event.state is WorkerState.ERROR:
             self.report_mistake(event.worker.error)
 
     def report_mistake(self, error: BaseException | None) -> None:
-        """Tell a mistake of this program or of a panel, which then goes on."""
-        self.report(f"internal error of the console: {error!r}")
+        """Report an unexpected exception of the console or of a panel."""
+        self.report(f"unexpected error: {error!r}")
 
-    def take_line(self, text: str) -> None:
-        """Do what a line of the shell's language says."""
-        self.operations.take_line(text)
+    def run_line(self, text: str) -> None:
+        """Run a command line in the syntax of the shell."""
+        self.operations.run_line(text)
 
     def copy(self, text: str) -> None:
         """Copy to the clipboard of the terminal."""
@@ -269,14 +269,14 @@ class Console(App[None]):
         self.say(f"copied{hint}")
 
     def read(self, title: str, text: str) -> None:
-        """Show a result: a short one as a message, others on a page."""
+        """Show a result: a short one in the status line, others in a pager."""
         if "\n" not in text and len(text) < self.size.width - 6:
             self.say(text)
         else:
             self.push_screen(Reader(title, [line(f" {each}") for each in text.split("\n")]))
 
     def read_value(self, title: str, value: bytes, *, as_hex: bool = False) -> None:
-        """Show a value on a page."""
+        """Show a value in a pager."""
         kind, lines = shown_value(value, as_hex=as_hex)
         title = f"{title} · {size(len(value))} · {kind}"
         self.push_screen(Reader(title, [line(f" {each}") for each in lines]))
@@ -285,50 +285,50 @@ class Console(App[None]):
         """Ask for a user and a password, for all nodes."""
         login = self.fleet.access.login
 
-        def take(answer: tuple[str, str] | None) -> None:
+        def on_dismiss(answer: tuple[str, str] | None) -> None:
             if answer is not None:
                 self.log_in(*answer)
 
         reason = None if login is None else login.refusal
-        self.push_screen(LoginDialog(self.fleet.user, reason), take)
+        self.push_screen(LoginDialog(self.fleet.user, reason), on_dismiss)
 
     def log_in(self, user: str, password: str) -> None:
-        """Go on as somebody else."""
+        """Switch to another user on all nodes."""
         self.fleet.log_in(self._access(user, password))
         self.work(self.runner.close())
         self.say(f"logging in as {user}")
 
-    # Pages about what there is
+    # Detail and help pages
 
     def info_of(self, node: NodeFacts) -> dict[str, str]:
-        """Return INFO of a node that answers, and ask for it if it is old."""
-        # Servers of 0.9, which have no extensions, forget failed logins when they are asked.
+        """Return the cached INFO of a node, and refresh it in the background if it is stale."""
+        # On 0.9 servers, which list no extensions, INFO resets the count of failed logins.
         if not node.answers or "extensions" not in node.health:
             return {}
         asked_at, info = self._infos.get(node.address, (0.0, {}))
         if time.monotonic() - asked_at > _INFO_SECONDS or not asked_at:
             self._infos[node.address] = (time.monotonic(), info)
-            self.work(self._ask_info(node.address))
+            self.work(self._fetch_info(node.address))
         return info
 
-    async def _ask_info(self, address: str) -> None:
+    async def _fetch_info(self, address: str) -> None:
         try:
             info = await self.runner.ask(address, Client.info())
         except ClientError:
-            # The table of nodes says already what is wrong.
+            # The node table already shows the failure.
             info = {}
         self._infos[address] = (time.monotonic(), info)
-        self._has_news = True
+        self._is_dirty = True
 
     def show_node(self) -> None:
-        """Show all facts of the selected node, and what helps it."""
+        """Show the details of the selected node, with troubleshooting advice."""
         if self.selected_node is not None:
             self.work(self._show_node(self.selected_node))
 
     async def _show_node(self, node: NodeFacts) -> None:
         info: dict[str, str] = {}
         if node.answers:
-            await self._ask_info(node.address)
+            await self._fetch_info(node.address)
             info = self._infos[node.address][1]
         lines = [line((f" {each}", HEAD)) for each in advice(self.fleet.cluster, node)]
         for sections in node_sections(node, info):
@@ -338,7 +338,7 @@ class Console(App[None]):
         self.push_screen(Reader(f"{node.name} at {node.address}", lines))
 
     def show_help(self, screen: ConsoleScreen) -> None:
-        """Show what the keys do, here and for this user."""
+        """Show the key bindings of a screen that this user may use."""
         lines = [line((f"   {act.shown_key:10}", KEY), f" {act.does}") for act in screen.all_acts]
         digits = "  ".join(f"{digit} {tab.title_text}" for digit, tab in self.tabs.items())
         moves = " ".join(key for key in MOVES if len(key) == 1)
@@ -353,7 +353,7 @@ class Console(App[None]):
         self.push_screen(Reader(f"Key bindings: {screen.title_text}", lines))
 
     def show_palette(self, screen: ConsoleScreen) -> None:
-        """Offer everything that can be done here by its name."""
+        """Show the command palette of a screen."""
         acts = {act.key: act for act in screen.all_acts if act.method != "palette"}
         rows = [Row(key, (act.shown_key, act.does)) for key, act in acts.items()]
         rows += [
@@ -362,7 +362,7 @@ class Console(App[None]):
             if spec.alias_of is None and self.fleet.rights.allow_command(spec.name)
         ]
 
-        def take(key: str | None) -> None:
+        def on_dismiss(key: str | None) -> None:
             if key is None:
                 return
             if key.startswith(":"):
@@ -372,4 +372,8 @@ class Console(App[None]):
             else:
                 screen.do(acts[key])
 
-        self.push_screen(Choice(rows), take)
+        self.push_screen(Choice(rows), on_dismiss)
+
+    # Aliases that existing panels may call.
+    place_of = node_for
+    take_line = run_line

@@ -26,16 +26,16 @@ Examples:
 Environment: VAYLIX_URL, VAYLIX_USER, VAYLIX_PASSWORD, VAYLIX_PASSWORD_FILE, NO_COLOR."""
 
 
-def _places(
+def _address_overrides(
     _context: click.Context, _parameter: click.Parameter, values: tuple[str, ...]
 ) -> dict[str, str]:
-    places = {}
+    overrides = {}
     for value in values:
         name, _, address = value.partition("=")
         if not name or ":" not in address:
             raise click.BadParameter(f"{value} is not NAME=HOST:PORT")
-        places[name] = address
-    return places
+        overrides[name] = address
+    return overrides
 
 
 @click.command(
@@ -49,10 +49,10 @@ def _places(
 @click.option("--only", is_flag=True, help="Poll only the given servers; do not discover members.")
 @click.option(
     "--address",
-    "places",
+    "overrides",
     metavar="NAME=HOST:PORT",
     multiple=True,
-    callback=_places,
+    callback=_address_overrides,
     help="Override the advertised address of a member, for example with a tunnel.",
 )
 @click.option("--ascii", "is_ascii", is_flag=True, help="Draw with ASCII characters only.")
@@ -64,7 +64,7 @@ def main(
     user: str | None,
     password_file: str | None,
     only: bool,
-    places: dict[str, str],
+    overrides: dict[str, str],
     is_ascii: bool,
     mouse: bool,
 ) -> None:
@@ -76,7 +76,7 @@ def main(
             read_contexts,
             user=user,
             password_file=password_file,
-            places=places,
+            places=overrides,
             finds_members=not only,
             is_ascii=is_ascii or is_ascii_terminal(os.environ),
         )
@@ -84,14 +84,14 @@ def main(
         raise click.ClickException(str(error)) from error
     if not (sys.stdin.isatty() and sys.stderr.isatty()):
         raise click.ClickException("the console needs a terminal; in a script, use vaylix-client")
-    # Imported here, since help and mistakes need none of it.
+    # Imported late: --help and usage errors do not need Textual.
     from vaylix_tui.app import Console  # noqa: PLC0415
     from vaylix_tui.panels import load_panels  # noqa: PLC0415
 
     console = Console(settings, load_panels())
 
     async def run() -> None:
-        # So that the terminal is as it was when somebody else ends the program.
+        # Exit through Textual, which restores the terminal.
         for number in (signal.SIGINT, signal.SIGTERM):
             end = partial(console.exit, return_code=128 + number)
             asyncio.get_running_loop().add_signal_handler(number, end)

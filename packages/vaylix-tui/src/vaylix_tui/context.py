@@ -43,7 +43,7 @@ class ConsoleContext(Protocol):
     def user(self) -> str:
         """The name of the user, for messages."""
 
-    def place_of(self, command: Command) -> NodeFacts | None:
+    def node_for(self, command: Command) -> NodeFacts | None:
         """Return the node that a command goes to."""
 
     def work(self, coroutine: Coroutine[None, None, None]) -> Worker[None]:

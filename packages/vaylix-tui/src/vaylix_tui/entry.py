@@ -11,18 +11,18 @@ if TYPE_CHECKING:
 
 __all__ = ["main"]
 
-# What shells make of a process that SIGINT has ended.
+# The exit status that shells report for SIGINT.
 _INTERRUPTED = 130
 
 
 def main() -> None:
     """Run the command with the arguments of the process. Always raises SystemExit."""
-    signal.signal(signal.SIGINT, _end_at_once)
+    signal.signal(signal.SIGINT, _exit_immediately)
     from vaylix_tui.cli import main as command  # noqa: PLC0415  # See above.
 
     command.main(prog_name="vaylix-tui")
 
 
-def _end_at_once(number: int, frame: FrameType | None) -> None:
+def _exit_immediately(number: int, frame: FrameType | None) -> None:
     del number, frame
     os._exit(_INTERRUPTED)

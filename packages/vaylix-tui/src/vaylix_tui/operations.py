@@ -1,4 +1,4 @@
-"""What operators do to a cluster: consent first, then the command, then what came of it."""
+"""Administrative operations: ask for confirmation, run the command, report the outcome."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _QUEUE_MAX: Final = 127
 
 
 class Operations:
-    """Actions on the selected node. Each runs in a worker, so the screens go on."""
+    """Operations on the selected node. Each runs in a worker, so the screens stay responsive."""
 
     def __init__(self, console: ConsoleContext) -> None:
         self._console = console
@@ -41,9 +41,9 @@ class Operations:
     async def carry_out(
         self, node: NodeFacts, command: vtp.Command, title: str, lines: Sequence[str] = ()
     ) -> vtp.Reply | None:
-        """Ask for consent, run a command, and return its reply.
+        """Ask for confirmation, run a command, and return its reply.
 
-        `None` if it was not run or refused; then the user has been told.
+        Return `None` if it was cancelled or failed; a failure has been reported to the user.
         """
         if not await self.consented(node, command, title, lines):
             return None
@@ -52,10 +52,10 @@ class Operations:
     async def consented(
         self, node: NodeFacts, command: vtp.Command, title: str, lines: Sequence[str] = ()
     ) -> bool:
-        """Whether the user agrees, with the consent that this command needs."""
+        """Return whether the user gives the confirmation that this command needs."""
         console = self._console
         is_reading = reads_only(command)
-        if not is_reading and self._is_kept_from_changes():
+        if not is_reading and self._refuse_if_read_only():
             return False
         consent = consent_for(
             command,
@@ -68,14 +68,14 @@ class Operations:
             return True
         return await console.confirm(title, lines, consent)
 
-    def _is_kept_from_changes(self) -> bool:
+    def _refuse_if_read_only(self) -> bool:
         settings = self._console.settings
         if settings.is_read_only:
             self._console.say(f"{settings.name} is read-only in your configuration", Grade.BAD)
         return settings.is_read_only
 
     async def run(self, node: NodeFacts, command: vtp.Command, title: str) -> vtp.Reply | None:
-        """Run a command that needs no consent, or has it."""
+        """Run a command without asking for confirmation."""
         console = self._console
         if not reads_only(command):
             console.say(f"{title} …")
@@ -95,7 +95,7 @@ class Operations:
         return reply
 
     def maintain(self) -> None:
-        """Begin maintenance on the selected node, or end it."""
+        """Toggle maintenance mode on the selected node."""
         node = self._console.selected_node
         if node is not None:
             self._console.work(self._maintain(node))
@@ -111,7 +111,7 @@ class Operations:
             lines = [f"{node.name} is a follower of {context}.", ""]
             if node.role == "leader":
                 lines = [
-                    f"{node.name} IS THE LEADER of {context}: ALL WRITES WOULD STOP.",
+                    f"{node.name} LEADS {context}: ALL WRITES WOULD STOP.",
                     "Make another node the leader first: esc, then p on that node.",
                     "",
                 ]
@@ -156,7 +156,7 @@ class Operations:
                 console.report(f"{node.name} is now the leader, by {console.user}", Grade.GOOD)
                 return
         now = console.fleet.cluster.leader_name or "unknown"
-        console.report(f"leadership transfer to {node.name} timed out; the leader is {now}")
+        console.report(f"promotion of {node.name} timed out; leader {now}")
 
     def back_up(self) -> None:
         """Write a backup at the selected node, and verify it."""
@@ -180,8 +180,8 @@ class Operations:
 
     # The command line
 
-    def take_line(self, line: str) -> None:
-        """Do what a line of the shell's language says."""
+    def run_line(self, line: str) -> None:
+        """Run a command line in the syntax of the shell, or open the screen that it names."""
         if not line.strip() or self._console.open_tab_by_title(line.strip()):
             return
         try:
@@ -189,9 +189,11 @@ class Operations:
         except (vtp.CommandError, vtp.LocalProtocolError) as error:
             self._console.say(str(error), Grade.BAD)
             return
-        self._take_command(line.strip(), command)
+        self._dispatch(line.strip(), command)
 
-    def _take_command(self, line: str, command: vtp.Command | vtp.Help | vtp.Exit) -> None:
+    take_line = run_line  # An alias that existing panels may call.
+
+    def _dispatch(self, line: str, command: vtp.Command | vtp.Help | vtp.Exit) -> None:
         console = self._console
         if isinstance(command, vtp.Exit):
             console.exit()
@@ -214,10 +216,10 @@ class Operations:
             self._queue.append(command)
             console.say(f"{len(self._queue)} queued; exec runs them, discard drops them")
         else:
-            console.work(self._run_line(line, command))
+            console.work(self._run_command(line, command))
 
-    async def _run_line(self, line: str, command: vtp.Command) -> None:
-        node = self._console.place_of(command)
+    async def _run_command(self, line: str, command: vtp.Command) -> None:
+        node = self._console.node_for(command)
         if node is None:
             return
         title = f"{_title(line, command)} at {node.name}"
@@ -229,15 +231,15 @@ class Operations:
                 self._console.report(f"{title}: done, by {self._console.user}", Grade.GOOD)
 
     def _consequences(self, command: vtp.Command) -> list[str]:
-        """Return what a change of the members means for the writes."""
+        """Describe how a membership change affects the quorum."""
         if isinstance(command, vtp.ClusterJoin):
             return ["The node receives all data first.", "It votes once it has caught up."]
         if not isinstance(command, vtp.ClusterRemove):
             return []
-        left = [name for name in self._console.fleet.cluster.voters if name != command.node_id]
-        spare = self._console.fleet.cluster.spare_among(left)
+        remaining = [name for name in self._console.fleet.cluster.voters if name != command.node_id]
+        spare = self._console.fleet.cluster.spare_among(remaining)
         return [
-            f"{len(left) // 2 + 1} of the {len(left)} remaining voters form a quorum.",
+            f"{len(remaining) // 2 + 1} of the {len(remaining)} remaining voters form a quorum.",
             f"In their current state, {spare or 'no'} more may fail.",
         ]
 
@@ -251,7 +253,7 @@ class Operations:
         if not all(map(reads_only, commands)):
             lines = [type(command).__name__.upper() for command in commands[:8]]
             consent = Consent(is_needed=True, word=console.settings.name)
-            if self._is_kept_from_changes() or not await console.confirm(title, lines, consent):
+            if self._refuse_if_read_only() or not await console.confirm(title, lines, consent):
                 return
         try:
             replies = await console.runner.run_as_one(node.address, commands)

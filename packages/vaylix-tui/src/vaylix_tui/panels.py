@@ -21,7 +21,7 @@ ENTRY_POINT_GROUP: Final = "vaylix.tui"
 
 @dataclass(frozen=True, kw_only=True)
 class Panels:
-    """What was found. A plugin that failed is left out, and `problems` names it."""
+    """The loaded panels. A plugin that failed is left out, and `problems` names it."""
 
     panels: tuple[Panel, ...] = ()
     problems: tuple[str, ...] = field(default=())
@@ -37,14 +37,14 @@ def load_panels(
         try:
             panels += _panels_of(entry)
         except (Exception, SystemExit) as error:  # noqa: BLE001 - a plugin may fail in any way
-            home = "unknown" if entry.dist is None else entry.dist.name
+            distribution = "unknown" if entry.dist is None else entry.dist.name
             why = f"{type(error).__name__}: {error}"
-            problems.append(f"panel {entry.name} of {home} is disabled: {why}")
+            problems.append(f"panel {entry.name} of {distribution} is disabled: {why}")
     return Panels(panels=tuple(panels), problems=tuple(problems))
 
 
 def _panels_of(entry: EntryPoint) -> list[Panel]:
-    """Return the panels of one plugin, asked alone, so that its failure is only its own."""
+    """Return the panels of one plugin. A manager for each plugin isolates failures."""
     manager = pluggy.PluginManager(hookspecs.PROJECT_NAME)
     manager.add_hookspecs(hookspecs)
     manager.register(entry.load(), entry.name)

@@ -1,4 +1,4 @@
-"""From arguments, contexts and environment to one frozen value."""
+"""Resolve arguments, contexts and the environment into immutable settings."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class ConsoleSettings:
     """Everything that the console needs to know at its start."""
 
     name: str
-    """That of the context, the first address or the data directory: it is on every screen."""
+    """Shown on every screen: the context, else the first address or the data directory."""
     addresses: tuple[str, ...]
     user: str | None = _DEFAULT_USER
     """`None` where no login is sent."""
@@ -36,6 +36,7 @@ class ConsoleSettings:
     """`None` if the user has to be asked."""
     options: ConnectOptions = field(default_factory=dict, repr=False)  # type: ignore[assignment]
     places: Mapping[str, str] = field(default_factory=dict)
+    """Addresses by member name, which override the advertised ones."""
     finds_members: bool = True
     is_critical: bool = False
     is_read_only: bool = False
@@ -65,15 +66,15 @@ def resolve(
         password = _DEFAULT_PASSWORD
     sends_login = first.authenticate and not (is_local and name is None)
     addresses = addresses_of(urls)
-    place = addresses[0] if first.socket_path is None else Path(first.socket_path).parent.name
+    label = addresses[0] if first.socket_path is None else Path(first.socket_path).parent.name
     return ConsoleSettings(
-        name=place if context is None else context.name,
+        name=label if context is None else context.name,
         addresses=tuple(addresses),
         user=(name or _DEFAULT_USER) if sends_login else None,
         password=password,
         options=_options(first),
         places=dict(places or {}),
-        # The others ask for a login.
+        # The other members would require a login.
         finds_members=finds_members and (sends_login or not is_local),
         is_critical=context is not None and context.critical,
         is_read_only=context is not None and context.read_only,
@@ -136,7 +137,7 @@ def _secret_in(file: Path) -> str:
 
 
 def _options(url: ConnectionUrl) -> ConnectOptions:
-    """Return what is the same for all nodes: none may get in clear what was meant for TLS."""
+    """Return the options for all nodes, so that none gets in plaintext what was meant for TLS."""
     options: ConnectOptions = {"ssl": url.tls, "compression": url.compression}
     if url.ca_cert is not None:
         options["ca_cert"] = url.ca_cert

@@ -1,4 +1,4 @@
-"""Imaginary nodes, and hands on the keyboard: for tests of the console and of its panels."""
+"""Fake nodes and a headless driver, for tests of the console and of its panels."""
 
 from __future__ import annotations
 
@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "NAMES",
+    "ConsoleDriver",
     "Hands",
     "ToyCluster",
     "cluster",
@@ -37,8 +38,8 @@ __all__ = [
 NAMES: Final = ("node-1", "node-2", "node-3")
 
 
-class Hands:
-    """Somebody at the keyboard, who also reads the screen."""
+class ConsoleDriver:
+    """Sends keys and clicks to a headless console, and reads its screen."""
 
     def __init__(self, console: Console, pilot: Pilot[None]) -> None:
         self.console = console
@@ -73,26 +74,29 @@ class Hands:
             async with asyncio.timeout(seconds):
                 while text not in self.screen:
                     await self._pilot.pause(0.02)
-                # What follows from it, such as the height of a table, is drawn by then.
+                # Let dependent layout, such as the height of a table, settle.
                 await self._pilot.pause()
         except TimeoutError:
             raise AssertionError(f"no {text!r} on the screen:\n{self.screen}") from None
 
 
+Hands = ConsoleDriver  # An alias that existing tests import.
+
+
 @asynccontextmanager
 async def open_console(
     settings: ConsoleSettings, *, size: tuple[int, int] = (80, 24)
-) -> AsyncIterator[Hands]:
+) -> AsyncIterator[ConsoleDriver]:
     """Run the console without a terminal."""
     console = Console(settings)
     async with console.run_test(size=size) as pilot:
-        yield Hands(console, pilot)
+        yield ConsoleDriver(console, pilot)
 
 
 class ToyCluster:
-    """Three servers on loopback that say what a test wants: `async with ToyCluster() as toys:`.
+    """Three loopback servers with scripted replies: `async with ToyCluster() as toys:`.
 
-    They replicate nothing. `say` changes what one of them answers.
+    They replicate nothing. `say` sets the replies of one of them.
     """
 
     def __init__(self) -> None:
@@ -138,8 +142,8 @@ class ToyCluster:
         replies[vtp.WhoAmI] = entries({"username": "ada", "permissions": rights})
 
 
-def _nowhere(position: int) -> str:
-    """Return an address at which nothing can listen, since imaginary nodes may be asked, too."""
+def _unreachable_address(position: int) -> str:
+    """Return an address on which nothing can listen, since the console may poll fake nodes."""
     return f"127.0.0.{position}:0"
 
 
@@ -158,7 +162,10 @@ def replication(
     addresses: Mapping[str, str] | None = None,
     silences: Mapping[str, int] | None = None,
 ) -> dict[str, str]:
-    """Return SHOW REPLICATION of a node; `lags` and `silences` (ms) are those of its followers."""
+    """Return SHOW REPLICATION of a node.
+
+    For each follower, `lags` has its lag in entries and `silences` its idle time in ms.
+    """
     pairs = {
         "node_id": name,
         "role": "leader" if leader == name else "follower",
@@ -170,7 +177,7 @@ def replication(
         "commit_sequence": str(applied),
     }
     for position, other in enumerate(NAMES, 1):
-        address = (addresses or {}).get(other, _nowhere(position))
+        address = (addresses or {}).get(other, _unreachable_address(position))
         pairs[f"member.{other}.advertise_addr"] = address
         pairs[f"member.{other}.voter"] = "true"
         if leader == name != other:
@@ -207,7 +214,7 @@ def node(
 ) -> NodeFacts:
     """Return the facts of a node that answered just now; `said` replaces parts of HEALTH."""
     fields: dict[str, Any] = {
-        "address": _nowhere(NAMES.index(name) + 1),
+        "address": _unreachable_address(NAMES.index(name) + 1),
         "health": health(name, leader=leader, **(said or {})),
         "replication": replication(name, leader=leader, term=term, lags=lags, applied=applied),
         "age_seconds": 0.1,
@@ -219,7 +226,7 @@ def node(
 
 
 def electing(name: str) -> NodeFacts:
-    """Return the facts of a node that looks for a leader."""
+    """Return the facts of a candidate in an election."""
     said = {"ready": "false", "status": "degraded", "reason": "election_in_progress"}
     return node(name, leader=None, said=said | {"role": "candidate"})
 

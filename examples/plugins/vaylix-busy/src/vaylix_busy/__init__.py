@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from vaylix_protocol import CloseClient, Entries, ShowClients
-from vaylix_tui import Act, Column, Panel, Row, TableScreen, hookimpl
+from vaylix_tui import Action, Column, Panel, Row, TableScreen, hookimpl
 
 if TYPE_CHECKING:
     from vaylix_tui import PanelContext
@@ -16,7 +16,7 @@ class BusyScreen(TableScreen):
 
     title_text = "Busy"
     extension = "show_clients"
-    acts = (Act("d", "Close", "Close the connection", "close", "admin", changes=True),)
+    acts = (Action("d", "Close", "Close the connection", "close", "admin", changes=True),)
     columns = (Column("ID", 6), Column("CONNECTION"))
 
     def __init__(self, context: PanelContext) -> None:
@@ -38,7 +38,7 @@ class BusyScreen(TableScreen):
             self.vaylix.work(self._close(int(self.rows.selected)))
 
     async def _close(self, number: int) -> None:
-        # The console asks for the consent that this command needs.
+        # The console asks for the confirmation that this command needs.
         if await self.vaylix.run(CloseClient(number), f"Close connection {number}") is not None:
             await self.load()
 

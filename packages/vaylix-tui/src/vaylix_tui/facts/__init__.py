@@ -1,1 +1,1 @@
-"""What replies mean, in words and numbers. Pure: no event loop, clock, socket or widget."""
+"""Interpretation of server replies. Pure: no event loop, clock, socket or widget."""

@@ -1,4 +1,4 @@
-"""What helps a node that is not well."""
+"""Troubleshooting advice for an unhealthy node."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def advice(cluster: ClusterFacts, node: NodeFacts) -> list[str]:
     """Return sentences about the state of a node and the next steps."""
     _, words = cluster.state(node)
     if not node.answers:
-        return _silent(cluster, node)
+        return _unreachable(cluster, node)
     if node.problem is not None:
         lines = [each.strip() for each in node.problem.split(";")]
         if node.has_failed:
@@ -26,7 +26,7 @@ def advice(cluster: ClusterFacts, node: NodeFacts) -> list[str]:
     return [f"{node.name} is {words}."]
 
 
-def _silent(cluster: ClusterFacts, node: NodeFacts) -> list[str]:
+def _unreachable(cluster: ClusterFacts, node: NodeFacts) -> list[str]:
     since = "" if node.failing_seconds is None else f" for {duration(int(node.failing_seconds))}"
     lines = [f"{node.name} does not answer{since}: {node.failure or 'timed out'}."]
     if node in cluster.hidden:

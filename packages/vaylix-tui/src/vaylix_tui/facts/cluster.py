@@ -1,7 +1,7 @@
-"""Several nodes merged: who belongs to the cluster, who leads it, and what may still fail.
+"""The merged view of all nodes: membership, leader and fault tolerance.
 
-The console has a network path of its own, so what it reaches is not what the cluster has. A leader
-that is ready has a majority, because it steps down without one.
+The console has its own network path, so it may fail to reach a node that the cluster reaches.
+A ready leader implies a quorum, because a leader steps down without one.
 """
 
 from __future__ import annotations
@@ -44,15 +44,15 @@ class ClusterFacts:
 
     @cached_property
     def answering(self) -> tuple[NodeFacts, ...]:
-        """The nodes whose facts are of the present."""
+        """The nodes with fresh replies."""
         return tuple(node for node in self.nodes if node.answers)
 
     @cached_property
     def _source(self) -> NodeFacts | None:
-        """The node that knows best who belongs to the cluster."""
-        told = [node for node in self.nodes if node.replication]
+        """The node with the most authoritative member list."""
+        candidates = [node for node in self.nodes if node.replication]
         return max(
-            told,
+            candidates,
             key=lambda node: (node.answers, node.term, node.role == "leader"),
             default=None,
         )
@@ -64,11 +64,11 @@ class ClusterFacts:
 
     @cached_property
     def voters(self) -> tuple[str, ...]:
-        """The members that elect a leader; the nodes that were asked if there is no list."""
+        """The voting members; the polled nodes if there is no member list."""
         if self._source is None or not self.members:
             return tuple(node.name for node in self.nodes if node.role != "standalone")
-        said = self._source.replication
-        return tuple(name for name in self.members if said.get(f"member.{name}.voter") != "false")
+        fields = self._source.replication
+        return tuple(name for name in self.members if fields.get(f"member.{name}.voter") != "false")
 
     @cached_property
     def quorum(self) -> int:
@@ -82,26 +82,26 @@ class ClusterFacts:
 
     @cached_property
     def has_members(self) -> bool:
-        """Whether the list of members is known, so that losses can be counted."""
+        """Whether the member list is known, so that fault tolerance can be computed."""
         return bool(self.members)
 
     @cached_property
     def leader_name(self) -> str | None:
-        """The leader: ready, or named by a follower that is ready; the newest term counts."""
+        """The leader: ready, or named by a ready follower. The highest term wins."""
         claims = []
         for node in self.answering:
             if node.is_ready and node.role == "leader":
                 claims.append((node.term, True, node.name))
             elif node.is_ready and node.leader_name is not None:
                 named = self.find(node.leader_name)
-                # One that answers speaks for itself.
+                # If the named node answers, its own reply counts instead.
                 if named is None or not named.answers:
                     claims.append((node.term, False, node.leader_name))
         return max(claims)[2] if claims else None
 
     @cached_property
     def has_leader(self) -> bool:
-        """Whether a node leads, also if this user may not hear its name: followers need one."""
+        """Whether there is a leader, even if this user cannot see it: ready followers imply one."""
         restricted = (node for node in self.answering if node.refused.get(REPLICATION))
         return self.leader_name is not None or any(node.is_ready for node in restricted)
 
@@ -123,21 +123,21 @@ class ClusterFacts:
         return next((node for node in self.nodes if node.name == name), None)
 
     def lag(self, node: NodeFacts) -> int | None:
-        """Return how many entries the leader has that this follower has not."""
+        """Return the replication lag of a follower, in entries."""
         if self.leader is None or node is self.leader or not node.answers:
             return None
         return as_number(self.leader.replication.get(f"follower.{node.name}.lag_entries"))
 
     def is_heard(self, node: NodeFacts) -> bool:
-        """Whether the leader has heard this node after it stopped answering the console."""
+        """Whether the leader has heard from this node since it stopped answering the console."""
         leader = self.leader
         if leader is None or node.failing_seconds is None or leader.age_seconds is None:
             return False
-        silence_ms = as_number(leader.replication.get(f"follower.{node.name}.lag_ms"))
-        if silence_ms is None or leader.replication.get(f"follower.{node.name}.stale") == "true":
+        idle_ms = as_number(leader.replication.get(f"follower.{node.name}.lag_ms"))
+        if idle_ms is None or leader.replication.get(f"follower.{node.name}.stale") == "true":
             return False
-        # A new leader counts the silence of a follower from its own election on.
-        heard = leader.age_seconds + silence_ms / 1000 + _MARGIN_SECONDS
+        # A new leader measures the idle time of a follower from its own election.
+        heard = leader.age_seconds + idle_ms / 1000 + _MARGIN_SECONDS
         return heard < min(node.failing_seconds, self.leading_seconds)
 
     @cached_property
@@ -151,12 +151,12 @@ class ClusterFacts:
 
     @cached_property
     def hidden(self) -> tuple[NodeFacts, ...]:
-        """Nodes that follow the leader, and answer only the console not."""
+        """Nodes that the leader reaches but the console does not."""
         return tuple(node for node in self.nodes if not node.answers and self.is_heard(node))
 
     @cached_property
     def behind(self) -> tuple[NodeFacts, ...]:
-        """Followers that could not replace the leader at once."""
+        """Followers that could not replace the leader immediately."""
         return tuple(
             node
             for node in self.answering
@@ -167,7 +167,7 @@ class ClusterFacts:
 
     @cached_property
     def spare(self) -> int | None:
-        """How many voters may fail now without stopping the writes; `None` if nobody can tell."""
+        """How many voters may fail now without stopping writes; `None` if that is unknown."""
         is_complete = all(self.find(name) is not None for name in self.voters)
         if not (self.has_members and is_complete and self.takes_writes):
             return None
@@ -175,9 +175,9 @@ class ClusterFacts:
 
     def spare_among(self, voters: Sequence[str]) -> int:
         """Return how many more may fail if these are the voters."""
-        away = {node.name for node in (*self.lost, *self.behind)}
-        away |= {node.name for node in self.answering if node.has_failed}
-        return max(0, len(set(voters) - away) - (len(voters) // 2 + 1))
+        unavailable = {node.name for node in (*self.lost, *self.behind)}
+        unavailable |= {node.name for node in self.answering if node.has_failed}
+        return max(0, len(set(voters) - unavailable) - (len(voters) // 2 + 1))
 
     @cached_property
     def commit(self) -> int | None:
@@ -192,7 +192,7 @@ class ClusterFacts:
         return codes.pop() if len(codes) == 1 else None
 
     def state(self, node: NodeFacts) -> tuple[Grade, str]:
-        """Return grade and words of the state of a node."""
+        """Return the severity and the label of the state of a node."""
         if node in self.hidden:
             return Grade.NOTE, "up, unreachable"
         received = None if self.leader is None else self._received_percent(self.leader, node)
@@ -203,11 +203,11 @@ class ClusterFacts:
         return node.state(self.lag(node))
 
     def is_joining(self, node: NodeFacts) -> bool:
-        """Whether a node says that it awaits a leader, while it takes the log of ours."""
+        """Whether a node reports `awaiting_leader` while the leader already replicates to it."""
         if self.leader is None or not node.answers or node.reason != "awaiting_leader":
             return False
-        silence_ms = as_number(self.leader.replication.get(f"follower.{node.name}.lag_ms"))
-        return silence_ms is not None and silence_ms < 1000 * _MARGIN_SECONDS
+        idle_ms = as_number(self.leader.replication.get(f"follower.{node.name}.lag_ms"))
+        return idle_ms is not None and idle_ms < 1000 * _MARGIN_SECONDS
 
     def _received_percent(self, leader: NodeFacts, node: NodeFacts) -> int | None:
         """Return how much of the leader's snapshot a node has, None if it receives none."""

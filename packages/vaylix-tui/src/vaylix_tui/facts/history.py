@@ -1,4 +1,4 @@
-"""Figures over time, in bounded series."""
+"""Bounded time series for the graphs."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def increase(before: int | None, now: int | None) -> int | None:
 
 
 class History:
-    """What the graphs show. `None` is a moment without an answer."""
+    """The samples of the graphs. `None` is a sample without a reply."""
 
     def __init__(self) -> None:
         self.requests: deque[float | None] = deque(maxlen=SAMPLES_MAX)

@@ -1,4 +1,4 @@
-"""What changed while nobody looked, in sentences."""
+"""The journal: cluster events, derived by comparing successive polls."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _REFUSALS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class News:
-    """One line, with the time of the wall clock."""
+    """A journal entry with its wall-clock time."""
 
     time: float
     grade: Grade
@@ -33,22 +33,22 @@ class News:
 
 
 @dataclass(slots=True)
-class _Seen:
-    """What is remembered of a node."""
+class _NodeState:
+    """The state of a node at the previous poll."""
 
-    silent_since: float | None = None
+    unreachable_since: float | None = None
     behind_since: float | None = None
-    behind_most: int = 0
+    lag_max: int = 0
     is_in_maintenance: bool | None = None
     problem: str | None = None
 
 
 class Journal:
-    """Compares facts with earlier ones. `now` never goes back; `wall` is what people read."""
+    """Records changes between polls. `now` is monotonic time; `wall` is for display."""
 
     def __init__(self) -> None:
         self.lines: deque[News] = deque(maxlen=LINES_MAX)
-        self._seen: dict[str, _Seen] = {}
+        self._seen: dict[str, _NodeState] = {}
         self._refused: set[str] = set()
         self._is_settled = False
         self._leader: str | None = None
@@ -76,7 +76,7 @@ class Journal:
         return 0.0 if self._leaderless_since is None else now - self._leaderless_since
 
     def observe(self, cluster: ClusterFacts, now: float, wall: float) -> None:
-        """Write down what is new."""
+        """Record what has changed since the last call."""
         for node in cluster.nodes:
             if node.is_asked:
                 self._observe_node(cluster, node, now, wall)
@@ -91,9 +91,9 @@ class Journal:
         count = len(cluster.answering)
         text = f"connected to {count} node{'s' * (count != 1)}"
         if cluster.leader is not None:
-            text += f"; {cluster.leader.name} is leader"
+            text += f"; leader {cluster.leader.name}"
             if cluster.leader.term:
-                text += f" in term {cluster.leader.term}"
+                text += f", term {cluster.leader.term}"
         self.note(wall, Grade.GOOD, text)
 
     def _observe_leader(self, cluster: ClusterFacts, now: float, wall: float) -> None:
@@ -126,17 +126,17 @@ class Journal:
     def _observe_node(
         self, cluster: ClusterFacts, node: NodeFacts, now: float, wall: float
     ) -> None:
-        seen = self._seen.setdefault(node.address, _Seen())
+        seen = self._seen.setdefault(node.address, _NodeState())
         if not node.answers:
-            if seen.silent_since is None:
-                seen.silent_since = now
+            if seen.unreachable_since is None:
+                seen.unreachable_since = now
                 why = node.failure or "timed out"
                 self.note(wall, Grade.BAD, f"{node.name} does not answer: {why}")
             return
-        if seen.silent_since is not None:
-            gap = duration(int(now - seen.silent_since))
+        if seen.unreachable_since is not None:
+            gap = duration(int(now - seen.unreachable_since))
             self.note(wall, Grade.GOOD, f"{node.name} answers again, after {gap}")
-            seen.silent_since = None
+            seen.unreachable_since = None
         if node.is_in_maintenance != seen.is_in_maintenance:
             is_first = seen.is_in_maintenance is None
             seen.is_in_maintenance = node.is_in_maintenance
@@ -154,7 +154,7 @@ class Journal:
                 self._refused.add(line)
                 self.note(wall, Grade.NOTE, line)
 
-    def _observe_problem(self, seen: _Seen, node: NodeFacts, wall: float) -> None:
+    def _observe_problem(self, seen: _NodeState, node: NodeFacts, wall: float) -> None:
         name = None if node.problem is None else node.problem.partition(":")[0]
         if name == seen.problem:
             return
@@ -166,13 +166,13 @@ class Journal:
         seen.problem = name
 
     def _observe_lag(
-        self, seen: _Seen, cluster: ClusterFacts, node: NodeFacts, now: float, wall: float
+        self, seen: _NodeState, cluster: ClusterFacts, node: NodeFacts, now: float, wall: float
     ) -> None:
         if node in cluster.behind:
             seen.behind_since = now if seen.behind_since is None else seen.behind_since
-            seen.behind_most = max(seen.behind_most, cluster.lag(node) or 0)
+            seen.lag_max = max(seen.lag_max, cluster.lag(node) or 0)
         elif seen.behind_since is not None and cluster.leader is not None:
-            gap, most = duration(int(now - seen.behind_since)), number(seen.behind_most)
-            if seen.behind_most >= BEHIND_ENTRIES:
+            gap, most = duration(int(now - seen.behind_since)), number(seen.lag_max)
+            if seen.lag_max >= BEHIND_ENTRIES:
                 self.note(wall, Grade.NOTE, f"{node.name} lagged by {most} entries for {gap}")
-            seen.behind_since, seen.behind_most = None, 0
+            seen.behind_since, seen.lag_max = None, 0

@@ -13,10 +13,10 @@ if TYPE_CHECKING:
 
 __all__ = ["AuditLine", "audit_line", "compare", "fields_of", "shown_key", "shown_value"]
 
-# What a record says in columns of its own, or only for the chain.
+# Details that have columns of their own.
 _IN_COLUMNS: Final = frozenset(("username", "opcode", "result"))
-# INFO fields that differ from node to node by their nature.
-_OWN: Final = (
+# INFO fields that are expected to differ between nodes.
+_PER_NODE: Final = (
     *("metrics.", "replication.", "runtime.backup_dir", "storage.last_", "security.last_"),
     *("persistence.last_", "persistence.oldest_", "persistence.wal_segment_count"),
     *("persistence.wal_size_bytes", "security.storage_key_id"),
@@ -43,7 +43,7 @@ class AuditLine:
 
 
 def audit_line(number: str, text: str) -> AuditLine:
-    """Return what people look for in a record; one that cannot be read is shown as it is."""
+    """Parse an audit record for display; a malformed one is shown verbatim."""
     try:
         record = json.loads(text)
         details = dict(record.get("details") or {})
@@ -65,18 +65,18 @@ def audit_line(number: str, text: str) -> AuditLine:
 
 
 def compare(infos: Sequence[Mapping[str, str]]) -> list[tuple[str, tuple[str, ...], bool]]:
-    """Return name, values, and whether nodes differ where they should not; those come first."""
+    """Return each field's name, values and whether they differ unexpectedly; those come first."""
     names = dict.fromkeys(name for info in infos for name in info)
     rows = []
     for name in sorted(names):
         values = tuple(info.get(name, "–") for info in infos)
         known = {value for value, info in zip(values, infos, strict=True) if info}
-        rows.append((name, values, len(known) > 1 and not name.startswith(_OWN)))
+        rows.append((name, values, len(known) > 1 and not name.startswith(_PER_NODE)))
     return sorted(rows, key=lambda row: (not row[2], row[0].startswith("metrics."), row[0]))
 
 
 def shown_key(key: bytes) -> str:
-    """Return a key or value as text, or as hexadecimal digits if it is none."""
+    """Return a key or value as text, or in hex if it is not UTF-8."""
     try:
         return key.decode()
     except UnicodeDecodeError:

@@ -13,14 +13,14 @@ if TYPE_CHECKING:
 __all__ = ["BEHIND_ENTRIES", "REPLICATION", "NodeFacts", "as_number"]
 
 REPLICATION: Final = "SHOW REPLICATION"
-# A follower that is further behind is said to be behind; less comes and goes with every write.
+# The lag from which a follower counts as behind; a smaller one is normal under writes.
 BEHIND_ENTRIES: Final = 1000
-# What a node lacks of its cluster, and not of its own.
+# Reasons that concern the cluster, not the node itself.
 _ELECTING: Final = frozenset(("election_in_progress", "awaiting_leader"))
 
 
 def as_number(text: str | None) -> int | None:
-    """Return the number that a server wrote, `None` for anything else."""
+    """Parse an integer field of a reply; return `None` for anything else."""
     try:
         return int(text or "")
     except ValueError:
@@ -40,7 +40,7 @@ class NodeFacts:
     age_seconds: float | None = None
     """Since the last answer; `None` if there was none."""
     fresh_seconds: float = 10.0
-    """Older replies are not taken for the present."""
+    """Older replies are stale."""
     failure: str | None = None
     """Why the last attempt had no answer."""
     failing_seconds: float | None = None
@@ -61,19 +61,19 @@ class NodeFacts:
 
     @property
     def answers(self) -> bool:
-        """Whether the replies are of the present."""
+        """Whether the last poll succeeded and its replies are fresh."""
         if self.age_seconds is None or self.failure is not None:
             return False
         return self.age_seconds <= self.fresh_seconds
 
     @property
     def is_asked(self) -> bool:
-        """Whether there was an outcome at all."""
+        """Whether any poll has completed, with or without success."""
         return self.age_seconds is not None or self.failure is not None
 
     @property
     def role(self) -> str:
-        """What it does: leader, follower, candidate or standalone."""
+        """Its role: leader, follower, candidate or standalone."""
         return self.health.get("role") or self.replication.get("role") or "unknown"
 
     @property
@@ -100,7 +100,7 @@ class NodeFacts:
 
     @property
     def problem(self) -> str | None:
-        """Its own problem, with the explanation of the server; not what it lacks of its cluster."""
+        """Its local problem with the server's explanation; a missing leader is not one."""
         return None if self.reason in _ELECTING else self.reason
 
     @property
@@ -115,17 +115,17 @@ class NodeFacts:
 
     @property
     def is_in_maintenance(self) -> bool:
-        """Whether somebody has turned maintenance on."""
+        """Whether maintenance mode is on."""
         return self.health.get("maintenance_mode") == "true"
 
     @property
     def phase(self) -> str:
-        """How far a follower is."""
+        """The replication phase of a follower."""
         phase = self.health.get("follower_phase") or self.replication.get("follower_phase")
         return phase or "none"
 
     def state(self, lag: int | None) -> tuple[Grade, str]:
-        """Return grade and words of its state; `lag` is what the leader says."""
+        """Return the severity and the label of its state; `lag` is as the leader reports it."""
         if not self.answers:
             if not self.is_asked:
                 return Grade.NOTE, "connecting"

@@ -1,4 +1,4 @@
-"""Numbers, durations, signs and bars as text."""
+"""Formatting of numbers, durations, symbols and bar graphs."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _WIDE: Final = frozenset(("W", "F"))
 
 
 class Grade(enum.IntEnum):
-    """How bad something is. The sign says it without colour."""
+    """A severity. Its symbol conveys it without colour."""
 
     GOOD = 0
     NOTE = 1
@@ -41,7 +41,7 @@ class Grade(enum.IntEnum):
 
     @property
     def sign(self) -> str:
-        """The sign in front of a sentence of this grade."""
+        """The symbol in front of a message of this severity."""
         return "●○▲×"[self]
 
 
@@ -62,7 +62,7 @@ def number(value: float | None) -> str:
 
 
 def milliseconds(value: float | None) -> str:
-    """Return a time of an answer."""
+    """Format a latency."""
     if value is None:
         return "–"
     return f"{value:.1f} ms" if value < 100 else f"{number(value)} ms"
@@ -79,7 +79,7 @@ def duration(seconds: float) -> str:
 
 
 def size(count: float) -> str:
-    """Return a number of bytes."""
+    """Format a size in bytes."""
     if count < 10_000:
         return f"{number(count)} byte{'s' * (count != 1)}"
     for unit in ("KiB", "MiB", "GiB"):
@@ -104,15 +104,15 @@ def join_names(names: Sequence[str], word: str = "and") -> str:
 
 
 def fit(text: str, width: int) -> str:
-    """Cut `text` to `width` columns and say so."""
+    """Truncate `text` to `width` columns, with an ellipsis."""
     return text if len(text) <= width else f"{text[: max(0, width - 1)]}…"[:width]
 
 
 def bars(values: Iterable[float | None], *, height: int = 1) -> list[str]:
-    """Return a graph as `height` lines, the top one first; nothing stands for an unknown value."""
+    """Return a graph as `height` lines, the top one first; an unknown value is blank."""
     known = list(values)
     top = max((value for value in known if value is not None), default=0) or 1
-    # What is not zero must be seen.
+    # A value above zero must be visible.
     eighths = [0 if not value else max(1, round(value / top * 8 * height)) for value in known]
     return [
         "".join(_BARS[min(8, max(0, each - 8 * level))] for each in eighths)

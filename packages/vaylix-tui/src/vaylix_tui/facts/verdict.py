@@ -1,6 +1,6 @@
-"""The answer to the first question: whether the cluster is well, and what may still fail.
+"""The headline of the first screen: cluster health and fault tolerance.
 
-One function for each situation. The first that has something to say is right.
+Each situation has one rule. The first rule that matches wins.
 """
 
 from __future__ import annotations
@@ -17,27 +17,30 @@ if TYPE_CHECKING:
     from vaylix_tui.facts.cluster import ClusterFacts
     from vaylix_tui.facts.node import NodeFacts
 
-__all__ = ["Verdict", "judge", "summary"]
+__all__ = ["Verdict", "assess", "judge", "summary"]
 
-# A new leader is news for so long.
-_NEWS_SECONDS: Final = 60
-# An election that takes longer has a reason.
+# How long the headline mentions a change of leader.
+_NEW_LEADER_SECONDS: Final = 60
+# A longer election points to a network problem.
 _LONG_ELECTION_SECONDS: Final = 20
-_HANDS_OVER_SECONDS: Final = 10
+_FAILOVER_SECONDS: Final = 10
 
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """A sentence, and what follows from it or can be done."""
+    """A headline, and its consequence or remedy."""
 
     grade: Grade
     headline: str
     consequence: str
 
 
-def judge(cluster: ClusterFacts) -> Verdict:
+def assess(cluster: ClusterFacts) -> Verdict:
     """Return the verdict about these facts."""
-    return next(verdict for situation in _SITUATIONS if (verdict := situation(cluster)))
+    return next(verdict for rule in _RULES if (verdict := rule(cluster)))
+
+
+judge = assess  # An alias that existing panels may import.
 
 
 def summary(cluster: ClusterFacts) -> str:
@@ -59,9 +62,9 @@ def _names(nodes: Sequence[NodeFacts], word: str = "and") -> str:
 
 
 def _writes(cluster: ClusterFacts) -> str:
-    """Say whether writes go on, and what may still fail."""
+    """Describe whether writes continue, and how many nodes may still fail."""
     if not cluster.takes_writes:
-        # Without a leader another situation comes first, unless this user may not see it.
+        # Without a leader an earlier rule matches, unless this user cannot see the leader.
         return (
             "No writes: the leader is in maintenance." if cluster.leader else "The others answer."
         )
@@ -90,7 +93,7 @@ def _connecting(cluster: ClusterFacts) -> Verdict | None:
     return Verdict(Grade.NOTE, "Connecting", f"to {_names(cluster.nodes) or 'no server'}")
 
 
-def _silent(cluster: ClusterFacts) -> Verdict | None:
+def _unreachable(cluster: ClusterFacts) -> Verdict | None:
     if cluster.answering:
         return None
     ages = [node.age_seconds for node in cluster.nodes if node.age_seconds is not None]
@@ -104,18 +107,18 @@ def _silent(cluster: ClusterFacts) -> Verdict | None:
     return Verdict(Grade.BAD, headline, last + following)
 
 
-def _majority_lost(cluster: ClusterFacts) -> Verdict | None:
+def _quorum_lost(cluster: ClusterFacts) -> Verdict | None:
     if not cluster.is_cluster or cluster.leader_name is not None or not cluster.has_members:
         return None
-    there = [name for name in cluster.voters if cluster.find(name) in cluster.answering]
-    if len(there) >= cluster.quorum:
+    reachable = [name for name in cluster.voters if cluster.find(name) in cluster.answering]
+    if len(reachable) >= cluster.quorum:
         return None
-    away = join_names([name for name in cluster.voters if name not in there], "or")
+    unavailable = join_names([name for name in cluster.voters if name not in reachable], "or")
     return Verdict(
         Grade.BAD,
-        f"QUORUM LOST: {len(there)} of {len(cluster.voters)} nodes answer,"
+        f"QUORUM LOST: {len(reachable)} of {len(cluster.voters)} nodes answer,"
         f" {cluster.quorum} are needed",
-        f"No writes. Reads may be stale. Restart {away}: enter shows how.",
+        f"No writes. Reads may be stale. Recover {unavailable}: enter shows how.",
     )
 
 
@@ -155,7 +158,7 @@ def _disk(cluster: ClusterFacts) -> Verdict | None:
     )
 
 
-def _leader_out_of_reach(cluster: ClusterFacts) -> Verdict | None:
+def _leader_unreachable(cluster: ClusterFacts) -> Verdict | None:
     if cluster.leader_name is None or cluster.leader is not None:
         return None
     node = cluster.find(cluster.leader_name)
@@ -163,7 +166,7 @@ def _leader_out_of_reach(cluster: ClusterFacts) -> Verdict | None:
         return None
     headline = f"{cluster.leader_name}, the leader, does not answer this console"
     followers = [each for each in cluster.answering if each.leader_name == cluster.leader_name]
-    if (node.failing_seconds or 0) < _HANDS_OVER_SECONDS:
+    if (node.failing_seconds or 0) < _FAILOVER_SECONDS:
         return Verdict(
             Grade.WARNING, headline, "If it is down, the others elect a new one within seconds."
         )
@@ -220,7 +223,7 @@ def _hidden(cluster: ClusterFacts) -> Verdict | None:
 
 def _new_leader(cluster: ClusterFacts) -> Verdict | None:
     change = cluster.handover
-    if change is None or change.seconds_ago > _NEWS_SECONDS or cluster.leader_name is None:
+    if change is None or change.seconds_ago > _NEW_LEADER_SECONDS or cluster.leader_name is None:
         return None
     return Verdict(
         Grade.WARNING if cluster.behind else Grade.NOTE,
@@ -252,7 +255,7 @@ def _waiting(cluster: ClusterFacts) -> Verdict | None:
     )
 
 
-def _single(cluster: ClusterFacts) -> Verdict | None:
+def _standalone(cluster: ClusterFacts) -> Verdict | None:
     if cluster.is_cluster or cluster.refusal is not None:
         return None
     if len(cluster.nodes) == 1:
@@ -280,10 +283,10 @@ def _restricted(cluster: ClusterFacts) -> Verdict | None:
     )
 
 
-def _well(cluster: ClusterFacts) -> Verdict:
+def _healthy(cluster: ClusterFacts) -> Verdict:
     count = len(cluster.answering)
     if cluster.spare is None:
-        # With `--only`, and with more members than the console watches.
+        # With `--only`, and with more members than the console polls.
         headline = f"{count} of {len(cluster.voters)} nodes polled: ready"
         return Verdict(
             Grade.GOOD, headline, "Writes continue. Fault tolerance is unknown from here."
@@ -295,14 +298,14 @@ def _well(cluster: ClusterFacts) -> Verdict:
     return Verdict(Grade.GOOD, f"All {count} nodes are healthy", consequence)
 
 
-_SITUATIONS: Final[tuple[Callable[[ClusterFacts], Verdict | None], ...]] = (
+_RULES: Final[tuple[Callable[[ClusterFacts], Verdict | None], ...]] = (
     _login_refused,
     _connecting,
-    _silent,
-    _majority_lost,
+    _unreachable,
+    _quorum_lost,
     _election,
     _disk,
-    _leader_out_of_reach,
+    _leader_unreachable,
     _lost,
     _problem,
     _maintenance,
@@ -310,7 +313,7 @@ _SITUATIONS: Final[tuple[Callable[[ClusterFacts], Verdict | None], ...]] = (
     _new_leader,
     _behind,
     _waiting,
-    _single,
+    _standalone,
     _restricted,
-    _well,
+    _healthy,
 )

@@ -1,1 +1,1 @@
-"""Connections to the nodes: what they say as it changes, and actions. No widgets."""
+"""Connections to the nodes, for polling and for commands. No widgets."""

@@ -23,10 +23,10 @@ _CONNECT_SECONDS = 2.0
 
 
 class Login:
-    """A name with its password, and what the nodes say to it.
+    """Credentials, and whether the nodes accept them.
 
-    Failures lock a name. So a login is tried at one node before the others hear it, and never again
-    after a refusal.
+    Failed logins lock the user. So a login is tried on one node before the others, and is never
+    retried after a refusal.
     """
 
     def __init__(self, user: str, password: str) -> None:
@@ -34,14 +34,14 @@ class Login:
         self.refusal: str | None = None
         self._password = password
         self._is_accepted = False
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
 
     async def use(self, client: Client) -> None:
         """Log a client in. Raise `AuthenticationError` if it is, or was, refused."""
         if self._is_accepted and self.refusal is None:
             await self._try(client)
             return
-        async with self._turn:
+        async with self._lock:
             await self._try(client)
 
     async def _try(self, client: Client) -> None:
@@ -57,7 +57,7 @@ class Login:
 
 @dataclass(frozen=True, kw_only=True)
 class Access:
-    """What is the same for all nodes. `login` is `None` where servers ask for none."""
+    """The connection settings of all nodes. `login` is `None` if the servers require none."""
 
     login: Login | None
     options: ConnectOptions = field(default_factory=ConnectOptions, repr=False)

@@ -1,4 +1,4 @@
-"""All nodes together: finds members, merges what the watchers know, and keeps history."""
+"""Polling of all nodes: discovers members, merges their replies, and keeps history."""
 
 from __future__ import annotations
 
@@ -22,15 +22,15 @@ if TYPE_CHECKING:
 
 __all__ = ["NODES_MAX", "Fleet"]
 
-# More members are not looked for; a Raft group is far smaller.
+# The limit of member discovery; a Raft cluster is far smaller.
 NODES_MAX: Final = 32
 _INTERVALS_SECONDS: Final = (0.5, 1.0, 2.0, 5.0, 10.0, 30.0)
 
 
 class Fleet:
-    """Watches nodes from `start` to `stop`; `tell` is called when there may be something new.
+    """Polls nodes from `start` to `stop`, and calls `tell` after each poll.
 
-    `places` says where members are, if their advertised address is out of reach from here.
+    `places` maps member names to addresses that override the advertised ones.
     """
 
     def __init__(
@@ -48,24 +48,24 @@ class Fleet:
         self.history = History()
         self.journal = Journal()
         self.interval_seconds = INTERVAL_SECONDS
-        self._tell = tell
+        self._on_update = tell
         self._paused_at: tuple[float, float] | None = None
         self._finds_members = finds_members
-        self._places = dict(places or {})
+        self._address_overrides = dict(places or {})
         self._is_read_only = is_read_only
-        self._given = tuple(addresses)
+        self._seed_addresses = tuple(addresses)
         self._watchers: dict[str, Watcher] = {}
         self._tasks: dict[str, asyncio.Task[None]] = {}
         self._sampled_at = 0.0
 
     def start(self) -> None:
-        """Begin to watch the nodes that were named."""
-        for address in self._given:
+        """Start polling the seed addresses."""
+        for address in self._seed_addresses:
             self._watch(address)
         self.look()
 
     async def stop(self) -> None:
-        """End all watchers and their connections."""
+        """Stop all watchers and close their connections."""
         tasks = list(self._tasks.values())
         for task in tasks:
             task.cancel()
@@ -85,11 +85,11 @@ class Fleet:
 
     @property
     def paused_at(self) -> float | None:
-        """The time of the wall clock at which the user stopped the questions, if so."""
+        """The wall-clock time at which polling was paused; `None` while it runs."""
         return None if self._paused_at is None else self._paused_at[1]
 
     def pause(self) -> None:
-        """Stop asking, or go on. Facts stay those of the moment."""
+        """Pause or resume polling. While paused, the facts do not age."""
         self._paused_at = None if self._paused_at else (time.monotonic(), time.time())
         for watcher in self._watchers.values():
             watcher.is_paused = self._paused_at is not None
@@ -97,7 +97,7 @@ class Fleet:
                 watcher.wake()
 
     def change_pace(self, steps: int) -> None:
-        """Ask less often (positive) or more often."""
+        """Lengthen (positive `steps`) or shorten the polling interval."""
         position = _INTERVALS_SECONDS.index(self.interval_seconds) + steps
         self.interval_seconds = _INTERVALS_SECONDS[
             max(0, min(position, len(_INTERVALS_SECONDS) - 1))
@@ -107,19 +107,19 @@ class Fleet:
             watcher.wake()
 
     def wake(self) -> None:
-        """Ask all nodes now."""
+        """Poll all nodes now."""
         for watcher in self._watchers.values():
             watcher.wake()
 
     def log_in(self, access: Access) -> None:
-        """Go on with another login, at all nodes."""
+        """Switch to another login on all nodes."""
         self.access = access
         for watcher in self._watchers.values():
             watcher.whoami = None
         self.wake()
 
     def look(self) -> ClusterFacts:
-        """Merge what is known at this moment."""
+        """Merge the latest replies into `cluster`, update journal and history, and return it."""
         now, wall = self._paused_at or (time.monotonic(), time.time())
         login = self.access.login
         nodes = _distinct([watcher.facts(now) for watcher in self._watchers.values()])
@@ -129,7 +129,7 @@ class Fleet:
             login_refusal=None if login is None else login.refusal,
         )
         if self._paused_at is None:
-            if self._finds_members and self._find_members(cluster):
+            if self._finds_members and self._discover_members(cluster):
                 return self.look()
             if cluster.login_refusal is None:
                 self.journal.observe(cluster, now, wall)
@@ -145,28 +145,28 @@ class Fleet:
         return self.cluster
 
     def _watch(self, address: str, member: str | None = None) -> None:
-        watcher = Watcher(address, lambda: self.access, self._tell)
+        watcher = Watcher(address, lambda: self.access, self._on_update)
         watcher.member = member
         watcher.interval_seconds = self.interval_seconds
         self._watchers[address] = watcher
         task = asyncio.create_task(watcher.run(), name=f"watch {address}")
-        task.add_done_callback(lambda ended: self._note_end(address, ended))
+        task.add_done_callback(lambda ended: self._on_watcher_done(address, ended))
         self._tasks[address] = task
 
-    def _note_end(self, address: str, task: asyncio.Task[None]) -> None:
-        """Say that a watcher has ended by a mistake of ours, instead of hiding it."""
+    def _on_watcher_done(self, address: str, task: asyncio.Task[None]) -> None:
+        """Record in the journal that a watcher has crashed."""
         if not task.cancelled() and task.exception() is not None:
             text = f"{address} is no longer polled: {task.exception()!r}"
             self.journal.note(time.time(), Grade.BAD, text)
 
-    def _find_members(self, cluster: ClusterFacts) -> bool:
-        """Watch members that no URL named; return whether there are new ones."""
+    def _discover_members(self, cluster: ClusterFacts) -> bool:
+        """Start polling new members and drop removed ones; return whether their number changed."""
         if any(not node.is_asked for node in cluster.nodes):
             return False
         known = {node.name for node in cluster.nodes}
         before = len(self._watchers)
         for name, advertised in cluster.members.items():
-            address = self._places.get(name, advertised)
+            address = self._address_overrides.get(name, advertised)
             if address in self._watchers:
                 self._watchers[address].member = name
             elif name not in known and len(self._watchers) < NODES_MAX and ":" in address:
@@ -176,7 +176,7 @@ class Fleet:
             if node.name in members:
                 self._watchers[node.address].member = node.name
         for address, watcher in list(self._watchers.items()):
-            # Only a leader is sure that somebody has left.
+            # Only the leader's member list is authoritative for removals.
             if cluster.leader and members and watcher.member and watcher.member not in members:
                 self.journal.note(
                     time.time(), Grade.NOTE, f"{watcher.member} is no longer a member"
@@ -187,9 +187,9 @@ class Fleet:
 
 
 def _distinct(nodes: list[NodeFacts]) -> list[NodeFacts]:
-    """Leave out what is the same node at another address, and sort by name.
+    """Deduplicate nodes that are known under several addresses, and sort them by name.
 
-    An address that never answered can be one of the members that are known under their own.
+    An address that never answered may belong to a member that is known under another address.
     """
     best: dict[str, NodeFacts] = {}
     for node in nodes:

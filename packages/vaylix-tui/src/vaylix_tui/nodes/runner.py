@@ -1,4 +1,4 @@
-"""Actions, on connections of their own: a question never waits behind a backup."""
+"""Commands run on separate connections, so that a poll never waits behind a backup."""
 
 from __future__ import annotations
 
@@ -25,14 +25,14 @@ _IDLE_SECONDS: Final = 60.0
 
 
 class Runner:
-    """Executes commands at nodes, and repeats none of them."""
+    """Executes commands on nodes, and retries none of them."""
 
     def __init__(self, access: Callable[[], Access]) -> None:
         self._access = access
         self._clients: dict[str, Client] = {}
-        self._users: dict[str, int] = {}
-        self._ends: dict[str, asyncio.TimerHandle] = {}
-        self._turns: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._in_flight: dict[str, int] = {}
+        self._idle_timers: dict[str, asyncio.TimerHandle] = {}
+        self._connect_locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._closing: set[asyncio.Task[None]] = set()
 
     async def run(self, address: str, command: Command) -> Reply:
@@ -41,7 +41,7 @@ class Runner:
         return await self.ask(address, call)
 
     async def ask(self, address: str, call: Call[T]) -> T:
-        """Return the result of a call; it may take as long as it takes."""
+        """Return the result of a call, without a timeout."""
         async with self._client(address) as client:
             return await client.execute(call)
 
@@ -56,33 +56,35 @@ class Runner:
 
     async def close(self) -> None:
         """Close all connections."""
-        for end in self._ends.values():
-            end.cancel()
+        for timer in self._idle_timers.values():
+            timer.cancel()
         clients, self._clients = list(self._clients.values()), {}
         for client in clients:
             await client.close()
 
     @asynccontextmanager
     async def _client(self, address: str) -> AsyncIterator[Client]:
-        async with self._turns[address]:
+        async with self._connect_locks[address]:
             client = self._clients.get(address)
             # A client would log in again by itself, also with a password that was refused.
             if client is None or not client.is_connected:
                 client = await self._access().connect(address, call_timeout_seconds=None)
                 self._clients[address] = client
-        if address in self._ends:
-            self._ends.pop(address).cancel()
-        self._users[address] = self._users.get(address, 0) + 1
+        if address in self._idle_timers:
+            self._idle_timers.pop(address).cancel()
+        self._in_flight[address] = self._in_flight.get(address, 0) + 1
         try:
             yield client
         finally:
-            self._users[address] -= 1
-            if not self._users[address]:
+            self._in_flight[address] -= 1
+            if not self._in_flight[address]:
                 loop = asyncio.get_running_loop()
-                self._ends[address] = loop.call_later(_IDLE_SECONDS, self._end, address)
+                self._idle_timers[address] = loop.call_later(
+                    _IDLE_SECONDS, self._close_idle, address
+                )
 
-    def _end(self, address: str) -> None:
-        self._ends.pop(address, None)
+    def _close_idle(self, address: str) -> None:
+        self._idle_timers.pop(address, None)
         client = self._clients.pop(address, None)
         if client is not None:
             task = asyncio.ensure_future(client.close())

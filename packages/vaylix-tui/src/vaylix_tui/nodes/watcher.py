@@ -1,4 +1,4 @@
-"""Asks one node again and again how it is, and never does anything else."""
+"""Polls the status of one node, and sends nothing else."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ __all__ = ["CALL_SECONDS", "INTERVAL_SECONDS", "Watcher"]
 
 INTERVAL_SECONDS: Final = 2.0
 CALL_SECONDS: Final = 2.0
-_BACK_OFF_SECONDS: Final = (2.0, 4.0, 8.0, 16.0, 30.0)
+_BACKOFF_SECONDS: Final = (2.0, 4.0, 8.0, 16.0, 30.0)
 _INTERVAL_SECONDS_MAX: Final = 30.0
 _REQUESTS: Final = "vaylix.server.request.count"
 _SLOW: Final = "vaylix.server.command.slow.count"
@@ -42,9 +42,9 @@ _METRICS: Final = "METRICS"
 
 
 class Watcher:
-    """Follows one node from `run` until that is cancelled. `tell` is called after each attempt.
+    """Polls one node until `run` is cancelled, and calls `tell` after each attempt.
 
-    A refused login ends the attempts; `wake` begins again, with the access of that time.
+    A refused login suspends polling; `wake` resumes it with the current access.
     """
 
     def __init__(
@@ -56,7 +56,7 @@ class Watcher:
         self.is_paused = False
         self.whoami: dict[str, str] | None = None
         self._access = access
-        self._tell = tell
+        self._on_update = tell
         self._wake = asyncio.Event()
         self._replies: dict[str, dict[str, str]] = {}
         self._refused: dict[str, str] = {}
@@ -71,7 +71,7 @@ class Watcher:
         self._slowdown = 1
 
     def wake(self) -> None:
-        """Ask now."""
+        """Poll now."""
         self._wake.set()
 
     def facts(self, now: float) -> NodeFacts:
@@ -85,7 +85,7 @@ class Watcher:
             replication=self._replies.get(REPLICATION, {}),
             refused=dict(self._refused),
             age_seconds=None if answered is None else now - answered,
-            fresh_seconds=2 * self._pause_seconds + 2 * CALL_SECONDS,
+            fresh_seconds=2 * self._poll_seconds + 2 * CALL_SECONDS,
             failure=self._failure,
             failing_seconds=None if failing is None else now - failing,
             retry_seconds=None if self._retry_at is None else max(0.0, self._retry_at - now),
@@ -95,17 +95,19 @@ class Watcher:
         )
 
     async def run(self) -> None:
-        """Ask until cancelled."""
+        """Poll until cancelled."""
         client: Client | None = None
         try:
             while True:
-                # What was known to be refused may be allowed to another user.
+                # Another user may be allowed what was refused to this one.
                 access = self._access()
                 if client is None:
                     self._refused.clear()
                 client = await self._attempt(client, access)
-                self._tell()
-                await self._rest(is_refused=access.login is not None and bool(access.login.refusal))
+                self._on_update()
+                await self._wait_for_next_poll(
+                    is_refused=access.login is not None and bool(access.login.refusal)
+                )
                 if client is not None and access is not self._access():
                     await client.close()
                     client = None
@@ -114,11 +116,11 @@ class Watcher:
                 await client.close()
 
     @property
-    def _pause_seconds(self) -> float:
+    def _poll_seconds(self) -> float:
         return min(_INTERVAL_SECONDS_MAX, self.interval_seconds * self._slowdown)
 
     async def _attempt(self, client: Client | None, access: Access) -> Client | None:
-        """Ask once; return the client if it can be used again."""
+        """Poll once; return the client if it can be reused."""
         started = time.monotonic()
         try:
             if client is None:
@@ -137,31 +139,31 @@ class Watcher:
         return client
 
     async def _ask(self, client: Client) -> None:
-        """Send all questions in one write."""
-        questions: dict[str, Callable[[], Coroutine[None, None, dict[str, str]]]] = {
+        """Pipeline all status requests in one write."""
+        requests: dict[str, Callable[[], Coroutine[None, None, dict[str, str]]]] = {
             _HEALTH: client.health,
             _METRICS: client.metrics,
             REPLICATION: client.show_replication,
         }
-        asked = [name for name in questions if name not in self._refused]
+        asked = [name for name in requests if name not in self._refused]
         started = time.monotonic()
         answers = await asyncio.gather(
-            *(questions[name]() for name in asked), return_exceptions=True
+            *(requests[name]() for name in asked), return_exceptions=True
         )
         now = time.monotonic()
-        is_hurried = False
+        is_rate_limited = False
         for name, answer in zip(asked, answers, strict=True):
             if isinstance(answer, UnsupportedCommandError | PermissionDeniedError):
                 self._refused[name] = answer.code
                 self._replies.pop(name, None)
             elif isinstance(answer, RateLimitedError):
-                is_hurried = True
+                is_rate_limited = True
             elif isinstance(answer, BaseException):
                 raise answer
             else:
                 self._count(name, answer, now)
                 self._replies[name] = answer
-        if is_hurried:
+        if is_rate_limited:
             self._slowdown = min(16, 2 * self._slowdown)
             return
         self._answered_at, self._answer_seconds = now, now - started
@@ -175,14 +177,14 @@ class Watcher:
         seconds = 0.0 if self._answered_at is None else now - self._answered_at
         self._rate = None if requests is None or seconds <= 0 else requests / seconds
 
-    async def _rest(self, *, is_refused: bool) -> None:
-        """Wait until it is time for the next attempt, or somebody wants it now."""
+    async def _wait_for_next_poll(self, *, is_refused: bool) -> None:
+        """Wait for the polling interval or the backoff to pass, or for `wake`."""
         if self._failures:
-            step = min(self._failures, len(_BACK_OFF_SECONDS)) - 1
-            # So that the consoles of a team do not all come at once.
-            seconds: float | None = _BACK_OFF_SECONDS[step] * random.uniform(0.9, 1.1)  # noqa: S311
+            step = min(self._failures, len(_BACKOFF_SECONDS)) - 1
+            # Jitter, so that several consoles do not reconnect together.
+            seconds: float | None = _BACKOFF_SECONDS[step] * random.uniform(0.9, 1.1)  # noqa: S311
         else:
-            seconds = self._pause_seconds
+            seconds = self._poll_seconds
         if is_refused or self.is_paused:
             seconds = None
         self._retry_at = None if seconds is None else time.monotonic() + seconds
@@ -197,11 +199,11 @@ class Watcher:
 
 async def _whoami(client: Client) -> dict[str, str] | None:
     """Return name, permissions and grants; a server without logins has none."""
-    said = None
+    fields = None
     with suppress(ServerError):
-        said = await client.whoami()
-        said |= await client.show_grants()
-    return said
+        fields = await client.whoami()
+        fields |= await client.show_grants()
+    return fields
 
 
 def _reason(error: ClientError) -> str:
@@ -215,7 +217,7 @@ def _reason(error: ClientError) -> str:
         if isinstance(cause, ssl.SSLCertVerificationError):
             return f"bad certificate: {cause.verify_message}"
         if isinstance(cause, OSError) and cause.strerror:
-            # Numbers below 0 belong to the lookup of names, which has texts of its own.
+            # Negative numbers are name resolution errors, which have their own texts.
             number = cause.errno or 0
             text = os.strerror(number) if number > 0 else cause.strerror
             return text[:1].lower() + text[1:]

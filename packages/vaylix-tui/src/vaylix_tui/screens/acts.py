@@ -1,4 +1,4 @@
-"""Keys and what they do: one table for the keyboard, the last line, the help and the palette."""
+"""Key bindings: one table for the keyboard, the footer, the help and the palette."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from vaylix_tui.facts.rights import Rights
 
-__all__ = ["COMMON", "MOVES", "Act"]
+__all__ = ["COMMON", "MOVES", "Act", "Action"]
 
 _SHOWN: Final = {
     "question_mark": "?",
@@ -21,10 +21,10 @@ _SHOWN: Final = {
 
 
 @dataclass(frozen=True, slots=True)
-class Act:
-    """What a key does: `method` is that of the screen, without its `do_`.
+class Action:
+    """A key binding. It calls the screen's `do_<method>`; `does` is its help text.
 
-    One without a label is missing in the last line, but not in the help.
+    One without a label appears in the help but not in the footer.
     """
 
     key: str
@@ -36,7 +36,7 @@ class Act:
 
     @property
     def shown_key(self) -> str:
-        """The key as it stands on the keyboard."""
+        """The key as it is printed on the keyboard."""
         return _SHOWN.get(self.key, self.key)
 
     def is_offered(self, rights: Rights) -> bool:
@@ -44,19 +44,21 @@ class Act:
         return rights.allow(self.permission, changes=self.changes)
 
 
+Act = Action  # An alias that existing panels import.
+
 COMMON: Final = (
-    Act("slash", "Filter", "Filter rows by text; a leading ! inverts the filter", "filter"),
-    Act("colon", "Command", "Run any command of vaylix-client", "command"),
-    Act("question_mark", "Help", "Show the key bindings of this screen", "help"),
-    Act("ctrl+p", "", "Open the command palette", "palette"),
-    Act("escape", "", "Close, clear the filter, or go back to the cluster", "back"),
-    Act("r", "", "Refresh now", "now"),
-    Act("space", "", "Pause or resume polling", "pause"),
-    Act("plus", "", "Poll less often", "slower"),
-    Act("minus", "", "Poll more often", "faster"),
-    Act("c", "", "Copy the row", "copy"),
-    Act("l", "", "Log in as another user", "login"),
-    Act("q", "Quit", "Quit", "quit"),
+    Action("slash", "Filter", "Filter rows by text; a leading ! inverts the filter", "filter"),
+    Action("colon", "Command", "Run any command of vaylix-client", "command"),
+    Action("question_mark", "Help", "Show the key bindings of this screen", "help"),
+    Action("ctrl+p", "", "Open the command palette", "palette"),
+    Action("escape", "", "Close, clear the filter, or go back to the cluster", "back"),
+    Action("r", "", "Refresh now", "now"),
+    Action("space", "", "Pause or resume polling", "pause"),
+    Action("plus", "", "Poll less often", "slower"),
+    Action("minus", "", "Poll more often", "faster"),
+    Action("c", "", "Copy the row", "copy"),
+    Action("l", "", "Log in as another user", "login"),
+    Action("q", "Quit", "Quit", "quit"),
 )
 # Rows by which a key moves the cursor; pages are counted by the table.
 MOVES: Final = {"up": -1, "k": -1, "down": 1, "j": 1, "g": -1_000_000, "G": 1_000_000}

@@ -1,4 +1,4 @@
-"""Who did it: the audit log, as it grows."""
+"""The audit screen, which tails the audit log."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, ClassVar, Final
 from vaylix_client import Client
 from vaylix_tui.facts.listings import AuditLine, audit_line
 from vaylix_tui.facts.text import Grade
-from vaylix_tui.screens.acts import Act
+from vaylix_tui.screens.acts import Action
 from vaylix_tui.screens.table import TableScreen
 from vaylix_tui.widgets.cluster_view import clock
 from vaylix_tui.widgets.lines import GRADES, line
@@ -25,11 +25,11 @@ _FIRST: Final = 200
 
 
 class AuditScreen(TableScreen):
-    """The newest record stands on top. Each node has a log of its own."""
+    """Shows the newest record first. Each node has its own log."""
 
     title_text = "Audit"
     extension = "show_audit"
-    acts: ClassVar = (Act("enter", "Record", "Show the whole record", "open"),)
+    acts: ClassVar = (Action("enter", "Record", "Show the whole record", "open"),)
     columns: ClassVar = (
         Column("TIME", 8),
         Column("USER", 8),
@@ -48,7 +48,7 @@ class AuditScreen(TableScreen):
         self._asked_at = 0.0
 
     async def load(self) -> None:
-        """Ask for what is new at the selected node."""
+        """Fetch new records from the selected node."""
         node = self.node
         if node is None or self._is_loading:
             return
@@ -72,7 +72,7 @@ class AuditScreen(TableScreen):
         self.caption(f"audit log of {node.name}, {newest} records", "Following; newest first.")
 
     def show_facts(self, cluster: ClusterFacts) -> None:
-        """Follow the log while it is looked at."""
+        """Tail the log while the screen is visible."""
         super().show_facts(cluster)
         fleet = self.console.fleet
         is_due = time.monotonic() - self._asked_at >= fleet.interval_seconds

@@ -1,4 +1,4 @@
-"""The dumps on all nodes: write, verify, and restore them."""
+"""The backups screen: write, verify and restore the backups of all nodes."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from vaylix_client import Client
 from vaylix_tui.facts.listings import fields_of
 from vaylix_tui.facts.node import as_number
 from vaylix_tui.facts.text import Grade, counted, number, size
-from vaylix_tui.screens.acts import Act
+from vaylix_tui.screens.acts import Action
 from vaylix_tui.screens.table import TableScreen
 from vaylix_tui.widgets.lines import GRADES
 from vaylix_tui.widgets.rows import Column, Row
@@ -27,7 +27,7 @@ class BackupsScreen(TableScreen):
     title_text = "Backups"
     extension = "show_backups"
     acts: ClassVar = (
-        Act(
+        Action(
             "enter",
             "Restore",
             "Check the backup, then restore it",
@@ -35,16 +35,16 @@ class BackupsScreen(TableScreen):
             "restore",
             changes=True,
         ),
-        Act("v", "Verify", "Verify the backup on its node", "verify", "backup"),
-        Act(
+        Action("v", "Verify", "Verify the backup on its node", "verify", "backup"),
+        Action(
             "n",
             "New",
-            "Write and verify a backup on the node selected on screen 1",
+            "Back up the node selected on screen 1, and verify",
             "new",
             "backup",
             changes=True,
         ),
-        Act(
+        Action(
             "s",
             "Snapshot",
             "Take a snapshot on that node, for a faster restart",
@@ -52,7 +52,7 @@ class BackupsScreen(TableScreen):
             "snapshot",
             changes=True,
         ),
-        Act("o", "Other file", "Verify another file of that node", "other", "backup"),
+        Action("o", "Other file", "Verify another file of that node", "other", "backup"),
     )
     columns: ClassVar = (
         Column("FILE", 28),
@@ -75,8 +75,8 @@ class BackupsScreen(TableScreen):
         found.sort(key=lambda each: -each[0])
         self.rows.fill(row for _, row in found)
         self.rows.empty_text = "No backups; press n to write one."
-        places = counted(len(nodes), "node")
-        self.caption(f"{counted(len(found), 'backup')} at {places}" * bool(nodes))
+        node_count = counted(len(nodes), "node")
+        self.caption(f"{counted(len(found), 'backup')} at {node_count}" * bool(nodes))
 
     @property
     def _chosen(self) -> tuple[NodeFacts, str] | None:
@@ -107,11 +107,13 @@ class BackupsScreen(TableScreen):
         """Verify a file that is not in the list."""
         node = self.node
 
-        def take(name: str) -> None:
+        def on_submit(name: str) -> None:
             if node is not None and name:
                 self.console.work(self._verify(node, name))
 
-        self.prompt.open("file ", "", take, hint="a path below the backup directory of the node")
+        self.prompt.open(
+            "file ", "", on_submit, hint="a path below the backup directory of the node"
+        )
 
     def do_snapshot(self) -> None:
         """Take a snapshot."""

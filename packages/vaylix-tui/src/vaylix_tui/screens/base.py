@@ -1,4 +1,4 @@
-"""What all screens have: a line on top, messages, the keys in the last line, and a prompt."""
+"""The base of all screens: header, status line, footer and prompt."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from textual.containers import Horizontal
 from textual.screen import Screen
 
 from vaylix_tui.context import ConsoleContext
-from vaylix_tui.screens.acts import COMMON, MOVES, Act
+from vaylix_tui.screens.acts import COMMON, MOVES, Action
 from vaylix_tui.screens.prompt import Prompt
 from vaylix_tui.widgets.cluster_view import clock
 from vaylix_tui.widgets.lines import DIM, KEY, Lines, line
@@ -41,7 +41,7 @@ class ScreenContext(ConsoleContext, Protocol):
     def open_tab(self, digit: str) -> None:
         """Switch to the screen with this digit."""
 
-    def take_line(self, text: str) -> None:
+    def run_line(self, text: str) -> None:
         """Run a command line in the syntax of the shell."""
 
     def info_of(self, node: NodeFacts) -> dict[str, str]:
@@ -70,12 +70,12 @@ class ScreenContext(ConsoleContext, Protocol):
 
 
 class ConsoleScreen(Screen[None]):
-    """A screen that a digit opens. Subclasses have `body`, `show_facts` and their `acts`."""
+    """A screen that a digit key opens. Subclasses define `body`, `show_facts` and `acts`."""
 
     # Keys belong to the screen until a prompt is opened.
     AUTO_FOCUS = ""
     title_text: ClassVar[str]
-    acts: ClassVar[tuple[Act, ...]] = ()
+    acts: ClassVar[tuple[Action, ...]] = ()
 
     def compose(self) -> ComposeResult:
         """Return the frame around `body`."""
@@ -89,15 +89,15 @@ class ConsoleScreen(Screen[None]):
 
     @abstractmethod
     def body(self) -> Iterable[Widget]:
-        """Return the widgets between the first line and the last ones."""
+        """Return the widgets between the header and the status line."""
 
     @abstractmethod
     def show_facts(self, cluster: ClusterFacts) -> None:
-        """Show what is new about the nodes."""
+        """Show the latest state of the cluster."""
 
     @property
     def has_parts(self) -> bool:
-        """Whether there is anything to draw on: not before the start, nor during the end."""
+        """Whether the widgets are mounted: not before startup, nor during shutdown."""
         return self.app.is_running and bool(self.query("#prompt"))
 
     @property
@@ -112,7 +112,7 @@ class ConsoleScreen(Screen[None]):
 
     @property
     def rows(self) -> Rows:
-        """The table that the keys move in."""
+        """The table that has the cursor."""
         return self.query_one(Rows)
 
     @property
@@ -121,14 +121,14 @@ class ConsoleScreen(Screen[None]):
         return self.console.selected_node
 
     @property
-    def all_acts(self) -> tuple[Act, ...]:
-        """What the user may do here; a key of the screen comes before a common one."""
+    def all_acts(self) -> tuple[Action, ...]:
+        """The actions that this user may use here; those of the screen override common ones."""
         own = {act.key for act in self.acts}
         acts = (*self.acts, *(act for act in COMMON if act.key not in own))
         return tuple(act for act in acts if act.is_offered(self.console.fleet.rights))
 
     def on_mount(self) -> None:
-        """Draw at once, without waiting for news."""
+        """Draw without waiting for the next poll."""
         self.refresh_all()
 
     def on_screen_resume(self) -> None:
@@ -149,7 +149,7 @@ class ConsoleScreen(Screen[None]):
         self.show_message()
         try:
             self.show_facts(self.console.fleet.cluster)
-        except Exception as error:  # noqa: BLE001 - it may be the panel of somebody else
+        except Exception as error:  # noqa: BLE001 - a panel may fail in any way
             self.console.report_mistake(error)
 
     def show_message(self) -> None:
@@ -160,17 +160,17 @@ class ConsoleScreen(Screen[None]):
     def _head(self, width: int) -> Text:
         settings, paused_at = self.console.settings, self.console.fleet.paused_at
         now = clock(time.time()) if paused_at is None else f"paused at {clock(paused_at)}"
-        room = width - len(now) - 2
+        available = width - len(now) - 2
         style = "bold yellow reverse" if settings.is_critical else "bold yellow"
         text = line(" ", (settings.name, style), " ")
-        left = room - text.cell_len
-        ways = (self._tabs("  "), self._tabs(" "), self._tabs(" ", has_titles=False))
-        text.append_text(next((tabs for tabs in ways if tabs.cell_len <= left), ways[-1]))
-        text.truncate(room, overflow="ellipsis", pad=True)
+        left = available - text.cell_len
+        layouts = (self._tabs("  "), self._tabs(" "), self._tabs(" ", has_titles=False))
+        text.append_text(next((tabs for tabs in layouts if tabs.cell_len <= left), layouts[-1]))
+        text.truncate(available, overflow="ellipsis", pad=True)
         return text.append(" ").append(now, "" if paused_at is None else "bold reverse")
 
     def _tabs(self, gap: str, *, has_titles: bool = True) -> Text:
-        """Return the digits of all screens, and where we are."""
+        """Return the tab bar, with the current screen highlighted."""
         parts = []
         for digit, screen in self.console.tabs.items():
             if screen is self:
@@ -180,7 +180,7 @@ class ConsoleScreen(Screen[None]):
         return line(gap).join(parts)
 
     def _foot(self, width: int) -> Text:
-        """Return as many keys as fit. The one for the others is always there."""
+        """Return as many key hints as fit; the one for the help is always included."""
         parts = {
             act.key: line(" ", (act.shown_key, KEY), f" {act.label} ")
             for act in self.all_acts
@@ -200,7 +200,7 @@ class ConsoleScreen(Screen[None]):
     # Keys
 
     def on_key(self, event: events.Key) -> None:
-        """Do what a key means here."""
+        """Dispatch a key."""
         if self.is_typing or not self.has_parts:
             return
         tab = self.console.tabs.get(event.key)
@@ -220,8 +220,8 @@ class ConsoleScreen(Screen[None]):
         event.stop()
         event.prevent_default()
 
-    def do(self, act: Act) -> None:
-        """Do what a key stands for."""
+    def do(self, act: Action) -> None:
+        """Run an action, and report an exception that it raises."""
         try:
             getattr(self, f"do_{act.method}")()
         except Exception as error:  # noqa: BLE001 - as above
@@ -238,7 +238,7 @@ class ConsoleScreen(Screen[None]):
         return self.query_one(Prompt)
 
     def do_filter(self) -> None:
-        """Type words that rows must have."""
+        """Prompt for a row filter."""
         self.prompt.open(
             "/", self.rows.filter, self._apply_filter, hint="text to match; !text excludes"
         )
@@ -251,43 +251,43 @@ class ConsoleScreen(Screen[None]):
 
     def do_command(self) -> None:
         """Type a command."""
-        self.prompt.open(":", "", self.console.take_line, is_command=True)
+        self.prompt.open(":", "", self.console.run_line, is_command=True)
 
     def do_back(self) -> None:
-        """Clear the filter, or go out."""
+        """Clear the filter, or return to the first screen."""
         if self.query(Rows) and self.rows.filter:
             self._apply_filter("")
         else:
             self.console.open_tab("1")
 
-    # What the program does, whatever the screen
+    # Actions of all screens
 
     def do_help(self) -> None:
-        """Show the keys."""
+        """Show the key bindings."""
         self.console.show_help(self)
 
     def do_palette(self) -> None:
-        """Look for an action."""
+        """Open the command palette."""
         self.console.show_palette(self)
 
     def do_now(self) -> None:
-        """Ask all nodes now."""
+        """Poll all nodes now."""
         self.console.fleet.wake()
 
     def do_pause(self) -> None:
-        """Pause, or go on."""
+        """Pause or resume polling."""
         self.console.fleet.pause()
         self.refresh_all()
 
     def do_slower(self) -> None:
-        """Ask less often."""
-        self._change_pace(1)
+        """Poll less often."""
+        self._change_interval(1)
 
     def do_faster(self) -> None:
-        """Ask more often."""
-        self._change_pace(-1)
+        """Poll more often."""
+        self._change_interval(-1)
 
-    def _change_pace(self, steps: int) -> None:
+    def _change_interval(self, steps: int) -> None:
         self.console.fleet.change_pace(steps)
         self.console.say(f"polling each node every {self.console.fleet.interval_seconds:g} s")
 
@@ -298,7 +298,7 @@ class ConsoleScreen(Screen[None]):
             self.console.copy(row.text)
 
     def do_login(self) -> None:
-        """Log in as somebody else."""
+        """Log in as another user."""
         self.console.ask_for_login()
 
     def do_quit(self) -> None:

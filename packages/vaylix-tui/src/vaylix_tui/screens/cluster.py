@@ -1,10 +1,10 @@
-"""The first screen: whether the cluster is well, and what may still fail."""
+"""The first screen: cluster health and fault tolerance."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, ClassVar
 
-from vaylix_tui.screens.acts import Act
+from vaylix_tui.screens.acts import Action
 from vaylix_tui.screens.base import ConsoleScreen
 from vaylix_tui.widgets.cluster_view import (
     NODE_COLUMNS,
@@ -35,16 +35,16 @@ _DETAIL_HEIGHT_MIN = 10
 
 
 class ClusterScreen(ConsoleScreen):
-    """Verdict, nodes, figures, journal; and the facts of the selected node where there is room."""
+    """Verdict, nodes, graphs and journal; on a large terminal also the selected node."""
 
     title_text = "Cluster"
     acts: ClassVar = (
-        Act("enter", "Node", "Show the details of the node", "open"),
-        Act(
+        Action("enter", "Node", "Show the details of the node", "open"),
+        Action(
             "m", "Maint.", "Begin or end maintenance on the node", "maintain", "admin", changes=True
         ),
-        Act("p", "Promote", "Make the node the leader", "promote", "admin", changes=True),
-        Act(
+        Action("p", "Promote", "Make the node the leader", "promote", "admin", changes=True),
+        Action(
             "b",
             "Backup",
             "Write a backup at the node, and verify it",
@@ -55,8 +55,8 @@ class ClusterScreen(ConsoleScreen):
     )
 
     @property
-    def all_acts(self) -> tuple[Act, ...]:
-        """What the user may do here; a server that stands alone cannot be promoted."""
+    def all_acts(self) -> tuple[Action, ...]:
+        """The actions that this user may use here; a standalone server cannot be promoted."""
         acts = super().all_acts
         if self.console.fleet.cluster.is_cluster:
             return acts
@@ -75,10 +75,10 @@ class ClusterScreen(ConsoleScreen):
         self.query_one("#verdict", Lines).show(verdict_lines(cluster, width))
         rows = node_rows(cluster)
         self.rows.fill(rows)
-        # Verdict, nodes and the lines at the edge stay; the rest gets what is left.
-        room = max(1, height - (6 if self.has_class("tight") else 9))
-        self.rows.styles.height = min(len(rows), room) + 1
-        left = room - len(rows)
+        # Header, verdict, nodes and footer always show; the rest shares the remaining height.
+        available = max(1, height - (6 if self.has_class("tight") else 9))
+        self.rows.styles.height = min(len(rows), available) + 1
+        left = available - len(rows)
         is_wide = width >= _WIDE
         detail = left - _TRENDS_HEIGHT - 1 if is_wide else 0
         detail = detail if detail >= _DETAIL_HEIGHT_MIN else 0
@@ -94,12 +94,12 @@ class ClusterScreen(ConsoleScreen):
         below.styles.height = max(0, height)
         if is_wide:
             graphs = trend_lines(fleet.history, width // 2)
-            news = journal_lines(fleet.journal.lines, max(0, height - 1))
-            below.show(beside(graphs, [line(), *news], width // 2 + 2))
+            events = journal_lines(fleet.journal.lines, max(0, height - 1))
+            below.show(beside(graphs, [line(), *events], width // 2 + 2))
             return
         graphs = trend_lines(fleet.history, width) if height > _TRENDS_HEIGHT else []
-        room = max(0, height - len(graphs) - 1)
-        below.show([*graphs, line(), *journal_lines(fleet.journal.lines, room)])
+        available = max(0, height - len(graphs) - 1)
+        below.show([*graphs, line(), *journal_lines(fleet.journal.lines, available)])
 
     def _detail(self, node: NodeFacts, width: int, height: int) -> list[Text]:
         sections = node_sections(node, self.console.info_of(node))
@@ -110,7 +110,7 @@ class ClusterScreen(ConsoleScreen):
         self.refresh_all()
 
     def do_open(self) -> None:
-        """Show all facts of the node."""
+        """Show the details of the node."""
         self.console.show_node()
 
     def do_maintain(self) -> None:

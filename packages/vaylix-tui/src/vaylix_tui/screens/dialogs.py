@@ -1,4 +1,4 @@
-"""Dialogs: consent, login, and texts to read."""
+"""Modal dialogs: confirmation, login, pager and command palette."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _PAUSE_SECONDS: Final = 0.3
 
 
 class _Field(Input):
-    """A line to type in, without a frame, and with a cursor that stands still."""
+    """A borderless input field whose cursor does not blink."""
 
     def __init__(
         self,
@@ -43,9 +43,9 @@ class _Field(Input):
 
 
 class Confirm(ModalScreen[bool]):
-    """Asks for consent: `y`, or a name that has to be typed. Enter alone does nothing.
+    """Asks for confirmation: `y`, or a name that has to be typed. Enter alone does nothing.
 
-    A `y` right behind another key is part of a text that was meant for another window.
+    A `y` right after another key is ignored, as part of a text meant for another window.
     """
 
     _ESCAPE: ClassVar = line(("esc", KEY), "  cancel")
@@ -58,7 +58,7 @@ class Confirm(ModalScreen[bool]):
         self._last_key_at = time.monotonic()
 
     def compose(self) -> ComposeResult:
-        """Return the parts."""
+        """Return the widgets."""
         with Vertical(id="dialog") as box:
             box.border_title = self._title
             text = Lines(id="text")
@@ -80,16 +80,16 @@ class Confirm(ModalScreen[bool]):
         self.query_one("#keys", Lines).show([keys])
 
     def on_key(self, event: events.Key) -> None:
-        """Take an answer."""
-        # Textual handles the keys of the input field behind this method.
+        """Confirm or cancel."""
+        # Textual passes keys to the input field after this method.
         if event.key == "escape":
             event.stop()
             self.dismiss(result=False)
         elif self._word is None:
             event.stop()
             now = time.monotonic()
-            is_alone, self._last_key_at = now - self._last_key_at >= _PAUSE_SECONDS, now
-            if event.key == "y" and is_alone:
+            is_deliberate, self._last_key_at = now - self._last_key_at >= _PAUSE_SECONDS, now
+            if event.key == "y" and is_deliberate:
                 self.dismiss(result=True)
 
     def on_input_submitted(self, event: Input.Submitted) -> None:
@@ -109,7 +109,7 @@ class LoginDialog(ModalScreen["tuple[str, str] | None"]):
         self._reason = reason
 
     def compose(self) -> ComposeResult:
-        """Return the parts."""
+        """Return the widgets."""
         with Vertical(id="dialog") as box:
             box.border_title = "Log in to all nodes"
             yield Lines(id="text")
@@ -118,20 +118,20 @@ class LoginDialog(ModalScreen["tuple[str, str] | None"]):
             yield Lines(id="keys")
 
     def on_mount(self) -> None:
-        """Begin with what is missing."""
+        """Focus the first empty field."""
         self.query_one("#text", Lines).show([line(self._reason or "User and password:")])
         keys = line(("enter", KEY), "  log in     ", ("esc", KEY), "  cancel")
         self.query_one("#keys", Lines).show([keys])
         self.query_one("#password" if self._user else "#user").focus()
 
     def on_key(self, event: events.Key) -> None:
-        """Leave."""
+        """Cancel on escape."""
         if event.key == "escape":
             event.stop()
             self.dismiss(None)
 
     def on_input_submitted(self, event: Input.Submitted) -> None:
-        """Go on to the password, then log in."""
+        """Move to the password field, or submit."""
         if event.input.id == "user":
             self.query_one("#password").focus()
             return
@@ -139,7 +139,7 @@ class LoginDialog(ModalScreen["tuple[str, str] | None"]):
 
 
 class Reader(ModalScreen[None]):
-    """Shows a text of any length."""
+    """A pager."""
 
     def __init__(self, title: str, lines: Sequence[Text]) -> None:
         super().__init__()
@@ -148,7 +148,7 @@ class Reader(ModalScreen[None]):
         self._top = 0
 
     def compose(self) -> ComposeResult:
-        """Return the parts."""
+        """Return the widgets."""
         yield Lines(id="head")
         yield Lines(id="page")
         yield Lines(id="foot")
@@ -163,7 +163,7 @@ class Reader(ModalScreen[None]):
         self.call_after_refresh(self._show)
 
     def on_key(self, event: events.Key) -> None:
-        """Move, or leave."""
+        """Handle navigation keys and escape."""
         page = max(1, self.query_one("#page").size.height)
         moves = {"up": -1, "k": -1, "down": 1, "j": 1, "pageup": -page, "pagedown": page}
         moves |= {"space": page, "g": -len(self._lines), "G": len(self._lines)}
@@ -188,7 +188,7 @@ class Reader(ModalScreen[None]):
 
 
 class Choice(ModalScreen["str | None"]):
-    """Finds an action by words of its description: the palette."""
+    """The command palette: searches actions by their description."""
 
     COLUMNS: ClassVar = (Column("KEY", 8), Column("ACTION"))
 
@@ -197,27 +197,27 @@ class Choice(ModalScreen["str | None"]):
         self._rows = rows
 
     def compose(self) -> ComposeResult:
-        """Return the parts."""
+        """Return the widgets."""
         with Vertical(id="dialog", classes="wide") as box:
             box.border_title = "Command palette"
             yield _Field(placeholder="type to search")
             yield Rows(self.COLUMNS)
 
     def on_mount(self) -> None:
-        """Offer everything."""
+        """List all actions."""
         self.query_one(Rows).fill(self._rows)
         self.query_one(Input).focus()
 
     def on_input_changed(self, event: Input.Changed) -> None:
-        """Offer what has these words."""
+        """Filter the actions."""
         self.query_one(Rows).sift(event.value)
 
     def on_input_submitted(self) -> None:
-        """Take the action under the cursor."""
+        """Choose the action under the cursor."""
         self.dismiss(self.query_one(Rows).selected)
 
     def on_key(self, event: events.Key) -> None:
-        """Move, or leave."""
+        """Handle navigation keys and escape."""
         if event.key == "escape":
             event.stop()
             self.dismiss(None)

@@ -10,7 +10,7 @@ import vaylix_protocol as vtp
 from vaylix_client.errors import ClientError
 from vaylix_tui.facts.listings import shown_key, shown_value
 from vaylix_tui.facts.text import Grade, duration, number, size
-from vaylix_tui.screens.acts import Act
+from vaylix_tui.screens.acts import Action
 from vaylix_tui.screens.table import TableScreen
 from vaylix_tui.widgets.lines import KEY, line
 from vaylix_tui.widgets.rows import Column, Row
@@ -30,16 +30,18 @@ _PROGRESS_WIDTH: Final = 20
 
 
 class KeysScreen(TableScreen):
-    """`/` takes a name, which is read at once, or a pattern with `*`, which walks all keys."""
+    """`/` accepts a key, which is read directly, or a pattern with `*`, which scans all keys."""
 
     title_text = "Keys"
     acts: ClassVar = (
-        Act("enter", "Value", "Show the whole value", "open", "read"),
-        Act("slash", "Find", "Read a key, or find all that match a pattern with *", "find", "read"),
-        Act("c", "Copy", "Copy the value", "copy", "read"),
-        Act("x", "Hex", "Toggle between hex and text", "hex", "read"),
-        Act("e", "Expire", "Set the time to live of the key", "expire", "write", changes=True),
-        Act("d", "Delete", "Delete the key", "delete", "write", changes=True),
+        Action("enter", "Value", "Show the whole value", "open", "read"),
+        Action(
+            "slash", "Find", "Read a key, or find all that match a pattern with *", "find", "read"
+        ),
+        Action("c", "Copy", "Copy the value", "copy", "read"),
+        Action("x", "Hex", "Toggle between hex and text", "hex", "read"),
+        Action("e", "Expire", "Set the time to live of the key", "expire", "write", changes=True),
+        Action("d", "Delete", "Delete the key", "delete", "write", changes=True),
     )
     columns: ClassVar = (Column("KEY", 30), Column("TTL", 8, is_right=True), Column("VALUE"))
 
@@ -49,14 +51,14 @@ class KeysScreen(TableScreen):
         self._values: dict[bytes, tuple[int, bytes | None]] = {}
         self._pattern = ""
         self._as_hex = False
-        self._walk: Worker[None] | None = None
+        self._scan: Worker[None] | None = None
 
     async def load(self) -> None:
-        """Say how to begin, or read anew what is shown."""
+        """Show a usage hint, or reload the visible values."""
         if self._pattern:
             self._values.clear()
             self.read_at = time.time()
-            await self._read_shown()
+            await self._read_visible()
         else:
             self.caption("/ reads a key by its name", "With a * it finds all keys that match.")
 
@@ -74,21 +76,21 @@ class KeysScreen(TableScreen):
             self.detail([])
             self.console.work(self.load())
         elif "*" in text:
-            self._walk = self.console.work(self._walk_keys(text))
+            self._scan = self.console.work(self._scan_keys(text))
         else:
             self._found = [text.encode()]
-            self.console.work(self._read_shown())
+            self.console.work(self._read_visible())
 
     def _stop(self) -> bool:
-        """End the walk, if there is one."""
-        walk, self._walk = self._walk, None
-        if walk is None or walk.is_finished:
+        """Cancel the scan; return whether one was running."""
+        scan, self._scan = self._scan, None
+        if scan is None or scan.is_finished:
             return False
-        walk.cancel()
+        scan.cancel()
         return True
 
     def do_back(self) -> None:
-        """Stop the walk, clear the list, or go back."""
+        """Stop the scan, clear the list, or go back."""
         if self._stop():
             self.caption(self._pattern, f"{number(len(self._found))} found, stopped")
         elif self._pattern:
@@ -97,15 +99,15 @@ class KeysScreen(TableScreen):
             super().do_back()
 
     @property
-    def _place(self) -> NodeFacts | None:
-        """The node that is read: the leader, whose values are never old."""
+    def _target(self) -> NodeFacts | None:
+        """The node that is read: the leader, whose values are never stale."""
         return self.console.leader_node
 
-    async def _walk_keys(self, pattern: str) -> None:
-        node = self._place
+    async def _scan_keys(self, pattern: str) -> None:
+        node = self._target
         if node is None:
             return
-        runner, cursor, walked = self.console.runner, 0, 0
+        runner, cursor, scanned = self.console.runner, 0, 0
         try:
             total = await runner.run(node.address, vtp.DbSize())
             count = total.value if isinstance(total, vtp.CountReply) else 0
@@ -116,10 +118,10 @@ class KeysScreen(TableScreen):
                     self.caption(pattern, message)
                     return
                 self._found += page.keys
-                cursor, walked = page.cursor, min(count, walked + _PAGE)
+                cursor, scanned = page.cursor, min(count, scanned + _PAGE)
                 if cursor == 0 or len(self._found) >= _FOUND_MAX:
                     break
-                self._show_progress(pattern, walked, count)
+                self._show_progress(pattern, scanned, count)
                 self._show_rows()
         except ClientError as error:
             self.caption(pattern, error.message)
@@ -127,23 +129,23 @@ class KeysScreen(TableScreen):
         self._found = sorted(set(self._found))[:_FOUND_MAX]
         more = ", and there are more" if cursor else ""
         self.caption(pattern, f"{number(len(self._found))} found at {node.name}{more}")
-        await self._read_shown()
+        await self._read_visible()
 
-    def _show_progress(self, pattern: str, walked: int, count: int) -> None:
+    def _show_progress(self, pattern: str, scanned: int, count: int) -> None:
         if not count:
             # A data engine does not count its keys.
             self.caption(pattern, f"{number(len(self._found))} found   esc stops")
             return
-        done = round(_PROGRESS_WIDTH * walked / count)
+        done = round(_PROGRESS_WIDTH * scanned / count)
         bar = "█" * done + "░" * (_PROGRESS_WIDTH - done)
         found = f"{number(len(self._found))} found · {bar}"
-        self.caption(pattern, f"{found} {number(walked)} of {number(count)} keys   esc stops")
+        self.caption(pattern, f"{found} {number(scanned)} of {number(count)} keys   esc stops")
 
-    async def _read_shown(self) -> None:
-        """Read the values of the rows in sight."""
-        node = self._place
+    async def _read_visible(self) -> None:
+        """Read the values of the visible rows."""
+        node = self._target
         self._show_rows()
-        wanted = [key for key in self._in_sight() if key not in self._values]
+        wanted = [key for key in self._visible_keys() if key not in self._values]
         if node is None:
             return
         try:
@@ -152,8 +154,8 @@ class KeysScreen(TableScreen):
             self.caption(self._pattern, error.message)
             return
         found = self._values | dict(zip(wanted, answers, strict=True))
-        # Those out of sight go: together they may be larger than the memory of this machine.
-        self._values = {key: found[key] for key in self._in_sight() if key in found}
+        # Drop the values that are not visible: together they might not fit in memory.
+        self._values = {key: found[key] for key in self._visible_keys() if key in found}
         if "*" not in self._pattern:
             is_there = self._values.get(self._pattern.encode(), (-2, None))[1] is not None
             self.caption(self._pattern, f"{'read' if is_there else 'no such key'} at {node.name}")
@@ -170,7 +172,7 @@ class KeysScreen(TableScreen):
         seconds = ttl.value if isinstance(ttl, vtp.Integer) else -2
         return seconds, value.data if isinstance(value, vtp.Value) else None
 
-    def _in_sight(self) -> list[bytes]:
+    def _visible_keys(self) -> list[bytes]:
         keys = {shown_key(key): key for key in self._found}
         return [keys[name] for name in self.rows.in_sight if name in keys]
 
@@ -191,17 +193,17 @@ class KeysScreen(TableScreen):
     @property
     def _selected(self) -> tuple[bytes, int, bytes] | None:
         """Key, TTL and value of the selected row."""
-        for key in self._in_sight():
+        for key in self._visible_keys():
             if shown_key(key) == self.rows.selected and key in self._values:
                 ttl, value = self._values[key]
                 return None if value is None else (key, ttl, value)
         return None
 
     def on_moved(self) -> None:
-        """Show the value under the cursor, and read those that came into sight."""
+        """Show the value under the cursor, and read those that scrolled into view."""
         self._show_value()
-        if any(key not in self._values for key in self._in_sight()):
-            self.console.work(self._read_shown())
+        if any(key not in self._values for key in self._visible_keys()):
+            self.console.work(self._read_visible())
 
     def _show_value(self) -> None:
         if self._selected is None:
@@ -223,7 +225,7 @@ class KeysScreen(TableScreen):
             self.console.read_value(shown_key(key), value, as_hex=self._as_hex)
 
     def do_hex(self) -> None:
-        """Change between text and hexadecimal digits."""
+        """Toggle between text and hex."""
         self._as_hex = not self._as_hex
         self._show_value()
 
@@ -238,12 +240,12 @@ class KeysScreen(TableScreen):
             return
         key = self._selected[0]
 
-        def take(text: str) -> None:
+        def on_submit(text: str) -> None:
             if text.isdecimal():
                 expiry = vtp.Expire(key, int(text))
                 self.console.work(self._change(expiry, f"Expire {shown_key(key)} in {text} s"))
 
-        self.prompt.open("seconds ", "", take, hint="the time to live of the key")
+        self.prompt.open("seconds ", "", on_submit, hint="the time to live of the key")
 
     def do_delete(self) -> None:
         """Delete the key."""
@@ -252,7 +254,7 @@ class KeysScreen(TableScreen):
             self.console.work(self._change(vtp.Del((key,)), f"Delete {shown_key(key)}"))
 
     async def _change(self, command: vtp.Command, title: str) -> None:
-        node = self._place
+        node = self._target
         if node is None:
             return
         lines = [f"In {self.console.settings.name}. This cannot be undone."]

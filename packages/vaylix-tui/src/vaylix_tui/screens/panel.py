@@ -16,31 +16,31 @@ __all__ = ["Panel", "PanelContext"]
 
 
 class PanelContext:
-    """What a panel works with. It has no connection of its own, so consent cannot be skipped."""
+    """A panel's access to the console. It has no connection, so confirmation cannot be skipped."""
 
     def __init__(self, console: ScreenContext) -> None:
         self._console = console
 
     @property
     def cluster(self) -> ClusterFacts:
-        """The facts of the moment."""
+        """The latest state of the cluster."""
         return self._console.fleet.cluster
 
     def say(self, text: str) -> None:
-        """Show a message above the keys."""
+        """Show a message in the status line."""
         self._console.say(text)
 
     def work(self, coroutine: Coroutine[None, None, None]) -> None:
-        """Do something beside the screens. An error in it is shown, and ends nothing else."""
+        """Run a coroutine in the background. An exception is reported and ends nothing else."""
         self._console.work(coroutine)
 
     async def run(self, command: Command, title: str, lines: Sequence[str] = ()) -> Reply | None:
-        """Run a command where the console would, after the consent that it needs.
+        """Run a command on the node that the console would choose, after any confirmation.
 
-        `title` and `lines` say what it does. Call it in a worker, as it waits for the user. Return
-        `None` if it was not run, or refused; then the user has been told.
+        `title` and `lines` describe it in the dialog. Call it in `work`, as it waits for the user.
+        Return `None` if it was cancelled or failed; a failure has been reported to the user.
         """
-        node = self._console.place_of(command)
+        node = self._console.node_for(command)
         if node is None:
             return None
         return await self._console.operations.carry_out(node, command, title, lines)
@@ -48,7 +48,7 @@ class PanelContext:
 
 @dataclass(frozen=True, kw_only=True)
 class Panel:
-    """A screen that a digit opens. `permission` is what a user needs for it."""
+    """A screen that a digit key opens, for users who have `permission`."""
 
     name: str
     screen: Callable[[PanelContext], ConsoleScreen]

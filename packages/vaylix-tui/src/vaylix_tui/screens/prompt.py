@@ -21,19 +21,19 @@ _HISTORY_MAX: Final = 100
 
 
 class Prompt(Input):
-    """Takes the place of the last line while it is open. Enter hands its text over."""
+    """Replaces the footer while it is open. Enter submits its text."""
 
-    # One for all screens.
+    # Shared by all screens.
     history: Final[list[str]] = []
 
     def __init__(self) -> None:
         super().__init__(compact=True, select_on_focus=False)
         self.cursor_blink = False
         self.is_open = False
-        self._take: Callable[[str], object] = lambda _: None
+        self._callback: Callable[[str], object] = lambda _: None
         self._is_command = False
         self._hint = ""
-        self._place = 0
+        self._history_index = 0
 
     def open(
         self,
@@ -44,9 +44,9 @@ class Prompt(Input):
         is_command: bool = False,
         hint: str = "",
     ) -> None:
-        """Ask for a text; `take` gets it."""
-        self._take, self._is_command, self._hint = take, is_command, hint
-        self._place = len(self.history)
+        """Prompt for a text; `take` is called with it on submit."""
+        self._callback, self._is_command, self._hint = take, is_command, hint
+        self._history_index = len(self.history)
         self.is_open = True
         box = self.screen.query_one("#sign", Lines)
         box.styles.width = len(sign) + 1
@@ -58,26 +58,26 @@ class Prompt(Input):
         self._show_hint()
 
     def close(self) -> None:
-        """Give the last line back."""
+        """Restore the footer."""
         self.is_open = False
         self.screen.remove_class("typing")
         self.screen.set_focus(None)
         self.screen.query_one("#message", Lines).show([])
 
     def on_input_changed(self) -> None:
-        """Say what can follow."""
+        """Update the hint."""
         if self.is_open:
             self._show_hint()
 
     def on_input_submitted(self, event: Input.Submitted) -> None:
-        """Hand the text over."""
+        """Submit the text."""
         event.stop()
         text = event.value
         self.close()
         if self._is_command and text.strip() and "password" not in text:
             self.history.append(text)
             del self.history[:-_HISTORY_MAX]
-        self._take(text)
+        self._callback(text)
 
     async def _on_key(self, event: events.Key) -> None:
         if event.key == "escape":
@@ -93,7 +93,7 @@ class Prompt(Input):
         event.prevent_default()
 
     def _complete(self) -> None:
-        """Write as much as all completions have in common."""
+        """Insert the longest common prefix of the completions."""
         found = completions(self.value)
         if not found:
             return
@@ -106,8 +106,10 @@ class Prompt(Input):
         self.cursor_position = len(self.value)
 
     def _recall(self, by: int) -> None:
-        self._place = max(0, min(self._place + by, len(self.history)))
-        self.value = self.history[self._place] if self._place < len(self.history) else ""
+        self._history_index = max(0, min(self._history_index + by, len(self.history)))
+        self.value = (
+            self.history[self._history_index] if self._history_index < len(self.history) else ""
+        )
         self.cursor_position = len(self.value)
 
     def _show_hint(self) -> None:

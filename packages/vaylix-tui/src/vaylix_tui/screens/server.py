@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, ClassVar
 from vaylix_client import Client
 from vaylix_tui.facts.listings import compare
 from vaylix_tui.facts.text import Grade
-from vaylix_tui.screens.acts import Act
+from vaylix_tui.screens.acts import Action
 from vaylix_tui.screens.table import TableScreen
 from vaylix_tui.widgets.lines import GRADES
 from vaylix_tui.widgets.rows import Column, Row
@@ -20,11 +20,11 @@ __all__ = ["ServerScreen"]
 
 
 class ServerScreen(TableScreen):
-    """A column for each node; fields that should be equal and are not have a sign."""
+    """A column for each node; fields that should be equal and are not are marked."""
 
     title_text = "Server"
     acts: ClassVar = (
-        Act("d", "Differences", "Toggle between differences and all fields", "differences"),
+        Action("d", "Differences", "Toggle between differences and all fields", "differences"),
     )
     columns: ClassVar = (Column("INFO", 40), Column("", 16))
 
@@ -34,17 +34,17 @@ class ServerScreen(TableScreen):
         self._shows_all = True
 
     async def load(self) -> None:
-        """Ask all nodes together."""
+        """Fetch INFO from all nodes concurrently."""
         nodes = self.console.fleet.cluster.answering
         answers = await asyncio.gather(*(self.ask(node, Client.info()) for node in nodes))
         infos: list[Mapping[str, str]] = [answer or {} for answer in answers]
         if not any(infos):
             return
         width = 34 if self.app.size.width < 100 else 44
-        room = max(8, (self.app.size.width - width - 3) // len(nodes) - 2)
+        node_width = max(8, (self.app.size.width - width - 3) // len(nodes) - 2)
         self.rows.columns = (
             Column("INFO", width),
-            *(Column(node.name, room) for node in nodes),
+            *(Column(node.name, node_width) for node in nodes),
         )
         self._compared = compare(infos)
         self._fill()

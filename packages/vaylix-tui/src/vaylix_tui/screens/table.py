@@ -1,4 +1,4 @@
-"""What the screens have in common that list what a server answers."""
+"""The base of the screens that show a reply as a table."""
 
 from __future__ import annotations
 
@@ -35,9 +35,9 @@ class TableScreen(ConsoleScreen):
     """
 
     columns: ClassVar[Sequence[Column]]
-    # The command that the screen lives on, if servers of 0.9 do not have it.
+    # The protocol extension that the screen needs, if 0.9 servers lack its command.
     extension: ClassVar[str] = ""
-    # When the rows were asked for, by the wall clock: they do not follow the server.
+    # The wall-clock time of the last load: the rows do not update by themselves.
     read_at: float | None = None
 
     def body(self) -> Iterable[Widget]:
@@ -48,18 +48,18 @@ class TableScreen(ConsoleScreen):
 
     @abstractmethod
     async def load(self) -> None:
-        """Ask the servers, and show what they say."""
+        """Fetch the rows and show them."""
 
     def show_facts(self, cluster: ClusterFacts) -> None:
-        """Change nothing: these lists are asked for."""
+        """Do nothing: the table changes only when it is loaded."""
 
     def on_screen_resume(self) -> None:
-        """Ask anew."""
+        """Reload the table."""
         super().on_screen_resume()
         self.do_now()
 
     def do_now(self) -> None:
-        """Ask anew."""
+        """Reload the table."""
         node = self.node
         extensions = (node.health.get("extensions", "") if node else "").split(",")
         if self.extension and node and node.health and self.extension not in extensions:
@@ -69,19 +69,19 @@ class TableScreen(ConsoleScreen):
         self.console.work(self.load())
 
     def caption(self, text: str, more: str = "") -> None:
-        """Write the first lines."""
+        """Set the title and the line below it."""
         when = "" if self.read_at is None else f" · as of {clock(self.read_at)}"
         title = line((f" {text}", HEAD), (when, DIM))
         self.query_one("#title", Lines).show([title, line(f"   {more}")])
 
     def detail(self, lines: Sequence[Text]) -> None:
-        """Write what belongs to the selected row."""
+        """Set the detail pane below the table."""
         box = self.query_one("#detail", Lines)
         box.styles.height = min(len(lines), self.app.size.height // 2 - 3)
         box.show(lines)
 
     async def ask(self, node: NodeFacts | None, call: Call[T]) -> T | None:
-        """Return an answer; `None` if there is none, which the title then explains."""
+        """Return the result of a call; on failure, `None`, with the error in the title."""
         if node is None:
             return None
         try:

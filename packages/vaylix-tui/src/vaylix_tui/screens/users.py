@@ -1,4 +1,4 @@
-"""Who may do what."""
+"""The users screen: users, roles and grants."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, ClassVar
 import vaylix_protocol as vtp
 from vaylix_client import Client
 from vaylix_tui.facts.text import Grade, counted
-from vaylix_tui.screens.acts import Act
+from vaylix_tui.screens.acts import Action
 from vaylix_tui.screens.table import TableScreen
 from vaylix_tui.widgets.lines import DIM, GRADES, HEAD, line
 from vaylix_tui.widgets.rows import Column, Row
@@ -25,9 +25,9 @@ class UsersScreen(TableScreen):
 
     title_text = "Users"
     acts: ClassVar = (
-        Act("enter", "Grants", "Show the grants of the user or role", "open", "user_admin"),
-        Act("n", "New", "Create a user or role", "new", "user_admin", changes=True),
-        Act(
+        Action("enter", "Grants", "Show the grants of the user or role", "open", "user_admin"),
+        Action("n", "New", "Create a user or role", "new", "user_admin", changes=True),
+        Action(
             "a",
             "Password",
             "Change the password of the user",
@@ -35,7 +35,7 @@ class UsersScreen(TableScreen):
             "user_admin",
             changes=True,
         ),
-        Act(
+        Action(
             "g",
             "Grant",
             "Grant a role to the user, or a permission to the role",
@@ -43,10 +43,10 @@ class UsersScreen(TableScreen):
             "role_admin",
             changes=True,
         ),
-        Act("v", "Revoke", "Revoke a role or permission", "revoke", "role_admin", changes=True),
-        Act("u", "Unlock", "Unlock the user", "unlock", "admin", changes=True),
-        Act("d", "Drop", "Delete the user or role", "drop", "user_admin", changes=True),
-        Act("tab", "Roles", "Switch between users and roles", "turn"),
+        Action("v", "Revoke", "Revoke a role or permission", "revoke", "role_admin", changes=True),
+        Action("u", "Unlock", "Unlock the user", "unlock", "admin", changes=True),
+        Action("d", "Drop", "Delete the user or role", "drop", "user_admin", changes=True),
+        Action("tab", "Roles", "Switch between users and roles", "turn"),
     )
     columns: ClassVar = (Column("NAME", 20), Column("STATE", 14), Column("ROLES OR GRANTS"))
 
@@ -56,7 +56,7 @@ class UsersScreen(TableScreen):
 
     @property
     def node(self) -> NodeFacts | None:
-        """The selected node; the leader while that one is silent, as all have the same users."""
+        """The selected node, or the leader if that one is down: all nodes have the same users."""
         selected = self.console.selected_node
         return selected if selected is not None and selected.answers else self.console.leader_node
 
@@ -81,7 +81,7 @@ class UsersScreen(TableScreen):
         self.caption(f"{counted(len(users), 'user')}, {len(locked)} locked{at}", ", ".join(locks))
 
     def do_turn(self) -> None:
-        """Change between users and roles."""
+        """Switch between users and roles."""
         self._shows_roles = not self._shows_roles
         self.detail([])
         self.do_now()
@@ -99,13 +99,10 @@ class UsersScreen(TableScreen):
             lines += [line((f"   {key} ", DIM), value) for key, value in grants.items()]
             self.detail(lines)
 
-    # The shell's language already has words for all changes, so they are typed there.
+    # The shell syntax covers all changes, so these keys prefill the command line.
 
     def _type(self, text: str) -> None:
-        self.prompt.open(":", text, self._take, is_command=True)
-
-    def _take(self, text: str) -> None:
-        self.console.take_line(text)
+        self.prompt.open(":", text, self.console.run_line, is_command=True)
 
     def do_new(self) -> None:
         """Create a user or role."""
@@ -116,15 +113,15 @@ class UsersScreen(TableScreen):
         self._type(f"alter user {self.rows.selected} password ")
 
     def do_grant(self) -> None:
-        """Give a role or permission."""
+        """Grant a role or permission."""
         self._type("grant permission " if self._shows_roles else "grant role ")
 
     def do_revoke(self) -> None:
-        """Take a role or permission."""
+        """Revoke a role or permission."""
         self._type("revoke permission " if self._shows_roles else "revoke role ")
 
     def do_unlock(self) -> None:
-        """End the locks of a user."""
+        """Unlock a user."""
         self._change(vtp.UnlockUser(self.rows.selected or ""), "Unlock")
 
     def do_drop(self) -> None:
@@ -137,7 +134,7 @@ class UsersScreen(TableScreen):
             self.console.work(self._carry_out(command, f"{verb} {self.rows.selected}"))
 
     async def _carry_out(self, command: vtp.Command, title: str) -> None:
-        node = self.console.place_of(command)
+        node = self.console.node_for(command)
         if node is None:
             return
         lines: Sequence[str] = [f"At {node.name} of {self.console.settings.name}."]

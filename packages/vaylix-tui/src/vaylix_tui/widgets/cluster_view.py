@@ -1,4 +1,4 @@
-"""The first screen as text: verdict, nodes, figures, journal, and the facts of one node."""
+"""Rendering of the first screen: verdict, nodes, graphs, journal and node details."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_tui.facts.node import as_number
 from vaylix_tui.facts.text import Grade, bars, duration, fit, milliseconds, number, size
-from vaylix_tui.facts.verdict import judge, summary
+from vaylix_tui.facts.verdict import assess, summary
 from vaylix_tui.widgets.lines import BAR, DIM, GRADES, HEAD, line
 from vaylix_tui.widgets.rows import Column, Row
 
@@ -53,13 +53,13 @@ def clock(wall: float) -> str:
 
 
 def verdict_lines(cluster: ClusterFacts, width: int) -> list[Text]:
-    """Return the three lines that answer the first question."""
-    verdict = judge(cluster)
+    """Return the headline, its consequence and the summary."""
+    verdict = assess(cluster)
     style = GRADES[verdict.grade]
     head = f" {verdict.grade.sign} {verdict.headline}"
     below = f"   {verdict.consequence}"
     if verdict.grade is Grade.BAD:
-        # Only bad news has a background. In reverse it is there without colours, too.
+        # Only the worst severity has a background. Reverse video shows it without colours, too.
         loud = f"reverse {style}"
         first = line((fit(head, width).ljust(width), f"bold {loud}"))
         second = line((fit(below, width).ljust(width), loud))
@@ -76,7 +76,7 @@ def node_rows(cluster: ClusterFacts) -> list[Row]:
     for node in cluster.nodes:
         grade, words = cluster.state(node)
         lag = cluster.lag(node)
-        # Old figures must not look like new ones.
+        # Stale values must not pass for current ones.
         old = "" if node.answers else DIM
         role = "–" if node.role == "unknown" else node.role
         if role == "leader" and cluster.leader_name != node.name:
@@ -103,15 +103,15 @@ def node_rows(cluster: ClusterFacts) -> list[Row]:
 
 def trend_lines(history: History, width: int) -> list[Text]:
     """Return the graphs; an empty line on top of each keeps it apart from what is above."""
-    room = max(10, width - _LABEL - 24)
+    available = max(10, width - _LABEL - 24)
     lines: list[Text] = []
     for label, series, height in (
         ("requests/s", history.requests, 2),
         ("max lag", history.behind, 1),
         ("slow cmds", history.slow, 1),
     ):
-        values = list(series)[-room:]
-        graph = bars([None] * (room - len(values)) + values, height=height)
+        values = list(series)[-available:]
+        graph = bars([None] * (available - len(values)) + values, height=height)
         known = [value for value in values if value is not None]
         now = number(values[-1]) if values else "–"
         lines.append(line())
@@ -140,7 +140,7 @@ def node_sections(
     node: NodeFacts, info: Mapping[str, str]
 ) -> list[list[tuple[str, dict[str, str]]]]:
     """Return what is known of a node, in three columns."""
-    told = {
+    replication = {
         name: value
         for name, value in node.replication.items()
         if not name.startswith("member.") and name != "node_id"
@@ -158,7 +158,9 @@ def node_sections(
     }
     age = "" if node.answers else f", {duration(int(node.age_seconds or 0))} old"
     return [
-        [(f"SHOW REPLICATION{age}", told)] if told else [(f"HEALTH{age}", dict(node.health))],
+        [(f"SHOW REPLICATION{age}", replication)]
+        if replication
+        else [(f"HEALTH{age}", dict(node.health))],
         [("INFO storage, persistence", storage), ("INFO replication.client", client)],
         [("INFO security, runtime", security)],
     ]
@@ -177,11 +179,11 @@ def detail_lines(
     lines = [line(f" ╭─ {title} ".ljust(width - 2, "─"), "╮")]
     for y in range(height - 2):
         row = line(" │ ")
-        for place, block in enumerate(blocks):
+        for index, block in enumerate(blocks):
             part = block[y].copy() if y < len(block) else line()
             part.truncate(share, pad=True)
             row.append_text(part)
-            row.append("  " if place < len(blocks) - 1 else "")
+            row.append("  " if index < len(blocks) - 1 else "")
         row.truncate(width - 2, pad=True)
         row.append("│")
         lines.append(row)
@@ -194,13 +196,13 @@ def _column(sections: Sequence[tuple[str, Mapping[str, str]]], width: int) -> li
         lines.append(line((title, HEAD)))
         for name, value in pairs.items():
             shown = _value(name, value)
-            room = max(8, width - len(shown) - 1)
-            lines.append(line((f"{fit(name, room):{room}}", DIM), f" {shown}"))
+            available = max(8, width - len(shown) - 1)
+            lines.append(line((f"{fit(name, available):{available}}", DIM), f" {shown}"))
     return lines
 
 
 def _value(name: str, text: str) -> str:
-    """Return a value for people."""
+    """Format a value for display."""
     known = as_number(text)
     if known is None:
         return fit(text, 24)

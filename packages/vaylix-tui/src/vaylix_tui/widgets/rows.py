@@ -1,4 +1,4 @@
-"""A table with a cursor, for any number of rows: only those in sight are drawn."""
+"""A table with a cursor, for any number of rows: only the visible ones are drawn."""
 
 from __future__ import annotations
 
@@ -21,9 +21,10 @@ _GAP = 2
 
 @dataclass(frozen=True, slots=True)
 class Column:
-    """A column; one without a width takes what the others leave.
+    """A column; one without a width fills the remaining space.
 
-    Those on the right go first when there is no room, and those that are said to need more.
+    Columns that do not fit are dropped from the right. A column is also hidden while the table is
+    narrower than its `screen_width_min`.
     """
 
     title: str
@@ -34,7 +35,7 @@ class Column:
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """A row; the key finds it again when rows change."""
+    """A row; its key identifies it across updates."""
 
     key: str
     cells: tuple[str | tuple[str, str], ...]
@@ -91,12 +92,12 @@ class Rows(Lines):
         new = tuple(rows)
         if new != self._all:
             self._all = new
-            self._sift()
+            self._apply_filter()
 
     def sift(self, words: str) -> None:
-        """Show only rows that have these words; with `!` in front those that have them not."""
+        """Show only the rows that contain this text; a leading `!` inverts the filter."""
         self.filter = words
-        self._sift()
+        self._apply_filter()
 
     def move(self, by: int) -> None:
         """Move the cursor."""
@@ -122,16 +123,16 @@ class Rows(Lines):
         return self._format(cells, widths, SELECTED if position == self._cursor else "")
 
     def on_click(self, event: events.Click) -> None:
-        """Move the cursor to the row, where the user has given us the mouse."""
+        """Move the cursor to the clicked row, if the mouse is captured."""
         if 0 < event.y <= len(self._rows) - self._top:
             self.move(self._top + event.y - 1 - self._cursor)
 
     def on_resize(self) -> None:
-        """Keep the cursor in sight."""
+        """Keep the cursor visible."""
         self._scroll()
 
-    def _sift(self) -> None:
-        # Until somebody chooses a row, it is the first one.
+    def _apply_filter(self) -> None:
+        # The cursor stays on the first row until the user moves it.
         key = self.selected if self._is_chosen else None
         is_inverse = self.filter.startswith("!")
         wanted = self.filter.removeprefix("!").casefold()
@@ -140,7 +141,7 @@ class Rows(Lines):
             for row in self._all
             if not wanted or (wanted in row.text.casefold()) is not is_inverse
         )
-        found = (place for place, row in enumerate(self._rows) if row.key == key)
+        found = (index for index, row in enumerate(self._rows) if row.key == key)
         self._cursor = next(found, min(self._cursor, max(0, len(self._rows) - 1)))
         self._scroll()
 
@@ -161,9 +162,9 @@ class Rows(Lines):
                 break
             widths.append(min(wanted, left))
             left -= wanted + _GAP
-        for place, column in enumerate(self.columns[: len(widths)]):
+        for index, column in enumerate(self.columns[: len(widths)]):
             if column.width is None:
-                widths[place] += max(0, left + _GAP - 1)
+                widths[index] += max(0, left + _GAP - 1)
         return widths
 
     def _format(
