@@ -47,6 +47,7 @@ __all__ = [
     "RestoreChunk",
     "RestoreCommand",
     "RestoreCommit",
+    "ReturningWrite",
     "Scan",
     "Set",
     "SetCondition",
@@ -281,6 +282,10 @@ class RestoreCommit(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=
     chunk_count: Unsigned
 
 
+# The writes whose result can have any size.
+ReturningWrite: TypeAlias = Set | GetDel | GetEx | Exec
+
+
 class Bounded(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=68):
     """Carry out a command whose reply can be delivered, and refuse it otherwise.
 
@@ -288,7 +293,7 @@ class Bounded(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=68):
     or a transaction removes would be lost if its reply could not be sent.
     """
 
-    command: Set | GetDel | GetEx | Exec
+    command: ReturningWrite
     reply_bytes_max: Unsigned
 
 

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from vaylix_storage import commands as c
 from vaylix_storage.keyspace._keyspace import Keyspace
+from vaylix_storage.keyspace._operations import keys_of
 from vaylix_storage.keyspace._position import position_of
 from vaylix_storage.keyspace._results import Result, ScanPage
 from vaylix_storage.keyspace._scan import (
@@ -21,6 +21,7 @@ from vaylix_storage.keyspace._scan import (
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
+    from vaylix_storage import commands as c
     from vaylix_storage.keyspace._entry import Entry
 
 __all__ = ["Excerpt", "fetch_count", "keys_of", "scan_position"]
@@ -29,22 +30,6 @@ __all__ = ["Excerpt", "fetch_count", "keys_of", "scan_position"]
 _FILTERED_KEYS: Final = 1024
 # Only names made for it share a position in such numbers; the rest of them is left out.
 _FETCHED_KEYS_MAX: Final = 2 * LOOKS_MAX
-
-
-def keys_of(command: c.Command) -> Sequence[bytes]:
-    """Return the keys that a command reads or writes; those on all keys name none."""
-    if isinstance(command, c.Bounded):
-        return keys_of(command.command)
-    if isinstance(command, c.Exec):
-        return [key for part in command.commands for key in keys_of(part)]
-    if isinstance(command, c.MGet | c.Del):
-        return command.keys
-    if isinstance(command, c.MSet):
-        return [key for key, _ in command.pairs]
-    if isinstance(command, c.Rename | c.RenameNx):
-        return (command.source, command.destination)
-    key = getattr(command, "key", None)
-    return () if key is None else (key,)
 
 
 class Excerpt:

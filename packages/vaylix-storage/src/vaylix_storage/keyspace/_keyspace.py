@@ -11,25 +11,23 @@ Rules:
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
-from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar, cast
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 from vaylix_storage import commands as c
 from vaylix_storage.keyspace import _semantics as semantics
-from vaylix_storage.keyspace._packing import expiry_of, live_value, value_bytes_of
-from vaylix_storage.keyspace._restore import Restore
+from vaylix_storage.keyspace._operations import OPERATIONS
 from vaylix_storage.keyspace._results import (
     Answer,
     CommandFailure,
     ExecResult,
-    FailureCode,
     Result,
     ScanPage,
     SimpleResult,
     reply_bytes,
 )
 from vaylix_storage.keyspace._scan import LOOKS_MAX, postponed, scan_page
-from vaylix_storage.keyspace._table import Table
+from vaylix_storage.keyspace._semantics import KeyspaceState, too_large
 
 if TYPE_CHECKING:
     from vaylix_storage.keyspace._shard_walk import ShardWalk
@@ -37,8 +35,6 @@ if TYPE_CHECKING:
 __all__ = ["LIST_BYTES_MAX_DEFAULT", "Keyspace"]
 
 LIST_BYTES_MAX_DEFAULT: Final = 8 * 1024 * 1024
-# What an entry of a LIST reply takes beside key and value (VTP2 commands section 0, ENTRIES).
-_LIST_ENTRY_OVERHEAD_BYTES: Final = 6
 
 # How many results a transaction has, and the kind of each.
 _COUNT_BYTES: Final = 4
@@ -50,8 +46,16 @@ _RECLAIM_PER_COMMAND: Final = 2
 # Named once: to search an enum for its member takes as long as a look into a dict.
 _OK: Final = Answer.OK
 
+# Derived from the records once, so that a command costs one lookup.
+_Apply: TypeAlias = Callable[[KeyspaceState, object, int], SimpleResult]
+_APPLY: Final[dict[type, _Apply]] = {
+    kind: record.apply for kind, record in OPERATIONS.items() if record.apply is not None
+}
+_READS: Final = frozenset(kind for kind, record in OPERATIONS.items() if record.writes is False)
+_CAN_FAIL: Final = frozenset(kind for kind, record in OPERATIONS.items() if record.can_fail)
 
-class Keyspace:
+
+class Keyspace(KeyspaceState):
     """Keys with values, versions and expiry.
 
     Not thread-safe: one thread at a time. All times are Unix time in ms. `list_bytes_max` bounds
@@ -61,15 +65,12 @@ class Keyspace:
     replica sets it to the time of each batch: its reads may be later than batches still to come.
     """
 
-    __slots__ = ("_table", "list_bytes_left", "list_bytes_max", "reclaim_ms_max", "restore")
+    __slots__ = ("list_bytes_max", "reclaim_ms_max")
 
     def __init__(self, *, list_bytes_max: int = LIST_BYTES_MAX_DEFAULT) -> None:
-        self._table = Table()
+        super().__init__(list_bytes_max)
         self.list_bytes_max = list_bytes_max
-        self.list_bytes_left = list_bytes_max
         self.reclaim_ms_max: int | None = None
-        # What a restore has built so far; for the handlers of this module.
-        self.restore: Restore | None = None
 
     # Writing
 
@@ -101,10 +102,9 @@ class Keyspace:
             elif type(command) is c.Bounded:
                 result = self._apply_bounded(command, now_ms)
             else:
-                single = cast("_Single", command)
-                if not want_results and type(single) in _READS:
+                if not want_results and type(command) in _READS:
                     continue
-                result = _HANDLERS[type(single)](self, single, now_ms)
+                result = _APPLY[type(command)](self, command, now_ms)
             if want_results:
                 results.append(result)
         return results
@@ -132,19 +132,18 @@ class Keyspace:
         inner, bytes_max = command.command, command.reply_bytes_max
         if type(inner) is c.Exec:
             return self._execute(inner, now_ms, want_results=True, bytes_max=bytes_max)
-        single = cast("_Single", inner)
         self._table.begin()
-        result = _HANDLERS[type(single)](self, single, now_ms)
+        result = _APPLY[type(inner)](self, inner, now_ms)
         if reply_bytes(result) > bytes_max:
             self._table.roll_back()
-            return _too_large(reply_bytes(result), bytes_max)
+            return too_large(reply_bytes(result), bytes_max)
         self._table.commit()
         return result
 
     def _execute(
         self, command: c.Exec, now_ms: int, *, want_results: bool, bytes_max: int | None = None
     ) -> ExecResult | CommandFailure:
-        """Carry out a transaction: whole, or not at all when an INCR or DECR fails.
+        """Carry out a transaction: whole, or not at all when a command in it fails.
 
         With `bytes_max` it also fails when its reply takes more. Without, a LIST that is too large
         is a result like any other: a read must not decide over writes then, because replicas that
@@ -171,14 +170,14 @@ class Keyspace:
                 result, looks = self._scan(part, now_ms, looks_left)
                 looks_left -= looks
             else:
-                result = _HANDLERS[kind](self, part, now_ms)
+                result = _APPLY[kind](self, part, now_ms)
             if kind in _CAN_FAIL and isinstance(result, CommandFailure):
                 failure = result
                 break
             if bytes_max is not None or kind is c.List:
                 bytes_left -= _result_bytes(part, result)
             if bytes_max is not None and bytes_left < 0:
-                failure = _too_large(bytes_max - bytes_left, bytes_max)
+                failure = too_large(bytes_max - bytes_left, bytes_max)
                 break
             results.append(result)
         self.list_bytes_left = self.list_bytes_max
@@ -209,12 +208,6 @@ class Keyspace:
         """Whether a restore has begun that may still commit. Snapshots wait until there is none."""
         return self.restore is not None
 
-    def drop_restore(self) -> None:
-        """For this module only: forget what an unfinished restore has built; freed later."""
-        if self.restore is not None:
-            self._table.retire(self.restore.table)
-            self.restore = None
-
     # Reading
 
     def get(self, key: bytes, now_ms: int) -> bytes | None:
@@ -235,7 +228,7 @@ class Keyspace:
 
     def ttl(self, key: bytes, now_ms: int) -> int:
         """Return the seconds a key has left, rounded up; -1 without expiry, -2 if missing."""
-        return semantics.time_to_live(self._table, key, now_ms)
+        return semantics.seconds_left(self._table, key, now_ms)
 
     def version(self, key: bytes, now_ms: int) -> int:
         """Return the version of a key, 0 if missing (VTP2 commands section 6.2)."""
@@ -262,7 +255,7 @@ class Keyspace:
 
     def key_count(self, now_ms: int) -> int:
         """Return the exact number of live keys, without a scan."""
-        return self._table.entry_count - self._table.expiry.due_count(now_ms)
+        return semantics.live_count(self._table, now_ms)
 
     def list_all(self, now_ms: int, bytes_max: int) -> list[tuple[bytes, bytes]] | CommandFailure:
         """Return all keys and values in key order, or a failure when that exceeds `bytes_max`.
@@ -270,32 +263,7 @@ class Keyspace:
         Counted are 4 bytes, and for each key 6 bytes, the key and the value: the payload of an
         ENTRIES reply. The refusal comes before the list is built.
         """
-        table = self._table
-        listed_bytes = 4 + table.content_bytes + _LIST_ENTRY_OVERHEAD_BYTES * table.entry_count
-        if listed_bytes > bytes_max and not self._live_fits(now_ms, bytes_max):
-            return _too_large(listed_bytes, bytes_max)
-        listed: list[tuple[bytes, bytes]] = []
-        for shard in table.shards:
-            for key, held in shard.items():
-                value = live_value(held, now_ms)
-                if value is not None:
-                    listed.append((key, value))
-        listed.sort()
-        return listed
-
-    def _live_fits(self, now_ms: int, bytes_max: int) -> bool:
-        """Tell whether the live entries fit where all entries do not; stops once they do not."""
-        table = self._table
-        if table.expiry.due_count(now_ms) == 0:
-            return False
-        listed_bytes = 4
-        for shard in table.shards:
-            for key, held in shard.items():
-                if not 0 < expiry_of(held) <= now_ms:
-                    listed_bytes += _LIST_ENTRY_OVERHEAD_BYTES + len(key) + value_bytes_of(held)
-            if listed_bytes > bytes_max:
-                return False
-        return True
+        return semantics.live_entries(self._table, now_ms, bytes_max)
 
     # As a whole
 
@@ -317,11 +285,6 @@ class Keyspace:
         self._table.replace_with(other.table)
         self.restore, other.restore = other.restore, None
 
-    @property
-    def table(self) -> Table:
-        """The map itself, for the handlers of this module and for snapshots."""
-        return self._table
-
 
 def _plain_sets(commands: Sequence[c.Command], start: int) -> tuple[list[bytes], list[bytes]]:
     """Return keys and values of the SETs without options that begin at `start`."""
@@ -334,11 +297,6 @@ def _plain_sets(commands: Sequence[c.Command], start: int) -> tuple[list[bytes],
         keys.append(command.key)
         values.append(command.value)
     return keys, values
-
-
-def _too_large(size: int, bytes_max: int) -> CommandFailure:
-    code = FailureCode.REPLY_TOO_LARGE
-    return CommandFailure(code, reply_bytes=size, reply_bytes_max=bytes_max)
 
 
 def _fit_pages(
@@ -370,87 +328,3 @@ def _result_bytes(command: c.Command, result: SimpleResult) -> int:
         result = postponed(command.cursor)
     refused = result.reply_bytes if isinstance(result, CommandFailure) else 0
     return _TAG_BYTES + reply_bytes(result) + refused
-
-
-def _get(keyspace: Keyspace, command: c.Get, now_ms: int) -> SimpleResult:
-    value = keyspace.get(command.key, now_ms)
-    return Answer.NOT_FOUND if value is None else value
-
-
-def _clear(keyspace: Keyspace, _command: c.Clear, _now_ms: int) -> Answer:
-    keyspace.table.clear()
-    return Answer.OK
-
-
-def _begin_restore(keyspace: Keyspace, command: c.RestoreBegin, now_ms: int) -> Answer:
-    keyspace.drop_restore()
-    keyspace.restore = Restore(command.restore_id, now_ms)
-    return Answer.OK
-
-
-def _add_to_restore(keyspace: Keyspace, command: c.RestoreChunk, now_ms: int) -> SimpleResult:
-    if keyspace.restore is None:
-        return CommandFailure(FailureCode.NO_SUCH_RESTORE)
-    return keyspace.restore.add(command, now_ms)
-
-
-def _commit_restore(keyspace: Keyspace, command: c.RestoreCommit, _now_ms: int) -> SimpleResult:
-    restore = keyspace.restore
-    if restore is None or restore.restore_id != command.restore_id:
-        return CommandFailure(FailureCode.NO_SUCH_RESTORE)
-    if restore.chunk_count != command.chunk_count:
-        keyspace.drop_restore()
-        return CommandFailure(FailureCode.NO_SUCH_RESTORE)
-    keyspace.restore = None
-    keyspace.table.replace_with(restore.table)
-    return restore.entry_count
-
-
-# Every command that is carried out as a whole; EXEC is a list of those that have no part in this.
-_Single: TypeAlias = c.SimpleCommand | c.RestoreCommand
-_Handler: TypeAlias = Callable[[Keyspace, _Single, int], SimpleResult]
-_C = TypeVar("_C", bound=_Single)
-
-
-def _handler(
-    kind: type[_C], handle: Callable[[Keyspace, _C, int], SimpleResult]
-) -> tuple[type[_Single], _Handler]:
-    """Pair a command with its handler. The cast is safe: lookups go by the command's own type."""
-    return cast("tuple[type[_Single], _Handler]", (kind, handle))
-
-
-_HANDLERS: Final[Mapping[type[_Single], _Handler]] = dict(
-    [
-        _handler(c.Set, lambda k, m, now: semantics.set_value(k.table, m, now)),
-        _handler(c.SetNx, lambda k, m, now: semantics.set_unless_exists(k.table, m, now)),
-        _handler(c.GetDel, lambda k, m, now: semantics.get_and_delete(k.table, m, now)),
-        _handler(c.GetEx, lambda k, m, now: semantics.get_and_expire(k.table, m, now)),
-        _handler(c.Del, lambda k, m, now: semantics.delete(k.table, m, now)),
-        _handler(c.MSet, lambda k, m, now: semantics.set_many(k.table, m, now)),
-        _handler(c.Incr, lambda k, m, now: semantics.add(k.table, m.key, 1, now)),
-        _handler(c.Decr, lambda k, m, now: semantics.add(k.table, m.key, -1, now)),
-        _handler(c.Expire, lambda k, m, now: semantics.expire(k.table, m, now)),
-        _handler(c.Persist, lambda k, m, now: semantics.persist(k.table, m, now)),
-        _handler(
-            c.Rename, lambda k, m, now: semantics.rename(k.table, m.source, m.destination, now)
-        ),
-        _handler(c.RenameNx, lambda k, m, now: semantics.rename_unless_exists(k.table, m, now)),
-        _handler(c.Clear, _clear),
-        _handler(c.RestoreBegin, _begin_restore),
-        _handler(c.RestoreChunk, _add_to_restore),
-        _handler(c.RestoreCommit, _commit_restore),
-        _handler(c.Get, _get),
-        _handler(c.Exists, lambda k, m, now: k.exists(m.key, now)),
-        _handler(c.MGet, lambda k, m, now: k.mget(m.keys, now)),
-        _handler(c.Ttl, lambda k, m, now: k.ttl(m.key, now)),
-        _handler(c.Scan, lambda k, m, now: k.scan(m.cursor, m.pattern, m.count, now)),
-        _handler(c.DbSize, lambda k, _, now: k.key_count(now)),
-        _handler(c.Count, lambda k, _, now: k.key_count(now)),
-        _handler(c.List, lambda k, _, now: k.list_all(now, k.list_bytes_left)),
-        _handler(c.Ping, lambda _k, m, _now: m.message),
-    ]
-)
-_READS: Final = frozenset(
-    {c.Get, c.Exists, c.MGet, c.Ttl, c.Scan, c.DbSize, c.Count, c.List, c.Ping}
-)
-_CAN_FAIL: Final = frozenset({c.Incr, c.Decr})

@@ -1,35 +1,26 @@
-"""The effect and the answer of each prepared command.
+"""The effect and the result of each log command; `_operations` pairs commands and functions.
 
-Every function depends on the table, the command and "now" alone. None raises; what is refused comes
+Every function depends on the state, the command and "now" alone. None raises; what is refused comes
 back as `CommandFailure` and has changed nothing.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from vaylix_storage import commands as c
 from vaylix_storage.keyspace._entry import Entry
-from vaylix_storage.keyspace._results import Answer, CommandFailure, FailureCode, SimpleResult
-
-if TYPE_CHECKING:
-    from vaylix_storage.keyspace._table import Table
-
-__all__ = [
-    "absolute_expiry",
-    "add",
-    "delete",
-    "expire",
-    "get_and_delete",
-    "get_and_expire",
-    "persist",
-    "rename",
-    "rename_unless_exists",
-    "set_many",
-    "set_unless_exists",
-    "set_value",
-    "time_to_live",
-]
+from vaylix_storage.keyspace._packing import expiry_of, live_value, value_bytes_of
+from vaylix_storage.keyspace._restore import Restore
+from vaylix_storage.keyspace._results import (
+    Answer,
+    CommandFailure,
+    FailureCode,
+    ScanPage,
+    SimpleResult,
+)
+from vaylix_storage.keyspace._scan import LOOKS_MAX, scan_page
+from vaylix_storage.keyspace._table import Table
 
 _I64_DIGITS_MAX: Final = 19
 # An error quotes no more of a value, which can be long.
@@ -38,6 +29,32 @@ _QUOTED_BYTES_MAX: Final = 256
 _SURE_DIGITS: Final = 18
 _I64_MAX: Final = 2**63 - 1
 _I64_MIN: Final = -(2**63)
+# What an entry of a LIST reply takes beside key and value: their lengths.
+_LIST_ENTRY_OVERHEAD_BYTES: Final = 6
+
+
+class KeyspaceState:
+    """What commands read and change. `Keyspace` adds batches, transactions and snapshots."""
+
+    __slots__ = ("_table", "list_bytes_left", "restore")
+
+    def __init__(self, list_bytes_left: int) -> None:
+        self._table = Table()
+        # How large the reply of the next LIST may be.
+        self.list_bytes_left = list_bytes_left
+        # What a restore has built so far.
+        self.restore: Restore | None = None
+
+    @property
+    def table(self) -> Table:
+        """The map itself, for commands and snapshots."""
+        return self._table
+
+    def drop_restore(self) -> None:
+        """Forget what an unfinished restore has built; its memory is freed later."""
+        if self.restore is not None:
+            self._table.retire(self.restore.table)
+            self.restore = None
 
 
 def absolute_expiry(ttl_ms: int, now_ms: int) -> int:
@@ -45,8 +62,9 @@ def absolute_expiry(ttl_ms: int, now_ms: int) -> int:
     return min(now_ms + ttl_ms, c.U64_MAX)
 
 
-def set_value(table: Table, command: c.Set, now_ms: int) -> SimpleResult:
+def set_value(state: KeyspaceState, command: c.Set, now_ms: int) -> SimpleResult:
     """SET with its options."""
+    table = state.table
     options = command.options
     if options is None:
         table.set_plain(command.key, command.value, now_ms)
@@ -87,23 +105,26 @@ def _store(
     table.put(command.key, Entry(command.value, version, expires_at_ms))
 
 
-def set_unless_exists(table: Table, command: c.SetNx, now_ms: int) -> bool:
+def set_unless_exists(state: KeyspaceState, command: c.SetNx, now_ms: int) -> bool:
     """SETNX."""
+    table = state.table
     if table.find(command.key, now_ms) is not None:
         return False
     table.set_plain(command.key, command.value, now_ms)
     return True
 
 
-def set_many(table: Table, command: c.MSet, now_ms: int) -> Answer:
+def set_many(state: KeyspaceState, command: c.MSet, now_ms: int) -> Answer:
     """MSET: in order, so a key named twice ends with the last value and two versions more."""
+    table = state.table
     for key, value in command.pairs:
         table.set_plain(key, value, now_ms)
     return Answer.OK
 
 
-def get_and_delete(table: Table, command: c.GetDel, now_ms: int) -> SimpleResult:
+def get_and_delete(state: KeyspaceState, command: c.GetDel, now_ms: int) -> SimpleResult:
     """GETDEL."""
+    table = state.table
     entry = table.find(command.key, now_ms)
     if entry is None:
         return Answer.NOT_FOUND
@@ -111,8 +132,9 @@ def get_and_delete(table: Table, command: c.GetDel, now_ms: int) -> SimpleResult
     return entry.value
 
 
-def get_and_expire(table: Table, command: c.GetEx, now_ms: int) -> SimpleResult:
+def get_and_expire(state: KeyspaceState, command: c.GetEx, now_ms: int) -> SimpleResult:
     """GETEX: the value as it was, and its time to live replaced or dropped."""
+    table = state.table
     entry = table.find(command.key, now_ms)
     if entry is None:
         return Answer.NOT_FOUND
@@ -123,8 +145,9 @@ def get_and_expire(table: Table, command: c.GetEx, now_ms: int) -> SimpleResult:
     return entry.value
 
 
-def delete(table: Table, command: c.Del, now_ms: int) -> int:
+def delete(state: KeyspaceState, command: c.Del, now_ms: int) -> int:
     """DEL: a key listed twice counts once."""
+    table = state.table
     count = 0
     for key in command.keys:
         if table.find(key, now_ms) is not None:
@@ -133,8 +156,18 @@ def delete(table: Table, command: c.Del, now_ms: int) -> int:
     return count
 
 
-def add(table: Table, key: bytes, delta: int, now_ms: int) -> int | CommandFailure:
-    """INCR and DECR: a decimal in i64, stored in canonical form, without a time to live."""
+def increment(state: KeyspaceState, command: c.Incr, now_ms: int) -> int | CommandFailure:
+    """INCR."""
+    return _add(state.table, command.key, 1, now_ms)
+
+
+def decrement(state: KeyspaceState, command: c.Decr, now_ms: int) -> int | CommandFailure:
+    """DECR."""
+    return _add(state.table, command.key, -1, now_ms)
+
+
+def _add(table: Table, key: bytes, delta: int, now_ms: int) -> int | CommandFailure:
+    """Add to a decimal in i64; it is stored in canonical form, without a time to live."""
     text = table.value(key, now_ms)
     if text is None:
         text = b"0"
@@ -167,8 +200,9 @@ def _parse_decimal(text: bytes) -> int | None:
     return number if _I64_MIN <= number <= _I64_MAX else None
 
 
-def expire(table: Table, command: c.Expire, now_ms: int) -> bool:
+def expire(state: KeyspaceState, command: c.Expire, now_ms: int) -> bool:
     """EXPIRE: replaces an earlier time to live; 0 deletes the key."""
+    table = state.table
     entry = table.find(command.key, now_ms)
     if entry is None:
         return False
@@ -183,8 +217,9 @@ def _set_expiry(table: Table, key: bytes, entry: Entry, ttl_ms: int, now_ms: int
         table.put(key, Entry(entry.value, entry.version, absolute_expiry(ttl_ms, now_ms)))
 
 
-def persist(table: Table, command: c.Persist, now_ms: int) -> bool:
+def persist(state: KeyspaceState, command: c.Persist, now_ms: int) -> bool:
     """PERSIST: true if there was a time to live."""
+    table = state.table
     entry = table.find(command.key, now_ms)
     if entry is None or not entry.expires_at_ms:
         return False
@@ -192,8 +227,12 @@ def persist(table: Table, command: c.Persist, now_ms: int) -> bool:
     return True
 
 
-def rename(table: Table, source: bytes, destination: bytes, now_ms: int) -> bool:
+def rename(state: KeyspaceState, command: c.Rename, now_ms: int) -> bool:
     """RENAME: the value and its time to live move; the version is the destination's."""
+    return _move(state.table, command.source, command.destination, now_ms)
+
+
+def _move(table: Table, source: bytes, destination: bytes, now_ms: int) -> bool:
     entry = table.find(source, now_ms)
     if entry is None:
         return False
@@ -204,18 +243,136 @@ def rename(table: Table, source: bytes, destination: bytes, now_ms: int) -> bool
     return True
 
 
-def rename_unless_exists(table: Table, command: c.RenameNx, now_ms: int) -> bool:
-    """RENAMENX: the destination is looked at first."""
+def rename_unless_exists(state: KeyspaceState, command: c.RenameNx, now_ms: int) -> bool:
+    """RENAMENX: the destination is checked first."""
+    table = state.table
     if table.find(command.destination, now_ms) is not None:
         return False
-    return rename(table, command.source, command.destination, now_ms)
+    return _move(table, command.source, command.destination, now_ms)
 
 
-def time_to_live(table: Table, key: bytes, now_ms: int) -> int:
-    """TTL: -2 missing, -1 without expiry, else seconds left, rounded up."""
+def clear(state: KeyspaceState, _command: c.Clear, _now_ms: int) -> Answer:
+    """CLEAR."""
+    state.table.clear()
+    return Answer.OK
+
+
+def get(state: KeyspaceState, command: c.Get, now_ms: int) -> SimpleResult:
+    """GET."""
+    value = state.table.value(command.key, now_ms)
+    return Answer.NOT_FOUND if value is None else value
+
+
+def get_many(state: KeyspaceState, command: c.MGet, now_ms: int) -> tuple[bytes | None, ...]:
+    """MGET."""
+    return tuple(state.table.values(list(command.keys), now_ms))
+
+
+def exists(state: KeyspaceState, command: c.Exists, now_ms: int) -> bool:
+    """EXISTS."""
+    return state.table.find(command.key, now_ms) is not None
+
+
+def time_to_live(state: KeyspaceState, command: c.Ttl, now_ms: int) -> int:
+    """TTL."""
+    return seconds_left(state.table, command.key, now_ms)
+
+
+def seconds_left(table: Table, key: bytes, now_ms: int) -> int:
+    """Return -2 for a missing key, -1 for one without expiry, else seconds, rounded up."""
     entry = table.find(key, now_ms)
     if entry is None:
         return -2
     if not entry.expires_at_ms:
         return -1
     return -((now_ms - entry.expires_at_ms) // 1000)
+
+
+def scan(state: KeyspaceState, command: c.Scan, now_ms: int) -> ScanPage:
+    """SCAN outside of a transaction, where it has the whole budget to itself."""
+    cursor, pattern = command.cursor, command.pattern
+    return scan_page(state.table, cursor, pattern, command.count, now_ms, looks_max=LOOKS_MAX)[0]
+
+
+def count(state: KeyspaceState, _command: c.DbSize | c.Count, now_ms: int) -> int:
+    """DBSIZE and COUNT."""
+    return live_count(state.table, now_ms)
+
+
+def live_count(table: Table, now_ms: int) -> int:
+    """Return the exact number of live keys, without a scan."""
+    return table.entry_count - table.expiry.due_count(now_ms)
+
+
+def list_all(state: KeyspaceState, _command: c.List, now_ms: int) -> SimpleResult:
+    """LIST."""
+    return live_entries(state.table, now_ms, state.list_bytes_left)
+
+
+def live_entries(
+    table: Table, now_ms: int, bytes_max: int
+) -> list[tuple[bytes, bytes]] | CommandFailure:
+    """Return all keys and values in key order, or a failure when that exceeds `bytes_max`."""
+    listed_bytes = 4 + table.content_bytes + _LIST_ENTRY_OVERHEAD_BYTES * table.entry_count
+    if listed_bytes > bytes_max and not _live_entries_fit(table, now_ms, bytes_max):
+        return too_large(listed_bytes, bytes_max)
+    listed: list[tuple[bytes, bytes]] = []
+    for shard in table.shards:
+        for key, held in shard.items():
+            value = live_value(held, now_ms)
+            if value is not None:
+                listed.append((key, value))
+    listed.sort()
+    return listed
+
+
+def _live_entries_fit(table: Table, now_ms: int, bytes_max: int) -> bool:
+    """Return whether the live entries fit where all entries do not; stops once they do not."""
+    if table.expiry.due_count(now_ms) == 0:
+        return False
+    listed_bytes = 4
+    for shard in table.shards:
+        for key, held in shard.items():
+            if not 0 < expiry_of(held) <= now_ms:
+                listed_bytes += _LIST_ENTRY_OVERHEAD_BYTES + len(key) + value_bytes_of(held)
+        if listed_bytes > bytes_max:
+            return False
+    return True
+
+
+def too_large(size: int, bytes_max: int) -> CommandFailure:
+    """Return the failure for a reply of `size` bytes that may take `bytes_max`."""
+    code = FailureCode.REPLY_TOO_LARGE
+    return CommandFailure(code, reply_bytes=size, reply_bytes_max=bytes_max)
+
+
+def ping(_state: KeyspaceState, command: c.Ping, _now_ms: int) -> bytes:
+    """PING."""
+    return command.message
+
+
+def begin_restore(state: KeyspaceState, command: c.RestoreBegin, now_ms: int) -> Answer:
+    """Start a restore, and drop an unfinished one."""
+    state.drop_restore()
+    state.restore = Restore(command.restore_id, now_ms)
+    return Answer.OK
+
+
+def add_to_restore(state: KeyspaceState, command: c.RestoreChunk, now_ms: int) -> SimpleResult:
+    """Add a chunk to the restore that is under way."""
+    if state.restore is None:
+        return CommandFailure(FailureCode.NO_SUCH_RESTORE)
+    return state.restore.add(command, now_ms)
+
+
+def commit_restore(state: KeyspaceState, command: c.RestoreCommit, _now_ms: int) -> SimpleResult:
+    """Replace all keys with those of the restore, unless a chunk is missing."""
+    restore = state.restore
+    if restore is None or restore.restore_id != command.restore_id:
+        return CommandFailure(FailureCode.NO_SUCH_RESTORE)
+    if restore.chunk_count != command.chunk_count:
+        state.drop_restore()
+        return CommandFailure(FailureCode.NO_SUCH_RESTORE)
+    state.restore = None
+    state.table.replace_with(restore.table)
+    return restore.entry_count

@@ -1,0 +1,294 @@
+"""One record for each log command: what it does, and all that others need to know about it.
+
+Locking, permissions, quotas, the memory limit, backpressure and rollback derive from these records.
+No field has a default, so a new command has to answer every question, and a command without a
+record fails the import.
+"""
+
+from __future__ import annotations
+
+import enum
+from dataclasses import KW_ONLY, dataclass
+from types import MappingProxyType
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, get_args
+
+from vaylix_storage import commands as c
+from vaylix_storage.keyspace import _semantics as semantics
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping, Sequence
+
+    from vaylix_storage.keyspace._results import SimpleResult
+
+__all__ = [
+    "OPERATIONS",
+    "Access",
+    "Operands",
+    "Operation",
+    "Returns",
+    "is_write",
+    "keys_of",
+    "returns_data",
+]
+
+_C = TypeVar("_C", bound=c.Command)
+
+
+class Access(enum.Enum):
+    """The permission that a command needs: on its keys or its pattern, or else on all keys."""
+
+    NONE = enum.auto()
+    READ = enum.auto()
+    WRITE = enum.auto()
+    CLEAR = enum.auto()
+    RESTORE = enum.auto()
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Operands:
+    """Where a command holds the keys, values and pattern that permissions and quotas apply to."""
+
+    # Every key that it reads or writes; none for a command on the whole keyspace.
+    keys: Callable[[Any], Sequence[bytes]]
+    # The values that it stores.
+    values: Callable[[Any], Sequence[bytes]]
+    # The glob pattern that selects its keys, if it takes one.
+    pattern: Callable[[Any], bytes] | None
+    # Whether the client chooses the number of keys.
+    is_batch: bool
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Returns:
+    """What the result of a command holds. A function decides where its arguments matter."""
+
+    # Whether it can have any size. Such a write is logged inside of `Bounded`.
+    data: bool | Callable[[Any], bool]
+    # How many stored values it holds at most; None for no limit.
+    values_max: int | Callable[[Any], int] | None
+    # Whether a number is a count of keys, not an integer value.
+    is_count: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Operation(Generic[_C]):
+    """The record of one log command."""
+
+    command: type[_C]
+    # None for `Exec` and `Bounded`: the keyspace applies the commands that they hold.
+    apply: Callable[[semantics.KeyspaceState, _C, int], SimpleResult] | None
+    _: KW_ONLY
+    operands: Operands
+    access: Access
+    returns: Returns
+    # Whether it can change data, and so has to be logged. A function decides by its arguments.
+    writes: bool | Callable[[_C], bool]
+    # Whether it can add a key or lengthen a value, which the memory limit refuses.
+    grows: bool
+    # Whether it can return a `CommandFailure` that rolls its transaction back.
+    can_fail: bool
+    # The state machine version that introduced it. An older node cannot decode it.
+    since: int
+
+
+def keys_of(command: c.Command) -> Sequence[bytes]:
+    """Return the keys that a command reads or writes; those on all keys name none."""
+    return _BY_TYPE[type(command)].operands.keys(command)
+
+
+def is_write(command: c.Command) -> bool:
+    """Return whether the command can change data, and so has to be logged."""
+    writes = _BY_TYPE[type(command)].writes
+    return writes if isinstance(writes, bool) else writes(command)
+
+
+def returns_data(command: c.Command) -> bool:
+    """Return whether the result of the command can have any size."""
+    data = _BY_TYPE[type(command)].returns.data
+    return data if isinstance(data, bool) else data(command)
+
+
+def _nothing(_command: c.Command) -> Sequence[bytes]:
+    return ()
+
+
+def _only_keys(keys: Callable[[Any], Sequence[bytes]], *, is_batch: bool) -> Operands:
+    return Operands(keys=keys, values=_nothing, pattern=None, is_batch=is_batch)
+
+
+_NO_KEYS: Final = _only_keys(_nothing, is_batch=False)
+_KEY: Final = _only_keys(lambda command: (command.key,), is_batch=False)
+_KEYS: Final = _only_keys(lambda command: command.keys, is_batch=True)
+_TWO_KEYS: Final = _only_keys(lambda command: (command.source, command.destination), is_batch=False)
+_KEY_AND_VALUE: Final = Operands(
+    keys=_KEY.keys, values=lambda command: (command.value,), pattern=None, is_batch=False
+)
+_PAIRS: Final = Operands(
+    keys=lambda command: [key for key, _ in command.pairs],
+    values=lambda command: [value for _, value in command.pairs],
+    pattern=None,
+    is_batch=True,
+)
+_PATTERN: Final = Operands(
+    keys=_nothing,
+    values=_nothing,
+    pattern=lambda command: b"*" if command.pattern is None else command.pattern,
+    is_batch=False,
+)
+_OF_PARTS: Final = _only_keys(
+    lambda command: [key for part in command.commands for key in keys_of(part)], is_batch=False
+)
+_OF_INNER: Final = _only_keys(lambda command: keys_of(command.command), is_batch=False)
+
+# OK, a boolean or an integer.
+_SCALAR: Final = Returns(data=False, values_max=0, is_count=False)
+_COUNT: Final = Returns(data=False, values_max=0, is_count=True)
+_VALUE: Final = Returns(data=True, values_max=1, is_count=False)
+_VALUE_PER_KEY: Final = Returns(
+    data=True, values_max=lambda command: len(command.keys), is_count=False
+)
+_LISTING: Final = Returns(data=True, values_max=None, is_count=False)
+_ECHO: Final = Returns(data=True, values_max=0, is_count=False)
+_PREVIOUS_VALUE: Final = Returns(
+    data=lambda command: command.options is not None and command.options.return_previous,
+    values_max=lambda command: 0 if command.options is None else 1,
+    is_count=False,
+)
+_RESULTS: Final = Returns(
+    data=lambda command: any(map(returns_data, command.commands)), values_max=None, is_count=False
+)
+_BOUNDED_RESULT: Final = Returns(data=False, values_max=None, is_count=False)
+
+
+def _changes_expiry(command: c.GetEx) -> bool:
+    return command.persist or command.ttl_ms is not None
+
+
+def _has_write(command: c.Exec) -> bool:
+    return any(map(is_write, command.commands))
+
+
+# fmt: off
+_RECORDS: Final[tuple[Operation[Any], ...]] = (
+    # Writes
+    Operation(
+        c.Set, semantics.set_value, operands=_KEY_AND_VALUE, returns=_PREVIOUS_VALUE,
+        access=Access.WRITE, writes=True, grows=True, can_fail=False, since=1,
+    ),
+    Operation(
+        c.SetNx, semantics.set_unless_exists, operands=_KEY_AND_VALUE, returns=_SCALAR,
+        access=Access.WRITE, writes=True, grows=True, can_fail=False, since=1,
+    ),
+    Operation(
+        c.MSet, semantics.set_many, operands=_PAIRS, returns=_SCALAR,
+        access=Access.WRITE, writes=True, grows=True, can_fail=False, since=1,
+    ),
+    Operation(
+        c.Incr, semantics.increment, operands=_KEY, returns=_SCALAR,
+        access=Access.WRITE, writes=True, grows=True, can_fail=True, since=1,
+    ),
+    Operation(
+        c.Decr, semantics.decrement, operands=_KEY, returns=_SCALAR,
+        access=Access.WRITE, writes=True, grows=True, can_fail=True, since=1,
+    ),
+    Operation(
+        c.GetDel, semantics.get_and_delete, operands=_KEY, returns=_VALUE,
+        access=Access.WRITE, writes=True, grows=False, can_fail=False, since=1,
+    ),
+    Operation(
+        c.GetEx, semantics.get_and_expire, operands=_KEY, returns=_VALUE,
+        access=Access.WRITE, writes=_changes_expiry, grows=False, can_fail=False, since=1,
+    ),
+    Operation(
+        c.Del, semantics.delete, operands=_KEYS, returns=_COUNT,
+        access=Access.WRITE, writes=True, grows=False, can_fail=False, since=1,
+    ),
+    Operation(
+        c.Expire, semantics.expire, operands=_KEY, returns=_SCALAR,
+        access=Access.WRITE, writes=True, grows=False, can_fail=False, since=1,
+    ),
+    Operation(
+        c.Persist, semantics.persist, operands=_KEY, returns=_SCALAR,
+        access=Access.WRITE, writes=True, grows=False, can_fail=False, since=1,
+    ),
+    Operation(
+        c.Rename, semantics.rename, operands=_TWO_KEYS, returns=_SCALAR,
+        access=Access.WRITE, writes=True, grows=False, can_fail=False, since=1,
+    ),
+    Operation(
+        c.RenameNx, semantics.rename_unless_exists, operands=_TWO_KEYS, returns=_SCALAR,
+        access=Access.WRITE, writes=True, grows=False, can_fail=False, since=1,
+    ),
+    Operation(
+        c.Clear, semantics.clear, operands=_NO_KEYS, returns=_SCALAR,
+        access=Access.CLEAR, writes=True, grows=False, can_fail=False, since=1,
+    ),
+    # Reads
+    Operation(
+        c.Get, semantics.get, operands=_KEY, returns=_VALUE,
+        access=Access.READ, writes=False, grows=False, can_fail=False, since=1,
+    ),
+    Operation(
+        c.MGet, semantics.get_many, operands=_KEYS, returns=_VALUE_PER_KEY,
+        access=Access.READ, writes=False, grows=False, can_fail=False, since=1,
+    ),
+    Operation(
+        c.Exists, semantics.exists, operands=_KEY, returns=_SCALAR,
+        access=Access.READ, writes=False, grows=False, can_fail=False, since=1,
+    ),
+    Operation(
+        c.Ttl, semantics.time_to_live, operands=_KEY, returns=_SCALAR,
+        access=Access.READ, writes=False, grows=False, can_fail=False, since=1,
+    ),
+    Operation(
+        c.Scan, semantics.scan, operands=_PATTERN, returns=_LISTING,
+        access=Access.READ, writes=False, grows=False, can_fail=False, since=1,
+    ),
+    Operation(
+        c.List, semantics.list_all, operands=_NO_KEYS, returns=_LISTING,
+        access=Access.READ, writes=False, grows=False, can_fail=False, since=1,
+    ),
+    Operation(
+        c.DbSize, semantics.count, operands=_NO_KEYS, returns=_COUNT,
+        access=Access.READ, writes=False, grows=False, can_fail=False, since=1,
+    ),
+    Operation(
+        c.Count, semantics.count, operands=_NO_KEYS, returns=_COUNT,
+        access=Access.READ, writes=False, grows=False, can_fail=False, since=1,
+    ),
+    Operation(
+        c.Ping, semantics.ping, operands=_NO_KEYS, returns=_ECHO,
+        access=Access.NONE, writes=False, grows=False, can_fail=False, since=1,
+    ),
+    # Restores
+    Operation(
+        c.RestoreBegin, semantics.begin_restore, operands=_NO_KEYS, returns=_SCALAR,
+        access=Access.RESTORE, writes=True, grows=False, can_fail=False, since=1,
+    ),
+    Operation(
+        c.RestoreChunk, semantics.add_to_restore, operands=_NO_KEYS, returns=_SCALAR,
+        access=Access.RESTORE, writes=True, grows=True, can_fail=True, since=1,
+    ),
+    Operation(
+        c.RestoreCommit, semantics.commit_restore, operands=_NO_KEYS, returns=_SCALAR,
+        access=Access.RESTORE, writes=True, grows=True, can_fail=True, since=1,
+    ),
+    # Containers. Permissions, quotas and the memory limit apply to the commands in them.
+    Operation(
+        c.Exec, None, operands=_OF_PARTS, returns=_RESULTS,
+        access=Access.NONE, writes=_has_write, grows=True, can_fail=True, since=1,
+    ),
+    Operation(
+        c.Bounded, None, operands=_OF_INNER, returns=_BOUNDED_RESULT,
+        access=Access.NONE, writes=True, grows=True, can_fail=True, since=2,
+    ),
+)
+# fmt: on
+
+_BY_TYPE: Final = {record.command: record for record in _RECORDS}
+OPERATIONS: Final[Mapping[type[c.Command], Operation[Any]]] = MappingProxyType(_BY_TYPE)
+
+assert len(_BY_TYPE) == len(_RECORDS), "a command has two records"
+assert _BY_TYPE.keys() == set(get_args(c.Command)), (
+    f"without a record, or missing in `Command`: {_BY_TYPE.keys() ^ set(get_args(c.Command))}"
+)
