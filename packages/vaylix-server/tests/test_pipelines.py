@@ -12,7 +12,8 @@ from hypothesis import settings as hypothesis_settings
 from hypothesis import strategies as st
 
 import vaylix_protocol as vtp
-from vaylix_server.commands.translate import PREPARE, reply_of
+from vaylix_server.commands.table import COMMANDS as RECORDS
+from vaylix_server.commands.translate import reply_of
 from vaylix_server.connections.outbox import WAITING_MAX
 from vaylix_server.settings import Settings
 from vaylix_server.testing import WireClient, serve_in_memory
@@ -62,12 +63,12 @@ class Model:
                 return vtp.error_reply(vtp.ErrorCode.NO_TRANSACTION)
             if isinstance(command, vtp.Discard):
                 return vtp.Ok()
-            prepared = Exec(tuple(PREPARE[type(part)](part) for part in queue))
+            prepared = Exec(tuple(RECORDS[type(part)].translate(part) for part in queue))
             return reply_of(prepared, self.keyspace.apply((prepared,), 1, want_results=True)[0])
         if self.queue is not None:
             self.queue.append(command)
             return vtp.Queued()
-        single = PREPARE[type(command)](command)
+        single = RECORDS[type(command)].translate(command)
         return reply_of(single, self.keyspace.apply((single,), 1, want_results=True)[0])
 
 

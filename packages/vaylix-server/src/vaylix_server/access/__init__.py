@@ -1,5 +1,6 @@
 """Users, roles and grants: replicated state, built by applying log entries, and its checks."""
 
+from vaylix_server.access._changes import CHANGES
 from vaylix_server.access._commands import (
     AccessCommand,
     CreateRole,
@@ -26,6 +27,7 @@ from vaylix_server.access._state import AccessState
 
 __all__ = [
     "ADMIN_ROLE",
+    "CHANGES",
     "AccessCommand",
     "AccessState",
     "CreateRole",

@@ -1,41 +1,41 @@
 """What each command of a user changes among users and roles, or why it is refused.
 
-The checks come in the order that clients see (server spec 4.5). They depend on the state alone, so
+The checks come in a fixed order, which clients can observe. They depend on the state alone, so
 every node refuses the same.
 """
 
 from __future__ import annotations
 
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, get_args
 
 from vaylix_protocol import ErrorCode, ErrorReply, error_reply
 from vaylix_server.access import _commands as c
-from vaylix_server.access._permissions import Grant, Permission, Rights
+from vaylix_server.access._permissions import Grant, Permission
 from vaylix_server.access._records import ADMIN_ROLE, Role, User
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-__all__ = ["carry_out", "may_change"]
+__all__ = ["CHANGES", "Change"]
 
 Users = dict[str, User]
 Roles = dict[str, Role]
 
 _EVERYTHING: Final = Grant(Permission.ADMIN, "*")
-_ON_USERS: Final = (c.CreateUser, c.SetPassword, c.DropUser)
 
 
-def may_change(command: c.UserCommand, rights: Rights) -> bool:
-    """Say whether `rights` cover the command."""
-    on_users = isinstance(command, _ON_USERS)
-    return rights.permits_globally(Permission.USER_ADMIN if on_users else Permission.ROLE_ADMIN)
+@dataclass(frozen=True, slots=True)
+class Change:
+    """The record of one log command on users or roles."""
 
-
-def carry_out(command: c.UserCommand, users: Users, roles: Roles) -> ErrorReply | None:
-    """Change users and roles; None when it was done, also where nothing was left to do."""
-    return _CHANGES[type(command)](command, users, roles)
+    # Changes users and roles; returns None when it was done, also where nothing was left to do.
+    apply: Callable[[Any, Users, Roles], ErrorReply | None]
+    # It has to be held on all keys.
+    permission: Permission
+    # The state machine version that introduced it. An older node cannot decode it.
+    since: int
 
 
 def _create_user(command: c.CreateUser, users: Users, _roles: Roles) -> ErrorReply | None:
@@ -134,17 +134,18 @@ def _is_last_admin(username: str, users: Users) -> bool:
     )
 
 
-# The value type is wider than each function: the key of the table is what narrows it.
-_CHANGES: Final[Mapping[type, Callable[[Any, Users, Roles], ErrorReply | None]]] = MappingProxyType(
+CHANGES: Final[Mapping[type[c.UserCommand], Change]] = MappingProxyType(
     {
-        c.CreateUser: _create_user,
-        c.SetPassword: _set_password,
-        c.DropUser: _drop_user,
-        c.CreateRole: _create_role,
-        c.DropRole: _drop_role,
-        c.GrantRole: _grant_role,
-        c.RevokeRole: _revoke_role,
-        c.GrantPermission: _grant_permission,
-        c.RevokePermission: _revoke_permission,
+        c.CreateUser: Change(_create_user, Permission.USER_ADMIN, since=2),
+        c.SetPassword: Change(_set_password, Permission.USER_ADMIN, since=2),
+        c.DropUser: Change(_drop_user, Permission.USER_ADMIN, since=2),
+        c.CreateRole: Change(_create_role, Permission.ROLE_ADMIN, since=2),
+        c.DropRole: Change(_drop_role, Permission.ROLE_ADMIN, since=2),
+        c.GrantRole: Change(_grant_role, Permission.ROLE_ADMIN, since=2),
+        c.RevokeRole: Change(_revoke_role, Permission.ROLE_ADMIN, since=2),
+        c.GrantPermission: Change(_grant_permission, Permission.ROLE_ADMIN, since=2),
+        c.RevokePermission: Change(_revoke_permission, Permission.ROLE_ADMIN, since=2),
     }
 )
+
+assert CHANGES.keys() == set(get_args(c.UserCommand)), "each command has a record"

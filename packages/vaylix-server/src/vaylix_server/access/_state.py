@@ -15,7 +15,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from vaylix_protocol import ErrorCode, ErrorReply, error_reply
-from vaylix_server.access._changes import carry_out, may_change
+from vaylix_server.access._changes import CHANGES
 from vaylix_server.access._commands import CreateUser, DropUser, ReconcileAdmin
 from vaylix_server.access._permissions import Grant, Permission, Rights
 from vaylix_server.access._records import ADMIN_ROLE, Role, User
@@ -107,13 +107,13 @@ class AccessState:
             if isinstance(command, ReconcileAdmin):
                 self._reconcile_admin(command)
             else:
-                rights = self.rights_now(command.principal)
+                change, rights = CHANGES[type(command)], self.rights_now(command.principal)
                 if isinstance(rights, ErrorReply):
                     refusal = rights
-                elif not may_change(command, rights):
+                elif not rights.permits_globally(change.permission):
                     refusal = error_reply(ErrorCode.PERMISSION_DENIED)
                 else:
-                    refusal = carry_out(command, self._users, self._roles)
+                    refusal = change.apply(command, self._users, self._roles)
                 if refusal is None and isinstance(command, CreateUser):
                     self._created_at[command.username] = self.revision
                 elif refusal is None and isinstance(command, DropUser):

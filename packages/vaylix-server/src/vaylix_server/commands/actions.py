@@ -4,18 +4,15 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TypeAlias
 
 import msgspec
 
-from vaylix_protocol import Reply, Request
+from vaylix_protocol import Reply
 from vaylix_server.state.machine import Outcome
 from vaylix_storage.commands import Command
 
-if TYPE_CHECKING:
-    from vaylix_server.commands.caller import Caller
-
-__all__ = ["Action", "End", "HandOver", "Handler", "Read", "Start", "Submit"]
+__all__ = ["Action", "End", "HandOver", "Read", "Start", "Submit"]
 
 
 class Submit(msgspec.Struct, frozen=True):
@@ -57,5 +54,3 @@ class HandOver(msgspec.Struct, frozen=True):
 
 # A plain reply is sent after all earlier ones.
 Action: TypeAlias = Reply | Submit | Read | Start | End | HandOver
-# Called once all checks of the request have passed.
-Handler: TypeAlias = "Callable[[Caller, Request], Action]"

@@ -1,8 +1,9 @@
 """The checks of a request in their order, then its handler.
 
 The order is observable: deadline, pipelining into a transaction, rate, payload size, decoding,
-quotas, AUTH, authentication, age of the transaction, maintenance, room in the transaction,
-permission, execution. The first check that fails decides the answer, and later ones are not made.
+quotas, AUTH, authentication, age of the transaction, maintenance, capacity of the transaction,
+state machine version, memory limit, permission, execution. The first check that fails decides the
+reply, and later ones are not made.
 """
 
 from __future__ import annotations
@@ -12,18 +13,16 @@ from uuid import UUID
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply, InvalidPayload, Request, error_reply
+from vaylix_server.access import Permission, may_apply
 from vaylix_server.commands.actions import Action, End
-from vaylix_server.commands.audited import RequestAudit
-from vaylix_server.commands.handlers.engine import ENGINE_HANDLERS
-from vaylix_server.commands.handlers.table import HANDLERS, TRANSACTION_CONTROL
-from vaylix_server.commands.spec import (
-    GROWING,
-    RULES,
-    CommandRule,
-    is_permitted,
-    is_safe_in_maintenance,
-)
+from vaylix_server.commands.audited import RequestAudit, name_of
+from vaylix_server.commands.handlers import transactions
+from vaylix_server.commands.records import DataCommand, ServerCommand
+from vaylix_server.commands.table import COMMANDS
 from vaylix_server.limits.rate_limit import TokenBucket
+from vaylix_server.state.machine import BASELINE_VERSION
+from vaylix_storage.commands import Ping
+from vaylix_storage.operations import is_write
 
 if TYPE_CHECKING:
     from vaylix_server.commands.caller import Caller
@@ -37,7 +36,7 @@ class Dispatcher:
     def __init__(self, caller: Caller) -> None:
         self._caller = caller
         self._services = services = caller.services
-        self._handlers = HANDLERS if services.engine is None else ENGINE_HANDLERS
+        self._has_engine = services.engine is not None
         self._payload_bytes_max = services.settings.max_request_payload_bytes
         self._bucket: TokenBucket | None = None
         rate = services.settings.requests_per_second
@@ -67,14 +66,48 @@ class Dispatcher:
             self._log_request(request)
         if isinstance(command, InvalidPayload):
             return error_reply(command.error_code)
-        rule = RULES[type(command)]
-        if not rule.fits(command, services.limits):
+        record = COMMANDS[type(command)]
+        if isinstance(record, DataCommand):
+            return self._decide_data(record, request)
+        return self._decide_server(record, command, request)
+
+    def _decide_data(self, record: DataCommand, request: Request) -> Action:
+        """Check the log command that the request stands for, as it is checked again at apply."""
+        services, caller = self._services, self._caller
+        command = record.translate(request.command)
+        if not record.fits(command, services.limits):
+            return error_reply(ErrorCode.QUOTA_EXCEEDED)
+        refusal = self._refuse_session(needs_login=not isinstance(command, Ping))
+        if refusal is not None:
+            return refusal
+        if services.maintenance.is_on and is_write(command):
+            return services.maintenance.refuse()
+        transaction = caller.transaction
+        if transaction is not None and not transaction.can_queue(request.payload_bytes):
+            return error_reply(ErrorCode.QUOTA_EXCEEDED)
+        if record.since > BASELINE_VERSION and not self._is_active(record.since):
+            return self._refuse_version(request, record.since)
+        if record.grows and services.memory.is_full:
+            return services.memory.refuse()
+        rights = caller.rights
+        if rights is not None and not rights.is_admin and not may_apply(command, rights):
+            return error_reply(ErrorCode.PERMISSION_DENIED)
+        handle = record.handle_with_engine if self._has_engine else record.handle
+        return handle(caller, command, request.payload_bytes)
+
+    def _decide_server(
+        self, record: ServerCommand, command: vtp.Command, request: Request
+    ) -> Action:
+        if not record.fits(command, self._services.limits):
             return error_reply(ErrorCode.QUOTA_EXCEEDED)
         if not isinstance(command, vtp.Auth):
-            refusal = self._refuse_session(rule, command) or self._refuse_command(rule, request)
+            refusal = self._refuse_session(
+                needs_login=not isinstance(command, vtp.OpenPeerStream)
+            ) or self._refuse_server_command(record, command, request)
             if refusal is not None:
                 return refusal
-        return self._handlers[type(command)](self._caller, request)
+        handle = record.handle_with_engine if self._has_engine else None
+        return (handle or record.handle)(self._caller, request)
 
     def _refuse_before_decoding(self, request: Request) -> ErrorReply | None:
         metadata = request.metadata
@@ -89,10 +122,10 @@ class Dispatcher:
             return error_reply(ErrorCode.RATE_LIMITED)
         return None
 
-    def _refuse_session(self, rule: CommandRule, command: vtp.Command) -> ErrorReply | None:
-        """Check the state of the session and of the node, but not the rights."""
+    def _refuse_session(self, *, needs_login: bool) -> ErrorReply | None:
+        """Check that the client is authenticated, and that its transaction has not expired."""
         services, caller = self._services, self._caller
-        if not caller.is_known and not isinstance(command, vtp.Ping | vtp.OpenPeerStream):
+        if needs_login and not caller.is_known:
             services.metrics.auth_failures += 1
             return error_reply(ErrorCode.AUTH_REQUIRED)
         lifetime = services.settings.transaction_max_seconds
@@ -102,25 +135,44 @@ class Dispatcher:
             services.metrics.transactions_discarded += 1
             services.metrics.transactions_timed_out += 1
             return error_reply(ErrorCode.TRANSACTION_EXPIRED, seconds=lifetime)
-        if services.maintenance.is_on and not is_safe_in_maintenance(rule, command):
-            return services.maintenance.refuse()
         return None
 
-    def _refuse_command(self, rule: CommandRule, request: Request) -> ErrorReply | None:
-        """Check that an open transaction accepts the command, and that the user has the rights."""
-        transaction, command = self._caller.transaction, request.command
-        assert not isinstance(command, InvalidPayload)
-        if transaction is not None and type(command) not in TRANSACTION_CONTROL:
-            if not transaction.has_room_for(request.payload_bytes):
+    def _refuse_server_command(
+        self, record: ServerCommand, command: vtp.Command, request: Request
+    ) -> ErrorReply | None:
+        services, transaction = self._services, self._caller.transaction
+        if services.maintenance.is_on and not record.in_maintenance:
+            return services.maintenance.refuse()
+        if transaction is not None and type(command) not in transactions.COMMANDS:
+            if not transaction.can_queue(request.payload_bytes):
                 return error_reply(ErrorCode.QUOTA_EXCEEDED)
-            if not rule.in_transaction:
-                return error_reply(ErrorCode.UNSUPPORTED_COMMAND)
-        if type(command) in GROWING and self._services.memory.is_full:
-            return self._services.memory.refuse()
-        rights = self._caller.rights
-        if rights is not None and not is_permitted(rule, command, rights):
+            return error_reply(ErrorCode.UNSUPPORTED_COMMAND)
+        if record.since > BASELINE_VERSION and not self._is_active(record.since):
+            return self._refuse_version(request, record.since)
+        if record.grows and services.memory.is_full:
+            return services.memory.refuse()
+        rights, permission = self._caller.rights, command.spec.permission
+        if (
+            rights is not None
+            and permission is not None
+            and not rights.permits_globally(Permission(permission))
+        ):
             return error_reply(ErrorCode.PERMISSION_DENIED)
         return None
+
+    def _is_active(self, version: int) -> bool:
+        return version <= self._services.write_path.state_machine_version
+
+    def _refuse_version(self, request: Request, since: int) -> ErrorReply:
+        """Refuse a command that a node which has not been upgraded could not decode."""
+        code = ErrorCode.UNSUPPORTED_COMMAND
+        active = self._services.write_path.state_machine_version
+        return ErrorReply(
+            code.code,
+            code.title,
+            f"{name_of(type(request.command))} needs state machine version {since}, and the "
+            f"cluster is at version {active}; finish upgrading all nodes, then try again",
+        )
 
     def _log_request(self, request: Request) -> None:
         self._services.log.info(

@@ -34,8 +34,8 @@ class Transaction:
         """Return whether the transaction has been open for more than `seconds`."""
         return now - self._started > seconds
 
-    def has_room_for(self, payload_bytes: int) -> bool:
-        """Return whether one more command of that size fits. MULTI itself takes one place."""
+    def can_queue(self, payload_bytes: int) -> bool:
+        """Return whether one more command of that size fits. MULTI itself counts as one."""
         return (
             len(self.commands) + 1 < self._queue_max
             and self.queued_bytes + payload_bytes <= QUEUED_BYTES_MAX
@@ -43,7 +43,7 @@ class Transaction:
 
     def add(self, command: SimpleCommand, payload_bytes: int, *, is_write: bool) -> None:
         """Queue a command that fits."""
-        assert self.has_room_for(payload_bytes)
+        assert self.can_queue(payload_bytes)
         self.commands.append(command)
         self.queued_bytes += payload_bytes
         self.has_writes = self.has_writes or is_write

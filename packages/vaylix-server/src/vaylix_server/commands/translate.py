@@ -1,13 +1,8 @@
-"""Translates requests into commands of the log, and their results into replies.
-
-The protocol and the log have separate command types, because they change for different reasons: the
-protocol gets new features, while old log entries must be replayed for ever.
-"""
+"""Turns the results of log commands into replies, within the frame size of the client."""
 
 from __future__ import annotations
 
-from types import MappingProxyType
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, error_reply
@@ -21,18 +16,15 @@ from vaylix_storage import (
     reply_bytes,
 )
 from vaylix_storage import commands as log
+from vaylix_storage.operations import OPERATIONS, is_write, returns_data
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Mapping
-
     from vaylix_server.state.machine import Outcome
     from vaylix_server.telemetry.metrics import Metrics
 
 __all__ = [
-    "PREPARE",
     "bounded",
     "is_write",
-    "prepare_set",
     "reply_of",
     "send_result",
     "value_bytes_max_of",
@@ -40,116 +32,16 @@ __all__ = [
 
 # Request id and status, which stand before the payload of a reply.
 _REPLY_HEAD_BYTES: Final = 17
-
-_CONDITIONS = {
-    vtp.SetCondition.NONE: log.SetCondition.NONE,
-    vtp.SetCondition.NX: log.SetCondition.NX,
-    vtp.SetCondition.XX: log.SetCondition.XX,
-}
-
-
-def _ttl_ms(expiration: vtp.Expiration | None) -> int | None:
-    if expiration is None:
-        return None
-    if expiration.unit is vtp.TimeUnit.MILLISECONDS:
-        return expiration.amount
-    return log.milliseconds(expiration.amount)
-
-
-def prepare_set(command: vtp.Set) -> log.Set:
-    """Translate SET; without options the result is the shortest of all commands."""
-    if (
-        command.expiration is None
-        and command.if_version is None
-        and not command.condition
-        and not command.keep_ttl
-        and not command.return_previous
-    ):
-        return log.Set(command.key, command.value)
-    options = log.SetOptions(
-        _CONDITIONS[command.condition],
-        _ttl_ms(command.expiration),
-        command.keep_ttl,
-        command.return_previous,
-        command.if_version,
-    )
-    return log.Set(command.key, command.value, options)
-
-
-def _scan(command: vtp.Scan) -> log.Scan:
-    pattern = None if command.pattern is None else command.pattern.encode()
-    return log.Scan(command.cursor, pattern, command.count)
-
-
-def _getex(command: vtp.GetEx) -> log.GetEx:
-    return log.GetEx(command.key, _ttl_ms(command.expiration), command.persist)
-
-
-# Each function takes the command type of its key; the type of the table cannot express that.
-PREPARE: Mapping[type[vtp.Command], Callable[..., log.SimpleCommand]] = MappingProxyType(
-    {
-        vtp.Ping: lambda c: log.Ping(b"PONG" if c.message is None else c.message),
-        vtp.Get: lambda c: log.Get(c.key),
-        vtp.Exists: lambda c: log.Exists(c.key),
-        vtp.Ttl: lambda c: log.Ttl(c.key),
-        vtp.MGet: lambda c: log.MGet(c.keys),
-        vtp.Scan: _scan,
-        vtp.DbSize: lambda _: log.DbSize(),
-        vtp.Count: lambda _: log.Count(),
-        vtp.List: lambda _: log.List(),
-        vtp.GetEx: _getex,
-        vtp.GetDel: lambda c: log.GetDel(c.key),
-        vtp.Set: prepare_set,
-        vtp.SetNx: lambda c: log.SetNx(c.key, c.value),
-        vtp.Incr: lambda c: log.Incr(c.key),
-        vtp.Decr: lambda c: log.Decr(c.key),
-        vtp.Expire: lambda c: log.Expire(c.key, log.milliseconds(c.seconds)),
-        vtp.Persist: lambda c: log.Persist(c.key),
-        vtp.MSet: lambda c: log.MSet(c.pairs),
-        vtp.Del: lambda c: log.Del(c.keys),
-        vtp.Rename: lambda c: log.Rename(c.source, c.destination),
-        vtp.RenameNx: lambda c: log.RenameNx(c.source, c.destination),
-        vtp.Clear: lambda _: log.Clear(),
-    }
-)
-
-_READS = (
-    log.Ping,
-    log.Get,
-    log.Exists,
-    log.Ttl,
-    log.MGet,
-    log.Scan,
-    log.DbSize,
-    log.Count,
-    log.List,
-)
-
-
-def is_write(command: log.Command) -> bool:
-    """Return whether the command can change data, and so has to be logged."""
-    if isinstance(command, log.GetEx):
-        return command.persist or command.ttl_ms is not None
-    if isinstance(command, log.Exec):
-        return any(is_write(part) for part in command.commands)
-    return not isinstance(command, _READS)
+_COUNTING: Final = frozenset(kind for kind, each in OPERATIONS.items() if each.returns.is_count)
 
 
 def bounded(command: log.Command, frame_bytes_max: int) -> log.Command:
     """Return the write so that it changes nothing if its reply is too large for a frame."""
-    if not _returns_data(command):
+    if not returns_data(command):
         return command
-    assert isinstance(command, log.Set | log.GetDel | log.GetEx | log.Exec)
-    return log.Bounded(command, max(0, frame_bytes_max - _REPLY_HEAD_BYTES))
-
-
-def _returns_data(command: log.Command) -> bool:
-    """Return whether the reply can have any size."""
-    if isinstance(command, log.Set):
-        return command.options is not None and command.options.return_previous
-    if isinstance(command, log.Exec):
-        return any(map(_returns_data, command.commands))
-    return isinstance(command, _RETURNS_DATA)
+    return log.Bounded(
+        cast("log.ReturningWrite", command), max(0, frame_bytes_max - _REPLY_HEAD_BYTES)
+    )
 
 
 def reply_of(command: log.Command, result: Result) -> vtp.Reply:
@@ -162,7 +54,7 @@ def reply_of(command: log.Command, result: Result) -> vtp.Reply:
         return vtp.Bool(result)
     if isinstance(result, int):
         # COUNT and INTEGER look alike on the wire, but not inside of EXEC.
-        return vtp.CountReply(result) if isinstance(command, _COUNTING) else vtp.Integer(result)
+        return vtp.CountReply(result) if type(command) in _COUNTING else vtp.Integer(result)
     if isinstance(result, ScanPage):
         return vtp.ScanPage(result.cursor, tuple(result.keys))
     if isinstance(result, list):
@@ -214,10 +106,6 @@ def _reply_bytes_max(connection: vtp.Connection) -> int:
     negotiation = connection.negotiation
     assert negotiation is not None
     return negotiation.max_frame_bytes - _REPLY_HEAD_BYTES
-
-
-_RETURNS_DATA = (log.Get, log.MGet, log.Scan, log.List, log.GetDel, log.GetEx, log.Ping)
-_COUNTING = (log.Del, log.DbSize, log.Count)
 
 
 def _failure(failure: CommandFailure) -> vtp.ErrorReply:

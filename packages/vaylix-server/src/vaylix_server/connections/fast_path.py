@@ -12,7 +12,7 @@ from vaylix_server.connections.flow_control import WEIGHT_BYTES
 from vaylix_server.write.run import payload_bytes
 
 if TYPE_CHECKING:
-    from vaylix_server.commands.spec import Limits
+    from vaylix_server.limits.quotas import Limits
 
 __all__ = ["GETS_AT_ONCE_MAX", "OUT_BYTES_MAX", "fits", "split_gets", "split_sets"]
 

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 from vaylix_server.access.authenticator import Presence
 from vaylix_server.access.passwords import CREDENTIALS_BYTES_MAX
 from vaylix_storage import commands as log
+from vaylix_storage.operations import OPERATIONS
 
 if TYPE_CHECKING:
     import asyncio
@@ -41,7 +42,7 @@ WEIGHT_BYTES: Final = 1024
 STRANGER_FRAME_BYTES_MAX: Final = CREDENTIALS_BYTES_MAX + 1024
 # Weight of a command that returns a value.
 VALUE_WEIGHT: Final = 16
-_RETURNS_A_VALUE: Final = (log.Get, log.GetDel, log.GetEx)
+_VALUES_MAX: Final = {kind: each.returns.values_max for kind, each in OPERATIONS.items()}
 # The event loop of the standard library is slow with larger buffers.
 STOCK_READ_BYTES_MAX: Final = 32 * 1024
 # A host that has lost power is noticed after two minutes.
@@ -111,17 +112,12 @@ def tune(transport: asyncio.Transport) -> None:
 
 def command_weight(command: log.Command) -> int:
     """Return the weight of a command without its payload."""
-    if isinstance(command, log.Set):
-        return 1 if command.options is None else VALUE_WEIGHT
-    if isinstance(command, _RETURNS_A_VALUE):
-        return VALUE_WEIGHT
-    if isinstance(command, log.MGet):
-        return VALUE_WEIGHT * len(command.keys)
-    if isinstance(command, log.List | log.Scan):
-        return SESSION_WEIGHT_MAX
     if isinstance(command, log.Exec):
         return 1 + sum(command_weight(part) for part in command.commands)
-    return 1
+    values = _VALUES_MAX[type(command)]
+    if values is None:
+        return SESSION_WEIGHT_MAX
+    return VALUE_WEIGHT * (values if isinstance(values, int) else values(command)) or 1
 
 
 def frame_weight(frame: bytes) -> int:

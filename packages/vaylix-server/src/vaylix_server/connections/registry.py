@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Protocol
 
-from vaylix_server.commands.handlers.clients import OpenConnection
 from vaylix_server.connections.outbox import Outbox
+from vaylix_server.status.clients import OpenConnection
 
 if TYPE_CHECKING:
     from vaylix_server.telemetry.metrics import Metrics

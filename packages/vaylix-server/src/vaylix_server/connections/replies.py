@@ -18,10 +18,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, cast
 
 from vaylix_protocol import ErrorCode, ErrorReply, LocalProtocolError, error_reply
-from vaylix_server.commands.translate import is_write, send_result, value_bytes_max_of
+from vaylix_server.commands.translate import send_result, value_bytes_max_of
 from vaylix_server.connections.flow_control import frame_weight
 from vaylix_storage import Answer
 from vaylix_storage.commands import Exec, Get
+from vaylix_storage.operations import is_write
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

@@ -27,7 +27,6 @@ from vaylix_server.cluster.network.wire import PEER_NAME
 from vaylix_server.commands.actions import Action, End, HandOver, Read, Start, Submit
 from vaylix_server.commands.audited import name_of
 from vaylix_server.commands.dispatcher import Dispatcher
-from vaylix_server.commands.handlers.clients import ClientStatus
 from vaylix_server.connections.data_path import DataPath
 from vaylix_server.connections.fast_path import GETS_AT_ONCE_MAX, OUT_BYTES_MAX
 from vaylix_server.connections.flow_control import (
@@ -42,6 +41,7 @@ from vaylix_server.connections.idle_timer import SilenceTimer
 from vaylix_server.connections.replies import ReplyQueue
 from vaylix_server.connections.sender import Sender
 from vaylix_server.plain_requests import PlainRun
+from vaylix_server.status.clients import ClientStatus
 
 if TYPE_CHECKING:
     import asyncio

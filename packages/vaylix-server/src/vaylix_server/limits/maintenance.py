@@ -6,17 +6,14 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
-import vaylix_protocol as vtp
-from vaylix_protocol import ErrorCode, ErrorReply, Reply, Request, error_reply
-from vaylix_server.commands.actions import Action, Handler, Start
+from vaylix_protocol import ErrorCode, ErrorReply, error_reply
 from vaylix_storage import RealVfs, replace_file_durably
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from vaylix_server.commands.caller import Caller
 
-__all__ = ["MAINTENANCE_HANDLERS", "Maintenance"]
+__all__ = ["Maintenance"]
 
 _FILE_NAME: Final = "maintenance.mode"
 # Maintenance is on while the file exists, whatever it contains. Version 0.9 writes the first line.
@@ -33,7 +30,7 @@ class Maintenance:
         self.is_on = False
         self.reason = ""
         # One change at a time, so that the file and `is_on` agree.
-        self._turn = asyncio.Lock()
+        self._lock = asyncio.Lock()
         if self.path is not None:
             # Not `exists`, which from Python 3.14 on is false for a file that cannot be reached.
             with suppress(FileNotFoundError):
@@ -49,7 +46,7 @@ class Maintenance:
 
     async def begin(self, reason: str) -> ErrorReply | None:
         """Refuse writes from now on; return an error if that is not possible."""
-        async with self._turn:
+        async with self._lock:
             if self.is_on:
                 return self.refuse()
             text = _FIRST_LINE + (f"{_REASON}{reason}\n" if reason else "")
@@ -60,7 +57,7 @@ class Maintenance:
 
     async def end(self) -> ErrorReply | None:
         """Accept writes again; return an error if that is not possible."""
-        async with self._turn:
+        async with self._lock:
             problem = await self._change_file(None)
             if problem is None:
                 self.is_on, self.reason = False, ""
@@ -83,50 +80,3 @@ class Maintenance:
         except OSError as error:
             return error_reply(ErrorCode.SERVER_IO_FAILED, err=error)
         return None
-
-
-def _on(caller: Caller, request: Request) -> Action:
-    """Refuse writes, and answer once all earlier ones are settled."""
-    services = caller.services
-    reason = request.command.reason if isinstance(request.command, vtp.MaintenanceOnFor) else ""
-
-    async def begin() -> Reply:
-        problem = await services.maintenance.begin(reason)
-        if problem is not None:
-            return problem
-        why = f": {reason}" if reason else ""
-        services.log.warning("server.maintenance", f"{caller.actor} turned maintenance on{why}")
-        await services.slow_commands.settle()
-        return vtp.Ok()
-
-    return Start(lambda answer: services.slow_commands.start(begin(), answer))
-
-
-def _off(caller: Caller, _request: Request) -> Action:
-    services = caller.services
-
-    async def end() -> Reply:
-        problem = await services.maintenance.end()
-        if problem is not None:
-            return problem
-        services.log.info("server.maintenance", f"{caller.actor} turned maintenance off")
-        return vtp.Ok()
-
-    return Start(lambda answer: services.slow_commands.start(end(), answer))
-
-
-def _status(caller: Caller, _request: Request) -> Action:
-    maintenance = caller.services.maintenance
-    path = "none" if maintenance.path is None else str(maintenance.path)
-    pairs = [(b"enabled", b"true" if maintenance.is_on else b"false"), (b"path", path.encode())]
-    if maintenance.reason:
-        pairs.append((b"reason", maintenance.reason.encode()))
-    return vtp.Entries(tuple(pairs))
-
-
-MAINTENANCE_HANDLERS: Final[dict[type[vtp.Command], Handler]] = {
-    vtp.MaintenanceOn: _on,
-    vtp.MaintenanceOnFor: _on,
-    vtp.MaintenanceOff: _off,
-    vtp.MaintenanceStatus: _status,
-}

@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
 __all__ = [
+    "BASELINE_VERSION",
     "SEMANTICS_VERSION",
     "KeyspacePayload",
     "Outcome",
@@ -40,9 +41,15 @@ __all__ = [
     "encode_semantics_version",
 ]
 
-# Version 2 checks commands again whose principal's rights have changed since they were admitted.
+# The newest state machine version that this server supports. A new log command, or a new effect of
+# one, raises it; the record of the command names it as `since`.
+# Version 2 adds `Bounded` and the commands on users and roles, and checks commands again whose
+# principal's rights have changed since they were admitted.
 # Version 3 has a principal for the user with the empty name.
 SEMANTICS_VERSION = 3
+# Every server that can be a member of a cluster supports this version, so its commands are admitted
+# even while the log still names an older one, or none yet.
+BASELINE_VERSION: Final = 2
 
 # What a command that was applied gives: a result, or the refusal of one that changed nothing.
 Outcome: TypeAlias = Result | ErrorReply

@@ -105,7 +105,7 @@ class HttpListener:
         if path == "/livez":
             return _response("200 OK", _TEXT, b"ok\n")
         if path == "/readyz":
-            health = dict(self._diagnostics.health().pairs)
+            health = dict(self._diagnostics.health(extensions=()).pairs)
             status = "200 OK" if self._diagnostics.is_ready else "503 Service Unavailable"
             text = b"%s: %s\n" % (health[b"status"], health[b"reason"])
             return _response(status, _TEXT, text)

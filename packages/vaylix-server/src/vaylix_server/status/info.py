@@ -29,8 +29,6 @@ __all__ = ["SERVER_VERSION", "Diagnostics", "StartFacts"]
 
 SERVER_VERSION = version("vaylix-server")
 _STATE_SCHEMA_VERSION = 4
-# Commands that version 0.9 does not have. Clients read them here instead of trying.
-_EXTENSIONS = ",".join(each.name.lower() for each in Opcode if 0xE0 <= each < 0xF0)
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,8 +72,11 @@ class Diagnostics:
         self._is_in_maintenance = is_in_maintenance
         self._is_durable = start.is_durable
 
-    def health(self) -> Entries:
-        """Return HEALTH; a degraded node is still `ready` while clients can use it."""
+    def health(self, extensions: Iterable[Opcode]) -> Entries:
+        """Return HEALTH; a degraded node is still `ready` while clients can use it.
+
+        `extensions` are the commands beyond version 0.9; clients read them here instead of trying.
+        """
         report = self._report()
         pairs: list[tuple[str, object]] = [
             ("status", report.health),
@@ -86,7 +87,7 @@ class Diagnostics:
         ]
         if report.phase is not None:
             pairs.append(("follower_phase", report.phase))
-        pairs.append(("extensions", _EXTENSIONS))
+        pairs.append(("extensions", ",".join(opcode.name.lower() for opcode in extensions)))
         return _entries(pairs)
 
     @property

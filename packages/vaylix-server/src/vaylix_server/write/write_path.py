@@ -79,6 +79,7 @@ class WritePath(RunPath):
     ) -> None:
         super().__init__()
         self._loop = asyncio.get_running_loop()
+        self._machine = machine
         self._clock = clock
         self._persister = persister
         self._gatherer = Gatherer(machine, metrics)
@@ -105,6 +106,11 @@ class WritePath(RunPath):
         self.commit_index = machine.last_applied
         self.failure: str | None = None
         persister.attach(self)
+
+    @property
+    def state_machine_version(self) -> int:
+        """The version that the applied log has activated; all members of a cluster support it."""
+        return self._machine.semantics_version
 
     @property
     def gathered_count(self) -> int:

@@ -1,1 +1,1 @@
-"""What answers each command, once it has been admitted."""
+"""The record and the handler of each command, by topic."""

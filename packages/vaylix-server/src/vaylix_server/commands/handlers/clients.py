@@ -1,55 +1,23 @@
-"""Connections and locks, shown and ended by administrators."""
+"""Connections and login lockouts, shown and ended by administrators."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
+from vaylix_protocol import Request
+from vaylix_server.commands.handlers.listing import LISTED_BYTES_MAX
+from vaylix_server.commands.records import (
+    Records,
+    unlogged,
+)
+from vaylix_server.status.clients import Clients
 
 if TYPE_CHECKING:
-    from vaylix_protocol import Request
-    from vaylix_server.commands.actions import Action, Handler
+    from vaylix_server.commands.actions import Action
     from vaylix_server.commands.caller import Caller
 
-__all__ = ["CLIENT_HANDLERS", "ClientStatus", "Clients", "OpenConnection"]
-
-# Half of the largest frame, so that the rest of the reply fits, too.
-_LISTED_BYTES_MAX: Final = vtp.FRAME_BYTES_MAX // 2
-
-
-class ClientStatus(NamedTuple):
-    """A connection in SHOW CLIENTS."""
-
-    username: str
-    # With the port.
-    address: str
-    age_seconds: float
-    idle_seconds: float
-    last_command: str
-    # Size of the replies that the client has not read yet.
-    waiting_bytes: int
-
-    def __str__(self) -> str:
-        """Return the value of its entry; only the user name can hold spaces."""
-        return (
-            f"user={self.username} address={self.address} age={self.age_seconds:.1f} "
-            f"idle={self.idle_seconds:.1f} last={self.last_command} waiting={self.waiting_bytes}"
-        )
-
-
-class OpenConnection(Protocol):
-    """A session, as administrators see it."""
-
-    def status(self) -> ClientStatus:
-        """Return its present state."""
-
-    def end(self, reason: str) -> None:
-        """Close it after the replies to all earlier requests; the reason is logged."""
-
-
-# All connections by their number, oldest first.
-Clients: TypeAlias = Mapping[int, OpenConnection]
+__all__ = ["COMMANDS", "Clients"]
 
 
 def _show_clients(caller: Caller, _request: Request) -> Action:
@@ -59,7 +27,7 @@ def _show_clients(caller: Caller, _request: Request) -> Action:
     for number, client in clients.items():
         pairs.append((b"%d" % number, str(client.status()).encode()))
         listed_bytes += sum(map(len, pairs[-1]))
-        if listed_bytes > _LISTED_BYTES_MAX:
+        if listed_bytes > LISTED_BYTES_MAX:
             pairs.append((b"more", b"%d" % (len(clients) - len(pairs))))
             break
     return vtp.Entries(tuple(pairs))
@@ -92,9 +60,9 @@ def _unlock_user(caller: Caller, request: Request) -> Action:
     return vtp.CountReply(count)
 
 
-CLIENT_HANDLERS: Final[dict[type[vtp.Command], Handler]] = {
-    vtp.ShowClients: _show_clients,
-    vtp.CloseClient: _close_client,
-    vtp.ShowLocks: _show_locks,
-    vtp.UnlockUser: _unlock_user,
+COMMANDS: Final[Records] = {
+    vtp.ShowClients: unlogged(_show_clients, in_maintenance=True),
+    vtp.CloseClient: unlogged(_close_client, in_maintenance=True),
+    vtp.ShowLocks: unlogged(_show_locks, in_maintenance=True),
+    vtp.UnlockUser: unlogged(_unlock_user, names=["username"], in_maintenance=True),
 }

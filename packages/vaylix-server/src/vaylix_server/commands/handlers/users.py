@@ -1,13 +1,12 @@
 """Users, roles and grants: the handlers of the commands that change and show them.
 
-A change is a log entry, so it takes effect in its place among all writes, on every node. What needs
+A change is a log entry, so it takes effect in order with all writes, on every node. What needs
 a clock, randomness or the password itself is done here, before it is logged.
 """
 
 from __future__ import annotations
 
 import asyncio
-from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
@@ -15,23 +14,29 @@ from vaylix_protocol import ErrorCode, ErrorReply, Reply, Request, error_reply
 from vaylix_server import access
 from vaylix_server.access import Permission
 from vaylix_server.access.passwords import CREDENTIALS_BYTES_MAX, hash_password, is_acceptable
-from vaylix_server.commands.actions import Action, Handler, Start
+from vaylix_server.commands.actions import Action, Start
+from vaylix_server.commands.records import Records, ServerCommand, unlogged
 from vaylix_server.write.run import LoneOwner, Run
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping
+    from collections.abc import Callable, Iterable, Sequence
 
     from vaylix_server.access import AccessState, Principal, UserCommand
     from vaylix_server.commands.caller import Caller
 
-__all__ = ["ACCESS_HANDLERS"]
+__all__ = ["COMMANDS"]
 
 # An entry of the log about a user or role, without its names.
 _CHANGE_BYTES: Final = 256
 
 
-def _change(prepare: Callable[[Principal, vtp.Command], UserCommand | ErrorReply]) -> Handler:
-    """Return the handler of a change; `prepare` makes the logged command, or refuses."""
+def _change(
+    logged_as: type[UserCommand],
+    prepare: Callable[[Principal, vtp.Command], UserCommand | ErrorReply],
+    names: Sequence[str],
+    values: Sequence[str] = (),
+) -> ServerCommand:
+    """Return the record of a change; `prepare` makes the log command, or refuses."""
 
     def handle(caller: Caller, request: Request) -> Action:
         services, command, principal = caller.services, request.command, caller.principal
@@ -39,11 +44,12 @@ def _change(prepare: Callable[[Principal, vtp.Command], UserCommand | ErrorReply
         if services.settings.disable_auth:
             return error_reply(ErrorCode.UNSUPPORTED_COMMAND)
 
-        async def carry_out() -> Reply:
+        async def submit() -> Reply:
             # Hashing a password takes 30 ms by design.
             prepared = await asyncio.to_thread(prepare, principal, command)
             if isinstance(prepared, ErrorReply):
                 return prepared
+            assert type(prepared) is logged_as
             owner = LoneOwner()
             run = Run(owner, principal)
             run.change = prepared
@@ -55,9 +61,18 @@ def _change(prepare: Callable[[Principal, vtp.Command], UserCommand | ErrorReply
             (result,) = outcome
             return result if isinstance(result, ErrorReply) else vtp.Ok()
 
-        return Start(lambda answer: services.slow_commands.start(carry_out(), answer, writes=True))
+        return Start(lambda answer: services.slow_commands.start(submit(), answer, writes=True))
 
-    return handle
+    change = access.CHANGES[logged_as]
+    return ServerCommand(
+        handle=handle,
+        handle_with_engine=None,
+        names=names,
+        values=values,
+        in_maintenance=False,
+        grows=False,
+        since=change.since,
+    )
 
 
 def _with_password(principal: Principal, command: vtp.Command) -> UserCommand | ErrorReply:
@@ -101,8 +116,11 @@ def _on_grant(principal: Principal, command: vtp.Command) -> UserCommand | Error
     return change(principal, permission, command.pattern, command.role)
 
 
-def _show(listing: Callable[[AccessState, vtp.Command], Reply]) -> Handler:
-    """Return the handler of a command that shows users or roles."""
+def _show(
+    listing: Callable[[AccessState, vtp.Command], Reply],
+    names: Sequence[str],
+) -> ServerCommand:
+    """Return the record of a command that shows users or roles."""
 
     def handle(caller: Caller, request: Request) -> Action:
         command = request.command
@@ -111,7 +129,7 @@ def _show(listing: Callable[[AccessState, vtp.Command], Reply]) -> Handler:
             return error_reply(ErrorCode.UNSUPPORTED_COMMAND)
         return listing(caller.services.access, command)
 
-    return handle
+    return unlogged(handle, names=names, in_maintenance=True)
 
 
 def _users(state: AccessState, _command: vtp.Command) -> Reply:
@@ -170,21 +188,24 @@ def _entries(pairs: Iterable[tuple[str, str]]) -> vtp.Entries:
     return vtp.Entries(tuple((name.encode(), text.encode()) for name, text in pairs))
 
 
-ACCESS_HANDLERS: Final[Mapping[type[vtp.Command], Handler]] = MappingProxyType(
-    {
-        vtp.CreateUser: _change(_with_password),
-        vtp.AlterUserPassword: _change(_with_password),
-        vtp.DropUser: _change(_drop_user),
-        vtp.CreateRole: _change(_on_role),
-        vtp.DropRole: _change(_on_role),
-        vtp.GrantRole: _change(_on_member),
-        vtp.RevokeRole: _change(_on_member),
-        vtp.GrantPermission: _change(_on_grant),
-        vtp.RevokePermission: _change(_on_grant),
-        vtp.ShowUsers: _show(_users),
-        vtp.ShowRoles: _show(_roles),
-        vtp.ShowGrantsForUser: _show(_grants_for_user),
-        vtp.ShowGrantsForRole: _show(_grants_for_role),
-        vtp.ShowGrants: _own_grants,
-    }
-)
+_USER: Final = ("username",)
+_ROLE: Final = ("role",)
+_MEMBER: Final = ("role", "username")
+_GRANT: Final = ("permission", "pattern", "role")
+
+COMMANDS: Final[Records] = {
+    vtp.CreateUser: _change(access.CreateUser, _with_password, _USER, values=["password"]),
+    vtp.AlterUserPassword: _change(access.SetPassword, _with_password, _USER, values=["password"]),
+    vtp.DropUser: _change(access.DropUser, _drop_user, _USER),
+    vtp.CreateRole: _change(access.CreateRole, _on_role, _ROLE),
+    vtp.DropRole: _change(access.DropRole, _on_role, _ROLE),
+    vtp.GrantRole: _change(access.GrantRole, _on_member, _MEMBER),
+    vtp.RevokeRole: _change(access.RevokeRole, _on_member, _MEMBER),
+    vtp.GrantPermission: _change(access.GrantPermission, _on_grant, _GRANT),
+    vtp.RevokePermission: _change(access.RevokePermission, _on_grant, _GRANT),
+    vtp.ShowUsers: _show(_users, ()),
+    vtp.ShowRoles: _show(_roles, ()),
+    vtp.ShowGrantsForUser: _show(_grants_for_user, _USER),
+    vtp.ShowGrantsForRole: _show(_grants_for_role, _ROLE),
+    vtp.ShowGrants: unlogged(_own_grants, in_maintenance=True),
+}

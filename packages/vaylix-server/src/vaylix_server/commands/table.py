@@ -1,0 +1,52 @@
+"""The records of all wire commands, and which of them a state machine version allows."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, get_args
+
+import vaylix_protocol as vtp
+from vaylix_server.commands.handlers import (
+    backups,
+    clients,
+    cluster,
+    data,
+    maintenance,
+    session,
+    transactions,
+    users,
+)
+from vaylix_server.state.machine import BASELINE_VERSION
+
+if TYPE_CHECKING:
+    from vaylix_server.commands.records import Records
+
+__all__ = ["COMMANDS", "extensions"]
+
+# The opcodes of commands that version 0.9 does not have.
+_EXTENSION_OPCODES: Final = range(vtp.EXTENSION_OPCODE_MIN, 0xF0)
+
+
+def extensions(version: int) -> list[vtp.Opcode]:
+    """Return the extensions that are admitted while that state machine version is active."""
+    return sorted(
+        kind.opcode
+        for kind, record in COMMANDS.items()
+        if kind.opcode in _EXTENSION_OPCODES and record.since <= max(version, BASELINE_VERSION)
+    )
+
+
+COMMANDS: Final[Records] = {
+    **data.COMMANDS,
+    **transactions.COMMANDS,
+    **session.COMMANDS,
+    **users.COMMANDS,
+    **clients.COMMANDS,
+    **backups.COMMANDS,
+    **maintenance.COMMANDS,
+    **cluster.COMMANDS,
+    vtp.Health: session.health(extensions),
+}
+
+assert COMMANDS.keys() == set(get_args(vtp.Command)), (
+    f"commands without a record: {COMMANDS.keys() ^ set(get_args(vtp.Command))}"
+)

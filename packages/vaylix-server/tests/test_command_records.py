@@ -1,0 +1,139 @@
+"""The records of wire and log commands agree, and a command waits for its state machine version."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import get_args
+
+import msgspec
+import pytest
+
+import vaylix_protocol as vtp
+from vaylix_server import access
+from vaylix_server.commands.records import DataCommand, ServerCommand
+from vaylix_server.commands.table import COMMANDS, extensions
+from vaylix_server.state.machine import SEMANTICS_VERSION
+from vaylix_server.testing import WireClient, serve_in_memory
+from vaylix_storage import commands as log
+from vaylix_storage.operations import OPERATIONS, Access
+
+DATA = {kind: record for kind, record in COMMANDS.items() if isinstance(record, DataCommand)}
+SERVER = {kind: record for kind, record in COMMANDS.items() if isinstance(record, ServerCommand)}
+NEXT_VERSION = SEMANTICS_VERSION + 1
+CREATE_USER = vtp.CreateUser("ann", "a long Password 1!")
+
+
+def permission_name(kind: type[log.Command]) -> str | None:
+    needed = OPERATIONS[kind].access
+    return None if needed is Access.NONE else needed.name.lower()
+
+
+def test_wire_and_log_records_of_data_commands_agree():
+    assert {record.logged_as for record in DATA.values()} == set(get_args(log.SimpleCommand))
+    assert set(DATA) == {kind for kind in COMMANDS if kind.spec.queueable}
+    for kind, record in DATA.items():
+        operation = OPERATIONS[record.logged_as]
+        assert kind.spec.writes is (operation.writes is not False), kind
+        assert kind.spec.permission == permission_name(record.logged_as), kind
+        assert (kind.spec.reply is vtp.ReplyKind.COUNT) is operation.returns.is_count, kind
+
+
+def test_a_data_command_is_logged_as_its_record_says():
+    for kind, record in DATA.items():
+        # The empty value of each required field: b"", 0 or ().
+        command = kind(*(field.type() for field in msgspec.structs.fields(kind) if field.required))
+        assert type(record.translate(command)) is record.logged_as
+
+
+def test_a_data_command_on_all_keys_does_not_reach_a_data_engine_unawares():
+    """The engine fetches only the keys that a command names."""
+    no_keys = OPERATIONS[log.Ping].operands.keys
+    for kind, record in DATA.items():
+        if record.operands.keys is no_keys and kind is not vtp.Ping:
+            assert record.handle_with_engine is not record.handle, kind
+
+
+def test_exactly_the_server_commands_that_write_are_logged_and_none_runs_in_maintenance():
+    for kind, record in SERVER.items():
+        assert kind.spec.writes is (record.since > 0), kind
+        assert not (kind.spec.writes and record.in_maintenance), kind
+
+
+def test_server_commands_need_the_permission_that_is_checked_again_at_apply():
+    for kind, change in access.CHANGES.items():
+        is_password = kind is access.SetPassword
+        wire = vtp.AlterUserPassword if is_password else getattr(vtp, kind.__name__)
+        assert wire.spec.permission == change.permission
+    for kind in get_args(log.RestoreCommand):
+        assert vtp.Restore.spec.permission == permission_name(kind)
+        assert vtp.RestoreFrom.spec.permission == permission_name(kind)
+
+
+def test_quotas_name_fields_of_their_command():
+    for kind, record in SERVER.items():
+        assert {*record.names, *record.values} <= set(kind.__struct_fields__), kind
+
+
+def test_every_log_command_is_active_at_the_newest_version():
+    for record in (*OPERATIONS.values(), *access.CHANGES.values()):
+        assert 1 <= record.since <= SEMANTICS_VERSION
+
+
+def test_the_extensions_of_released_servers_are_listed_at_any_version():
+    assert [opcode.value for opcode in extensions(0)] == list(range(0xE0, 0xE7))
+
+
+@pytest.fixture
+def from_next_version(monkeypatch):
+    """Pretend that the next state machine version introduces three commands."""
+    for kind in (vtp.Incr, vtp.CreateUser, vtp.ShowLocks):
+        monkeypatch.setitem(COMMANDS, kind, replace(COMMANDS[kind], since=NEXT_VERSION))
+
+
+async def listed_extensions(client: WireClient) -> list[bytes]:
+    return dict((await client.ask(vtp.Health())).pairs)[b"extensions"].split(b",")
+
+
+@pytest.mark.usefixtures("from_next_version")
+async def test_a_command_is_refused_until_its_version_is_active(tmp_path, monkeypatch):
+    async with serve_in_memory(tmp_path) as server:
+        client = await server.login()
+        refusal = await client.ask(vtp.Incr(b"n"))
+        assert refusal.code == vtp.ErrorCode.UNSUPPORTED_COMMAND.code
+        assert refusal.message == (
+            f"INCR needs state machine version {NEXT_VERSION}, and the cluster is at version "
+            f"{SEMANTICS_VERSION}; finish upgrading all nodes, then try again"
+        )
+        assert (await client.ask(CREATE_USER)).code == refusal.code
+        assert b"show_locks" not in await listed_extensions(client)
+        assert b"show_clients" in await listed_extensions(client)
+
+    for module in ("machine", "recovery"):
+        monkeypatch.setattr(f"vaylix_server.state.{module}.SEMANTICS_VERSION", NEXT_VERSION)
+    async with serve_in_memory(tmp_path) as server:
+        client = await server.login()
+        # Both would answer otherwise if the refused ones had changed anything.
+        assert await client.ask(vtp.Incr(b"n")) == vtp.Integer(1)
+        assert await client.ask(CREATE_USER) == vtp.Ok()
+        assert b"show_locks" in await listed_extensions(client)
+
+
+@pytest.mark.usefixtures("from_next_version")
+async def test_a_command_of_an_inactive_version_is_not_queued(tmp_path):
+    async with serve_in_memory(tmp_path) as server:
+        client = await server.login()
+        _, _, refusal, results, value = await client.ask_all(
+            [vtp.Multi(), vtp.Set(b"n", b"5"), vtp.Incr(b"n"), vtp.Exec(), vtp.Get(b"n")]
+        )
+        assert "finish upgrading all nodes" in refusal.message
+        assert results == vtp.ExecResults((vtp.Ok(),))
+        assert value == vtp.Value(b"5")
+
+
+async def test_commands_of_released_servers_are_admitted_at_version_1(tmp_path, monkeypatch):
+    """A cluster that begins with a directory of the first release is at version 1 for a while."""
+    monkeypatch.setattr("vaylix_server.state.recovery.SEMANTICS_VERSION", 1)
+    async with serve_in_memory(tmp_path) as server:
+        client = await server.login()
+        assert await client.ask(CREATE_USER) == vtp.Ok()
+        assert await client.ask(vtp.GetDel(b"n")) == vtp.NotFound()
