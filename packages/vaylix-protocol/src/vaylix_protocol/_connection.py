@@ -49,6 +49,7 @@ from vaylix_protocol._events import (
     Event,
     Metadata,
 )
+from vaylix_protocol._fast_path import take_plain_runs
 from vaylix_protocol._frames import HEADER, PLAIN_MARK, FrameReader, FrameWriter
 from vaylix_protocol._hello import (
     Negotiation,
@@ -62,7 +63,6 @@ from vaylix_protocol._hello import (
     reject_hello,
 )
 from vaylix_protocol._outstanding import Outstanding
-from vaylix_protocol._plain_runs import take_plain_runs
 from vaylix_protocol._replies import Bool, ErrorReply, Integer, NotFound, Ok, Reply, Value
 from vaylix_protocol._reply_codec import encode_response
 from vaylix_protocol._request_codec import decode_requests, encode_request

@@ -17,7 +17,7 @@ from vaylix_client._session import Cause
 from vaylix_client._settings import ConnectOptions, Settings, resolve
 from vaylix_client._wire import check_login, is_login_decided
 from vaylix_client.blocking._link import RawCommand, SocketLink, dial_leader
-from vaylix_client.blocking._places import Places, Turn
+from vaylix_client.blocking._semaphore import Places, Turn
 from vaylix_client.errors import ClientError, NotLeaderError
 from vaylix_protocol import Auth
 

@@ -10,7 +10,7 @@ from vaylix_client._forks import watch_forks
 from vaylix_client._session import Cause
 from vaylix_client._settings import ConnectOptions, resolve
 from vaylix_client.blocking._client import BlockingCommands, Client, Pipeline, Transaction
-from vaylix_client.blocking._places import Places, Turn
+from vaylix_client.blocking._semaphore import Places, Turn
 from vaylix_client.errors import configuration_error
 
 if TYPE_CHECKING:
