@@ -84,7 +84,7 @@ async def test_a_cancelled_call_never_shifts_the_replies_of_others() -> None:
         assert server.connection_count == 1
 
 
-async def test_a_call_cancelled_while_it_waits_for_its_turn_never_leaves() -> None:
+async def test_a_call_cancelled_while_it_is_queued_is_never_sent() -> None:
     async with ToyServer() as server, await connect(server.url, in_flight_max=1) as client:
         server.faults[Get] = Fault.HOLD
         first = asyncio.create_task(client.get("a"))
@@ -116,7 +116,7 @@ async def test_a_timed_out_write_is_an_unknown_outcome_and_the_connection_goes_o
         assert server.connection_count == 1
 
 
-async def test_a_reply_that_stays_away_costs_the_connection() -> None:
+async def test_an_overdue_reply_closes_the_connection() -> None:
     async with (
         ToyServer() as server,
         await connect(server.url, call_timeout_seconds=1.0, late_reply_seconds=0.05) as client,
@@ -131,7 +131,7 @@ async def test_a_reply_that_stays_away_costs_the_connection() -> None:
         assert server.connection_count == 2
 
 
-async def test_waiting_for_a_turn_counts_towards_the_timeout_and_is_not_sent() -> None:
+async def test_queueing_counts_towards_the_timeout_and_is_not_sent() -> None:
     async with (
         ToyServer() as server,
         await connect(server.url, call_timeout_seconds=1.0, in_flight_max=1) as client,
@@ -296,7 +296,7 @@ async def test_nobody_listening_is_a_connect_error() -> None:
 
 
 async def test_a_server_that_says_nothing_is_given_up() -> None:
-    async with _silent_server([]) as url:
+    async with _unresponsive_server([]) as url:
         with pytest.raises(ConnectError, match=r"not connected within 0\.05 s"):
             await connect(url, connect_timeout_seconds=0.05)
 
@@ -341,7 +341,7 @@ async def test_a_close_that_is_cancelled_has_closed_the_connection() -> None:
         assert not client.is_connected
 
 
-async def test_a_server_that_does_not_read_holds_back_requests_as_not_sent() -> None:
+async def test_a_server_that_does_not_read_causes_backpressure_and_requests_stay_unsent() -> None:
     """The transport's buffer fills up, writing pauses, and what waits can still be withdrawn."""
     options: ConnectOptions = {"call_timeout_seconds": 1.0, "compression": False}
     async with ToyServer() as server, await connect(server.url, **options) as client:
@@ -366,15 +366,15 @@ async def test_concurrent_calls_dial_once() -> None:
 
 
 @asynccontextmanager
-async def _silent_server(accepted: list[asyncio.StreamReader]) -> AsyncIterator[str]:
-    """Give the URL of a server that accepts connections and never says a word."""
+async def _unresponsive_server(accepted: list[asyncio.StreamReader]) -> AsyncIterator[str]:
+    """Give the URL of a server that accepts connections and never sends anything."""
 
-    async def silent(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+    async def unresponsive(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         accepted.append(reader)
         await reader.read()
         writer.close()
 
-    server = await asyncio.start_server(silent, "127.0.0.1", 0)
+    server = await asyncio.start_server(unresponsive, "127.0.0.1", 0)
     yield f"vaylix://127.0.0.1:{server.sockets[0].getsockname()[1]}"
     server.close()
     await server.wait_closed()
@@ -382,7 +382,7 @@ async def _silent_server(accepted: list[asyncio.StreamReader]) -> AsyncIterator[
 
 async def test_concurrent_calls_share_the_time_and_the_failure_of_one_dial() -> None:
     accepted: list[asyncio.StreamReader] = []
-    async with _silent_server(accepted) as url:
+    async with _unresponsive_server(accepted) as url:
         client = Client(resolve(url, {"connect_timeout_seconds": 0.2}))
         results = await asyncio.gather(
             *(client.get("a") for _ in range(10)), return_exceptions=True
@@ -409,8 +409,8 @@ async def test_a_dial_ends_with_the_last_one_who_waits_for_it() -> None:
         await client.close()
 
 
-async def test_closing_a_client_calls_a_dial_off() -> None:
-    async with _silent_server([]) as url:
+async def test_closing_a_client_cancels_a_dial() -> None:
+    async with _unresponsive_server([]) as url:
         client = Client(resolve(url, {}))
         call = asyncio.create_task(client.get("a"))
         await asyncio.sleep(0.01)

@@ -164,7 +164,7 @@ async def test_a_command_that_cannot_be_encoded_discards_the_transaction() -> No
         assert server.connection_count == 1
 
 
-async def test_commands_do_not_run_alone_when_multi_is_refused() -> None:
+async def test_commands_do_not_run_on_their_own_when_multi_is_refused() -> None:
     async with ToyServer() as server, await connect(server.url) as client:
         server.replies[Multi] = error_reply(ErrorCode.RATE_LIMITED)
         with pytest.raises(RateLimitedError):

@@ -121,7 +121,7 @@ def test_a_timed_out_call_never_shifts_the_replies_of_later_ones(server: ToyServ
         assert server.connection_count == 1
 
 
-def test_a_reply_that_stays_away_costs_the_connection(server: ToyServer) -> None:
+def test_an_overdue_reply_closes_the_connection(server: ToyServer) -> None:
     with connect(server.url, call_timeout_seconds=1.0, late_reply_seconds=0.001) as client:
         server.faults[Get] = Fault.HOLD
         with pytest.raises(CallTimeoutError):
@@ -231,12 +231,12 @@ def test_nobody_listening_is_a_connect_error() -> None:
 
 
 @pytest.mark.timeout(20)
-@pytest.mark.parametrize("silent", ["resolver", "TLS", "hello", "login"])
-def test_the_time_to_connect_is_over_whoever_says_nothing(
-    server: ToyServer, monkeypatch: pytest.MonkeyPatch, silent: str
+@pytest.mark.parametrize("unresponsive", ["resolver", "TLS", "hello", "login"])
+def test_the_connect_timeout_covers_every_step_that_gets_no_answer(
+    server: ToyServer, monkeypatch: pytest.MonkeyPatch, unresponsive: str
 ) -> None:
     options: ConnectOptions = {"connect_timeout_seconds": 0.2}
-    if silent == "TLS":
+    if unresponsive == "TLS":
         # One made before: to read the authorities of the system can take all the time there is.
         options["ssl"] = ssl.create_default_context()
     url = server.url
@@ -249,9 +249,9 @@ def test_the_time_to_connect_is_over_whoever_says_nothing(
 
     monkeypatch.setattr(socket, "getaddrinfo", look_up)
     with socket.create_server(("127.0.0.1", 0)) as listener:
-        if silent == "resolver":
+        if unresponsive == "resolver":
             url = "vaylix://db"
-        elif silent == "login":
+        elif unresponsive == "login":
             server.faults[Auth] = Fault.HOLD
         else:
             url = f"vaylix://127.0.0.1:{listener.getsockname()[1]}"
@@ -261,7 +261,7 @@ def test_the_time_to_connect_is_over_whoever_says_nothing(
     assert time.monotonic() - started < 5.0
     assert caught.value.retryable
     lookups = [thread for thread in threading.enumerate() if thread.name == "vaylix-client-lookup"]
-    assert [thread.daemon for thread in lookups] == [True] * (silent == "resolver")
+    assert [thread.daemon for thread in lookups] == [True] * (unresponsive == "resolver")
     ended.set()
     for thread in lookups:
         thread.join()
@@ -330,7 +330,7 @@ class _Network:
         class Socket(socket.socket):
             def connect(self, address: object) -> None:
                 network.tried.append(address)
-                if address != ("silent", 1):
+                if address != ("unresponsive", 1):
                     super().connect(address)  # type: ignore[arg-type] # as it was given to us
                     return
                 seconds = self.gettimeout()
@@ -351,7 +351,7 @@ class _Network:
 
 
 def test_the_time_to_connect_is_for_all_addresses_together(monkeypatch: pytest.MonkeyPatch) -> None:
-    network = _Network(monkeypatch, [("silent", 1)] * 4)
+    network = _Network(monkeypatch, [("unresponsive", 1)] * 4)
     started = network.now
     with pytest.raises(ConnectError, match=r"not connected within 8 s") as caught:
         connect("vaylix://db", connect_timeout_seconds=8.0)
@@ -364,7 +364,7 @@ def test_addresses_that_do_not_answer_leave_time_for_the_ones_that_do(
     server: ToyServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     port = int(server.url.rpartition(":")[2])
-    addresses = [("silent", 1), ("127.0.0.1", port), ("silent", 1)]
+    addresses = [("unresponsive", 1), ("127.0.0.1", port), ("unresponsive", 1)]
     network = _Network(monkeypatch, addresses)
     with connect("vaylix://db", connect_timeout_seconds=9.0) as client:
         assert client.ping() == "PONG"
@@ -397,7 +397,7 @@ def test_waiting_for_another_thread_counts_towards_the_timeout(server: ToyServer
             assert isinstance(held.exception(), CallTimeoutError)
 
 
-def test_whoever_waited_for_its_turn_has_the_rest_of_its_time(
+def test_a_call_that_waited_for_another_thread_has_the_rest_of_its_time(
     server: ToyServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     left: list[float | None] = []
@@ -416,7 +416,7 @@ def test_whoever_waited_for_its_turn_has_the_rest_of_its_time(
         return transact(link, plan, seconds)
 
     with connect(server.url, call_timeout_seconds=8.0) as client:
-        # Three seconds go by between one look at the clock and the next.
+        # Three seconds go by between one reading of the clock and the next.
         clock = SimpleNamespace(monotonic=itertools.count(0.0, 3.0).__next__)
         monkeypatch.setattr("vaylix_client.blocking._client.time", clock)
         monkeypatch.setattr(SocketLink, "exchange_all", noted_exchange)

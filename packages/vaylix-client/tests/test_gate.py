@@ -42,7 +42,7 @@ async def test_the_bound_holds_and_waiters_come_in_order() -> None:
     await asyncio.gather(*tasks)
 
 
-async def test_an_owner_is_alone_from_then_on_and_is_not_starved() -> None:
+async def test_an_owner_is_exclusive_from_then_on_and_is_not_starved() -> None:
     gate = Gate(8)
     assert gate.try_enter()
     await gate.own()
@@ -71,13 +71,13 @@ async def test_nobody_overtakes_a_waiting_owner() -> None:
 
 
 @pytest.mark.parametrize("wants_to_own", [True, False])
-async def test_a_turn_that_comes_with_a_cancellation_is_passed_on(wants_to_own: bool) -> None:
+async def test_an_admission_that_comes_with_a_cancellation_is_passed_on(wants_to_own: bool) -> None:
     gate = Gate(1)
     await gate.own()
     first = asyncio.create_task(gate.own() if wants_to_own else gate.enter())
     second = asyncio.create_task(gate.own())
     await _settle()
-    gate.disown()  # The turn of `first` has come, but it has not run yet ...
+    gate.disown()  # `first` is admitted, but it has not run yet ...
     first.cancel()
     with pytest.raises(asyncio.CancelledError):
         await first
@@ -100,7 +100,7 @@ async def test_a_cancelled_owner_lets_those_behind_it_enter() -> None:
     await behind
 
 
-async def test_a_closed_gate_tells_everybody_each_with_an_own_error() -> None:
+async def test_a_closed_gate_fails_each_waiter_with_an_error_of_its_own() -> None:
     gate = Gate(1)
     assert gate.try_enter()
     waiting = [asyncio.create_task(gate.enter()), asyncio.create_task(gate.own())]
@@ -118,7 +118,7 @@ async def test_a_closed_gate_tells_everybody_each_with_an_own_error() -> None:
 
 
 @pytest.mark.parametrize("is_last_first", [True, False], ids=["last first", "first first"])
-async def test_everybody_who_leaves_the_queue_leaves_it_without_a_look_at_the_others(
+async def test_leaving_the_queue_does_not_scan_the_other_waiters(
     monkeypatch: pytest.MonkeyPatch, *, is_last_first: bool
 ) -> None:
     comparisons = 0

@@ -60,7 +60,7 @@ async def test_waiting_for_a_connection_has_the_timeout_of_a_call() -> None:
         assert await pool.get("a") is None
 
 
-async def test_a_cancelled_borrower_gives_its_place_back() -> None:
+async def test_a_cancelled_borrower_releases_its_slot() -> None:
     async with ToyServer() as server, Pool(server.url, size_max=1) as pool:
         server.faults[Get] = Fault.HOLD
         call = asyncio.create_task(pool.get("a"))
@@ -74,7 +74,7 @@ async def test_a_cancelled_borrower_gives_its_place_back() -> None:
         assert await pool.incr("n") == 1
 
 
-async def test_a_dead_connection_is_noticed_before_it_is_lent_after_a_rest() -> None:
+async def test_a_dead_connection_is_noticed_before_it_is_lent_after_being_idle() -> None:
     async with ToyServer() as server, Pool(server.url, idle_check_seconds=0.0) as pool:
         await pool.incr("n")
         server.faults[Ping] = Fault.DROP

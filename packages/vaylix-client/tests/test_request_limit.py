@@ -56,7 +56,7 @@ async def test_it_is_the_error_of_one_call_and_names_size_and_limit():
     ],
     ids=["more than the default", "no permission to see it", "no INFO", "no limit"],
 )
-def test_where_the_limit_is_not_told_the_default_counts(answer, is_sent):
+def test_where_the_limit_is_not_reported_the_default_counts(answer, is_sent):
     with toy_server_thread() as server, blocking.connect(server.url) as client:
         server.replies[Info] = answer
         pipe = client.pipeline()

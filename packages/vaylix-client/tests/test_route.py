@@ -27,7 +27,7 @@ def test_each_of_them_must_be_a_host(hosts):
         parse_url(f"vaylix://{hosts}")
 
 
-def test_all_nodes_have_their_turn_with_a_share_of_the_time():
+def test_all_nodes_are_tried_in_order_with_a_share_of_the_time():
     route = Route(resolve(URL, {"connect_timeout_seconds": 9.0}))
     nodes = [route.next(9.0) for _ in range(4)]
     assert [node.host for node in nodes] == ["n1", "n2", "::1", "n1"]

@@ -284,9 +284,9 @@ def test_a_write_that_a_follower_refuses_goes_to_the_leader():
         result = run("--url", f"vaylix://{hosts}", "set", "k", "v")
         assert (result.exit_code, result.stdout) == (0, "OK\n")
         assert leader.store.values == {b"k": b"v"}
-        alone = on(follower, "set", "k", "v")
-        assert alone.exit_code == 1
-        assert "the leader is n2" in alone.stderr
+        refused = on(follower, "set", "k", "v")
+        assert refused.exit_code == 1
+        assert "the leader is n2" in refused.stderr
 
 
 def test_the_local_socket_of_a_data_directory_needs_no_password(tmp_path, monkeypatch):
@@ -342,6 +342,6 @@ def test_a_removal_says_what_quorum_remains(server):
     members |= {"member.b.voter": "true", "member.c.voter": "false"}
     pairs = tuple((key.encode(), value.encode()) for key, value in members.items())
     server.replies = {ClusterRemove: Ok(), ShowCluster: Entries(pairs)}
-    told = "2 of the 2 voters that remain must agree on each write"
-    assert told in on(server, stdin=b"cluster remove d\n").stdout
-    assert told not in on(server, stdin=b"cluster remove a\n").stdout
+    message = "2 of the 2 voters that remain must agree on each write"
+    assert message in on(server, stdin=b"cluster remove d\n").stdout
+    assert message not in on(server, stdin=b"cluster remove a\n").stdout

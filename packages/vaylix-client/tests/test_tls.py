@@ -171,7 +171,7 @@ def test_a_certificate_that_does_not_fit_is_refused_with_the_reason(
     assert shell.stderr.endswith(f"CERTIFICATE_VERIFY_FAILED: {why}\n")
 
 
-async def test_a_plain_client_at_a_tls_server_and_the_other_way_round(
+async def test_a_plaintext_client_at_a_tls_server_and_the_other_way_round(
     certificates: Certificates,
 ) -> None:
     async with ToyServer(tls=certificates.server_context()) as server:

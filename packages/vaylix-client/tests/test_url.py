@@ -150,7 +150,7 @@ def test_another_scheme_is_cli_008() -> None:
             {"client_cert": "c"},
             "tls_client_cert and tls_client_key must be provided together",
         ),
-        # The conditions are checked in the order of the specification.
+        # Of several faults, the first in this order is reported.
         (None, {"ca_cert": "x", "client_cert": "c"}, "tls_ca_cert requires --ssl"),
         (
             None,

@@ -1,7 +1,7 @@
 """Speed of the codec on one core: `python benchmarks/codec.py`.
 
 Each row is the best of several rounds over a buffer of about 64 KiB of pipelined frames with keys
-of 14 and values of 64 bytes, so it is the cost of the work and not of the machine's other guests.
+of 14 and values of 64 bytes, so it is the cost of the work and not of other load on the machine.
 """
 
 from __future__ import annotations

@@ -15,7 +15,7 @@ Row = dict[str, Any]
 DATA = Path(__file__).parent / "data"
 
 
-def is_plain(row: Row) -> bool:
+def is_uncompressed(row: Row) -> bool:
     return not row["compressed"]
 
 
@@ -53,9 +53,9 @@ def is_unchanged(row: Row) -> bool:
 # Fixture name: file, and which of its rows.
 ROWS: dict[str, tuple[str, Callable[[Row], bool]]] = {
     "request_row": ("vtp2_requests.jsonl", lambda row: row["opcode"] is not None),
-    "plain_request_row": (
+    "uncompressed_request_row": (
         "vtp2_requests.jsonl",
-        lambda row: row["opcode"] is not None and is_plain(row),
+        lambda row: row["opcode"] is not None and is_uncompressed(row),
     ),
     "compressed_request_row": (
         "vtp2_requests.jsonl",
@@ -66,9 +66,11 @@ ROWS: dict[str, tuple[str, Callable[[Row], bool]]] = {
         "vtp2_responses.jsonl",
         lambda row: row["kind"] != "SERVER_HELLO" and row["frame"] is not None,
     ),
-    "plain_response_row": (
+    "uncompressed_response_row": (
         "vtp2_responses.jsonl",
-        lambda row: row["kind"] != "SERVER_HELLO" and row["frame"] is not None and is_plain(row),
+        lambda row: (
+            row["kind"] != "SERVER_HELLO" and row["frame"] is not None and is_uncompressed(row)
+        ),
     ),
     "server_hello_row": ("vtp2_responses.jsonl", lambda row: row["kind"] == "SERVER_HELLO"),
     "invalid_stream_row": (

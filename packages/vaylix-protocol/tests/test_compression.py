@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from vaylix_protocol import ErrorCode, RemoteProtocolError
-from vaylix_protocol._compression import PIECES_MAX, WINDOW_BYTES_MAX, Compressor, Decompressor
+from vaylix_protocol._compression import HEADERS_MAX, WINDOW_BYTES_MAX, Compressor, Decompressor
 
 MAGIC = bytes.fromhex("28b52ffd")
 LIMIT = 100_000
@@ -54,7 +54,7 @@ def raw_frame(content: bytes, header: bytes) -> bytes:
     return MAGIC + header + ((len(content) << 3) | 1).to_bytes(3, "little") + content
 
 
-pieces = st.one_of(
+segments = st.one_of(
     st.builds(
         lambda content, size, checksum: (
             compress(content, size=size, checksum=checksum),
@@ -72,7 +72,7 @@ pieces = st.one_of(
 )
 
 
-@given(st.lists(pieces, min_size=1, max_size=5))
+@given(st.lists(segments, min_size=1, max_size=5))
 def test_frames_and_skippable_frames_decode_to_their_concatenation(
     parts: list[tuple[bytes, bytes]],
 ) -> None:
@@ -85,7 +85,7 @@ def test_frames_and_skippable_frames_decode_to_their_concatenation(
         assert code_of(payload, len(content) - 1) is ErrorCode.DECOMPRESSED_FRAME_TOO_LARGE
 
 
-@given(st.lists(pieces, min_size=1, max_size=3), st.data())
+@given(st.lists(segments, min_size=1, max_size=3), st.data())
 def test_a_stream_cut_inside_a_frame_is_refused(
     parts: list[tuple[bytes, bytes]], data: st.DataObject
 ) -> None:
@@ -96,12 +96,12 @@ def test_a_stream_cut_inside_a_frame_is_refused(
     assert code_of(payload + last[:cut]) is ErrorCode.COMPRESSION_FAILED
 
 
-@given(pieces, st.binary(min_size=1, max_size=10))
+@given(segments, st.binary(min_size=1, max_size=10))
 def test_junk_behind_a_frame_is_refused(part: tuple[bytes, bytes], junk: bytes) -> None:
     assert code_of(part[0] + junk) is ErrorCode.COMPRESSION_FAILED
 
 
-@given(pieces, st.integers(0, 400), st.integers(1, 255))
+@given(segments, st.integers(0, 400), st.integers(1, 255))
 def test_damage_is_refused_or_yields_bytes_within_the_limit(
     part: tuple[bytes, bytes], position: int, damage: int
 ) -> None:
@@ -210,20 +210,20 @@ def test_own_frames_state_their_size_and_have_no_checksum() -> None:
 
 def test_the_number_of_frames_and_blocks_is_bounded() -> None:
     empty_block, last_block = bytes(3), bytes([1, 0, 0])
-    # The frame itself counts as a piece, too.
-    at_limit = MAGIC + bytes([0x00, 0x38]) + empty_block * (PIECES_MAX - 2) + last_block
-    beyond = MAGIC + bytes([0x00, 0x38]) + empty_block * (PIECES_MAX - 1) + last_block
+    # The frame itself counts, too.
+    at_limit = MAGIC + bytes([0x00, 0x38]) + empty_block * (HEADERS_MAX - 2) + last_block
+    beyond = MAGIC + bytes([0x00, 0x38]) + empty_block * (HEADERS_MAX - 1) + last_block
 
     assert decompress(at_limit) == b""
     assert code_of(beyond) is ErrorCode.COMPRESSION_FAILED
-    assert decompress(skippable(b"") * PIECES_MAX) == b""
-    assert code_of(skippable(b"") * (PIECES_MAX + 1)) is ErrorCode.COMPRESSION_FAILED
+    assert decompress(skippable(b"") * HEADERS_MAX) == b""
+    assert code_of(skippable(b"") * (HEADERS_MAX + 1)) is ErrorCode.COMPRESSION_FAILED
 
 
 def test_a_bomb_of_many_blocks_is_too_large_rather_than_broken() -> None:
     rle_block = (((128 * 1024) << 3) | 2).to_bytes(3, "little") + b"x"
 
     assert (
-        code_of(MAGIC + bytes([0x00, 0x58]) + rle_block * PIECES_MAX)
+        code_of(MAGIC + bytes([0x00, 0x58]) + rle_block * HEADERS_MAX)
         is ErrorCode.DECOMPRESSED_FRAME_TOO_LARGE
     )

@@ -118,7 +118,7 @@ def test_a_second_hello_is_read_as_a_broken_request() -> None:
     assert broken_code([*ConnectedPair().server.receive_data(waiting_client_hello())]) == "TRN-008"
 
 
-def test_a_server_can_turn_a_client_away() -> None:
+def test_a_server_can_reject_a_client() -> None:
     server = Connection(Role.SERVER, ConnectionSettings())
     client = waiting_client()
     (hello,) = server.receive_data(waiting_client_hello())

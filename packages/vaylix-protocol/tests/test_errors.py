@@ -52,15 +52,16 @@ def test_every_code_has_one_readable_alias() -> None:
     assert ErrorCode.NOT_LEADER is ErrorCode.SRV_037
 
 
-def test_the_contract_has_every_code_and_no_other(error_code_rows: list[Row]) -> None:
+def test_the_golden_data_has_every_code_and_no_other(error_code_rows: list[Row]) -> None:
     complete = [row["code"] for row in error_code_rows if row["table"] in ("catalogue", "client")]
 
     assert sorted(complete) == sorted(error_code.code for error_code in ErrorCode)
 
 
-def test_codes_names_and_messages_are_those_of_the_contract(error_code_row: Row) -> None:
+def test_codes_names_and_messages_are_those_of_the_golden_data(error_code_row: Row) -> None:
     error_code = ErrorCode[error_code_row["code"].replace("-", "_")]
-    # The only detail that the contract words as a part of the message, and it fits others as well.
+    # The only detail that the golden data words as a part of the message, and it fits others as
+    # well.
     samples = SAMPLES | {"detail": "unknown compression mode"}
     fields = {name: samples[name] for name in fields_of(error_code)}
     reply = error_reply(error_code, **fields)

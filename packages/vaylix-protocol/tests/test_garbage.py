@@ -1,7 +1,7 @@
 """The invariant of the sans-IO connection, against hostile peers.
 
-Whatever arrives, however it is cut into pieces: a list of events and no exception; a violation is
-the last event; the pieces make no difference; and no more than one frame is ever buffered.
+Whatever arrives, however it is cut into chunks: a list of events and no exception; a violation is
+the last event; the chunks make no difference; and no more than one frame is ever buffered.
 """
 
 from __future__ import annotations
@@ -101,19 +101,19 @@ def describe(events: list[Event]) -> list[str]:
 def check_invariant(
     create: Callable[[], Connection], stream: bytes, cuts: list[int]
 ) -> list[Event]:
-    """Feed `stream` whole, in pieces and byte by byte; return the events after checks."""
-    whole, pieces, bytewise = create(), create(), create()
+    """Feed `stream` whole, in chunks and byte by byte; return the events after checks."""
+    whole, chunked, bytewise = create(), create(), create()
     events = feed(whole, stream) + whole.receive_eof()
-    pieces_events: list[Event] = []
+    chunked_events: list[Event] = []
     positions = [0, *sorted(cut % (len(stream) + 1) for cut in cuts), len(stream)]
     for start, stop in itertools.pairwise(positions):
-        pieces_events += feed(pieces, stream[start:stop])
-        assert pieces.buffered_bytes < 14 + 8 * 1024 * 1024
-        if pieces.negotiation is not None:
-            assert pieces.buffered_bytes < 14 + MAX_FRAME_BYTES
-    pieces_events += pieces.receive_eof()
+        chunked_events += feed(chunked, stream[start:stop])
+        assert chunked.buffered_bytes < 14 + 8 * 1024 * 1024
+        if chunked.negotiation is not None:
+            assert chunked.buffered_bytes < 14 + MAX_FRAME_BYTES
+    chunked_events += chunked.receive_eof()
 
-    assert describe(events) == describe(pieces_events)
+    assert describe(events) == describe(chunked_events)
     assert describe(events) == describe(drip(bytewise, stream) + bytewise.receive_eof())
     ends = [isinstance(event, ConnectionBroken | ConnectionClosed) for event in events]
     assert ends.count(True) == (0 if whole.is_rejected and not any(ends) else 1)

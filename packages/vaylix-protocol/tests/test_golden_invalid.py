@@ -176,7 +176,7 @@ def test_invalid_responses_are_refused_as_recorded(
     assert event.error.message == expected["message"]
 
 
-def test_input_that_comes_in_drips_ends_alike(invalid_stream_row: Row) -> None:
+def test_input_that_comes_byte_by_byte_ends_alike(invalid_stream_row: Row) -> None:
     stream = bytes.fromhex(invalid_stream_row["bytes"])
     chunk_bytes = 1 + len(stream) // 10_000
     whole, dripped = connection_for(invalid_stream_row), connection_for(invalid_stream_row)

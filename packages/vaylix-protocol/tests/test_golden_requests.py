@@ -91,8 +91,8 @@ def test_request_frames_decode_to_the_recorded_fields(request_row: Row) -> None:
     check_command(command, request_row)
 
 
-def test_uncompressed_requests_encode_to_the_recorded_bytes(plain_request_row: Row) -> None:
-    frame = bytes.fromhex(plain_request_row["frame"])
+def test_uncompressed_requests_encode_to_the_recorded_bytes(uncompressed_request_row: Row) -> None:
+    frame = bytes.fromhex(uncompressed_request_row["frame"])
     pair = ConnectedPair(client_settings=ConnectionSettings(compression=Compression.NONE))
     (event,) = pair.server.receive_data(frame)
     assert isinstance(event, Request)
@@ -100,7 +100,7 @@ def test_uncompressed_requests_encode_to_the_recorded_bytes(plain_request_row: R
 
     encoded = pair.client.send_request(event.request_id, event.command, event.metadata)
 
-    if plain_request_row.get("decode_only") and plain_request_row["command"] == "SET":
+    if uncompressed_request_row.get("decode_only") and uncompressed_request_row["command"] == "SET":
         assert encoded != frame
         assert pair.server.receive_data(encoded) == [
             Request(event.request_id, event.command, event.metadata, event.payload_bytes + 1)

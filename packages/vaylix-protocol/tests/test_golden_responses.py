@@ -99,14 +99,16 @@ def test_response_frames_decode_to_the_recorded_fields(response_row: Row) -> Non
         assert reply == reply_of(response_row["kind"], fields)
 
 
-def test_uncompressed_responses_encode_to_the_recorded_bytes(plain_response_row: Row) -> None:
-    body = body_of(plain_response_row)
+def test_uncompressed_responses_encode_to_the_recorded_bytes(
+    uncompressed_response_row: Row,
+) -> None:
+    body = body_of(uncompressed_response_row)
     request_id, status, reader = split_response(body)
-    reply = decode_reply(status, reader, ReplyKind(plain_response_row["kind"]))
+    reply = decode_reply(status, reader, ReplyKind(uncompressed_response_row["kind"]))
 
     frame = FrameWriter().frame(encode_response(request_id, reply))
 
-    assert frame.hex() == plain_response_row["frame"]
+    assert frame.hex() == uncompressed_response_row["frame"]
 
 
 def test_server_hellos_decode_and_encode_exactly(server_hello_row: Row) -> None:

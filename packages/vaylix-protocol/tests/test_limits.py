@@ -60,20 +60,20 @@ from vaylix_protocol._reply_codec import decode_reply, split_response
 from vaylix_protocol.testing import ConnectedPair, feed
 
 REQUEST_ID = bytes(range(16))
-PLAIN = ConnectionSettings(compression=Compression.NONE)
+UNCOMPRESSED = ConnectionSettings(compression=Compression.NONE)
 
 
 def frame(payload: bytes, flags: int = 0) -> bytes:
     return pack(">4sBBII", b"VTP2", 2, flags, len(payload), crc32(payload)) + payload
 
 
-def plain_pair(**changes: int) -> ConnectedPair:
-    return ConnectedPair(client_settings=replace(PLAIN, **changes))  # type: ignore[arg-type]
+def uncompressed_pair(**changes: int) -> ConnectedPair:
+    return ConnectedPair(client_settings=replace(UNCOMPRESSED, **changes))  # type: ignore[arg-type]
 
 
 @pytest.mark.parametrize("max_frame_bytes", [64, 65536, FRAME_BYTES_MAX])
 def test_frames_up_to_the_negotiated_limit_pass_both_ways(max_frame_bytes: int) -> None:
-    pair = plain_pair(max_frame_bytes=max_frame_bytes)
+    pair = uncompressed_pair(max_frame_bytes=max_frame_bytes)
     # A SET with a key of one byte takes 30 bytes besides its value, a VALUE 21.
     command = Set(b"k", bytes(max_frame_bytes - 30))
 
@@ -88,7 +88,7 @@ def test_frames_up_to_the_negotiated_limit_pass_both_ways(max_frame_bytes: int) 
 
 
 def test_bodies_beyond_the_limit_are_not_sent_and_change_nothing() -> None:
-    pair = plain_pair(max_frame_bytes=64, outstanding_max=1)
+    pair = uncompressed_pair(max_frame_bytes=64, outstanding_max=1)
 
     with pytest.raises(LocalProtocolError, match="frame too large: 65 bytes"):
         pair.client.send_request(REQUEST_ID, Set(b"k", bytes(35)))
@@ -97,7 +97,7 @@ def test_bodies_beyond_the_limit_are_not_sent_and_change_nothing() -> None:
 
 
 def test_frames_beyond_the_limit_break_the_connection_at_their_header() -> None:
-    pair = plain_pair(max_frame_bytes=64)
+    pair = uncompressed_pair(max_frame_bytes=64)
 
     (event,) = pair.server.receive_data(frame(bytes(65))[:14])
 
@@ -115,7 +115,7 @@ def test_hello_frames_have_the_absolute_limit(length: int, is_allowed: bool) -> 
 
 
 def test_decompressed_bodies_have_the_negotiated_limit() -> None:
-    pair = plain_pair(max_frame_bytes=1000)
+    pair = uncompressed_pair(max_frame_bytes=1000)
     prefix = bytes(17) + b"\x42"
 
     (at_limit,) = pair.server.receive_data(frame(zstandard.compress(prefix + bytes(982)), 1))
@@ -259,8 +259,8 @@ def test_the_server_compresses_bodies_from_1024_bytes(data_bytes: int, flag: int
 @pytest.mark.parametrize(
     ("client", "server"),
     [
-        (PLAIN, ConnectionSettings()),
-        (ConnectionSettings(), PLAIN),
+        (UNCOMPRESSED, ConnectionSettings()),
+        (ConnectionSettings(), UNCOMPRESSED),
     ],
 )
 def test_nobody_compresses_unless_both_ends_want_it(
@@ -307,7 +307,7 @@ U64_MAX = 2**64 - 1
     ],
 )
 def test_fields_at_their_bound_are_sent(command: Command) -> None:
-    pair = plain_pair()
+    pair = uncompressed_pair()
 
     (event,) = pair.server.receive_data(pair.client.send_request(REQUEST_ID, command))
 
@@ -333,7 +333,7 @@ def test_fields_at_their_bound_are_sent(command: Command) -> None:
     ],
 )
 def test_fields_beyond_their_bound_are_refused(command: Command, code: str) -> None:
-    pair = plain_pair(outstanding_max=1)
+    pair = uncompressed_pair(outstanding_max=1)
 
     with pytest.raises(LocalProtocolError) as caught:
         pair.client.send_request(REQUEST_ID, command)
@@ -360,7 +360,7 @@ def test_fields_beyond_their_bound_are_refused(command: Command, code: str) -> N
 )
 def test_fields_of_a_wrong_type_are_a_type_error(command: Command) -> None:
     with pytest.raises(TypeError):
-        plain_pair().client.send_request(REQUEST_ID, command)
+        uncompressed_pair().client.send_request(REQUEST_ID, command)
 
 
 @pytest.mark.parametrize(
@@ -379,14 +379,14 @@ def test_replies_that_cannot_be_encoded_are_refused(reply: Reply) -> None:
         ConnectedPair().server.send_reply(REQUEST_ID, reply)
 
 
-def test_integers_beyond_64_bits_are_refused_by_the_quick_sender_too() -> None:
+def test_integers_beyond_64_bits_are_refused_by_the_fast_path_sender_too() -> None:
     with pytest.raises(LocalProtocolError):
         ConnectedPair().server.send_integer(REQUEST_ID, 2**63)
 
 
 @pytest.mark.parametrize("reply", [ErrorReply(LONG, "", ""), ErrorReply("", LONG, "")])
 def test_errors_that_cannot_be_encoded_are_replaced(reply: ErrorReply) -> None:
-    pair = plain_pair()
+    pair = uncompressed_pair()
     pair.client.send_request(REQUEST_ID, Get(b"k"))
 
     (response,) = pair.client.receive_data(pair.server.send_reply(REQUEST_ID, reply))
@@ -399,7 +399,7 @@ def test_errors_that_cannot_be_encoded_are_replaced(reply: ErrorReply) -> None:
 
 
 def test_metadata_numbers_are_64_bits_wide() -> None:
-    client = plain_pair().client
+    client = uncompressed_pair().client
 
     assert client.send_request(REQUEST_ID, Get(b"k"), Metadata(U64_MAX, None, U64_MAX))
     with pytest.raises(LocalProtocolError):
@@ -407,7 +407,7 @@ def test_metadata_numbers_are_64_bits_wide() -> None:
 
 
 def test_requests_without_a_response_are_bounded() -> None:
-    pair = plain_pair(outstanding_max=3)
+    pair = uncompressed_pair(outstanding_max=3)
     frames = [pair.client.send_request(bytes([number]) * 16, Ping()) for number in range(3)]
 
     with pytest.raises(LocalProtocolError, match="too many requests"):
@@ -468,7 +468,7 @@ def test_the_end_is_reported_behind_what_is_still_to_come() -> None:
     ]
 
 
-def test_one_at_a_time_nothing_behind_a_message_is_taken_out() -> None:
+def test_one_at_a_time_nothing_after_a_message_is_decoded() -> None:
     server = ConnectedPair().server
     server.one_at_a_time = True
     bomb = frame(zstandard.compress(bytes(17) + b"\x42" + bytes(8_000_000)), 1)
@@ -488,7 +488,7 @@ def test_one_at_a_time_nothing_behind_a_message_is_taken_out() -> None:
     assert server.receive_eof() == [ConnectionClosed()]
 
 
-def test_one_at_a_time_the_end_takes_nothing_out() -> None:
+def test_one_at_a_time_the_end_of_input_decodes_nothing() -> None:
     server = ConnectedPair().server
     server.one_at_a_time = True
     ping = frame(bytes(17) + b"\x42")
@@ -541,8 +541,8 @@ def test_one_at_a_time_many_small_frames_are_not_copied_for_each() -> None:
     assert sum(peak > 10_000 for peak in peaks) < 20
 
 
-def test_a_frame_in_small_pieces_is_buffered_once() -> None:
-    pair = plain_pair()
+def test_a_frame_in_small_chunks_is_buffered_once() -> None:
+    pair = uncompressed_pair()
     stream = pair.client.send_request(REQUEST_ID, Set(b"k", bytes(4_000_000)))
     tracemalloc.start()
     try:
@@ -576,14 +576,14 @@ def test_settings_out_of_range_are_refused(settings: dict[str, int]) -> None:
 
 
 def test_a_server_can_limit_frames_until_it_trusts_the_client() -> None:
-    pair = plain_pair()
+    pair = uncompressed_pair()
     server = pair.server
     server.one_at_a_time = True
     server.limit_input(100)
     small, large = frame(bytes(17) + b"\x42" + bytes(82)), frame(bytes(17) + b"\x42" + bytes(83))
     assert len(server.receive_data(small + large)) == 1
 
-    # What was received behind the small one is measured when it is taken.
+    # What was received behind the small one is checked when it is decoded.
     server.limit_input(FRAME_BYTES_MAX)
     assert len(server.receive_data(b"")) == 1
     server.limit_input(100)

@@ -113,12 +113,12 @@ def test_every_kind_of_reply_survives_encoding(request_id: bytes, reply: Reply) 
 
 
 @given(request_ids(), st.binary(max_size=2000), st.integers(-(2**63), 2**63 - 1), st.booleans())
-def test_quick_senders_agree_with_the_careful_one(
+def test_fast_path_senders_agree_with_send_reply(
     request_id: bytes, data: bytes, number: int, flag: bool
 ) -> None:
     for settings in SETTINGS:
         server = ConnectedPair(server_settings=settings).server
-        quick = [
+        fast = [
             server.send_ok(request_id),
             server.send_not_found(request_id),
             server.send_value(request_id, data),
@@ -126,11 +126,11 @@ def test_quick_senders_agree_with_the_careful_one(
             server.send_integer(request_id, number),
         ]
         replies_sent: list[Reply] = [Ok(), NotFound(), Value(data), Bool(flag), Integer(number)]
-        assert quick == [server.send_reply(request_id, reply) for reply in replies_sent]
+        assert fast == [server.send_reply(request_id, reply) for reply in replies_sent]
 
 
 @given(st.lists(st.tuples(request_ids(), st.none() | st.binary(max_size=99)), max_size=8))
-def test_senders_of_many_agree_with_the_careful_one(rows: list[tuple[bytes, bytes | None]]) -> None:
+def test_batch_senders_agree_with_send_reply(rows: list[tuple[bytes, bytes | None]]) -> None:
     ids, values = [row[0] for row in rows], [row[1] for row in rows]
     for settings in SETTINGS:
         server = ConnectedPair(server_settings=settings).server
@@ -144,7 +144,7 @@ def test_senders_of_many_agree_with_the_careful_one(rows: list[tuple[bytes, byte
 
 
 @pytest.mark.parametrize("id_bytes", [0, 15, 17])
-def test_senders_of_many_take_no_wrong_request_id(id_bytes: int) -> None:
+def test_batch_senders_refuse_a_wrong_request_id(id_bytes: int) -> None:
     server, wrong = ConnectedPair().server, [bytes(16), bytes(id_bytes)]
     with pytest.raises(AssertionError):
         server.send_oks(wrong)
@@ -170,7 +170,7 @@ def test_json_fills_the_whole_payload() -> None:
     st.binary(max_size=12),
     st.sampled_from([b"", bytes(4), bytes(5), bytes(6), b"\0\2" + bytes(11)]),
 )
-def test_the_short_way_through_get_and_set_agrees_with_the_long_one(
+def test_the_fast_path_for_get_and_set_agrees_with_the_general_decoder(
     opcode: int, key_bytes: int, key: bytes, value_bytes: int, value: bytes, options: bytes
 ) -> None:
     payload = pack(">H", key_bytes) + key
@@ -186,20 +186,20 @@ def test_the_short_way_through_get_and_set_agrees_with_the_long_one(
 
 @given(st.lists(st.tuples(request_ids(), any_command()), max_size=12), st.integers(1, 400))
 def test_runs_hold_the_same_requests(
-    requests: list[tuple[bytes, Command]], piece_bytes: int
+    requests: list[tuple[bytes, Command]], chunk_bytes: int
 ) -> None:
     pair = ConnectedPair(server_settings=ConnectionSettings(groups_runs=True))
     stream = b"".join(pair.client.send_request(*request) for request in requests)
-    plain = ConnectedPair().server
+    general = ConnectedPair().server
 
-    events = drip(pair.server, stream, piece_bytes)
+    events = drip(pair.server, stream, chunk_bytes)
 
-    assert flat(events) == plain.receive_data(stream)
+    assert flat(events) == general.receive_data(stream)
 
 
 @st.composite
 def bodies(draw: st.DrawFn) -> bytes:
-    """GETs and SETs of which most are plain and whole; of the others one thing is odd."""
+    """GETs and SETs of which most are valid and without options; of the others one thing is odd."""
     odd = draw(
         st.sampled_from(["", "", "", "", "flags", "opcode", "key", "value", "options", "text"])
     )
@@ -218,8 +218,8 @@ def bodies(draw: st.DrawFn) -> bytes:
 
 @effort(max_examples=1000)
 @given(st.lists(bodies(), max_size=6), st.integers(1, 400), st.data())
-def test_runs_are_judged_like_single_requests(
-    requests: list[bytes], piece_bytes: int, data: st.DataObject
+def test_runs_are_validated_like_single_requests(
+    requests: list[bytes], chunk_bytes: int, data: st.DataObject
 ) -> None:
     """Whatever comes, also damaged in one byte: the same requests and the same end."""
     stream = bytearray().join(FrameWriter().frame(body) for body in requests)
@@ -229,7 +229,7 @@ def test_runs_are_judged_like_single_requests(
     grouping = ConnectedPair(server_settings=wanted).server
     single = ConnectedPair(server_settings=ConnectionSettings(max_frame_bytes=32)).server
 
-    assert flat(drip(grouping, bytes(stream), piece_bytes)) == flat(
+    assert flat(drip(grouping, bytes(stream), chunk_bytes)) == flat(
         single.receive_data(bytes(stream))
     )
 
@@ -251,7 +251,7 @@ SETS = [
 ]
 
 
-def judge(stream: bytes) -> list[object]:
+def checked_events(stream: bytes) -> list[object]:
     """Return what a server makes of a stream in runs, having checked it against one without."""
     grouping = ConnectedPair(server_settings=ConnectionSettings(groups_runs=True)).server
     single = ConnectedPair().server
@@ -261,9 +261,9 @@ def judge(stream: bytes) -> list[object]:
 
 
 @pytest.mark.parametrize("is_checksum_right", [True, False])
-def test_each_byte_of_a_set_in_a_pipeline_is_judged(is_checksum_right: bool) -> None:
+def test_each_byte_of_a_set_in_a_pipeline_is_validated(is_checksum_right: bool) -> None:
     frames = [FrameWriter().frame(body) for body in SETS]
-    assert len(judge(b"".join(frames))) == len(frames)
+    assert len(checked_events(b"".join(frames))) == len(frames)
     for position in range(len(SETS[4] if is_checksum_right else frames[4])):
         for change in (1, 2, 4, 128):
             changed = list(frames)
@@ -275,12 +275,12 @@ def test_each_byte_of_a_set_in_a_pipeline_is_judged(is_checksum_right: bool) -> 
                 frame = bytearray(frames[4])
                 frame[position] ^= change
                 changed[4] = bytes(frame)
-            assert judge(b"".join(changed))[:4] == judge(b"".join(frames[:4]))
+            assert checked_events(b"".join(changed))[:4] == checked_events(b"".join(frames[:4]))
 
 
 def test_a_pipeline_of_sets_may_be_cut_anywhere() -> None:
     stream = b"".join(FrameWriter().frame(body) for body in SETS)
-    whole = judge(stream)
+    whole = checked_events(stream)
     for cut in range(len(stream)):
         grouping = ConnectedPair(server_settings=ConnectionSettings(groups_runs=True)).server
         events = grouping.receive_data(stream[:cut]) + grouping.receive_data(stream[cut:])
@@ -300,7 +300,7 @@ def flat(events: list[Event]) -> list[object]:
     return parts
 
 
-def test_plain_gets_and_sets_come_in_runs() -> None:
+def test_gets_and_sets_without_options_come_in_runs() -> None:
     pair = ConnectedPair(server_settings=ConnectionSettings(groups_runs=True))
     names = [bytes([number]) * 16 for number in range(7)]
     get, put = Get(b"k"), Set(b"k", b"v")

@@ -1,4 +1,4 @@
-"""The worked examples of VTP2 section 17, byte for byte, from a client and a server of ours."""
+"""Example VTP2 exchanges, byte for byte, as our client and server must produce them."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def request_id(number: int) -> bytes:
     return bytes.fromhex(f"0198c0de0000700080000000000000{number:02x}")
 
 
-def plain_pair() -> ConnectedPair:
+def uncompressed_pair() -> ConnectedPair:
     return ConnectedPair(client_settings=ConnectionSettings(compression=Compression.NONE))
 
 
@@ -209,7 +209,7 @@ REQUESTS = [
 def test_requests_are_encoded_as_in_the_examples(
     identifier: bytes, command: Command, text: str
 ) -> None:
-    pair = plain_pair()
+    pair = uncompressed_pair()
 
     frame = pair.client.send_request(identifier, command)
 
@@ -220,7 +220,7 @@ def test_requests_are_encoded_as_in_the_examples(
 
 
 def test_example_13_all_metadata() -> None:
-    pair = plain_pair()
+    pair = uncompressed_pair()
     metadata = Metadata(5000, request_id(0x99), 1)
 
     assert pair.client.send_request(request_id(0x0A), Get(b"name"), metadata) == wire(
@@ -234,7 +234,7 @@ def test_example_8_a_compressed_ping_is_read() -> None:
         HEADER + "01 0000001c 8f8607e4 28b52ffd2013990000000198c0de0000700080000000000000020200"
     )
 
-    (event,) = plain_pair().server.receive_data(frame)
+    (event,) = uncompressed_pair().server.receive_data(frame)
 
     assert isinstance(event, Request)
     assert (event.request_id, event.command) == (request_id(0x02), Ping())
@@ -346,7 +346,7 @@ def queue(pair: ConnectedPair, commands: tuple[Command, ...]) -> None:
 def test_replies_are_encoded_as_in_the_examples(
     identifier: bytes, command: Command, reply: Reply, text: str
 ) -> None:
-    pair = plain_pair()
+    pair = uncompressed_pair()
     if isinstance(reply, ExecResults):
         queue(pair, QUEUED[reply])
     pair.client.send_request(identifier, command)

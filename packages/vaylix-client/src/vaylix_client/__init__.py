@@ -56,7 +56,7 @@ __all__ = [
 
 # Loaded at the first access, so that Ctrl-C can end the command cleanly while it starts, and a
 # program that uses one of the two clients does not load the other.
-_HOMES = {
+_MODULES = {
     "vaylix_client._call": ("MISSING", "Call", "Missing", "Page"),
     "vaylix_client._pending": ("Pending",),
     "vaylix_client._settings": ("ConnectOptions",),
@@ -83,7 +83,7 @@ def __getattr__(name: str) -> object:
     elif name == "blocking":
         found = import_module("vaylix_client.blocking")
     else:
-        home = next((module for module, names in _HOMES.items() if name in names), None)
+        home = next((module for module, names in _MODULES.items() if name in names), None)
         if home is None:
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         found = getattr(import_module(home), name)

@@ -249,7 +249,7 @@ class AdminCommands:
     @command
     @staticmethod
     def maintenance_off() -> Call[None]:
-        """Let the server take writes again."""
+        """Let the server accept writes again."""
         return call_of(MaintenanceOff(), reply.nothing)
 
     @command
@@ -285,7 +285,7 @@ class AdminCommands:
     @command
     @staticmethod
     def show_audit(*, after: int | None = None, count: int | None = None) -> Call[dict[str, str]]:
-        """Return records of the audit log by their numbers, as JSON: behind `after`, or the newest.
+        """Return records of the audit log by their numbers, as JSON: past `after`, or the newest.
 
         20 of them unless `count` says otherwise, and at most 1000.
         """

@@ -54,7 +54,7 @@ class Batch(BatchExecutor):
         return [pending.result() for pending in self._calls]
 
     def close(self) -> tuple[Call[object], ...]:
-        """End the block: take no more calls, and return the ones taken."""
+        """End the block: accept no more calls, and return the queued ones."""
         self._is_closed = True
         return tuple(pending.call for pending in self._calls)
 

@@ -56,7 +56,7 @@ class BatchExecutor(ABC):
 
     @abstractmethod
     def execute(self, call: Call[T]) -> Pending[T]:
-        """Queue the call and return the place where its result will appear."""
+        """Queue the call and return the placeholder for its result."""
 
 
 class command(Generic[P, T]):  # noqa: N801 - used like a function, as `property` is

@@ -316,9 +316,9 @@ class DataCommands:
     def scan_page(
         cursor: int = 0, *, pattern: str | None = None, count: int | None = None
     ) -> Call[Page]:
-        """Return one page of keys; `scan()` of a client walks all of them.
+        """Return one page of keys; `scan()` of a client iterates over all of them.
 
-        `pattern`: `*` any run of characters, `?` one. `count` (0 to 65535) is a wish.
+        `pattern`: `*` any run of characters, `?` one. `count` (0 to 65535) is a hint.
         """
         _u64("cursor", cursor)
         if count is not None:

@@ -84,7 +84,7 @@ async def _open(
             )
         else:
             await loop.create_unix_connection(lambda: link, settings.socket_path)
-        await link.last()
+        await link.close_with_loop()
         _check(await link.ready)
         if login is not None:
             await _log_in(link, login)

@@ -1,4 +1,4 @@
-"""Admission to a connection: many calls together, or one transaction alone.
+"""Admission to a connection, with backpressure: many concurrent calls, or one transaction.
 
 Rules:
 
@@ -7,7 +7,7 @@ Rules:
    their requests are ahead on the wire, so the owner need not wait for their answers.
 3. Strictly first come, first served, calls and owners in one queue. A stream of calls therefore
    cannot starve a transaction, nor the other way round.
-4. A waiter that is cancelled just as its turn comes passes the turn on.
+4. A waiter that is cancelled just as it is admitted hands the admission to the next.
 5. A closed gate refuses all calls, including those that wait.
 """
 
@@ -26,10 +26,10 @@ __all__ = ["Gate"]
 
 
 class _Waiter:
-    __slots__ = ("turn", "wants_to_own")
+    __slots__ = ("admitted", "wants_to_own")
 
-    def __init__(self, turn: asyncio.Future[None], *, wants_to_own: bool) -> None:
-        self.turn = turn
+    def __init__(self, admitted: asyncio.Future[None], *, wants_to_own: bool) -> None:
+        self.admitted = admitted
         self.wants_to_own = wants_to_own
 
 
@@ -55,7 +55,7 @@ class Gate:
         return True
 
     async def enter(self) -> None:
-        """Enter, when the turn comes. Raise the error the gate was closed with."""
+        """Wait for admission, then enter. Raise the error the gate was closed with."""
         if not self.try_enter():
             await self._wait(wants_to_own=False)
 
@@ -66,7 +66,7 @@ class Gate:
         self._wake()
 
     async def own(self) -> None:
-        """Own the gate, when the turn comes. Raise the error the gate was closed with."""
+        """Wait for admission, then own the gate. Raise the error the gate was closed with."""
         if self._queue or self._owned or self._refusal:
             await self._wait(wants_to_own=True)
         else:
@@ -83,8 +83,8 @@ class Gate:
         self._refusal = refusal
         while self._queue:
             waiter, _ = self._queue.popitem(last=False)
-            if not waiter.turn.done():
-                waiter.turn.set_exception(refusal())
+            if not waiter.admitted.done():
+                waiter.admitted.set_exception(refusal())
 
     async def _wait(self, *, wants_to_own: bool) -> None:
         if self._refusal is not None:
@@ -92,9 +92,13 @@ class Gate:
         waiter = _Waiter(asyncio.get_running_loop().create_future(), wants_to_own=wants_to_own)
         self._queue[waiter] = None
         try:
-            await waiter.turn
+            await waiter.admitted
         except asyncio.CancelledError:
-            if waiter.turn.done() and not waiter.turn.cancelled() and not waiter.turn.exception():
+            if (
+                waiter.admitted.done()
+                and not waiter.admitted.cancelled()
+                and not waiter.admitted.exception()
+            ):
                 self._give_back(waiter)
             elif waiter in self._queue:
                 del self._queue[waiter]
@@ -115,10 +119,10 @@ class Gate:
             if not waiter.wants_to_own and self._inside >= self._inside_max:
                 return
             del self._queue[waiter]
-            if waiter.turn.done():
+            if waiter.admitted.done():
                 continue
             if waiter.wants_to_own:
                 self._owned = True
             else:
                 self._inside += 1
-            waiter.turn.set_result(None)
+            waiter.admitted.set_result(None)

@@ -60,12 +60,12 @@ class Link(asyncio.Protocol):
         self._is_writable = True
         self._flush_is_scheduled = False
         self._late_timer: asyncio.TimerHandle | None = None
-        self._conversations: set[asyncio.Task[None]] = set()
+        self._transaction_tasks: set[asyncio.Task[None]] = set()
         self.ready: asyncio.Future[Cause | None] = self._loop.create_future()
         """Resolved by the server's hello, or by what came instead of it."""
         self.closed: asyncio.Future[None] = self._loop.create_future()
         """Resolved when the transport is gone."""
-        self._until_loop_ends = self._lasting()
+        self._until_loop_ends = self._abort_at_loop_shutdown()
 
     @property
     def is_usable(self) -> bool:
@@ -77,7 +77,7 @@ class Link(asyncio.Protocol):
         """Whether the running event loop made the connection."""
         return self._loop is asyncio.get_running_loop()
 
-    async def last(self) -> None:
+    async def close_with_loop(self) -> None:
         """Have the connection closed when the event loop shuts down.
 
         `asyncio.run` ends the asynchronous generators that are left, while the loop still works.
@@ -87,11 +87,11 @@ class Link(asyncio.Protocol):
 
     async def exchange(self, command: Command, *, reads_only: bool) -> Outcome:
         """Send one command and return its outcome. Errors are returned, not raised."""
-        if not self._session.knows_server and depends_on_server((command,)):
-            await self._learn_of_server()
+        if not self._session.has_server_limits and depends_on_server((command,)):
+            await self._probe_server()
         deadline = self._deadline()
         if not self._gate.try_enter():
-            refusal = await self._turn(self._gate.enter(), deadline)
+            refusal = await self._admit(self._gate.enter(), deadline)
             if refusal is not None:
                 return refusal
         return await self._outcome(self._submit(command, reads_only=reads_only), deadline)
@@ -101,15 +101,15 @@ class Link(asyncio.Protocol):
 
         One timeout counts for all of them together. On cancellation all are given up.
         """
-        if not self._session.knows_server and depends_on_server(c.command for c in calls):
-            await self._learn_of_server()
+        if not self._session.has_server_limits and depends_on_server(c.command for c in calls):
+            await self._probe_server()
         deadline = self._deadline()
         tickets: list[Ticket[_Waiter]] = []
         refusals: list[Outcome] = []
         try:
             for call in calls:
                 if not self._gate.try_enter():
-                    refusal = await self._turn(self._gate.enter(), deadline)
+                    refusal = await self._admit(self._gate.enter(), deadline)
                     if refusal is not None:
                         refusals = [refusal] * (len(calls) - len(tickets))
                         break
@@ -121,21 +121,21 @@ class Link(asyncio.Protocol):
             raise
 
     async def transact(self, plan: TransactionPlan) -> tuple[Reply, ...] | ClientError:
-        """Run a transaction alone on this connection and return its outcome.
+        """Run a transaction with exclusive use of this connection, and return its outcome.
 
-        The conversation is a task of its own. When the caller is cancelled or runs out of time it
+        It runs as a task of its own. When the caller is cancelled or runs out of time it
         goes on until the connection is in a known state again, so that neither a half-open
         transaction nor a closed connection hits other callers.
         """
-        if not self._session.knows_server and depends_on_server(plan.commands):
-            await self._learn_of_server()
+        if not self._session.has_server_limits and depends_on_server(plan.commands):
+            await self._probe_server()
         deadline = self._deadline()
-        refusal = await self._turn(self._gate.own(), deadline)
+        refusal = await self._admit(self._gate.own(), deadline)
         if refusal is not None:
             return refusal
-        task = self._loop.create_task(self._converse(plan))
-        self._conversations.add(task)
-        task.add_done_callback(self._conversations.discard)
+        task = self._loop.create_task(self._run_transaction(plan))
+        self._transaction_tasks.add(task)
+        task.add_done_callback(self._transaction_tasks.discard)
         try:
             seconds = None if deadline is None else max(0.0, deadline - self._loop.time())
             await asyncio.wait({task}, timeout=seconds)
@@ -145,18 +145,18 @@ class Link(asyncio.Protocol):
                 self._loop.call_later(self._late_seconds, self._give_up_on, task)
         if not task.done():
             return plan.interruption(self._timeout_cause())
-        assert plan.outcome is not None, "a conversation that was cancelled"
+        assert plan.outcome is not None, "the task of a transaction was cancelled"
         return plan.outcome
 
     async def close(self) -> None:
         """Close the connection. Calls without an answer end as interrupted."""
         self._end(Cause.io_error("connection closed by this client"))
-        conversations = set(self._conversations)
-        if conversations:
-            await asyncio.wait(conversations)
+        tasks = set(self._transaction_tasks)
+        if tasks:
+            await asyncio.wait(tasks)
         if self._transport is not None:
             await asyncio.wait({self.closed}, timeout=_CLOSE_SECONDS)
-            # A TLS peer that does not answer the goodbye must not hold us up.
+            # A TLS peer that does not answer close_notify must not hold us up.
             self._transport.abort()
 
     def abort(self, cause: Cause) -> None:
@@ -168,7 +168,7 @@ class Link(asyncio.Protocol):
     # Callbacks of the transport
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Greet the server."""
+        """Start the handshake."""
         # Not an assertion: uvloop's transports do not inherit from asyncio's.
         self._transport = cast("asyncio.Transport", transport)
         raw_socket = transport.get_extra_info("socket")
@@ -200,25 +200,25 @@ class Link(asyncio.Protocol):
             self._until_loop_ends.aclose().send(None)
 
     def pause_writing(self) -> None:
-        """Keep requests back; the transport's buffer is full."""
+        """Apply backpressure: the transport's buffer is full, so requests stay in the session."""
         self._is_writable = False
 
     def resume_writing(self) -> None:
-        """Send what was kept back."""
+        """Send the requests that backpressure held back."""
         self._is_writable = True
         self._flush()
 
-    # Inner workings
+    # Internals
 
-    async def _lasting(self) -> AsyncGenerator[None]:
+    async def _abort_at_loop_shutdown(self) -> AsyncGenerator[None]:
         try:
             yield
         finally:
             self.abort(Cause.io_error("its event loop has ended"))
 
-    async def _learn_of_server(self) -> None:
+    async def _probe_server(self) -> None:
         info = await self.exchange(Info(), reads_only=True)
-        self._session.learn(info, await self.exchange(Health(), reads_only=True))
+        self._session.set_server_limits(info, await self.exchange(Health(), reads_only=True))
 
     def _deadline(self) -> float | None:
         return None if self._call_seconds is None else self._loop.time() + self._call_seconds
@@ -227,7 +227,7 @@ class Link(asyncio.Protocol):
         assert self._call_seconds is not None
         return Cause.timeout(self._call_seconds)
 
-    async def _turn(
+    async def _admit(
         self, waiting: Coroutine[None, None, None], deadline: float | None
     ) -> ClientError | None:
         try:
@@ -255,7 +255,7 @@ class Link(asyncio.Protocol):
         self._flush_is_scheduled = False
         while self._is_writable and self._session.has_waiting:
             assert self._transport is not None
-            output = self._session.take_output(_WRITE_BYTES_MAX)
+            output = self._session.pop_output(_WRITE_BYTES_MAX)
             if output:
                 # May call pause_writing before it returns.
                 self._transport.write(output)
@@ -287,7 +287,7 @@ class Link(asyncio.Protocol):
         self._watch_late_replies()
 
     def _watch_late_replies(self) -> None:
-        """Give the connection up when the reply of an abandoned call stays away for too long."""
+        """Give the connection up when the reply of an abandoned call is overdue."""
         oldest = self._session.oldest_abandonment()
         if oldest is None or self._late_timer is not None:
             return
@@ -301,7 +301,7 @@ class Link(asyncio.Protocol):
         else:
             self._watch_late_replies()
 
-    async def _converse(self, plan: TransactionPlan) -> None:
+    async def _run_transaction(self, plan: TransactionPlan) -> None:
         burst: tuple[Command, ...] | None = plan.first_burst()
         try:
             while burst is not None:
@@ -315,8 +315,8 @@ class Link(asyncio.Protocol):
                 self.abort(Cause.io_error("a transaction was left in an unknown state"))
             self._gate.disown()
 
-    def _give_up_on(self, conversation: asyncio.Task[None]) -> None:
-        if not conversation.done():
+    def _give_up_on(self, task: asyncio.Task[None]) -> None:
+        if not task.done():
             self.abort(Cause.io_error("a transaction that was given up got no reply"))
 
     def _after_input(self) -> None:
@@ -327,14 +327,14 @@ class Link(asyncio.Protocol):
             self._end(self._session.lost)
 
     def _deliver(self) -> None:
-        for waiter, outcome in self._session.take_settled():
+        for waiter, outcome in self._session.pop_settled():
             if waiter.is_counted:
                 self._gate.leave()
             if not waiter.future.done():
                 waiter.future.set_result(outcome)
 
     def _end(self, cause: Cause) -> None:
-        """Settle everything once; the first cause is the one that is told."""
+        """Settle everything once; the first cause is the one that is reported."""
         self._session.lose(cause)
         assert self._session.lost is not None
         self._gate.close(self._session.lost.not_sent)

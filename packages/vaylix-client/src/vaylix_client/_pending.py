@@ -39,6 +39,6 @@ class Pending(Generic[T_co]):
         return self._outcome is not None
 
     def settle(self, outcome: Reply | ClientError) -> None:
-        """Take the outcome; done once, by the batch."""
+        """Store the outcome; done once, by the batch."""
         assert self._outcome is None, "settled twice"
         self._outcome = outcome

@@ -1,9 +1,9 @@
-"""What a server takes: how large a request may be, and which extension commands it knows.
+"""What a server accepts: how large a request may be, and which extension commands it knows.
 
 A server closes the connection on a request above its limit and on an opcode that it does not know,
 and with it all other calls there. The hello announces neither, so a client asks for both (INFO and
 HEALTH) before the first request of a connection that depends on them. The codec then refuses what
-the server would not take. Pure.
+the server would not accept. Pure.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 __all__ = ["depends_on_server", "extensions", "request_limit"]
 
-# `--max-request-payload-bytes` of a server that was not told otherwise.
+# `--max-request-payload-bytes` of a server by default.
 _DEFAULT_BYTES: Final = 1_048_576
 # Behind the value there are the options, before it is a key of up to 64 KiB.
 _LARGE_BYTES: Final = _DEFAULT_BYTES - 66_000
@@ -51,7 +51,7 @@ _BYTES_OF: Final[Mapping[type[Command], Callable[..., int]]] = {
 
 
 def depends_on_server(commands: Iterable[Command]) -> bool:
-    """Whether some servers may not take one of the commands."""
+    """Whether some servers may not accept one of the commands."""
     for command in commands:
         bytes_of = _BYTES_OF.get(type(command))
         if bytes_of is None:

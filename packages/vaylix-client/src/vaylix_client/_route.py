@@ -1,9 +1,9 @@
 """Which node of a cluster to connect to, when a URL names several. Pure.
 
-Only the leader takes writes, and its reads are never old. So a connection is kept if its node leads
-or stands alone. A node that does not lead any more refuses writes with SRV-037, and reads as well,
-since the hello asks for that. Such a call has certainly not happened; it is repeated at the leader,
-which the refusal names if it is known.
+Only the leader accepts writes, and its reads are never stale. So a connection is kept if its node
+leads or is standalone. A node that does not lead any more refuses writes with SRV-037, and reads as
+well, since the hello asks for that. Such a call has certainly not happened; it is repeated at the
+leader, which the refusal names if it is known.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _LEADER: Final = re.compile(r"the leader is .+ at (\S+):(\d+)")
 
 
 class Route:
-    """The nodes of a cluster, and whose turn it is."""
+    """The nodes of a cluster, tried in round-robin order."""
 
     def __init__(self, settings: Settings) -> None:
         self.only = settings
@@ -42,12 +42,12 @@ class Route:
 
     @property
     def is_single(self) -> bool:
-        """Whether the URL names one server, which is taken as it is."""
+        """Whether the URL names one server, whose role is then not checked."""
         return len(self._nodes) == 1
 
     @property
     def is_at_start(self) -> bool:
-        """Whether all nodes have had their turn."""
+        """Whether all nodes have been tried."""
         return self._position == 0
 
     def next(self, seconds: float) -> Settings:
@@ -91,7 +91,7 @@ def concerns_one_node(error: ClientError) -> bool:
 
 
 def leads(health: Outcome) -> bool:
-    """Whether a node takes writes, by its answer to HEALTH; one that does not tell may."""
+    """Whether a node accepts writes, by its answer to HEALTH; assumed if that names no role."""
     if not isinstance(health, Entries):
         return True
     return dict(health.pairs).get(b"role", b"leader") in {b"leader", b"standalone"}

@@ -120,7 +120,7 @@ class Cause:
 
     @classmethod
     def rejection(cls, hello: ServerHello) -> Cause:
-        """Say what the server gave as its reason to turn this client away."""
+        """Say what the server gave as its reason to reject this client."""
         code = ErrorCode.NEGOTIATION_FAILED
         reason = code.message(detail="server rejected startup")
         if hello.error_code is None:
@@ -177,8 +177,8 @@ class Session(Generic[W]):
         "_sent",
         "_settled",
         "_waiting",
+        "has_server_limits",
         "is_ready",
-        "knows_server",
         "lost",
     )
 
@@ -195,8 +195,8 @@ class Session(Generic[W]):
         self._settled: list[tuple[W, Outcome]] = []
         self.is_ready = False
         """Whether the server's hello has come."""
-        self.knows_server = False
-        """Whether `learn` was called with an answer to HEALTH; a transaction may refuse that."""
+        self.has_server_limits = False
+        """Whether HEALTH was answered; inside a transaction the server may refuse it."""
         self.lost: Cause | None = None
         """Why the connection is over, or `None` while it is not."""
 
@@ -207,16 +207,16 @@ class Session(Generic[W]):
 
     @property
     def has_waiting(self) -> bool:
-        """Whether `take_output` has something to encode."""
+        """Whether `pop_output` has something to encode."""
         return bool(self._waiting)
 
     def hello(self) -> bytes:
         """Return the first bytes to send."""
         return self._connection.hello()
 
-    def learn(self, info: Outcome, health: Outcome) -> None:
-        """Refuse from now on what the server does not take, by its answers to INFO and HEALTH."""
-        self.knows_server = isinstance(health, Entries)
+    def set_server_limits(self, info: Outcome, health: Outcome) -> None:
+        """Refuse from now on what the server does not accept, by its answers to INFO and HEALTH."""
+        self.has_server_limits = isinstance(health, Entries)
         self._connection.extensions = extensions(health)
         bytes_max = request_limit(info)
         if bytes_max is not None:
@@ -231,7 +231,7 @@ class Session(Generic[W]):
             self._settle(ticket, self.lost.not_sent())
         return ticket
 
-    def take_output(self, bytes_max: int) -> bytes:
+    def pop_output(self, bytes_max: int) -> bytes:
         """Encode waiting requests, in order, and count them as sent.
 
         Stops after the request that reaches `bytes_max`; `has_waiting` tells whether more wait.
@@ -240,8 +240,8 @@ class Session(Generic[W]):
         """
         assert self.is_ready, "requests before the hello"
         chunks: list[bytes] = []
-        taken_bytes = 0
-        while self._waiting and taken_bytes < bytes_max:
+        output_bytes = 0
+        while self._waiting and output_bytes < bytes_max:
             ticket, _ = self._waiting.popitem(last=False)
             ticket.request_id = self._ids.next_id()
             try:
@@ -252,20 +252,20 @@ class Session(Generic[W]):
             ticket.state = TicketState.SENT
             self._sent.append(ticket)
             chunks.append(chunk)
-            taken_bytes += len(chunk)
+            output_bytes += len(chunk)
         return chunks[0] if len(chunks) == 1 else b"".join(chunks)
 
     def receive_data(self, data: bytes) -> None:
-        """Take bytes from the server."""
+        """Handle bytes from the server."""
         if self.lost is not None:
             return
-        self._take(self._connection.receive_data(data))
+        self._handle_events(self._connection.receive_data(data))
 
     def receive_eof(self) -> None:
-        """Take the end of the server's bytes."""
+        """Handle the end of the server's stream."""
         if self.lost is not None:
             return
-        self._take(self._connection.receive_eof())
+        self._handle_events(self._connection.receive_eof())
         assert self.lost is not None, "the end of input ends the connection"
 
     def lose(self, cause: Cause) -> None:
@@ -290,7 +290,7 @@ class Session(Generic[W]):
     def abandon(self, ticket: Ticket[W], now: float) -> None:
         """Give up on a request whose caller no longer waits.
 
-        One that waits is withdrawn and settled at once. One that was sent keeps its place; its
+        One that waits is withdrawn and settled at once. One that was sent stays in the queue; its
         reply will be settled as any other, for the driver to drop. `now` never goes back.
         """
         if ticket.state is TicketState.WAITING:
@@ -306,12 +306,12 @@ class Session(Generic[W]):
             self._abandoned.popleft()
         return self._abandoned[0].abandoned_at if self._abandoned else None
 
-    def take_settled(self) -> list[tuple[W, Outcome]]:
+    def pop_settled(self) -> list[tuple[W, Outcome]]:
         """Return what has been settled since the last time, in order."""
         settled, self._settled = self._settled, []
         return settled
 
-    def _take(self, events: list[Event]) -> None:
+    def _handle_events(self, events: list[Event]) -> None:
         while events:
             for event in events:
                 if isinstance(event, Response):

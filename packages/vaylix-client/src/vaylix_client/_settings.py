@@ -41,9 +41,9 @@ class ConnectOptions(TypedDict, total=False):
     - `compression`: `False` asks the server for no compression.
     - `connect_timeout_seconds`: for the lookup of the name, TCP, TLS, hello and login together;
       default 10.
-    - `call_timeout_seconds`: for every call, waiting for its turn included; default 30, `None`
+    - `call_timeout_seconds`: for every call, queueing included; default 30, `None`
       waits for ever. Replacing a lost connection first takes its own `connect_timeout_seconds`.
-    - `in_flight_max`: unanswered calls on one connection; more wait for their turn; default 1024.
+    - `in_flight_max`: unanswered calls on one connection; more wait (backpressure); default 1024.
     - `retry_reads`: how many times a call that only reads is repeated after a failure that
       allows it, each with its own timeout; default 0. Writes are never repeated.
     - `late_reply_seconds`: how long after a timed-out or cancelled call its late reply is waited
@@ -132,7 +132,7 @@ def resolve(url: str | None, options: ConnectOptions) -> Settings:
 
 
 def merge(parsed: ConnectionUrl, options: ConnectOptions, *, from_url: bool) -> Settings:
-    """Merge a parsed URL with options; `from_url` only words the complaint about the CA."""
+    """Merge a parsed URL with options; `from_url` only changes the message about the CA."""
     password = options.get("password", parsed.password)
     user = options.get("user") or parsed.user
     is_local = parsed.socket_path is not None

@@ -1,10 +1,10 @@
-"""The conversation of one transaction, without any IO.
+"""The exchange of one transaction, without any IO.
 
-`TransactionPlan` hands out bursts of commands, which the driver sends together, and takes the
-outcomes of each. The driver must own the connection from the first burst until the end, so that
-no command of others gets queued by accident.
+`TransactionPlan` hands out bursts of commands, which the driver sends together, and receives the
+outcomes of each. The driver must own the connection from the first burst until the end, so that no
+command of others gets queued by accident.
 
-Why three bursts and not one, although the server would take all at once:
+Why three bursts and not one, although the server would accept all at once:
 
 - If MULTI is refused (rate limit, maintenance, no login) the commands behind it would run on
   their own. So MULTI is answered first.
@@ -67,7 +67,7 @@ class TransactionPlan:
 
     def __init__(self, commands: tuple[Command, ...]) -> None:
         self.commands = commands
-        self._steps = self._conversation()
+        self._steps = self._exchange()
         self.outcome: tuple[Reply, ...] | ClientError | None = None
         """At the end, the results of EXEC or why there are none.
 
@@ -84,14 +84,14 @@ class TransactionPlan:
         return next(self._steps)
 
     def next_burst(self, outcomes: Sequence[Outcome]) -> tuple[Command, ...] | None:
-        """Take the outcomes of a burst, return the next one, or `None` at the end."""
+        """Handle the outcomes of a burst, return the next one, or `None` at the end."""
         try:
             return self._steps.send(outcomes)
         except StopIteration:
             assert self.outcome is not None, "ended without an outcome"
             return None
 
-    def _conversation(self) -> Steps:
+    def _exchange(self) -> Steps:
         (begun,) = yield (Multi(),)
         if not isinstance(begun, Ok):
             # An error reply to MULTI opens nothing; an interruption ends the connection.
@@ -104,7 +104,7 @@ class TransactionPlan:
         queued = yield self.commands
         refusal = next((answer for answer in queued if not isinstance(answer, Queued)), None)
         if refusal is not None:
-            yield from self._discard(_ran_alone(queued) or _refused(refusal))
+            yield from self._discard(_ran_outside(queued) or _refused(refusal))
             return
         self._may_have_run = False
         if self._was_abandoned():
@@ -120,7 +120,7 @@ class TransactionPlan:
             yield from self._discard(_refused(executed))
 
     def abandon(self) -> None:
-        """Take note that the caller gave up: unless EXEC has left, discard."""
+        """Record that the caller gave up: unless EXEC has left, discard."""
         self._is_abandoned = True
 
     def interruption(self, cause: Cause) -> ClientError:
@@ -173,7 +173,7 @@ def _refused(answer: Outcome | None) -> ClientError:
     return error
 
 
-def _ran_alone(queued: Sequence[Outcome]) -> OutcomeUnknownError | None:
+def _ran_outside(queued: Sequence[Outcome]) -> OutcomeUnknownError | None:
     """Return the error for commands that may have run on their own, or `None`.
 
     See "one gap remains" above.

@@ -175,5 +175,5 @@ def _check_pem_file(what: str, path: str | PathLike[str]) -> bool:
 
 
 def _reason(error: ssl.SSLError) -> str:
-    # Where OpenSSL has no reason, its text ends with a place in the source of the interpreter.
+    # Where OpenSSL has no reason, its text ends with a location in the source of the interpreter.
     return error.reason or "not usable"

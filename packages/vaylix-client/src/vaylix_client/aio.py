@@ -110,10 +110,10 @@ class AsyncCommands(AsyncExecutor, DataCommands, AdminCommands):
     async def scan(
         self, pattern: str | None = None, *, count: int | None = None
     ) -> AsyncIterator[str]:
-        """Walk all keys that match `pattern`, `count` (a wish) per round trip.
+        """Iterate over all keys that match `pattern`; `count` is a hint for the page size.
 
-        A key that exists during the whole walk is seen; one that comes or goes meanwhile may be
-        missed, and servers of version 0.9 may then also skip or repeat others.
+        A key that exists during the whole iteration is seen; one that comes or goes meanwhile may
+        be missed, and servers of version 0.9 may then also skip or repeat others.
         """
         cursor = 0
         while True:
@@ -139,10 +139,10 @@ class AsyncCommands(AsyncExecutor, DataCommands, AdminCommands):
     async def _run_transaction(self, transaction: Transaction) -> None: ...
 
 
-class _Dialling:
+class _PendingDial:
     """An attempt to connect, and how many wait for it: all share its time and its outcome.
 
-    It is a task of its own, so that a caller who gives up takes nothing from the others.
+    It is a task of its own, so that a caller who gives up does not cancel it for the others.
     """
 
     def __init__(self, task: asyncio.Task[Link | ClientError]) -> None:
@@ -176,7 +176,7 @@ class Client(ClientState[Link], AsyncCommands):
 
     def __init__(self, settings: Settings) -> None:
         super().__init__(settings)
-        self._dialling: _Dialling | None = None
+        self._dialling: _PendingDial | None = None
         self._is_inherited = False
         watch_forks(self)
 
@@ -258,7 +258,7 @@ class Client(ClientState[Link], AsyncCommands):
     def _leave(
         self, link: Link | None, error: NotLeaderError, waited_seconds: float = 0.0
     ) -> float | None:
-        """Turn to the leader of a cluster; return the pause before a call is repeated there.
+        """Redirect to the leader of a cluster; return the pause before a call is repeated there.
 
         Other calls may still get their answers from the old one.
         """
@@ -285,7 +285,7 @@ class Client(ClientState[Link], AsyncCommands):
         if link is not None:
             return link
         if self._dialling is None or self._dialling.is_over:
-            self._dialling = _Dialling(asyncio.create_task(self._dial()))
+            self._dialling = _PendingDial(asyncio.create_task(self._dial()))
         dialling = self._dialling
         await dialling.wait()
         self._check_open()

@@ -107,7 +107,7 @@ class NotSentError(ClientError):
 
 
 class NotSentTimeoutError(NotSentError, TimeoutError):
-    """The time of the call ran out while it still waited for its turn to be sent."""
+    """The time of the call ran out while it was still queued to be sent."""
 
 
 class OutcomeUnknownError(ClientError):

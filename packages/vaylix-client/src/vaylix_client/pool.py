@@ -108,11 +108,11 @@ class Pool(AsyncCommands):
             assert seconds is not None
             raise Cause.timeout(seconds).not_sent() from None
         try:
-            client = await self._take()
+            client = await self._checkout()
             try:
                 yield client
             finally:
-                await self._give_back(client)
+                await self._checkin(client)
         finally:
             slots.release()
 
@@ -129,7 +129,7 @@ class Pool(AsyncCommands):
         async with self.acquire() as client:
             await client._run_transaction(transaction)  # noqa: SLF001 - as above
 
-    async def _take(self) -> Client:
+    async def _checkout(self) -> Client:
         self._check_open()
         # The one that was used last is the one most likely to be alive.
         client, idle_since = self._idle.pop() if self._idle else (Client(self._settings), None)
@@ -163,7 +163,7 @@ class Pool(AsyncCommands):
             self._lent.add(client)
         return client
 
-    async def _give_back(self, client: Client) -> None:
+    async def _checkin(self, client: Client) -> None:
         is_ours = client in self._lent
         self._lent.discard(client)
         is_usable = not client.is_closed and client.has_configured_identity

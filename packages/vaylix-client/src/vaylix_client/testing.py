@@ -3,7 +3,7 @@
 It speaks real VTP2 and keeps its keys in a dictionary. It knows the data commands, logins and
 transactions; what it does not know, and what should go wrong, a test sets: `replies` answers a
 kind of command with a fixed reply, `faults` makes it misbehave. It is no database: one user, no
-quotas, expiry only where it is asked for, and SCAN cursors are plain positions.
+quotas, expiry only where it is asked for, and SCAN cursors are simple offsets.
 """
 
 from __future__ import annotations
@@ -232,11 +232,11 @@ class _ToySession(asyncio.Protocol):
             self._transport.write(b"".join(held))
 
     def data_received(self, data: bytes) -> None:
-        self._take(self._connection.receive_data(data))
+        self._handle_events(self._connection.receive_data(data))
         while self._connection.has_more:
-            self._take(self._connection.receive_data(b""))
+            self._handle_events(self._connection.receive_data(b""))
 
-    def _take(self, events: list[Event]) -> None:
+    def _handle_events(self, events: list[Event]) -> None:
         assert self._transport is not None
         for event in events:
             if self._transport.is_closing():

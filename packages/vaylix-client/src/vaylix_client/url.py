@@ -112,10 +112,10 @@ def _separate_hosts(text: str) -> tuple[str, list[str]]:
 
 def _address_of(text: str) -> tuple[str, int]:
     """Return host and port; ValueError for what is no host."""
-    place = urlsplit(f"//{text}")
-    if not place.hostname:
+    parts = urlsplit(f"//{text}")
+    if not parts.hostname:
         raise ValueError("an empty host")
-    return _without_encoded_zone(place.hostname), DEFAULT_PORT if place.port is None else place.port
+    return _without_encoded_zone(parts.hostname), DEFAULT_PORT if parts.port is None else parts.port
 
 
 def _is_cut_short(parts: SplitResult, query: list[tuple[str, str]]) -> bool:

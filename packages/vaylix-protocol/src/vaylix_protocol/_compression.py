@@ -1,12 +1,12 @@
-"""Zstd: one plain frame out, any well-formed stream in, with bounds.
+"""Zstd: one frame out, any well-formed stream in, with bounds.
 
 The library alone is not strict enough. It allocates the declared content size, accepts a truncated
 stream, and skips its window check when the whole output fits. So there are two ways in:
 
 - A single frame that declares a content size within the limit, which is what every known peer
   sends, is decompressed in one call. The declared size bounds the allocation.
-- Anything else, and what the quick way refuses, is first walked block header by block header. The
-  walk finds where the well-formed part ends, without decompressing anything. Then the library
+- Anything else, and what the fast path refuses, is first scanned block header by block header. The
+  scan finds where the well-formed part ends, without decompressing anything. Then the library
   decompresses that part through a stream reader that is asked for at most limit + 1 bytes.
 
 Sizes of blocks and frames are read from RFC 8878, sections 3.1.1 and 3.1.2.
@@ -20,12 +20,12 @@ import zstandard
 
 from vaylix_protocol.errors import ErrorCode, RemoteProtocolError
 
-__all__ = ["PIECES_MAX", "WINDOW_BYTES_MAX", "Compressor", "Decompressor"]
+__all__ = ["HEADERS_MAX", "WINDOW_BYTES_MAX", "Compressor", "Decompressor"]
 
 WINDOW_BYTES_MAX: Final = 2**27
 # Frames and blocks in one payload. Even a body of 8 MiB that was flushed every 128 bytes has no
 # more; without a bound, 8 MiB of empty blocks would keep a server busy for a second.
-PIECES_MAX: Final = 65_536
+HEADERS_MAX: Final = 65_536
 
 # Bits of the frame header descriptor (RFC 8878 section 3.1.1.1.1).
 _DICTIONARY_BITS: Final = 0x03
@@ -76,7 +76,7 @@ class Decompressor:
             try:
                 return self._context.decompress(payload, allow_extra_data=False)
             except zstandard.ZstdError:
-                # Several frames, or a broken one; the slow way finds out.
+                # Several frames, or a broken one; the slow path finds out.
                 pass
         return _decompress_strictly(self._context, payload, bytes_max)
 
@@ -114,7 +114,7 @@ def _content_bytes(payload: bytes, position: int, size_flag: int) -> int:
 def _decompress_strictly(
     context: zstandard.ZstdDecompressor, payload: bytes, bytes_max: int
 ) -> bytes:
-    well_formed_bytes = _Walker(payload).well_formed_bytes()
+    well_formed_bytes = _HeaderScanner(payload).well_formed_bytes()
     reader = context.stream_reader(payload[:well_formed_bytes], read_across_frames=True)
     chunks: list[bytes] = []
     left_bytes = bytes_max + 1
@@ -133,26 +133,26 @@ def _decompress_strictly(
     return b"".join(chunks)
 
 
-class _Walker:
-    """Walks the frames and blocks of a payload by their headers, without decompressing them."""
+class _HeaderScanner:
+    """Scans the frames and blocks of a payload by their headers, without decompressing them."""
 
-    __slots__ = ("_payload", "_pieces_left")
+    __slots__ = ("_headers_left", "_payload")
 
     def __init__(self, payload: bytes) -> None:
         self._payload = payload
-        self._pieces_left = PIECES_MAX
+        self._headers_left = HEADERS_MAX
 
     def well_formed_bytes(self) -> int:
         """Return how many bytes at the front of the payload are worth decompressing.
 
         That is all of them if the payload is nothing but whole frames, and less if not. A frame
         that is cut short counts up to the cut, less one byte, because its content can still break
-        the limit. The walk ends, too, behind PIECES_MAX frames and blocks.
+        the limit. The scan also ends after HEADERS_MAX frames and blocks.
         """
         payload = self._payload
         position = 0
-        while position < len(payload) and self._pieces_left > 0:
-            self._pieces_left -= 1
+        while position < len(payload) and self._headers_left > 0:
+            self._headers_left -= 1
             if _is_skippable(payload, position):
                 stop = position + 8 + int.from_bytes(payload[position + 4 : position + 8], "little")
             else:
@@ -168,16 +168,16 @@ class _Walker:
     def _frame_stop(self, position: int, descriptor: int) -> int:
         """Return the end of the frame whose blocks start at `position`; it may be too far.
 
-        If there are too many blocks, return the end of the last one that was walked.
+        If there are too many blocks, return the end of the last one that was scanned.
         """
         payload = self._payload
         is_last = False
         while not is_last:
             if position + 3 > len(payload):
                 return position + 3
-            if self._pieces_left == 0:
+            if self._headers_left == 0:
                 return position
-            self._pieces_left -= 1
+            self._headers_left -= 1
             header = int.from_bytes(payload[position : position + 3], "little")
             is_last = bool(header & 1)
             kind = (header >> 1) & 3

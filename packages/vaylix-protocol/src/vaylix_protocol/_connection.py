@@ -14,8 +14,8 @@ output; replies to requests that came before can still be sent.
 
 Output has two states, closed and open. A client may send its hello once, and requests after the
 server's hello has come. A server may send replies after it has accepted the hello. Before that the
-size limit of bodies is below zero: the quick senders check only that limit and fall back to the
-careful one, which finds the reason.
+size limit of bodies is below zero: the fast-path senders check only that limit and fall back to
+`send_reply`, which finds the reason.
 
 What is negotiated depends on the hello and the settings of the server alone. So requests that come
 in the same bytes as the hello are decoded at once, by the negotiated limits; they are answered only
@@ -49,8 +49,8 @@ from vaylix_protocol._events import (
     Event,
     Metadata,
 )
-from vaylix_protocol._fast_path import take_plain_runs
-from vaylix_protocol._frames import HEADER, PLAIN_MARK, FrameReader, FrameWriter
+from vaylix_protocol._fast_path import decode_runs
+from vaylix_protocol._frames import HEADER, UNCOMPRESSED_MARK, FrameReader, FrameWriter
 from vaylix_protocol._hello import (
     Negotiation,
     accept_hello,
@@ -83,7 +83,7 @@ __all__ = ["Connection"]
 # Flags, request id and opcode, before the metadata and the payload of a request.
 _OPCODE_AT: Final = 1 + REQUEST_ID_BYTES
 _REQUEST_START_BYTES: Final = _OPCODE_AT + 1
-# Bodies of the quick senders: request id and status, then the payload.
+# Bodies of the fast-path senders: request id and status, then the payload.
 _OK_BYTES: Final = REQUEST_ID_BYTES + 1
 _BOOL_BYTES: Final = _OK_BYTES + 1
 _INTEGER_BYTES: Final = _OK_BYTES + 8
@@ -103,7 +103,7 @@ class _Incoming(enum.Enum):
     STOPPED = enum.auto()
 
 
-# To name a member of an enum takes as long as a look into a dict, and each read would do so.
+# Accessing an enum member costs as much as a dict lookup, and each read would do so.
 _OPEN: Final = _Incoming.OPEN
 _SERVER: Final = Role.SERVER
 
@@ -135,13 +135,13 @@ class Connection:
         "_input_frame_bytes_max",
         "_negotiation",
         "_outstanding",
-        "_plain_bytes_max",
-        "_plain_value_bytes_max",
         "_reader",
         "_rejected",
         "_role",
         "_said_hello",
         "_settings",
+        "_uncompressed_bytes_max",
+        "_uncompressed_value_bytes_max",
         "_writer",
         "extensions",
         "one_at_a_time",
@@ -162,15 +162,15 @@ class Connection:
         self._input_frame_bytes_max = FRAME_BYTES_MAX
         # For the owner to set, see above.
         self.one_at_a_time = False
-        # For the owner of a client to set, who may know what the server takes as the payload of a
-        # request; the protocol does not tell. Metadata count, too.
+        # For the owner of a client to set, who may know the server's limit for the payload of a
+        # request; the handshake does not announce it. Metadata count, too.
         self.request_bytes_max = FRAME_BYTES_MAX
         # The same for opcodes from `EXTENSION_OPCODE_MIN` on: those that the server knows.
         self.extensions: frozenset[int] = frozenset(Opcode)
-        self._plain_bytes_max = -1
-        self._plain_value_bytes_max = -1
+        self._uncompressed_bytes_max = -1
+        self._uncompressed_value_bytes_max = -1
 
-    # State that users may look at.
+    # Public state.
 
     @property
     def role(self) -> Role:
@@ -184,7 +184,7 @@ class Connection:
 
     @property
     def is_rejected(self) -> bool:
-        """Whether the server has turned the client away, or must do so."""
+        """Whether the server has rejected the client, or must do so."""
         return self._rejected
 
     @property
@@ -192,7 +192,7 @@ class Connection:
         """Whether `receive_data(b"")` may return further events without further input.
 
         Compressed input can stand for far more than its size, so one call decompresses a bounded
-        amount, and with `one_at_a_time` one frame. Take the events, then call again, before the
+        amount, and with `one_at_a_time` one frame. Handle the events, then call again, before the
         next input.
         """
         return self._reader.has_more
@@ -205,10 +205,10 @@ class Connection:
     # Input.
 
     def limit_input(self, frame_bytes_max: int) -> None:
-        """Take no larger frame than this from now on, nor a larger one than was negotiated.
+        """Accept no larger frame than this from now on, nor a larger one than was negotiated.
 
-        For a server that trusts a client with more once it has logged in. Frames that `has_more`
-        speaks of are measured when they are taken.
+        For a server that trusts a client with more once it has logged in. Frames that are still
+        buffered are checked when they are decoded.
         """
         self._input_frame_bytes_max = frame_bytes_max
         negotiation = self._negotiation
@@ -242,11 +242,14 @@ class Connection:
         else:
             data = reader.join(data)
             if groups_runs and self._role is _SERVER:
-                take, value_bytes_max = self._settings.take_plain, self._plain_value_bytes_max
-                if take is None or value_bytes_max < 0:
-                    position = take_plain_runs(data, reader.frame_bytes_max, events)
+                decode, value_bytes_max = (
+                    self._settings.take_plain,
+                    self._uncompressed_value_bytes_max,
+                )
+                if decode is None or value_bytes_max < 0:
+                    position = decode_runs(data, reader.frame_bytes_max, events)
                 else:
-                    position = take(data, reader.frame_bytes_max, value_bytes_max, events)
+                    position = decode(data, reader.frame_bytes_max, value_bytes_max, events)
             bodies = reader.read_from(data, position)
         try:
             if not bodies:
@@ -269,9 +272,9 @@ class Connection:
             return
         try:
             if self._role is Role.SERVER:
-                self._take_client_hello(decode_client_hello(bodies[0]), events)
+                self._handle_client_hello(decode_client_hello(bodies[0]), events)
             else:
-                self._take_server_hello(bodies[0], events)
+                self._handle_server_hello(bodies[0], events)
         except RemoteProtocolError as failure:
             self._break(failure, events)
             return
@@ -279,7 +282,7 @@ class Connection:
             # What is behind the hello had to wait for the negotiated limits.
             self._read(b"", events)
 
-    def _take_client_hello(self, hello: ClientHello, events: list[Event]) -> None:
+    def _handle_client_hello(self, hello: ClientHello, events: list[Event]) -> None:
         events.append(hello)
         if hello.protocol_version != PROTOCOL_VERSION:
             self._rejected = True
@@ -287,7 +290,7 @@ class Connection:
             return
         self._adopt(negotiate(hello, self._settings))
 
-    def _take_server_hello(self, body: bytes, events: list[Event]) -> None:
+    def _handle_server_hello(self, body: bytes, events: list[Event]) -> None:
         hello = decode_server_hello(body)
         events.append(hello)
         if hello.status is not Status.OK:
@@ -360,10 +363,10 @@ class Connection:
             what = type(command).__name__.lower()
             raise LocalProtocolError.of(ErrorCode.UNSUPPORTED_BY_TRANSPORT, what=what)
         self._check_output()
-        self._outstanding.check_room()
+        self._outstanding.check_capacity()
         body = encode_request(request_id, command, metadata)
         if body[_OPCODE_AT] >= EXTENSION_OPCODE_MIN and body[_OPCODE_AT] not in self.extensions:
-            what = f"{command.opcode.name.lower()} (the server does not say that it knows it)"
+            what = f"{command.opcode.name.lower()} (the server does not list this extension)"
             raise LocalProtocolError.of(ErrorCode.UNSUPPORTED_BY_TRANSPORT, what=what)
         payload_bytes = len(body) - _REQUEST_START_BYTES
         if payload_bytes > self.request_bytes_max:
@@ -395,7 +398,7 @@ class Connection:
         return frame
 
     def reject(self, refusal: ErrorReply) -> bytes:
-        """Return a server's hello that turns the client away; nothing more is read or sent."""
+        """Return a server's hello that rejects the client; nothing more is read or sent."""
         assert self._role is Role.SERVER
         assert not self._said_hello, "one hello per connection"
         self._said_hello = True
@@ -414,59 +417,59 @@ class Connection:
         self._check_output()
         return self._writer.frame(encode_response(request_id, reply))
 
-    # The quick senders do what `send_reply` does, for the most frequent replies.
+    # The fast-path senders do what `send_reply` does, for the most frequent replies.
 
     def send_ok(self, request_id: bytes) -> bytes:
         """Return the bytes of `Ok()`; errors as for `send_reply`."""
-        if self._plain_bytes_max < _OK_BYTES:
+        if self._uncompressed_bytes_max < _OK_BYTES:
             return self.send_reply(request_id, Ok())
         body = request_id + b"\x00"
         assert len(body) == _OK_BYTES
-        return HEADER.pack(PLAIN_MARK, _OK_BYTES, crc32(body)) + body
+        return HEADER.pack(UNCOMPRESSED_MARK, _OK_BYTES, crc32(body)) + body
 
     def send_not_found(self, request_id: bytes) -> bytes:
         """Return the bytes of `NotFound()`; errors as for `send_reply`."""
-        if self._plain_bytes_max < _OK_BYTES:
+        if self._uncompressed_bytes_max < _OK_BYTES:
             return self.send_reply(request_id, NotFound())
         body = request_id + b"\x02"
         assert len(body) == _OK_BYTES
-        return HEADER.pack(PLAIN_MARK, _OK_BYTES, crc32(body)) + body
+        return HEADER.pack(UNCOMPRESSED_MARK, _OK_BYTES, crc32(body)) + body
 
     def send_value(self, request_id: bytes, data: bytes) -> bytes:
         """Return the bytes of `Value(data)`; errors as for `send_reply`."""
         data_bytes = len(data)
-        if data_bytes > self._plain_value_bytes_max:
+        if data_bytes > self._uncompressed_value_bytes_max:
             return self.send_reply(request_id, Value(data))
         body = request_id + _VALUE_HEAD.pack(0, data_bytes) + data
         length = data_bytes + _VALUE_OVERHEAD_BYTES
         assert len(body) == length
-        return HEADER.pack(PLAIN_MARK, length, crc32(body)) + body
+        return HEADER.pack(UNCOMPRESSED_MARK, length, crc32(body)) + body
 
     def send_bool(self, request_id: bytes, flag: bool) -> bytes:  # noqa: FBT001 - the datum
         """Return the bytes of `Bool(flag)`; errors as for `send_reply`."""
-        if self._plain_bytes_max < _BOOL_BYTES:
+        if self._uncompressed_bytes_max < _BOOL_BYTES:
             return self.send_reply(request_id, Bool(flag))
         body = request_id + (b"\x00\x01" if flag else b"\x00\x00")
         assert len(body) == _BOOL_BYTES
-        return HEADER.pack(PLAIN_MARK, _BOOL_BYTES, crc32(body)) + body
+        return HEADER.pack(UNCOMPRESSED_MARK, _BOOL_BYTES, crc32(body)) + body
 
     def send_integer(self, request_id: bytes, number: int) -> bytes:
         """Return the bytes of `Integer(number)`; errors as for `send_reply`."""
-        if self._plain_bytes_max < _INTEGER_BYTES or not -(2**63) <= number < 2**63:
+        if self._uncompressed_bytes_max < _INTEGER_BYTES or not -(2**63) <= number < 2**63:
             return self.send_reply(request_id, Integer(number))
         body = request_id + _INTEGER_TAIL.pack(0, number)
         assert len(body) == _INTEGER_BYTES
-        return HEADER.pack(PLAIN_MARK, _INTEGER_BYTES, crc32(body)) + body
+        return HEADER.pack(UNCOMPRESSED_MARK, _INTEGER_BYTES, crc32(body)) + body
 
     # The same for many requests at a time: what a pipeline of GETs or SETs is answered with.
 
     def send_oks(self, request_ids: list[bytes]) -> bytes:
         """Return the bytes of `Ok()` for each request, in order; errors as for `send_reply`."""
-        if self._plain_bytes_max < _OK_BYTES:
+        if self._uncompressed_bytes_max < _OK_BYTES:
             return b"".join([self.send_ok(request_id) for request_id in request_ids])
         parts: list[bytes] = []
         pack, checksum_of = _OK_FRAME.pack, crc32
-        header = _HEADER_START.pack(PLAIN_MARK, _OK_BYTES)
+        header = _HEADER_START.pack(UNCOMPRESSED_MARK, _OK_BYTES)
         for request_id in request_ids:
             body = request_id + b"\x00"
             assert len(body) == _OK_BYTES
@@ -478,7 +481,7 @@ class Connection:
 
         Errors as for `send_reply`; then nothing is returned for any of them.
         """
-        plain_value_bytes_max = self._plain_value_bytes_max
+        uncompressed_value_bytes_max = self._uncompressed_value_bytes_max
         parts: list[bytes] = []
         append, pack_checksum, checksum_of = parts.append, _CHECKSUM.pack, crc32
         # Values in a row often have one length, so what depends on it only is kept.
@@ -491,11 +494,11 @@ class Connection:
                 continue
             data_bytes = len(data)
             if data_bytes != known_bytes:
-                if data_bytes > plain_value_bytes_max:
+                if data_bytes > uncompressed_value_bytes_max:
                     append(self.send_value(request_id, data))
                     continue
                 known_bytes, head = data_bytes, _VALUE_HEAD.pack(0, data_bytes)
-                header = _HEADER_START.pack(PLAIN_MARK, data_bytes + _VALUE_OVERHEAD_BYTES)
+                header = _HEADER_START.pack(UNCOMPRESSED_MARK, data_bytes + _VALUE_OVERHEAD_BYTES)
             body = request_id + head + data
             assert len(body) == data_bytes + _VALUE_OVERHEAD_BYTES
             append(header)
@@ -511,11 +514,11 @@ class Connection:
         writer.frame_bytes_max = negotiation.max_frame_bytes
         writer.compression = negotiation.compression
         writer.compression_threshold_bytes = self._settings.compression_threshold_bytes
-        self._plain_bytes_max = writer.plain_bytes_max
-        self._plain_value_bytes_max = writer.plain_bytes_max - _VALUE_OVERHEAD_BYTES
+        self._uncompressed_bytes_max = writer.uncompressed_bytes_max
+        self._uncompressed_value_bytes_max = writer.uncompressed_bytes_max - _VALUE_OVERHEAD_BYTES
 
     def _check_output(self) -> None:
-        """Raise LocalProtocolError unless both hellos are through."""
+        """Raise LocalProtocolError unless the handshake is complete."""
         opened = self._negotiation is not None and self._said_hello
         if not opened:
             raise LocalProtocolError.of(ErrorCode.PROTOCOL_STATE_VIOLATION, detail="hello first")

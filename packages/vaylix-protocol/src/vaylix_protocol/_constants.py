@@ -62,7 +62,7 @@ class Capabilities(enum.IntFlag):
     """What a client offers in its hello. ZSTD and LEADER_READS have an effect.
 
     LEADER_READS asks a node of a cluster to refuse reads while it does not lead: what it has may be
-    old. It is for clients that turn to the leader then.
+    old. It is for clients that then redirect to the leader.
     """
 
     NONE = 0x00
@@ -201,5 +201,5 @@ class Opcode(enum.IntEnum):
     CLOSE_CLIENT = 0xE4
     SHOW_AUDIT = 0xE5
     SHOW_BACKUPS = 0xE6
-    # Not of VTP2: the connection stops to speak it.
+    # Not of VTP2: the connection switches to the peer protocol.
     OPEN_PEER_STREAM = 0xF0

@@ -26,7 +26,7 @@ __all__ = [
     "SetRun",
 ]
 
-# Payload bytes of a plain GET beside its key, and of a plain SET beside key and value.
+# Payload overhead of a GET, and of a SET without options, in addition to key and value.
 _GET_BYTES: Final = 2
 PLAIN_SET_BYTES: Final = 11
 

@@ -1,4 +1,4 @@
-"""The fast path: pipelines of plain GETs and SETs, from a buffer to columns in one loop.
+"""The fast path: pipelined GETs and SETs without options, from a buffer to columns in one loop.
 
 Nearly all traffic is GETs and SETs without options in frames that are not compressed. Cutting them
 out as frames first and decoding them as requests then costs two header reads and two loops; this
@@ -14,19 +14,19 @@ from zlib import crc32
 
 from vaylix_protocol._constants import Opcode
 from vaylix_protocol._events import GetRun, SetRun
-from vaylix_protocol._frames import HEADER_BYTES, PLAIN_MARK
+from vaylix_protocol._frames import HEADER_BYTES, UNCOMPRESSED_MARK
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from vaylix_protocol._events import Event
 
-__all__ = ["take_plain_runs"]
+__all__ = ["decode_runs"]
 
 # The header of the frame (mark, length, checksum), then of the request: flags, request id, opcode,
 # and the length of the key.
 _START: Final = Struct(">6sIIB16sBH")
-# Compiled code is a third quicker when it knows the types of what is unpacked.
+# Compiled code is a third faster when it knows the types of what is unpacked.
 _Start: TypeAlias = tuple[bytes, int, int, int, bytes, int, int]
 # Where the key begins in the body.
 _KEY_OFFSET: Final = _START.size - HEADER_BYTES
@@ -39,7 +39,7 @@ _NO_SET_OPTIONS: Final = bytes(5)
 _OPTIONS_BYTES: Final = len(_NO_SET_OPTIONS)
 
 
-def take_plain_runs(data: bytes, frame_bytes_max: int, events: list[Event]) -> int:
+def decode_runs(data: bytes, frame_bytes_max: int, events: list[Event]) -> int:
     """Append the runs that `data` begins with to `events`; return the position of the rest."""
     unpack_start: Callable[[bytes, int], _Start] = _START.unpack_from
     unpack_length: Callable[[bytes, int], tuple[int]] = _VALUE_LENGTH.unpack_from
@@ -57,8 +57,14 @@ def take_plain_runs(data: bytes, frame_bytes_max: int, events: list[Event]) -> i
         mark, length, checksum, flags, request_id, opcode, key_bytes = unpack_start(data, position)
         start = position + HEADER_BYTES
         stop = start + length
-        # Looking at the opcode here spares an MSET of megabytes a copy and a checksum for nothing.
-        if mark != PLAIN_MARK or flags or opcode > _SET or stop > end or length > frame_bytes_max:
+        # Checking the opcode here spares an MSET of megabytes a copy and a checksum for nothing.
+        if (
+            mark != UNCOMPRESSED_MARK
+            or flags
+            or opcode > _SET
+            or stop > end
+            or length > frame_bytes_max
+        ):
             break
         body = data[start:stop]
         if checksum_of(body) != checksum:

@@ -27,7 +27,7 @@ __all__ = [
     "EXPANDED_BYTES_MAX",
     "HEADER",
     "HEADER_BYTES",
-    "PLAIN_MARK",
+    "UNCOMPRESSED_MARK",
     "FrameReader",
     "FrameWriter",
 ]
@@ -42,7 +42,7 @@ EXPANDED_BYTES_MAX: Final = FRAME_BYTES_MAX
 # Magic, version and flags are compared as one mark; then length and checksum.
 HEADER: Final = Struct(">6sII")
 HEADER_BYTES: Final = HEADER.size
-PLAIN_MARK: Final = _MAGIC + bytes((_VERSION, 0))
+UNCOMPRESSED_MARK: Final = _MAGIC + bytes((_VERSION, 0))
 _ZSTD_MARK: Final = _MAGIC + bytes((_VERSION, _ZSTD_FLAG))
 
 
@@ -148,7 +148,7 @@ class FrameReader:
                 self.has_more = True
                 return position
             mark, length, checksum = unpack_header(data, position)
-            if length > limit or (mark not in (PLAIN_MARK, _ZSTD_MARK)):
+            if length > limit or (mark not in (UNCOMPRESSED_MARK, _ZSTD_MARK)):
                 _check_header(mark, length, limit)
             start = position + HEADER_BYTES
             stop = start + length
@@ -197,7 +197,7 @@ class FrameWriter:
         self.frame_bytes_max = FRAME_BYTES_MAX
 
     @property
-    def plain_bytes_max(self) -> int:
+    def uncompressed_bytes_max(self) -> int:
         """The size up to which a body is sent as it is, without further checks."""
         if self.compression is Compression.NONE:
             return self.frame_bytes_max
@@ -215,7 +215,7 @@ class FrameWriter:
             # for that.
             if len(payload) <= self.frame_bytes_max:
                 return HEADER.pack(_ZSTD_MARK, len(payload), crc32(payload)) + payload
-        return HEADER.pack(PLAIN_MARK, len(body), crc32(body)) + body
+        return HEADER.pack(UNCOMPRESSED_MARK, len(body), crc32(body)) + body
 
     def _check_length(self, length: int) -> None:
         if length > self.frame_bytes_max:

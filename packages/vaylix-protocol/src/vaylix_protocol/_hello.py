@@ -83,7 +83,7 @@ def client_hello(settings: ConnectionSettings) -> ClientHello:
 
 
 def accept_hello(negotiation: Negotiation, server_id: bytes) -> ServerHello:
-    """Return the hello of a server that takes the client."""
+    """Return the hello of a server that accepts the client."""
     return ServerHello(
         PROTOCOL_VERSION,
         negotiation.capabilities,
@@ -95,7 +95,7 @@ def accept_hello(negotiation: Negotiation, server_id: bytes) -> ServerHello:
 
 
 def reject_hello(refusal: ErrorReply) -> ServerHello:
-    """Return the hello of a server that turns the client away."""
+    """Return the hello of a server that rejects the client."""
     return ServerHello(
         PROTOCOL_VERSION,
         Capabilities.NONE,
@@ -125,7 +125,7 @@ def encode_client_hello(hello: ClientHello) -> bytes:
 
 
 def decode_client_hello(body: bytes) -> ClientHello:
-    """Read the body of a client hello. The version is not judged here."""
+    """Read the body of a client hello. The version is not validated here."""
     reader = Reader(body)
     if len(body) < 2:
         raise RemoteProtocolError.of(ErrorCode.UNEXPECTED_END_OF_FRAME)
@@ -170,7 +170,7 @@ def encode_server_hello(hello: ServerHello) -> bytes:
 
 
 def decode_server_hello(body: bytes) -> ServerHello:
-    """Read the body of a server hello. Status and version are not judged here."""
+    """Read the body of a server hello. Status and version are not validated here."""
     reader = Reader(body)
     if len(body) < _SERVER_HELLO_BYTES_MIN:
         raise RemoteProtocolError.of(ErrorCode.UNEXPECTED_END_OF_FRAME)
@@ -183,7 +183,7 @@ def decode_server_hello(body: bytes) -> ServerHello:
         Capabilities(reader.u64() & Capabilities.ALL),
         _compression(reader),
         reader.u32(),
-        reader.take(REQUEST_ID_BYTES),
+        reader.read(REQUEST_ID_BYTES),
         _status(reader),
         _optional_text(reader),
         _optional_text(reader),

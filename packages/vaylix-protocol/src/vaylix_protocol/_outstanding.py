@@ -78,7 +78,7 @@ class Outstanding:
         # For each command that waits for EXEC.
         self._queued_key_counts: list[int] = []
 
-    def check_room(self) -> None:
+    def check_capacity(self) -> None:
         """Raise LocalProtocolError if no further request may be added."""
         if len(self._queue) >= self._count_max:
             raise LocalProtocolError.of(

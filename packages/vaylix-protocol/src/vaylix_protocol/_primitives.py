@@ -2,7 +2,7 @@
 
 What is read comes from the peer, so a violation is a RemoteProtocolError. What is written comes
 from our own caller, so a value that does not fit is a LocalProtocolError. Lengths and counts are
-checked against the bytes that are left before anything is taken or allocated.
+checked against the bytes that are left before anything is read or allocated.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ def _decode(data: bytes) -> str:
 class Reader:
     """A cursor over one message body.
 
-    Each method takes its field off the front, or raises RemoteProtocolError: TRN-007 if the body
+    Each method consumes one field, or raises RemoteProtocolError: TRN-007 if the body
     is too short, TRN-008 for a flag or tag with another value than the allowed ones, TRN-012 for
     text that is not UTF-8. `end` raises TRN-008 if something is left.
     """
@@ -64,15 +64,15 @@ class Reader:
 
     @property
     def left_bytes(self) -> int:
-        """How many bytes have not been taken yet."""
+        """How many bytes have not been read yet."""
         return len(self._body) - self._position
 
     def rewound(self, left_bytes: int) -> Reader:
         """Return a reader of the same body that has `left_bytes` left."""
         return Reader(self._body, len(self._body) - left_bytes)
 
-    def take(self, length: int) -> bytes:
-        """Take `length` bytes as they are."""
+    def read(self, length: int) -> bytes:
+        """Read `length` bytes as they are."""
         start = self._position
         stop = start + length
         if stop > len(self._body):
@@ -81,8 +81,8 @@ class Reader:
         return self._body[start:stop]
 
     def rest(self) -> bytes:
-        """Take everything that is left."""
-        return self.take(self.left_bytes)
+        """Read everything that is left."""
+        return self.read(self.left_bytes)
 
     def end(self) -> None:
         """Check that nothing is left."""
@@ -90,51 +90,51 @@ class Reader:
             raise RemoteProtocolError.of(ErrorCode.CORRUPTED_PAYLOAD)
 
     def u8(self) -> int:
-        """Take a number of 8 bits."""
-        return self.take(1)[0]
+        """Read a number of 8 bits."""
+        return self.read(1)[0]
 
     def u16(self) -> int:
-        """Take a number of 16 bits."""
-        return int.from_bytes(self.take(2), "big")
+        """Read a number of 16 bits."""
+        return int.from_bytes(self.read(2), "big")
 
     def u32(self) -> int:
-        """Take a number of 32 bits."""
-        return int.from_bytes(self.take(4), "big")
+        """Read a number of 32 bits."""
+        return int.from_bytes(self.read(4), "big")
 
     def u64(self) -> int:
-        """Take a number of 64 bits."""
-        return int.from_bytes(self.take(8), "big")
+        """Read a number of 64 bits."""
+        return int.from_bytes(self.read(8), "big")
 
     def i64(self) -> int:
-        """Take a signed number of 64 bits."""
-        return int.from_bytes(self.take(8), "big", signed=True)
+        """Read a signed number of 64 bits."""
+        return int.from_bytes(self.read(8), "big", signed=True)
 
     def flag(self) -> bool:
-        """Take a boolean; also tells whether an optional field is present."""
+        """Read a boolean; also tells whether an optional field is present."""
         value = self.u8()
         if value > 1:
             raise RemoteProtocolError.of(ErrorCode.CORRUPTED_PAYLOAD)
         return value == 1
 
     def key16(self) -> bytes:
-        """Take UTF-8 with a length of 16 bits, as bytes."""
-        return check_utf8(self.take(self.u16()))
+        """Read UTF-8 with a length of 16 bits, as bytes."""
+        return check_utf8(self.read(self.u16()))
 
     def key32(self) -> bytes:
-        """Take UTF-8 with a length of 32 bits, as bytes."""
-        return check_utf8(self.take(self.u32()))
+        """Read UTF-8 with a length of 32 bits, as bytes."""
+        return check_utf8(self.read(self.u32()))
 
     def text16(self) -> str:
-        """Take text with a length of 16 bits."""
-        return _decode(self.take(self.u16()))
+        """Read text with a length of 16 bits."""
+        return _decode(self.read(self.u16()))
 
     def text32(self) -> str:
-        """Take text with a length of 32 bits."""
-        return _decode(self.take(self.u32()))
+        """Read text with a length of 32 bits."""
+        return _decode(self.read(self.u32()))
 
     def value(self) -> bytes:
-        """Take opaque bytes with a length of 32 bits."""
-        return self.take(self.u32())
+        """Read opaque bytes with a length of 32 bits."""
+        return self.read(self.u32())
 
 
 def write_u16(value: int) -> bytes:

@@ -87,7 +87,7 @@ class Strings(msgspec.Struct, frozen=True, gc=False):
 
 
 class ScanPage(msgspec.Struct, frozen=True, gc=False):
-    """A page of keys, and the cursor of the next one; 0 ends the walk."""
+    """A page of keys, and the cursor of the next one; 0 ends the iteration."""
 
     kind: ClassVar[ReplyKind] = ReplyKind.SCAN
 

@@ -111,7 +111,7 @@ def decode_reply(
 
 
 def _read_count(reader: Reader, item_bytes_min: int) -> int:
-    """Take the number of items of a list that there are bytes for."""
+    """Read the number of items of a list that there are bytes for."""
     count = reader.u32()
     if count * item_bytes_min > reader.left_bytes:
         raise RemoteProtocolError.of(ErrorCode.UNEXPECTED_END_OF_FRAME)
@@ -156,7 +156,7 @@ def _read_exec_result(reader: Reader, expected: Expected) -> Reply:
     return _EXEC_READERS[tag](reader, expected)
 
 
-def _read_lone_bool(reader: Reader, _: Expected) -> Bool:
+def _read_untagged_bool(reader: Reader, _: Expected) -> Bool:
     # A missing byte is TRN-008 here and not TRN-007: an empty payload is that of OK.
     if reader.left_bytes == 0:
         raise RemoteProtocolError.of(ErrorCode.CORRUPTED_PAYLOAD)
@@ -182,7 +182,7 @@ _EXEC_TAGS: Final[Mapping[ReplyKind, int]] = MappingProxyType(
 _READERS: Final[Mapping[ReplyKind, _Read]] = MappingProxyType(
     {
         **dict(_TAGGED),
-        ReplyKind.BOOL: _read_lone_bool,
+        ReplyKind.BOOL: _read_untagged_bool,
         ReplyKind.EXEC_RESULTS: _read_exec_results,
         ReplyKind.JSON: lambda reader, _: Json(reader.rest()),
     }

@@ -51,7 +51,7 @@ _SET: Final = int(Opcode.SET)
 # No condition, no expiration, neither keep_ttl nor return_previous, no version.
 _NO_SET_OPTIONS: Final = bytes(5)
 _OPTIONS_BYTES: Final = len(_NO_SET_OPTIONS)
-# What a plain SET holds behind its key, beside the value.
+# What a SET without options has after its key, apart from the value.
 _SET_TAIL_BYTES: Final = _LENGTH_BYTES + _OPTIONS_BYTES
 
 
@@ -76,7 +76,7 @@ def decode_requests(  # noqa: C901, PLR0912 - one flat loop, as calls for each c
     Raise RemoteProtocolError for a broken prefix, after the requests before it were appended.
     """
     append, no_metadata = events.append, NO_METADATA
-    # Compiled code is quicker when it knows the types of what is unpacked.
+    # Compiled code is faster when it knows the types of what is unpacked.
     unpack_start: Callable[[bytes], tuple[int, bytes, int, int]] = _BODY_START.unpack_from
     unpack_length: Callable[[bytes, int], tuple[int]] = _VALUE_LENGTH.unpack_from
     # The run that the last event is; at most one of them.
@@ -103,7 +103,7 @@ def decode_requests(  # noqa: C901, PLR0912 - one flat loop, as calls for each c
             elif opcode == _SET and body[-_OPTIONS_BYTES:] == _NO_SET_OPTIONS:
                 key_stop = _KEY_OFFSET + key_bytes
                 value_bytes = length - key_stop - _SET_TAIL_BYTES
-                # Lengths that do not lead right to the options are for the reader to judge.
+                # Lengths that do not lead right to the options are left to the general decoder.
                 if value_bytes >= 0 and unpack_length(body, key_stop)[0] == value_bytes:
                     key = body[_KEY_OFFSET:key_stop]
                     if key.isascii():
@@ -151,7 +151,7 @@ def decode_request(body: bytes) -> Request:
 def _read_metadata(reader: Reader, flags: int) -> Metadata:
     return Metadata(
         reader.u64() if flags & _DEADLINE_FLAG else None,
-        reader.take(REQUEST_ID_BYTES) if flags & _TRACE_FLAG else None,
+        reader.read(REQUEST_ID_BYTES) if flags & _TRACE_FLAG else None,
         reader.u64() if flags & _SEQUENCE_FLAG else None,
     )
 
@@ -164,7 +164,7 @@ def encode_request(request_id: bytes, command: Command, metadata: Metadata) -> b
     """
     assert len(request_id) == REQUEST_ID_BYTES
     if metadata is NO_METADATA:
-        body = _encode_quickly(request_id, command)
+        body = _encode_fast_path(request_id, command)
         if body is not None:
             return body
     flags, fields = (0, b"") if metadata is NO_METADATA else _write_metadata(metadata)
@@ -172,7 +172,7 @@ def encode_request(request_id: bytes, command: Command, metadata: Metadata) -> b
     return b"".join((bytes((flags,)), request_id, bytes((command.opcode,)), fields, payload))
 
 
-def _encode_quickly(request_id: bytes, command: Command) -> bytes | None:
+def _encode_fast_path(request_id: bytes, command: Command) -> bytes | None:
     """Return the body of a GET or a SET without options; None for any other command."""
     if isinstance(command, Get):
         key = command.key

@@ -29,15 +29,15 @@ class ConnectionSettings:
       hello; servers ignore them in their own settings.
     - `capabilities`: what a client offers. A server always accepts the five known ones.
     - `compression`: what this end would like. ZSTD is used only if both ends want it.
-    - `max_frame_bytes`: the largest payload of a frame, compressed or not, that this end takes
+    - `max_frame_bytes`: the largest payload of a frame, compressed or not, that this end accepts
       or sends; 1 to 8 MiB. The smaller one of both ends counts for both directions.
     - `compression_threshold_bytes`: bodies below it are sent as they are, even with ZSTD.
     - `outstanding_max`: requests of a client that may wait for their replies at a time.
-    - `groups_runs`: a server gets plain GETs and SETs as `GetRun` and `SetRun`.
-    - `take_plain`: does that instead, for a server with a quicker way. It gets all input that has
-      not been taken, the largest frame, the largest value that a reply holds as it is, and the list
-      of events. It appends what it likes for the plain GETs and SETs that the input begins with,
-      and returns where the rest begins.
+    - `groups_runs`: a server gets GETs and SETs without options as `GetRun` and `SetRun`.
+    - `take_plain`: replaces that fast path by the server's own. It gets all unconsumed input, the
+      largest frame, the largest value that a reply holds uncompressed, and the list of events. It
+      appends any events for the GETs and SETs without options that the input begins with, and
+      returns the offset of the rest.
 
     Raises ValueError for a number out of range or a text of more than 65 535 bytes.
     """

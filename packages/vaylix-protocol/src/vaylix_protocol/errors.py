@@ -1,6 +1,6 @@
 """The error catalogue, and the exceptions of this package.
 
-Codes and names are a contract with every client. A code says what went wrong; its `Aftermath` says
+Every client relies on the codes and names. A code says what went wrong; its `Aftermath` says
 what a client may do about it, which decides about retries:
 
 - FINAL: asking again gives the same answer. Nothing was changed.
@@ -33,7 +33,7 @@ __all__ = [
 
 
 class Aftermath(enum.Enum):
-    """What an error leaves behind, and so what a client may do next."""
+    """What is known about a failed request, and so whether a client may retry it."""
 
     FINAL = "final"
     RETRY = "retry"

@@ -1,4 +1,4 @@
-"""Help for tests of what is built on this package: a connected pair, drips, random messages.
+"""Help for tests of what is built on this package: a connected pair, chunked input, strategies.
 
 The strategies need hypothesis, so this module can be imported only where hypothesis is installed.
 Nothing else in the package needs it.
@@ -85,7 +85,7 @@ def feed(connection: Connection, data: bytes) -> list[Event]:
 
 
 def drip(connection: Connection, data: bytes, chunk_bytes: int = 1) -> list[Event]:
-    """Give `data` to a connection in small pieces and return all events."""
+    """Give `data` to a connection in small chunks and return all events."""
     events: list[Event] = []
     for start in range(0, len(data), chunk_bytes):
         events += feed(connection, data[start : start + chunk_bytes])
@@ -125,11 +125,11 @@ def replies() -> st.SearchStrategy[Reply]:
 
 def replies_of_kind(kind: ReplyKind) -> st.SearchStrategy[Reply]:
     """Any reply of one kind, except QUEUED, which is a value on the wire."""
-    plain = _plain_replies()
-    if kind in plain:
-        return plain[kind]
+    simple = _simple_replies()
+    if kind in simple:
+        return simple[kind]
     if kind is ReplyKind.EXEC_RESULTS:
-        results = st.lists(st.one_of(*plain.values()), max_size=5)
+        results = st.lists(st.one_of(*simple.values()), max_size=5)
         return results.map(lambda items: ExecResults(tuple(items)))
     if kind is ReplyKind.ERROR:
         return st.builds(ErrorReply, _text(), _text(), _text())
@@ -137,7 +137,7 @@ def replies_of_kind(kind: ReplyKind) -> st.SearchStrategy[Reply]:
     return st.builds(Json, st.binary(max_size=40))
 
 
-def _plain_replies() -> dict[ReplyKind, st.SearchStrategy[Reply]]:
+def _simple_replies() -> dict[ReplyKind, st.SearchStrategy[Reply]]:
     """Strategies for the kinds that may also be a result of EXEC."""
     value = st.binary(max_size=40)
     return {

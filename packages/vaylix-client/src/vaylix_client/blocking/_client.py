@@ -17,7 +17,7 @@ from vaylix_client._session import Cause
 from vaylix_client._settings import ConnectOptions, Settings, resolve
 from vaylix_client._wire import check_login, is_login_decided
 from vaylix_client.blocking._link import RawCommand, SocketLink, dial_leader
-from vaylix_client.blocking._semaphore import Places, Turn
+from vaylix_client.blocking._semaphore import FairSemaphore, Waiter
 from vaylix_client.errors import ClientError, NotLeaderError
 from vaylix_protocol import Auth
 
@@ -103,10 +103,10 @@ class BlockingCommands(BlockingExecutor, DataCommands, AdminCommands):
     __slots__ = ()
 
     def scan(self, pattern: str | None = None, *, count: int | None = None) -> Iterator[str]:
-        """Walk all keys that match `pattern`, `count` (a wish) per round trip.
+        """Iterate over all keys that match `pattern`; `count` is a hint for the page size.
 
-        A key that exists during the whole walk is seen; one that comes or goes meanwhile may be
-        missed, and servers of version 0.9 may then also skip or repeat others.
+        A key that exists during the whole iteration is seen; one that comes or goes meanwhile may
+        be missed, and servers of version 0.9 may then also skip or repeat others.
         """
         cursor = 0
         while True:
@@ -141,7 +141,7 @@ class Client(ClientState[SocketLink], BlockingCommands):
 
     def __init__(self, settings: Settings) -> None:
         super().__init__(settings)
-        self._places = Places(1)
+        self._semaphore = FairSemaphore(1)
         watch_forks(self)
 
     def __enter__(self) -> Self:
@@ -157,16 +157,18 @@ class Client(ClientState[SocketLink], BlockingCommands):
 
     def open(self) -> None:
         """Connect now, instead of at the first call."""
-        self._in_turn(lambda _: self._connected())
+        self._exclusively(lambda _: self._connected())
 
     def close(self) -> None:
         """Close the connection, after the call that another thread may have on it."""
         self._is_closed = True
-        self._in_turn(lambda _: self._drop("connection closed by this client"), waits_forever=True)
+        self._exclusively(
+            lambda _: self._drop("connection closed by this client"), waits_forever=True
+        )
 
     def after_fork(self) -> None:
         """Leave the connection to the parent. Called in a child process."""
-        self._places.after_fork()
+        self._semaphore.after_fork()
         self._drop("it belongs to the parent process")
 
     def auth(self, user: str, password: str) -> None:
@@ -187,7 +189,7 @@ class Client(ClientState[SocketLink], BlockingCommands):
                 raise
             self._login = (user, password)
 
-        self._in_turn(log_in)
+        self._exclusively(log_in)
 
     def execute(self, call: Call[T]) -> T:
         """Execute a call; the methods of commands all end here.
@@ -212,38 +214,38 @@ class Client(ClientState[SocketLink], BlockingCommands):
             time.sleep(pause)
 
     def _exchange_all(self, calls: Sequence[Call[object]]) -> list[Outcome]:
-        return self._in_turn(lambda seconds: self._connected().exchange_all(calls, seconds))
+        return self._exclusively(lambda seconds: self._connected().exchange_all(calls, seconds))
 
-    def _in_turn(self, use: Callable[[float | None], T], *, waits_forever: bool = False) -> T:
+    def _exclusively(self, use: Callable[[float | None], T], *, waits_forever: bool = False) -> T:
         """Call `use` while no other thread has the connection, with the seconds that remain."""
         seconds = None if waits_forever else self._settings.call_timeout_seconds
         started = time.monotonic()
-        turn = Turn()
+        waiter = Waiter()
         try:
-            if not self._places.take(turn, seconds):
+            if not self._semaphore.acquire(waiter, seconds):
                 assert seconds is not None
                 raise Cause.timeout(seconds).not_sent()
             waited = time.monotonic() - started
             return use(None if seconds is None else max(0.0, seconds - waited))
         finally:
-            turn.is_over = True
-            self._places.wake()
+            waiter.is_over = True
+            self._semaphore.wake()
 
     def _connected(self) -> SocketLink:
         self._check_open()
         if self._link is not None:
             # A server that went away meanwhile is noticed before anything is sent to it.
-            self._link.look()
+            self._link.poll()
             if self._link.is_usable:
                 return self._link
         self._link = dial_leader(self._route, self._login)
         return self._link
 
     def _leave(self, error: NotLeaderError, waited_seconds: float = 0.0) -> float | None:
-        """Turn to the leader of a cluster; return the pause before a call is repeated there."""
+        """Redirect to the leader of a cluster; return the pause before a call is repeated there."""
         pause = self._route.pause_seconds(error, waited_seconds)
         if pause is not None:
-            self._in_turn(lambda _: self._drop("its node does not lead the cluster any more"))
+            self._exclusively(lambda _: self._drop("its node does not lead the cluster any more"))
         return pause
 
     def _drop(self, why: str) -> None:
@@ -263,7 +265,7 @@ class Client(ClientState[SocketLink], BlockingCommands):
         if plan is not None:
             try:
                 transaction.take(
-                    self._in_turn(lambda seconds: self._connected().transact(plan, seconds))
+                    self._exclusively(lambda seconds: self._connected().transact(plan, seconds))
                 )
             except NotLeaderError as error:
                 self._leave(error)

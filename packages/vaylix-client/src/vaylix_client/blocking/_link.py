@@ -52,7 +52,7 @@ _CLOCK_SECONDS: Final = 0.01
 
 @dataclass(frozen=True, slots=True)
 class RawCommand:
-    """A command of any kind, AUTH, MULTI and EXEC included, whose reply is taken as it is."""
+    """A command of any kind, AUTH, MULTI and EXEC included, whose reply is not decoded further."""
 
     command: Command
     reads_only: bool = False
@@ -96,7 +96,7 @@ class SocketLink:
         """Why the connection is over, or `None` while it is not."""
         return self._session.lost
 
-    def greet(self, deadline: float) -> None:
+    def handshake(self, deadline: float) -> None:
         """Send the hello and wait for the server's. Raise `ConnectError`, `TimeoutError`."""
         while not self._session.is_ready:
             if self._session.lost is not None:
@@ -104,10 +104,10 @@ class SocketLink:
             if not self._step(deadline):
                 raise TimeoutError
 
-    def look(self) -> None:
-        """Take what has come since the last call: late replies, or the end of the connection.
+    def poll(self) -> None:
+        """Handle what has arrived since the last call: late replies, or the end of the connection.
 
-        Gives the connection up when a late reply has stayed away for too long.
+        Gives the connection up when a late reply is overdue.
         """
         if self._is_amid_exchange:
             self.abort(Cause.io_error("interrupted"))
@@ -128,13 +128,13 @@ class SocketLink:
         When the time is over, calls without a reply end as interrupted. The connection stays
         usable; the next call drops their late replies.
         """
-        if not self._session.knows_server and depends_on_server(c.command for c in calls):
-            self._learn_of_server(seconds)
+        if not self._session.has_server_limits and depends_on_server(c.command for c in calls):
+            self._probe_server(seconds)
         deadline = None if seconds is None else time.monotonic() + seconds
         tickets: list[Ticket[_Slot]] = []
         self._is_amid_exchange = True
         try:
-            if self._converse(calls, tickets, deadline):
+            if self._submit_and_wait(calls, tickets, deadline):
                 outcomes = [_outcome(ticket) for ticket in tickets]
             else:
                 assert seconds is not None
@@ -149,8 +149,8 @@ class SocketLink:
         self, plan: TransactionPlan, seconds: float | None
     ) -> tuple[Reply, ...] | ClientError:
         """Run a transaction and return its outcome. A timeout closes the connection."""
-        if not self._session.knows_server and depends_on_server(plan.commands):
-            self._learn_of_server(seconds)
+        if not self._session.has_server_limits and depends_on_server(plan.commands):
+            self._probe_server(seconds)
         deadline = None if seconds is None else time.monotonic() + seconds
         burst: tuple[Command, ...] | None = plan.first_burst()
         self._is_amid_exchange = True
@@ -177,9 +177,9 @@ class SocketLink:
         self._selector.close()
         self._socket.close()
 
-    def _learn_of_server(self, seconds: float | None) -> None:
+    def _probe_server(self, seconds: float | None) -> None:
         info, health = self.exchange_all([RawCommand(Info()), RawCommand(Health())], seconds)
-        self._session.learn(info, health)
+        self._session.set_server_limits(info, health)
 
     def _submit(self, command: Command, *, reads_only: bool) -> Ticket[_Slot]:
         ticket = self._session.submit(_Slot(), command, reads_only=reads_only)
@@ -187,7 +187,7 @@ class SocketLink:
             self._deliver()
         return ticket
 
-    def _converse(
+    def _submit_and_wait(
         self,
         calls: Sequence[Call[object] | RawCommand],
         tickets: list[Ticket[_Slot]],
@@ -203,7 +203,7 @@ class SocketLink:
         return True
 
     def _timeout_cause(self, seconds: float) -> Cause:
-        # A call that waited for its turn had less than the whole time, which the user knows.
+        # A call that waited for another thread had less than the whole time, which the user knows.
         return Cause.timeout(self._call_seconds or seconds)
 
     def _timed_out(
@@ -247,7 +247,7 @@ class SocketLink:
         try:
             while self._output or (self._session.is_ready and self._session.has_waiting):
                 if not self._output:
-                    self._output = memoryview(self._session.take_output(_WRITE_BYTES_MAX))
+                    self._output = memoryview(self._session.pop_output(_WRITE_BYTES_MAX))
                     self._deliver()
                 if self._output:
                     self._output = self._output[self._socket.send(self._output) :]
@@ -280,7 +280,7 @@ class SocketLink:
             self.abort(self._session.lost)
 
     def _deliver(self) -> None:
-        for slot, outcome in self._session.take_settled():
+        for slot, outcome in self._session.pop_settled():
             slot.outcome = outcome
 
 
@@ -299,7 +299,7 @@ def dial(settings: Settings, login: tuple[str, str] | None) -> SocketLink:
             sock.close()
             raise
         try:
-            link.greet(deadline)
+            link.handshake(deadline)
             if login is not None:
                 _log_in(link, login, deadline)
         except BaseException:

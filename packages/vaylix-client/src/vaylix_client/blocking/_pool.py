@@ -10,7 +10,7 @@ from vaylix_client._forks import watch_forks
 from vaylix_client._session import Cause
 from vaylix_client._settings import ConnectOptions, resolve
 from vaylix_client.blocking._client import BlockingCommands, Client, Pipeline, Transaction
-from vaylix_client.blocking._semaphore import Places, Turn
+from vaylix_client.blocking._semaphore import FairSemaphore, Waiter
 from vaylix_client.errors import configuration_error
 
 if TYPE_CHECKING:
@@ -43,8 +43,8 @@ class Pool(BlockingCommands):
         if size_max < 1:
             raise configuration_error("size_max must be at least 1")
         self._settings = resolve(url, options)
-        self._places = Places(size_max)
-        # Without a lock, for the reason that `_places` gives.
+        self._semaphore = FairSemaphore(size_max)
+        # Without a lock, for the reason that `_semaphore` gives.
         self._idle: deque[Client] = deque()
         self._is_closed = False
         watch_forks(self)
@@ -68,21 +68,21 @@ class Pool(BlockingCommands):
 
     def after_fork(self) -> None:
         """Forget what other threads of the parent have borrowed. Called in a child process."""
-        self._places.after_fork()
+        self._semaphore.after_fork()
 
     @contextmanager
     def acquire(self) -> Iterator[Client]:
         """Borrow a client: `with pool.acquire() as client:`."""
-        turn = Turn()
+        waiter = Waiter()
         try:
-            client = self._take(turn)
+            client = self._checkout(waiter)
             try:
                 yield client
             finally:
-                self._give_back(client)
+                self._checkin(client)
         finally:
-            turn.is_over = True
-            self._places.wake()
+            waiter.is_over = True
+            self._semaphore.wake()
 
     def execute(self, call: Call[T]) -> T:
         """Execute a call on a borrowed connection."""
@@ -90,17 +90,17 @@ class Pool(BlockingCommands):
 
     def _lend(self, use: Callable[[Client], T]) -> T:
         # As `acquire`, which an exception from outside can leave between its generator and its
-        # `with` block; the place is then free only when the traceback is.
-        turn = Turn()
+        # `with` block; the permit is then released only with the traceback.
+        waiter = Waiter()
         try:
-            client = self._take(turn)
+            client = self._checkout(waiter)
             try:
                 return use(client)
             finally:
-                self._give_back(client)
+                self._checkin(client)
         finally:
-            turn.is_over = True
-            self._places.wake()
+            waiter.is_over = True
+            self._semaphore.wake()
 
     def _run_pipeline(self, pipeline: Pipeline) -> None:
         self._lend(lambda client: client._run_pipeline(pipeline))  # noqa: SLF001 - one family
@@ -108,9 +108,9 @@ class Pool(BlockingCommands):
     def _run_transaction(self, transaction: Transaction) -> None:
         self._lend(lambda client: client._run_transaction(transaction))  # noqa: SLF001 - as above
 
-    def _take(self, turn: Turn) -> Client:
+    def _checkout(self, waiter: Waiter) -> Client:
         seconds = self._settings.call_timeout_seconds
-        if not self._places.take(turn, seconds):
+        if not self._semaphore.acquire(waiter, seconds):
             assert seconds is not None
             raise Cause.timeout(seconds).not_sent()
         if self._is_closed:
@@ -124,7 +124,7 @@ class Pool(BlockingCommands):
         except IndexError:
             return None
 
-    def _give_back(self, client: Client) -> None:
+    def _checkin(self, client: Client) -> None:
         # The next borrower must not get another identity, nor a client that is closed.
         if client.is_closed or not client.has_configured_identity:
             client.close()

@@ -1,15 +1,16 @@
-"""A bounded number of places, given to threads first come, first served.
+"""A fair (FIFO) semaphore for threads that is safe against asynchronous exceptions.
 
 An exception can come between any two steps of a program: Ctrl-C, or the handler of the signal with
-which a job runner ends a job that takes too long. So no step takes or frees a place by itself:
+which a job runner ends a job that takes too long. So no step acquires or releases a permit by
+itself:
 
-1. A thread that wants a place joins the line. The first `count` of the line have one.
+1. A thread that wants a permit joins the queue. The first `count` of the queue hold one.
 2. A thread that is done sets `is_over`, a single assignment, which nothing can interrupt.
-3. Everything else only looks at the line, and can be repeated.
+3. Everything else is derived from the queue, and can be repeated.
 
-`threading.Semaphore` does neither this, nor does it keep the order of the line. There is no lock
-either: in Python 3.14 an interrupt can leave that of a `with` statement locked (CPython gh-148874).
-Each change of the line is one atomic operation of a dict.
+`threading.Semaphore` is neither safe against such exceptions nor fair. There is no lock either: in
+Python 3.14 an interrupt can leave that of a `with` statement locked (CPython gh-148874). Each
+change of the queue is one atomic operation of a dict.
 """
 
 from __future__ import annotations
@@ -19,59 +20,60 @@ import time
 from contextlib import suppress
 from queue import Empty, SimpleQueue
 
-__all__ = ["Places", "Turn"]
+__all__ = ["FairSemaphore", "Waiter"]
 
-# An interrupted `wake` may have left out a thread that waits; so each looks for itself this often.
-_LOOK_SECONDS = 1.0
+# An interrupted `wake` may have missed a waiting thread, so each also polls at this interval.
+_POLL_SECONDS = 1.0
 
 
-class Turn:
-    """One wish for a place. Set `is_over` first of all in a `finally`, then call `wake`."""
+class Waiter:
+    """One request for a permit. Set `is_over` first of all in a `finally`, then call `wake`."""
 
-    __slots__ = ("bell", "is_over", "thread_id")
+    __slots__ = ("is_over", "thread_id", "wakeup")
 
     def __init__(self) -> None:
         self.is_over = False
         self.thread_id = threading.get_ident()
-        # Gets an item when the turn may have a place.
-        self.bell: SimpleQueue[None] = SimpleQueue()
+        # Gets an item when the waiter may hold a permit.
+        self.wakeup: SimpleQueue[None] = SimpleQueue()
 
 
-class Places:
+class FairSemaphore:
     """See the rules above. Thread-safe."""
 
     def __init__(self, count: int) -> None:
         assert count >= 1
         self._count = count
-        self._line: dict[Turn, None] = {}
+        self._queue: dict[Waiter, None] = {}
 
-    def take(self, turn: Turn, seconds: float | None) -> bool:
-        """Join the line; wait for at most `seconds`, and return whether there was a place."""
-        self._line[turn] = None
+    def acquire(self, waiter: Waiter, seconds: float | None) -> bool:
+        """Join the queue; wait for at most `seconds`, and return whether there was a permit."""
+        self._queue[waiter] = None
         deadline = None if seconds is None else time.monotonic() + seconds
-        while turn not in self._holders():
-            left = _LOOK_SECONDS if deadline is None else deadline - time.monotonic()
+        while waiter not in self._holders():
+            left = _POLL_SECONDS if deadline is None else deadline - time.monotonic()
             if left <= 0:
                 return False
             with suppress(Empty):
-                turn.bell.get(timeout=min(left, _LOOK_SECONDS))
+                waiter.wakeup.get(timeout=min(left, _POLL_SECONDS))
         return True
 
     def wake(self) -> None:
-        """Wake the threads that now have a place."""
-        for turn in self._holders():
-            if turn.bell.empty():
-                turn.bell.put(None)
+        """Wake the threads that now hold a permit."""
+        for waiter in self._holders():
+            if waiter.wakeup.empty():
+                waiter.wakeup.put(None)
 
     def after_fork(self) -> None:
         """Forget the threads that exist in the parent only."""
-        self._line = {turn: None for turn in self._line if turn.thread_id == threading.get_ident()}
+        thread_id = threading.get_ident()
+        self._queue = {waiter: None for waiter in self._queue if waiter.thread_id == thread_id}
 
-    def _holders(self) -> list[Turn]:
+    def _holders(self) -> list[Waiter]:
         waiting = []
-        for turn in self._line.copy():
-            if turn.is_over:
-                self._line.pop(turn, None)
+        for waiter in self._queue.copy():
+            if waiter.is_over:
+                self._queue.pop(waiter, None)
             else:
-                waiting.append(turn)
+                waiting.append(waiter)
         return waiting[: self._count]

@@ -21,10 +21,10 @@ if TYPE_CHECKING:
     from vaylix_client.shell._screen import Screen
     from vaylix_protocol import Command, Reply
 
-__all__ = ["ShellConnection", "known"]
+__all__ = ["ShellConnection", "underlying_error"]
 
 
-def known(error: ClientError) -> ClientError:
+def underlying_error(error: ClientError) -> ClientError:
     """Return what is known of the command that a lost connection interrupted, or `error` itself."""
     return error.__cause__ if isinstance(error.__cause__, ClientError) else error
 
@@ -50,9 +50,9 @@ class ShellConnection:
         return self._link is not None
 
     def is_lost(self) -> bool:
-        """Whether the connection has ended. Looks for what the server has to say."""
+        """Whether the connection has ended. Polls the socket."""
         assert self._link is not None, "never connected"
-        self._link.look()
+        self._link.poll()
         return not self._link.is_usable
 
     def open(self) -> None:

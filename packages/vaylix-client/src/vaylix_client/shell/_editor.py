@@ -152,12 +152,12 @@ class Editor:
         self._pasted.extend(_commands_in(line))
         return self._pasted.popleft()
 
-    def place(self, line: str) -> str:
+    def location(self, line: str) -> str:
         """See `LineInput`."""
         return f'"{line.partition(" ")[0]}"'
 
     def finish(self) -> None:
-        """Save the history, if the disk still takes it."""
+        """Save the history, if the disk has space for it."""
         if self._history_file is not None:
             with suppress(OSError):
                 write_private(self._history_file, encode_history(self._history.get_strings()))

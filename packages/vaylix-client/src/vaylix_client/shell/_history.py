@@ -1,4 +1,4 @@
-"""The history of the prompt: its place, its format, and the lines that it must not keep."""
+"""The history of the prompt: its path, its format, and the lines that it must not keep."""
 
 from __future__ import annotations
 

@@ -55,7 +55,7 @@ class LineInput(Protocol):
         Raise `UnreadableLineError`, `InputInterruptedError`, `StreamError`.
         """
 
-    def place(self, line: str) -> str:
+    def location(self, line: str) -> str:
         """Return how messages call the line that was read last; they may end up in a log."""
 
     def finish(self) -> None:
@@ -79,7 +79,7 @@ class GivenInput:
         """See `LineInput`."""
         return next(self._lines, None)
 
-    def place(self, line: str) -> str:  # noqa: ARG002 - the user sees it
+    def location(self, line: str) -> str:  # noqa: ARG002 - the user sees it
         """See `LineInput`."""
         return ""
 
@@ -121,7 +121,7 @@ class PipedInput:
         except UnicodeDecodeError as error:
             raise UnreadableLineError(NOT_TEXT) from error
 
-    def place(self, line: str) -> str:  # noqa: ARG002 - the line may hold a secret
+    def location(self, line: str) -> str:  # noqa: ARG002 - the line may hold a secret
         """See `LineInput`."""
         return f"line {self._line_count}"
 

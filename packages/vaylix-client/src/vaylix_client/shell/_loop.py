@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, NoReturn
 
 from vaylix_client.contexts import reads_only
 from vaylix_client.errors import ClientError, InvalidCallError, server_error
-from vaylix_client.shell._connection import ShellConnection, known
+from vaylix_client.shell._connection import ShellConnection, underlying_error
 from vaylix_client.shell._exit_codes import DENIED, NOT_FOUND, REFUSED, USAGE, exit_code_of
 from vaylix_client.shell._input import InputInterruptedError, UnreadableLineError
 from vaylix_client.shell._transaction import TransactionGuard
@@ -131,9 +131,9 @@ class _Shell:
         if text and text[0] != "#":
             self._execute(text)
 
-    def _end(self, why: str, *farewell: str) -> NoReturn:
+    def _end(self, why: str, *notes: str) -> NoReturn:
         self._screen.log("client.session", why)
-        for text in farewell:
+        for text in notes:
             self._screen.note(text)
         self._lines.finish()
         raise _EndOfSessionError(0)
@@ -171,7 +171,7 @@ class _Shell:
                 reply = self._connection.exchange(command)
             else:
                 reply = self._connection.exchange_at_leader(command)
-            if self._transaction.take(command, reply, self._fault(line)):
+            if self._transaction.on_reply(command, reply, self._fault(line)):
                 self._discard()
         except InvalidCallError as error:
             is_large = error.code == ErrorCode.FRAME_TOO_LARGE.code
@@ -194,7 +194,7 @@ class _Shell:
         self._log_in()
 
     def _report_loss(self, command: Command, error: ClientError) -> None:
-        self._screen.refuse(str(known(error)))
+        self._screen.refuse(str(underlying_error(error)))
         self._screen.log("client.session", "not connected; the next command connects again")
         self._transaction.give_up("the connection was lost")
         if isinstance(command, Exec | Discard):
@@ -208,15 +208,15 @@ class _Shell:
         else:
             self._screen.show(reply)
             if isinstance(command, ClusterRemove):
-                self._tell_quorum(command.node_id)
+                self._report_quorum(command.node_id)
             return
         is_large = (
             isinstance(reply, ErrorReply) and reply.message == ErrorCode.QUOTA_EXCEEDED.message()
         )
         text = format_reply(reply) + _remedy(command, is_large=is_large)
-        self._refuse(self._placed(line, text), exit_code)
+        self._refuse(self._located(line, text), exit_code)
 
-    def _tell_quorum(self, removed: str) -> None:
+    def _report_quorum(self, removed: str) -> None:
         """Say how many nodes must agree from now on; one that was removed itself cannot know."""
         with suppress(ClientError):
             reply = self._connection.exchange(ShowCluster())
@@ -247,7 +247,7 @@ class _Shell:
         """Answer a line that the server did not get."""
         if self._transaction.give_up(self._fault(line)):
             self._discard()
-        self._refuse(self._placed(line, text), exit_code)
+        self._refuse(self._located(line, text), exit_code)
 
     def _refuse(self, text: str, exit_code: int, *, is_answer: bool = True) -> None:
         self._screen.refuse(text, is_answer=is_answer)
@@ -255,11 +255,11 @@ class _Shell:
             raise _EndOfSessionError(exit_code)
 
     def _fault(self, line: str) -> str:
-        return f"{self._lines.place(line) or 'a command'} was refused"
+        return f"{self._lines.location(line) or 'a command'} was refused"
 
-    def _placed(self, line: str, text: str) -> str:
-        place = self._lines.place(line) if self._screen.is_strict else ""
-        return f"{place}: {text}" if place else text
+    def _located(self, line: str, text: str) -> str:
+        location = self._lines.location(line) if self._screen.is_strict else ""
+        return f"{location}: {text}" if location else text
 
 
 def _remedy(command: Command, *, is_large: bool) -> str:

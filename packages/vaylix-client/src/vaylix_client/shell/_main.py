@@ -15,7 +15,7 @@ import click
 from vaylix_client._os_errors import describe_os_error
 from vaylix_client.contexts import read_contexts
 from vaylix_client.errors import ClientError, unusable_file
-from vaylix_client.shell._connection import known
+from vaylix_client.shell._connection import underlying_error
 from vaylix_client.shell._exit_codes import exit_code_of
 from vaylix_client.shell._flags import Flags, ShellSettings, shell_settings
 from vaylix_client.shell._input import GivenInput, PipedInput
@@ -55,7 +55,7 @@ Else 0, also when commands were refused, and 1 without a connection.
 \b
 Environment: VAYLIX_URL, VAYLIX_USER, VAYLIX_PASSWORD, VAYLIX_PASSWORD_FILE.
 Named servers: ~/.config/vaylix/config.toml."""
-_PLAIN_WORD: Final = re.compile(r"[^\s\"']+")
+_UNQUOTED_WORD: Final = re.compile(r"[^\s\"']+")
 # The commands that take a dump; without one they read it from the standard input.
 _TAKES_DUMP: Final = (["restore"], ["restore", "check"], ["backup", "verify"])
 
@@ -94,11 +94,11 @@ class _Work:
 @click.option(
     "--ssl", is_flag=False, flag_value="true", default="false", metavar="[true|false]", help="TLS."
 )
-@click.option("--tls-ca-cert", metavar="PEM", help="Replaces the system's roots.")
+@click.option("--tls-ca-cert", metavar="PEM", help="CA bundle, instead of the system's.")
 @click.option("--tls-client-cert", metavar="PEM", help="For mutual TLS, with its key.")
 @click.option("--tls-client-key", metavar="PEM", help="For mutual TLS, with its certificate.")
 @click.option("--user", help="Log in as this user.  [default: vaylix]")
-@click.option("--password", help="Its password; every user of the machine can see it here.")
+@click.option("--password", help="The password; visible to every user of the machine.")
 @click.option("--password-file", metavar="PATH", help="A file whose first line is the password.")
 @click.option("--disable-auth", is_flag=True, help="Send no AUTH on connect.")
 @click.option("--disable-compression", is_flag=True, help="Ask the server for no compression.")
@@ -107,7 +107,9 @@ class _Work:
     type=click.Choice([mode.value for mode in OutputMode]),
     help="How entries are shown.  [default: table on a terminal, else plain]",
 )
-@click.option("-c", "commands", metavar="COMMAND", multiple=True, help="Run it; can be repeated.")
+@click.option(
+    "-c", "commands", metavar="COMMAND", multiple=True, help="Run this command; can be repeated."
+)
 @click.option("--file", metavar="PATH", help="Run the commands of a file, one per line.")
 @click.option("-q", "--quiet", "is_quiet", is_flag=True, help="Print results and nothing else.")
 @click.option("--fail", "is_strict", is_flag=True, help="Stop at the first refused line.")
@@ -197,7 +199,7 @@ def _quoted(words: tuple[str, ...]) -> str:
     """Return a line whose tokens are exactly these words."""
     return " ".join(
         word
-        if _PLAIN_WORD.fullmatch(word)
+        if _UNQUOTED_WORD.fullmatch(word)
         else '"' + word.replace("\\", "\\\\").replace('"', '\\"') + '"'
         for word in words
     )
@@ -223,7 +225,7 @@ def _report(error: ClientError, work: _Work) -> int:
             complain(str(error))
         return error.exit_code
     if work.is_strict:
-        complain(str(known(error)))
-        return exit_code_of(known(error))
+        complain(str(underlying_error(error)))
+        return exit_code_of(underlying_error(error))
     complain(str(error))
     return _FAILURE

@@ -29,8 +29,8 @@ class TransactionGuard:
         """Whether a command belongs to a transaction that was given up."""
         return self.fault is not None and not isinstance(command, Multi)
 
-    def take(self, command: Command, reply: Reply, why: str) -> bool:
-        """Take note of a reply; `why` is what an error would mean. Return as `give_up` does."""
+    def on_reply(self, command: Command, reply: Reply, why: str) -> bool:
+        """Handle a reply; `why` is what an error would mean. Return as `give_up` does."""
         if isinstance(reply, ErrorReply):
             # After a refused MULTI, the commands that follow must not run on their own.
             self.is_open = self.is_open or isinstance(command, Multi)

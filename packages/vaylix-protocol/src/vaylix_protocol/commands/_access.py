@@ -167,7 +167,7 @@ class GrantPermission(CommandBase, frozen=True, gc=False):
         syntax=Syntax(
             "grant permission <permission> [on <pattern>] to <role>",
             "Give a role a permission",
-            options=(("on <pattern>", "only for keys like this; * stands for any characters"),),
+            options=(("on <pattern>", "only for keys that match; * stands for any characters"),),
             example="grant permission read on app:* to reader",
         ),
         layout=(NAME, NAME, NAME),
@@ -190,7 +190,7 @@ class RevokePermission(CommandBase, frozen=True, gc=False):
         syntax=Syntax(
             "revoke permission <permission> [on <pattern>] from <role>",
             "Take a permission from a role",
-            options=(("on <pattern>", "only for keys like this; * stands for any characters"),),
+            options=(("on <pattern>", "only for keys that match; * stands for any characters"),),
             example="revoke permission read on app:* from reader",
         ),
         layout=(NAME, NAME, NAME),

@@ -264,7 +264,7 @@ class ReplicationInstallSnapshot(CommandBase, frozen=True, gc=False):
 
 
 class OpenPeerStream(CommandBase, frozen=True, gc=False):
-    """Turn the connection into the stream of another node of the group, once OK is answered."""
+    """Turn the connection into the stream of another node of the cluster, once OK is answered."""
 
     opcode: ClassVar[Opcode] = Opcode.OPEN_PEER_STREAM
     spec: ClassVar[Spec] = Spec(

@@ -133,7 +133,7 @@ class Set(CommandBase, frozen=True, gc=False):
                 ("if version <version>", "only if the key has this version"),
                 ("ex <seconds>|px <millis>", "let the key expire after this time"),
                 ("keepttl", "keep the expiration that the key has"),
-                ("get", "answer with the value from before"),
+                ("get", "return the previous value"),
             ),
             example="set greeting hello ex 60",
         ),
@@ -358,16 +358,16 @@ class RenameNx(CommandBase, frozen=True, gc=False):
 
 
 class Scan(CommandBase, frozen=True, gc=False):
-    """Ask for a page of keys; cursor 0 starts, and a next cursor of 0 ends the walk."""
+    """Ask for a page of keys; cursor 0 starts, and a next cursor of 0 ends the iteration."""
 
     opcode: ClassVar[Opcode] = Opcode.SCAN
     spec: ClassVar[Spec] = Spec(
         syntax=Syntax(
             "scan <cursor> [match <pattern>] [count <n>]",
-            "Walk the keys",
+            "Iterate over the keys",
             options=(
-                ("match <pattern>", "only keys like this; * stands for any characters"),
-                ("count <n>", "how many keys to look at in one step"),
+                ("match <pattern>", "only keys that match; * stands for any characters"),
+                ("count <n>", "how many keys to examine for one page"),
             ),
             example="scan 0 match app:* count 100",
         ),

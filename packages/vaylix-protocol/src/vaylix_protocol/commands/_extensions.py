@@ -101,7 +101,7 @@ class CloseClient(CommandBase, frozen=True, gc=False):
 
 
 class ShowAudit(CommandBase, frozen=True, gc=False):
-    """List records of the audit log by their numbers: those behind `after`, else the newest."""
+    """List records of the audit log by their numbers: those past `after`, else the newest."""
 
     opcode: ClassVar[Opcode] = Opcode.SHOW_AUDIT
     spec: ClassVar[Spec] = Spec(

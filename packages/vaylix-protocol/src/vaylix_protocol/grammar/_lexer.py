@@ -30,17 +30,17 @@ def fold(text: str) -> str:
     return text.translate(_UPPER_TO_LOWER)
 
 
-def tokenize(line: str, *, is_liberal: bool = False) -> list[str]:
+def tokenize(line: str, *, is_lenient: bool = False) -> list[str]:
     """Split `line` into tokens; raise CommandError CMD-008 if a quoted string does not end.
 
-    If it is liberal, a token may also be a JSON object or array, or stand in single quotes.
+    If it is lenient, a token may also be a JSON object or array, or stand in single quotes.
     """
     tokens: list[str] = []
     position = 0
     while position < len(line):
-        liberal = _liberal_token(line, position) if is_liberal else None
-        if liberal is not None:
-            token, position = liberal
+        lenient = _lenient_token(line, position) if is_lenient else None
+        if lenient is not None:
+            token, position = lenient
             tokens.append(token)
         elif line[position] in _SEPARATORS:
             position += 1
@@ -59,7 +59,7 @@ def tokenize(line: str, *, is_liberal: bool = False) -> list[str]:
     return tokens
 
 
-def _liberal_token(line: str, position: int) -> tuple[str, int] | None:
+def _lenient_token(line: str, position: int) -> tuple[str, int] | None:
     """Return the token that begins at `position` and its end, if it is JSON or single-quoted."""
     if line[position] == "'":
         quoted = _SINGLE_QUOTED.match(line, position)

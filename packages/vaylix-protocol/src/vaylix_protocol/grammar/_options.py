@@ -1,4 +1,4 @@
-"""The three commands with options in any order: SET, GETEX and SCAN."""
+"""The commands with options in any order: SET, GETEX, SCAN and SHOW AUDIT."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ _CONDITIONS: Final = {"nx": SetCondition.NX, "xx": SetCondition.XX}
 
 
 class _Options:
-    """Walks the options of one command from left to right."""
+    """Iterates over the options of one command from left to right."""
 
     def __init__(self, command: str, tokens: Tokens) -> None:
         self.command = command
@@ -41,8 +41,8 @@ class _Options:
     def __bool__(self) -> bool:
         return self._position < len(self._tokens)
 
-    def take(self) -> str:
-        """Take the next token as it was typed; CMD-003 if there is none."""
+    def pop(self) -> str:
+        """Consume the next token as it was typed; CMD-003 if there is none."""
         if not self:
             raise wrong_arity(USAGE[self.command])
         token = self._tokens[self._position]
@@ -50,13 +50,13 @@ class _Options:
         return token
 
     def peek_keyword(self) -> str | None:
-        """Return the next token folded, without taking it."""
+        """Return the next token folded, without consuming it."""
         return fold(self._tokens[self._position]) if self else None
 
-    def take_expiration(self, keyword: str) -> Expiration:
-        """Take the amount that belongs to EX or PX."""
+    def pop_expiration(self, keyword: str) -> Expiration:
+        """Consume the amount that belongs to EX or PX."""
         unit, field = _UNITS[keyword]
-        return Expiration(unit, parse_number(field, self.take()))
+        return Expiration(unit, parse_number(field, self.pop()))
 
     def conflict(self, why: Conflict) -> Exception:
         """CMD-006 for this command."""
@@ -92,10 +92,10 @@ class _SetOptions:
         self.if_version: int | None = None
 
     def parse(self) -> None:
-        """Take all options."""
+        """Parse all options."""
         options = self._options
         while options:
-            typed = options.take()
+            typed = options.pop()
             keyword = fold(typed)
             if keyword in _CONDITIONS:
                 self._set_condition(_CONDITIONS[keyword])
@@ -121,16 +121,16 @@ class _SetOptions:
         options = self._options
         if options.peek_keyword() != "version":
             raise bad_option("set", typed)
-        options.take()
+        options.pop()
         if self.condition is not SetCondition.NONE:
             raise options.conflict(Conflict.VERSION_WITH_CONDITION)
-        version = parse_number("version", options.take())
+        version = parse_number("version", options.pop())
         if self.if_version is not None:
             raise options.conflict(Conflict.ONE_VERSION)
         self.if_version = version
 
     def _set_expiration(self, keyword: str) -> None:
-        expiration = self._options.take_expiration(keyword)
+        expiration = self._options.pop_expiration(keyword)
         if self.keep_ttl:
             raise self._options.conflict(Conflict.EXPIRATION_WITH_KEEPTTL)
         if self.expiration is not None:
@@ -158,7 +158,7 @@ def parse_getex(tokens: Tokens) -> GetEx:
     expiration: Expiration | None = None
     persist = False
     while options:
-        keyword = fold(options.take())
+        keyword = fold(options.pop())
         if keyword == "persist":
             if persist:
                 raise options.conflict(Conflict.ONE_PERSIST)
@@ -166,7 +166,7 @@ def parse_getex(tokens: Tokens) -> GetEx:
         elif keyword in _UNITS:
             if persist:
                 raise options.conflict(Conflict.PERSIST_WITH_EXPIRATION)
-            expiration = options.take_expiration(keyword)
+            expiration = options.pop_expiration(keyword)
         else:
             raise bad_option("getex", keyword)
     return GetEx(encode_text(tokens[1]), expiration, persist)
@@ -181,15 +181,15 @@ def parse_scan(tokens: Tokens) -> Scan:
     pattern: str | None = None
     count: int | None = None
     while options:
-        keyword = fold(options.take())
+        keyword = fold(options.pop())
         if keyword == "match":
             if pattern is not None:
                 raise options.conflict(Conflict.ONE_MATCH)
-            pattern = options.take()
+            pattern = options.pop()
         elif keyword == "count":
             if count is not None:
                 raise options.conflict(Conflict.ONE_COUNT)
-            count = parse_number("count", options.take(), U16_MAX)
+            count = parse_number("count", options.pop(), U16_MAX)
         else:
             raise bad_option("scan", keyword)
     return Scan(cursor, pattern, count)
@@ -200,8 +200,8 @@ def parse_show_audit(tokens: Tokens) -> ShowAudit:
     options = _Options("show audit", tokens[2:])
     given: dict[str, int] = {}
     while options:
-        keyword = fold(options.take())
+        keyword = fold(options.pop())
         if keyword not in ("after", "count") or keyword in given:
             raise bad_option("show audit", keyword)
-        given[keyword] = parse_number(keyword, options.take())
+        given[keyword] = parse_number(keyword, options.pop())
     return ShowAudit(given.get("after"), given.get("count"))

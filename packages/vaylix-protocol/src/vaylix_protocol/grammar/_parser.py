@@ -1,6 +1,6 @@
 """From a line to a command.
 
-`parse_command` looks at the first token and hands all of them to the function of that root word.
+`parse_command` dispatches on the first token, the root word, and passes all tokens on.
 The order of the checks in each function is visible to users: the first problem met is the one that
 is reported. A command with fixed operands and a root word of its own needs no function here: its
 parser is built from its record.
@@ -54,7 +54,7 @@ def parse_typed_line(line: str) -> ParsedCommand:
         return parse_command(line)
     except CommandError as refusal:
         try:
-            return _parse_tokens(tokenize(line, is_liberal=True))
+            return _parse_tokens(tokenize(line, is_lenient=True))
         except (CommandError, LocalProtocolError):
             raise refusal from None
 
