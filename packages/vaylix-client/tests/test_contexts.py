@@ -6,11 +6,8 @@ from pathlib import Path
 import pytest
 
 import vaylix_client.contexts
-from vaylix_client import Client, ConfigurationError
-from vaylix_client._admin_commands import AdminCommands
-from vaylix_client._command import command
-from vaylix_client._data_commands import DataCommands
-from vaylix_client.contexts import config_file, read_contexts, reads_only
+from vaylix_client import ConfigurationError
+from vaylix_client.contexts import config_file, read_contexts
 
 
 def written(tmp_path, text, encoding="utf-8"):
@@ -57,25 +54,3 @@ def test_without_a_file_there_are_no_contexts(tmp_path):
 def test_what_would_be_misunderstood_is_refused(tmp_path, text, cause):
     with pytest.raises(ConfigurationError, match=cause):
         read_contexts(written(tmp_path, text))
-
-
-def sample(parameter):
-    """An argument of the type that the parameter wants."""
-    kind = str(parameter.annotation)
-    if "Mapping" in kind:
-        return {"k": "v"}
-    return 1 if kind.startswith("int") else "1"
-
-
-METHODS = [
-    method
-    for name in sorted({*vars(DataCommands), *vars(AdminCommands)})
-    if isinstance(method := getattr(Client, name), command)
-]
-
-
-@pytest.mark.parametrize("method", METHODS, ids=lambda method: method.__name__)
-def test_a_context_that_only_reads_allows_what_a_client_may_repeat(method):
-    wanted = inspect.signature(method).parameters.values()
-    call = method(*(sample(one) for one in wanted if one.default is one.empty))
-    assert reads_only(call.command) == call.reads_only

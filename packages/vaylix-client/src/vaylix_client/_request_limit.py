@@ -11,19 +11,13 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import (
+    COMMAND_TYPES,
     EXTENSION_OPCODE_MIN,
-    BackupVerify,
     Command,
     Entries,
     ErrorCode,
     ErrorReply,
-    MSet,
     Opcode,
-    Ping,
-    Restore,
-    RestoreCheck,
-    Set,
-    SetNx,
 )
 
 if TYPE_CHECKING:
@@ -39,14 +33,19 @@ _DEFAULT_BYTES: Final = 1_048_576
 # Behind the value there are the options, before it is a key of up to 64 KiB.
 _LARGE_BYTES: Final = _DEFAULT_BYTES - 66_000
 
+# The attributes that hold bulk data, and their sizes.
+_BULK_ATTRIBUTES: Final[Mapping[str, Callable[..., int]]] = {
+    "value": lambda command: len(command.value),
+    "pairs": lambda command: sum(len(key) + len(value) for key, value in command.pairs),
+    "message": lambda command: len(command.message or b""),
+    "dump": lambda command: len(command.dump),
+}
+# An extension depends on the server whatever its size, so it is not listed.
 _BYTES_OF: Final[Mapping[type[Command], Callable[..., int]]] = {
-    Set: lambda command: len(command.value),
-    SetNx: lambda command: len(command.value),
-    MSet: lambda command: sum(len(key) + len(value) for key, value in command.pairs),
-    Ping: lambda command: len(command.message or b""),
-    Restore: lambda command: len(command.dump),
-    RestoreCheck: lambda command: len(command.dump),
-    BackupVerify: lambda command: len(command.dump),
+    kind: _BULK_ATTRIBUTES[name]
+    for opcode, kind in COMMAND_TYPES.items()
+    for name in kind.__struct_fields__
+    if name in _BULK_ATTRIBUTES and opcode < EXTENSION_OPCODE_MIN
 }
 
 

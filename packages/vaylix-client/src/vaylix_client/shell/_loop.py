@@ -26,12 +26,10 @@ from vaylix_protocol import (
     ErrorReply,
     Exec,
     Exit,
-    Get,
-    GetDel,
-    GetEx,
     Help,
     NotFound,
     Ok,
+    ReplyKind,
     Restore,
     RestoreCheck,
     ShowCluster,
@@ -203,7 +201,7 @@ class _Shell:
     def _show(self, command: Command, reply: Reply, line: str) -> None:
         if isinstance(reply, ErrorReply):
             exit_code = exit_code_of(server_error(reply))
-        elif isinstance(reply, NotFound) and isinstance(command, Get | GetDel | GetEx):
+        elif isinstance(reply, NotFound) and command.spec.reply is ReplyKind.VALUE:
             exit_code = NOT_FOUND
         else:
             self._screen.show(reply)
