@@ -1,4 +1,4 @@
-"""What a node of a cluster refuses, tells of itself, and records, by its role."""
+"""What a node of a cluster refuses, reports about itself, and records, by its role."""
 
 import json
 import signal
@@ -17,7 +17,7 @@ FLAGS = (
     "--replication-election-timeout-max-ms=800",
     "--replication-stale-after-seconds=1",
 )
-PATIENCE = ("min-ms=500000", "max-ms=600000")
+LONG_TIMEOUTS = ("min-ms=500000", "max-ms=600000")
 DUMP = '{"version":2,"created_at_ms":1,"source_engine_version":3,"source_sequence":1,"entries":[]}'
 WRITES = f"""
 set k 1; setnx k 1; getdel k; getex k persist; getex k ex 1; mset k 1; del k; incr k; decr k;
@@ -126,13 +126,13 @@ def test_a_leader_that_sees_a_higher_term_awaits_the_next_one(start, request):
     ports = dict(zip("abc", free_ports(3), strict=True))
     peers = ",".join(f"{name}@127.0.0.1:{port}" for name, port in ports.items())
     # With these a node neither stands for election nor gives up its lead.
-    patient = [*FLAGS[:2], *(f"--replication-election-timeout-{end}" for end in PATIENCE)]
+    passive = [*FLAGS[:2], *(f"--replication-election-timeout-{end}" for end in LONG_TIMEOUTS)]
 
     def member(name, *flags, data=None):
         own = (f"--node-id={name}", f"--port={ports[name]}", f"--cluster-peers={peers}")
         return start(*own, *flags, data=data)
 
-    old = member("a", *patient)
+    old = member("a", *passive)
     # A stop would wait for a successor.
     request.addfinalizer(old.process.kill)
     others = {name: member(name, *FLAGS) for name in "bc"}
@@ -151,7 +151,7 @@ def test_a_leader_that_sees_a_higher_term_awaits_the_next_one(start, request):
             wait_for(voter, "health", ready="true")
         for node in others.values():
             node.process.kill()
-        member("b", *patient, data=others["b"].data)
+        member("b", *passive, data=others["b"].data)
         old.process.signal(signal.SIGCONT)
         waiting = {"status": "degraded", "ready": "false", "reason": "awaiting_leader"}
         wait_for(client, "health", **waiting, role="follower")

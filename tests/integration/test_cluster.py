@@ -25,7 +25,7 @@ from vaylix_server.testing import ClusterProcesses, ServerProcess, SocketClient
 pytestmark = pytest.mark.long
 
 KEYS = (b"a", b"b")
-# A leader must not lose its place because the machine is busy.
+# A leader must not lose its leadership because the machine is busy.
 TIMES = (
     "--replication-heartbeat-interval-ms=200",
     "--replication-election-timeout-min-ms=2500",
@@ -66,7 +66,7 @@ def test_nodes_work_over_mutual_tls_and_an_operator_chooses_the_leader(tmp_path:
             refusal = second.ask(vtp.Set(b"k", b"2"))
             assert refusal.code == "SRV-037"
             assert f"the leader is {leader} at 127.0.0.1:" in refusal.message
-            # The idle leader logs that time has passed, and the others go by its log.
+            # The idle leader logs that time has passed, and the others follow its log.
             end = time.monotonic() + 30
             while second.ask(vtp.Count()).value != 1:
                 assert time.monotonic() < end, "a follower keeps an expired key"
@@ -111,7 +111,7 @@ def test_a_node_that_has_lost_its_directory_is_refused(tmp_path: Path) -> None:
             assert client.ask(vtp.Set(b"k", b"1")) == Ok()
 
 
-def test_data_of_a_server_alone_do_not_join_by_a_flag(tmp_path: Path) -> None:
+def test_a_standalone_server_with_data_cannot_bootstrap_with_others(tmp_path: Path) -> None:
     with ServerProcess(tmp_path / "n1") as server, server.admin() as client:
         assert client.ask(vtp.Set(b"k", b"1")) == Ok()
     with socket.socket() as nobody:
@@ -120,20 +120,20 @@ def test_data_of_a_server_alone_do_not_join_by_a_flag(tmp_path: Path) -> None:
         address = f"127.0.0.1:{nobody.getsockname()[1]}"
         peers = f"--cluster-peers=n1@{address},n2@{address}"
         refused = ServerProcess(tmp_path / "n1", "--node-id=n1", peers, "--password=secret")
-        with pytest.raises(RuntimeError, match=r"SRV-030.*holds the data of a server that stood"):
+        with pytest.raises(RuntimeError, match=r"SRV-030.*holds the data of a standalone server"):
             refused.wait_until_listening()
     with ServerProcess(tmp_path / "n1") as server, server.admin() as client:
         assert client.ask(vtp.Get(b"k")) == Value(b"1")
 
 
-def test_a_server_alone_goes_on_as_a_cluster_of_one_with_its_data(tmp_path: Path) -> None:
-    restless = ("--wal-segment-size-bytes=65536", "--wal-retain-segments=0")
-    with ServerProcess(tmp_path / "n1", *restless) as server, server.admin() as client:
+def test_a_standalone_server_becomes_a_single_node_cluster_with_its_data(tmp_path: Path) -> None:
+    small_log = ("--wal-segment-size-bytes=65536", "--wal-retain-segments=0")
+    with ServerProcess(tmp_path / "n1", *small_log) as server, server.admin() as client:
         for number in range(20):
             assert client.ask(vtp.Set(b"%d" % number, bytes(10_000))) == Ok()
         assert client.ask(vtp.Save()) == Ok()
         assert oldest_entry(client) > 1
-    flags = (*TIMES, *restless, "--auth-failure-limit=1000", "--write-ack-mode=local")
+    flags = (*TIMES, *small_log, "--auth-failure-limit=1000", "--write-ack-mode=local")
     with ClusterProcesses(tmp_path, *flags, "--wal-sync=flush", count=1) as cluster:
         end = time.monotonic() + 30
         while not can_log_in(cluster, "n1"):
@@ -208,7 +208,7 @@ async def count_through_a_failover(url: str, cluster: ClusterProcesses) -> range
                 certain += 1
             except OutcomeUnknownError:
                 unknown += 1
-    assert unknown <= 1, "only the call that was on its way is in doubt"
+    assert unknown <= 1, "only the call that was in flight is in doubt"
     return range(certain, certain + unknown + 1)
 
 
@@ -218,7 +218,7 @@ def test_a_changed_password_of_one_node_counts_for_all(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, *TIMES, *flags) as cluster:
         old, changed = cluster.password, cluster.wait_for_leader()
         others = [name for name in cluster.nodes if name != changed]
-        # Nodes reach each other although clients have taken every place: `health` keeps one.
+        # Nodes connect although clients hold every connection slot; `health` keeps one.
         cluster.health(others[0])
         with cluster.admin(others[0]), cluster.admin(others[0]):
             assert cluster.nodes[changed].stop() == 0
@@ -258,9 +258,9 @@ def test_every_node_may_be_asked_to_confirm_a_write(tmp_path: Path) -> None:
             assert client.ask(vtp.Get(b"k")) == Value(b"2")
 
 
-def test_the_log_goes_once_every_member_has_it(tmp_path: Path) -> None:
-    restless = ("--wal-segment-size-bytes=65536", "--snapshot-wal-bytes=100000")
-    with ClusterProcesses(tmp_path, *TIMES, *restless, "--wal-retain-segments=0") as cluster:
+def test_the_log_is_pruned_once_every_member_has_it(tmp_path: Path) -> None:
+    small_log = ("--wal-segment-size-bytes=65536", "--snapshot-wal-bytes=100000")
+    with ClusterProcesses(tmp_path, *TIMES, *small_log, "--wal-retain-segments=0") as cluster:
         leader = cluster.wait_for_leader()
         late = next(name for name in cluster.nodes if name != leader)
         cluster.nodes[late].kill()

@@ -37,7 +37,7 @@ TIMES = (
     "--replication-election-timeout-min-ms=600",
     "--replication-election-timeout-max-ms=1200",
 )
-# For tests in which a leader must not lose its place because the machine is busy.
+# For tests in which a leader must not lose its leadership because the machine is busy.
 CALM = (
     "--replication-heartbeat-interval-ms=200",
     "--replication-election-timeout-min-ms=2500",
@@ -45,7 +45,7 @@ CALM = (
 )
 # Between two faults.
 ANSWERS_MIN = 100
-PATIENCE_SECONDS = 60
+TIMEOUT_SECONDS = 60
 DISK_BYTES = 32 * 1024 * 1024
 # What becomes of a write: it never happened, or nobody knows.
 NEVER = {"SRV-037"}
@@ -55,7 +55,7 @@ IN_DOUBT = {"SRV-035", "SRV-036", "ENG-002"}
 class Links:
     """Stands between the nodes, and holds back what one of them sends, or is sent.
 
-    A node is known by its name in the greeting, which is in clear. What is held back arrives late.
+    A node is known by its name in the handshake, which is in clear. What is held back arrives late.
     """
 
     def __init__(self, ports: dict[str, int]) -> None:
@@ -98,13 +98,13 @@ class Links:
                     threading.Thread(target=self._forward, args=ends, daemon=True).start()
 
     def _forward(self, source: socket.socket, destination: socket.socket, ways) -> None:
-        greeting = b""
+        handshake = b""
         with suppress(OSError):
             while data := source.recv(65_536):
                 if ways is not None:
                     if not ways["out"]:
-                        greeting += data
-                        found = re.search(rb"\xa2(n\d)", greeting)
+                        handshake += data
+                        found = re.search(rb"\xa2(n\d)", handshake)
                         ways["out"] = found[1].decode() if found else ""
                     with self._changed:
                         self._changed.wait_for(lambda: not self._cut & set(map(flip, ways.items())))
@@ -155,11 +155,11 @@ class Caller(threading.Thread):
                 )
             self._ask(self._clients[name])
         except OSError:
-            self._turn_away()
+            self._switch_node()
             if name in self._clients:
                 self._clients.pop(name).close()
 
-    def _turn_away(self) -> None:
+    def _switch_node(self) -> None:
         self._target = self._chance.choice(sorted(self._cluster.nodes))
 
     def _ask(self, client: SocketClient) -> None:
@@ -176,7 +176,7 @@ class Caller(threading.Thread):
             assert reply.code in NEVER | IN_DOUBT, reply
             if reply.code in NEVER and operation.written is not None:
                 self.operations.remove(operation)
-            self._turn_away()
+            self._switch_node()
         elif operation.written is not None:
             assert reply == Ok()
             operation.end = time.monotonic()
@@ -220,7 +220,7 @@ def interval_of(operation: SimpleNamespace, end: float) -> Interval:
 
 def wait_for_answers(callers: list[Caller], count: int) -> None:
     """Wait until clients have had so many more answers."""
-    end = time.monotonic() + PATIENCE_SECONDS
+    end = time.monotonic() + TIMEOUT_SECONDS
     count += sum(caller.answers for caller in callers)
     while sum(caller.answers for caller in callers) < count:
         for caller in callers:
@@ -231,11 +231,11 @@ def wait_for_answers(callers: list[Caller], count: int) -> None:
 
 
 def work_through(
-    cluster: ClusterProcesses, faults: Sequence[str], suffer: dict[str, object]
+    cluster: ClusterProcesses, faults: Sequence[str], injectors: dict[str, object]
 ) -> None:
     """Let clients work while the leader suffers one fault after the other; check all they saw.
 
-    `suffer` has a context manager for each fault, which ends it again.
+    `injectors` has a context manager for each fault, which ends it again.
     """
     chance, end = random.Random(len(cluster.nodes)), time.monotonic() + 60 * MINUTES
     cluster.wait_for_leader()
@@ -252,7 +252,7 @@ def work_through(
                 caller.keys = (b"a%d" % number, b"b%d" % number)
             leader = cluster.wait_for_leader()
             wait_for_answers(callers, ANSWERS_MIN)
-            with suffer[fault](leader):
+            with injectors[fault](leader):
                 cluster.wait_for_leader(but=leader)
                 wait_for_answers(callers, ANSWERS_MIN)
     finally:
@@ -272,11 +272,11 @@ def compare_nodes(cluster: ClusterProcesses, keys: list[bytes]) -> list[SimpleNa
             *final, mark = client.ask_all([*map(vtp.Get, keys), vtp.Set(b"mark", b"%f" % begin)])
         if mark == Ok():
             break
-        assert time.monotonic() < begin + PATIENCE_SECONDS, mark
+        assert time.monotonic() < begin + TIMEOUT_SECONDS, mark
     for name in cluster.nodes:
         with cluster.admin(name) as client:
             while client.ask(vtp.Get(b"mark")) != Value(b"%f" % begin):
-                assert time.monotonic() < begin + PATIENCE_SECONDS, f"{name} does not catch up"
+                assert time.monotonic() < begin + TIMEOUT_SECONDS, f"{name} does not catch up"
                 time.sleep(0.01)
             assert client.ask_all(list(map(vtp.Get, keys))) == final
     return [
@@ -289,7 +289,7 @@ def compare_nodes(cluster: ClusterProcesses, keys: list[bytes]) -> list[SimpleNa
 def test_no_fault_of_a_leader_loses_a_write_or_shows_an_old_value(
     tmp_path: Path, count: int
 ) -> None:
-    """It is killed, stands still, or its links are cut in both directions or in one."""
+    """It is killed, is suspended, or its links are cut in both directions or in one."""
     names = [f"n{number}" for number in range(1, count + 1)]
     ports = dict(zip(names, free_ports(count), strict=True))
     links = Links(ports)
@@ -310,18 +310,18 @@ def test_no_fault_of_a_leader_loses_a_write_or_shows_an_old_value(
 
     def cut(*directions: str):
         @contextmanager
-        def suffer(leader: str) -> Iterator[None]:
+        def partition(leader: str) -> Iterator[None]:
             links.cut(*((leader, direction) for direction in directions))
             yield
             links.cut()
 
-        return suffer
+        return partition
 
-    suffer = {"kill": kill, "stop": stop, "cut": cut("in", "out"), "mute": cut("out")}
-    suffer["deaf"] = cut("in")
+    injectors = {"kill": kill, "stop": stop, "cut": cut("in", "out"), "mute": cut("out")}
+    injectors["deaf"] = cut("in")
     try:
         with ClusterProcesses(tmp_path, *TIMES, ports=ports, addresses=links.addresses) as cluster:
-            work_through(cluster, ["kill", "cut", "stop", "mute", "deaf"], suffer)
+            work_through(cluster, ["kill", "cut", "stop", "mute", "deaf"], injectors)
     finally:
         links.close()
 
@@ -386,7 +386,7 @@ def small_disks(directory: Path, names: Sequence[str]) -> Iterator[subprocess.Po
 
 
 def test_a_leader_whose_disk_is_full_is_replaced(tmp_path: Path) -> None:
-    """It goes on as a member once there is room again and it was restarted."""
+    """It continues as a member once there is free space again and it was restarted."""
     names = ("n1", "n2", "n3")
     with small_disks(tmp_path, names) as holder:
         # The same directories, as the nodes see them.
@@ -400,7 +400,7 @@ def test_a_leader_whose_disk_is_full_is_replaced(tmp_path: Path) -> None:
             with suppress(OSError), filler.open("wb", buffering=0) as file:
                 while True:
                     file.write(bytes(4096))
-            # The log has made room for itself before.
+            # The log has preallocated space.
             with cluster.admin(leader) as client:
                 while client.ask(vtp.Set(b"more", bytes(50_000))) == Ok():
                     pass
@@ -416,7 +416,7 @@ def test_a_leader_whose_disk_is_full_is_replaced(tmp_path: Path) -> None:
 
 
 def test_w15_members_come_and_go_while_nodes_fail_and_clients_work(tmp_path: Path) -> None:
-    """Each leader is replaced by a new node: after its end, or while another one stands still."""
+    """Each leader is replaced by a new node: after its end, or while another one is suspended."""
 
     def join(leader: str) -> None:
         name = f"n{len(seen) + 1}"
@@ -424,7 +424,7 @@ def test_w15_members_come_and_go_while_nodes_fail_and_clients_work(tmp_path: Pat
         address = cluster.add(name)
         with cluster.admin(leader) as operator:
             assert operator.ask(vtp.ClusterJoin(name, address)) == Ok()
-            end = time.monotonic() + PATIENCE_SECONDS
+            end = time.monotonic() + TIMEOUT_SECONDS
             while (f"member.{name}.voter".encode(), b"true") not in (
                 operator.ask(vtp.ShowCluster()).pairs
             ):
@@ -440,20 +440,20 @@ def test_w15_members_come_and_go_while_nodes_fail_and_clients_work(tmp_path: Pat
             assert operator.ask(vtp.ClusterRemove(leader)) == Ok()
 
     @contextmanager
-    def dismiss(leader: str) -> Iterator[None]:
+    def remove(leader: str) -> Iterator[None]:
         join(leader)
-        still = next(name for name in cluster.nodes if name != leader)
-        cluster.nodes[still].signal(signal.SIGSTOP)
+        suspended = next(name for name in cluster.nodes if name != leader)
+        cluster.nodes[suspended].signal(signal.SIGSTOP)
         try:
             with cluster.admin(leader) as operator:
                 assert operator.ask(vtp.ClusterRemove(leader)) == Ok()
             cluster.nodes.pop(leader).kill()
         finally:
-            cluster.nodes[still].signal(signal.SIGCONT)
+            cluster.nodes[suspended].signal(signal.SIGCONT)
         yield
 
     seen = ["n1", "n2", "n3"]
     with ClusterProcesses(tmp_path, *TIMES) as cluster:
         work_through(
-            cluster, ["replace", "dismiss", "replace"], {"replace": replace, "dismiss": dismiss}
+            cluster, ["replace", "remove", "replace"], {"replace": replace, "remove": remove}
         )

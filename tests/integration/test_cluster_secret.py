@@ -1,4 +1,4 @@
-"""The secret of a group lies in its encrypted log and snapshots, and in no other file."""
+"""The secret of a cluster lies in its encrypted log and snapshots, and in no other file."""
 
 import base64
 import json
@@ -53,7 +53,7 @@ def test_nodes_find_the_secret_in_the_log_and_then_in_the_snapshot(tmp_path):
             secret = entry_of_secret(engine.log).payload[:32]
             # A node stores its commit point only with its next write.
             engine.log.append((), msgspec.structs.replace(engine.log.hard_state, commit=0))
-        # Alone it does not learn that the entry is committed.
+        # Without a quorum it does not learn that the entry is committed.
         cluster.start("n1").wait_until_listening()
         assert cluster.nodes["n1"].stop() == 0
         files = b"".join(path.read_bytes() for path in tmp_path.rglob("*") if path.is_file())
@@ -90,9 +90,9 @@ def test_a_log_without_the_secret_is_refused_unless_the_file_still_has_it(tmp_pa
 
 def test_the_secret_is_logged_only_once_every_member_would_keep_it(tmp_path, monkeypatch):
     (tmp_path / "sitecustomize.py").write_text(
-        "from vaylix_server.cluster import node\n"
+        "from vaylix_server.cluster.members import handshake\n"
         "from vaylix_server.cluster.network import wire\n"
-        "node.Hello = lambda logs_secret, **fields: wire.Hello(**fields)\n"
+        "handshake.Hello = lambda logs_secret, **fields: wire.Hello(**fields)\n"
     )
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     with ClusterProcesses(tmp_path, *FLAGS, count=2) as cluster:

@@ -56,14 +56,14 @@ def test_w15_w26_w27_a_server_with_data_grows_to_three_and_shrinks_to_one(tmp_pa
 
     That is larger than any frame of the protocol.
     """
-    restless = ("--wal-segment-size-bytes=65536", "--wal-retain-segments=0")
-    alone = ServerProcess(tmp_path / "n1", "--password=secret", *restless)
-    with alone as server, server.client() as client:
+    small_log = ("--wal-segment-size-bytes=65536", "--wal-retain-segments=0")
+    standalone = ServerProcess(tmp_path / "n1", "--password=secret", *small_log)
+    with standalone as server, server.client() as client:
         client.login(password="secret")
         for number in range(20):
             assert client.ask(vtp.Set(b"%d" % number, os.urandom(100_000))) == vtp.Ok()
         assert client.ask(vtp.Save()) == vtp.Ok()
-    with ClusterProcesses(tmp_path, *TIMES, *restless, count=1) as cluster:
+    with ClusterProcesses(tmp_path, *TIMES, *small_log, count=1) as cluster:
         with cluster.admin(cluster.wait_for_leader()) as client:
             for name in ("n2", "n3"):
                 join(cluster, client, name)
@@ -81,11 +81,11 @@ def test_w15_w26_w27_a_server_with_data_grows_to_three_and_shrinks_to_one(tmp_pa
             assert fields(client.ask(vtp.ShowCluster()))["member_count"] == "1"
             refusal = client.ask(vtp.ClusterRemove(leader))
             assert isinstance(refusal, vtp.ErrorReply)
-            assert "the last one with a vote" in refusal.message
-            assert client.ask(vtp.Set(b"alone", b"1")) == vtp.Ok()
+            assert "the last voter" in refusal.message
+            assert client.ask(vtp.Set(b"single", b"1")) == vtp.Ok()
 
 
-def test_a_node_reads_along_stands_still_and_catches_up(tmp_path: Path) -> None:
+def test_a_read_replica_joins_pauses_and_catches_up(tmp_path: Path) -> None:
     """It asks a follower, has no vote, and is no part of the quorum."""
     with ClusterProcesses(tmp_path, *TIMES) as cluster:
         leader = cluster.wait_for_leader()
@@ -109,13 +109,13 @@ def test_a_node_reads_along_stands_still_and_catches_up(tmp_path: Path) -> None:
                 wait_until(lambda: reader.ask(vtp.Get(b"k")) == vtp.Value(b"3"))
             refusal = writer.ask(vtp.PauseReplication())
             assert isinstance(refusal, vtp.ErrorReply)
-            assert "has a vote" in refusal.message
+            assert "is a voter" in refusal.message
 
 
-def test_new_rules_count_once_every_node_knows_them(
+def test_a_new_state_machine_version_is_activated_once_all_nodes_are_upgraded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A rolling upgrade to a program that speaks a later version of the rules."""
+    """A rolling upgrade to a program that supports a later state machine version."""
     newer = tmp_path / "newer"
     newer.mkdir()
     (newer / "sitecustomize.py").write_text(
@@ -133,19 +133,19 @@ def test_new_rules_count_once_every_node_knows_them(
             for name in set(cluster.nodes) - {leader := cluster.wait_for_leader()}:
                 cluster.wait_until_current(name)
             with cluster.admin(leader) as client, cluster.admin("reader") as reader:
-                assert client.ask(vtp.Set(b"last", b"old rules")) == vtp.Ok()
-                wait_until(lambda: reader.ask(vtp.Get(b"last")) == vtp.Value(b"old rules"))
+                assert client.ask(vtp.Set(b"last", b"old version")) == vtp.Ok()
+                wait_until(lambda: reader.ask(vtp.Get(b"last")) == vtp.Value(b"old version"))
             assert cluster.nodes["reader"].stop() == 0
             cluster.add("reader", upstream=leader)
         node = cluster.nodes["n1"]
-        wait_until(lambda: any("rules of version" in line for line in node.lines))
+        wait_until(lambda: any("state machine version" in line for line in node.lines))
         cluster.add("late", upstream=leader)
         wait_until(lambda: cluster.health("late")["reason"] == "upgrade_needed")
         assert cluster.health("late")["ready"] == "false"
     with closing(Engine.open(tmp_path / "n1", now_ms=0)) as engine:
         batches = list(engine.log.read(1))
     versions = [batch for batch in batches if batch.kind == BatchKind.SEMANTICS]
-    written = [batch.first_index for batch in batches if b"old rules" in batch.payload]
+    written = [batch.first_index for batch in batches if b"old version" in batch.payload]
     assert [int.from_bytes(batch.payload, "big") for batch in versions] == [
         SEMANTICS_VERSION,
         SEMANTICS_VERSION + 1,
@@ -201,7 +201,7 @@ def test_a_removal_that_would_lose_the_quorum_is_refused(tmp_path: Path) -> None
         cluster.wait_until_current(alive)
         cluster.nodes[dead].kill()
         with cluster.admin(leader) as client:
-            # At once: the silence of the dead node has not lasted an election timeout yet.
+            # Immediately: the dead node has been idle for less than an election timeout.
             assert f"{dead} cannot be reached" in client.ask(vtp.ClusterRemove(alive)).message
             assert client.ask(vtp.ClusterRemove(dead)) == vtp.Ok()
 
@@ -220,7 +220,7 @@ def test_a_restarted_member_serves_nothing_older_than_what_it_knew_as_committed(
             assert client.ask(vtp.Get(b"k")) == vtp.Value(b"300000")
 
 
-def test_clients_pass_over_a_node_that_does_not_know_their_user_yet(tmp_path: Path) -> None:
+def test_clients_skip_a_node_that_does_not_know_their_user_yet(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, *TIMES, count=1) as cluster:
         with cluster.admin(cluster.wait_for_leader()) as client:
             made = [vtp.CreateUser("ada", "correct-horse-1"), vtp.GrantRole("admin", "ada")]
@@ -254,14 +254,16 @@ storage.RetentionPolicy = functools.partial(storage.RetentionPolicy, follower_by
 
 
 @pytest.mark.parametrize(
-    ("walk", "write"),
+    ("command", "write"),
     [
         (vtp.BackupTo("b.json"), "BackupFile.append"),
         (vtp.Save(), "SnapshotWriter.add"),
         (vtp.Save(), "SnapshotWriter.finish"),
     ],
 )
-def test_an_installed_snapshot_ends_a_walk_and_no_session(tmp_path, monkeypatch, walk, write):
+def test_an_installed_snapshot_ends_an_iteration_and_no_session(
+    tmp_path, monkeypatch, command, write
+):
     (tmp_path / "sitecustomize.py").write_text(SLOW_DISK.format(write=write))
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=os.pathsep)
     keys, pipe = {b"%d" % number for number in range(50)}, tmp_path / "pipe"
@@ -272,24 +274,24 @@ def test_an_installed_snapshot_ends_a_walk_and_no_session(tmp_path, monkeypatch,
     ):
         writer.ask_all([vtp.Set(key, b"old") for key in keys])
         cluster.add("replica", upstream="n1")
-        with cluster.admin("replica") as reader, cluster.admin("replica") as walker:
+        with cluster.admin("replica") as reader, cluster.admin("replica") as saver:
             wait_until(lambda: reader.ask(vtp.DbSize()) == vtp.CountReply(50))
             assert reader.ask(vtp.PauseReplication()) == vtp.Ok()
             changes = [vtp.Set(b"0", b"new"), vtp.CreateRole("new"), vtp.Save()]
             assert writer.ask_all(changes) == [vtp.Ok()] * 3
             page = reader.ask(vtp.Scan(0))
             os.mkfifo(pipe)
-            walker.send([walk])
+            saver.send([command])
             with pipe.open("w"):
                 pipe.unlink()
                 assert reader.ask(vtp.ResumeReplication()) == vtp.Ok()
                 wait_until(lambda: reader.ask(vtp.Get(b"0")) == vtp.Value(b"new"))
-            refusal = walker.receive()
+            refusal = saver.receive()
             assert refusal.code == "SRV-037"
             assert "try again" in refusal.message
             assert not list((tmp_path / "replica" / "backups").iterdir())
             assert "snapshot_failed" not in str(cluster.health("replica"))
-            assert walker.ask(walk) == vtp.Ok()
+            assert saver.ask(command) == vtp.Ok()
             assert "new" in str(reader.ask(vtp.ShowRoles()))
             found = list(page.keys)
             while page.cursor:

@@ -227,7 +227,7 @@ FILLED = Write(index=3, term=2, hard_state=HardState(term=2, vote="a"), batches=
 def test_w10_w13_a_snapshot_takes_the_place_of_the_log_whenever_the_crash_comes(
     meta: SnapshotMeta,
 ) -> None:
-    """The new log begins behind the snapshot; until then the old one is whole."""
+    """The new log begins after the snapshot; until then the old one is whole."""
     state = HardState(term=5, vote="b", commit=meta.index)
     new = make_batch(meta.index + 1, 5, b"new")
     install = Write(index=meta.index + 1, term=5, hard_state=state, install=meta, batches=(new,))
@@ -255,7 +255,7 @@ def test_w10_w13_a_snapshot_takes_the_place_of_the_log_whenever_the_crash_comes(
 
 
 class Machine:
-    """A group of one whose disk is the real log: the smallest driver there can be."""
+    """A single-node cluster whose disk is the real log: the smallest driver there can be."""
 
     def __init__(self, vfs: MemoryVfs) -> None:
         self.log = open_log(vfs)

@@ -53,7 +53,7 @@ class Machines:
         self.servers[number] = self._stack.enter_context(server)
         server.wait_until_listening()
 
-    def form(self) -> int:
+    def bootstrap(self) -> int:
         """Start a, b and c as the page says; return the number of the leader."""
         line = self.recipe.server_lines("Cluster")[0]
         for number, name in enumerate("abc", 1):
@@ -104,17 +104,17 @@ def members(client: SocketClient) -> dict[str, str]:
     return {key.split(".")[1]: found[key] for key in found if key.endswith(".voter")}
 
 
-def form(recipe: Recipe) -> None:
+def bootstrap(recipe: Recipe) -> None:
     with ExitStack() as stack:
-        Machines(recipe, stack).form()
+        Machines(recipe, stack).bootstrap()
         recipe.take("server")
 
 
 def grow(recipe: Recipe) -> None:
     with ExitStack() as stack:
         machines = Machines(recipe, stack)
-        alone = ServerProcess(machines.directory(1), f"--password={PASSWORD}")
-        with alone as server, server.client() as client:
+        standalone = ServerProcess(machines.directory(1), f"--password={PASSWORD}")
+        with standalone as server, server.client() as client:
             client.login(password=PASSWORD)
             assert client.ask(vtp.Set(b"old", b"1")) == vtp.Ok()
         machines.start(1)
@@ -130,7 +130,7 @@ def grow(recipe: Recipe) -> None:
 def replace_node(recipe: Recipe) -> None:
     with ExitStack() as stack:
         machines = Machines(recipe, stack)
-        if machines.form() == 2:
+        if machines.bootstrap() == 2:
             assert machines.client(1).ask(vtp.PromoteFollower()) == vtp.Ok()
         machines.lose(2)
         waiting = recipe.server_lines("Grow a server into a cluster")[1]
@@ -143,7 +143,7 @@ def replace_node(recipe: Recipe) -> None:
 def recover(recipe: Recipe) -> None:
     with ExitStack() as stack:
         machines = Machines(recipe, stack)
-        machines.form()
+        machines.bootstrap()
         assert machines.client(machines.leader()).ask(vtp.Set(b"kept", b"1")) == vtp.Ok()
         first = machines.client(1)
         until(lambda: first.ask(vtp.Get(b"kept")) == vtp.Value(b"1"))
@@ -151,10 +151,10 @@ def recover(recipe: Recipe) -> None:
         machines.servers.pop(3).kill()
         machines.servers[1].stop()
         machines.directory(1).rename(recipe.path("/var/lib/vaylix"))
-        price = recipe.sh()
-        assert price.returncode == 0, price.stderr
-        assert "b, c cannot come back with their data" in price.stderr
-        assert "nothing was changed" in price.stderr
+        dry_run = recipe.sh()
+        assert dry_run.returncode == 0, dry_run.stderr
+        assert "b, c cannot come back with their data" in dry_run.stderr
+        assert "nothing was changed" in dry_run.stderr
         result = recipe.sh()
         assert result.returncode == 0, result.stderr
         line = recipe.server_lines("Cluster")[0]
@@ -164,7 +164,7 @@ def recover(recipe: Recipe) -> None:
         assert machines.client(1).ask(vtp.Get(b"kept")) == vtp.Value(b"1")
         machines.start(2, line.replace("--node-id a", "--node-id b"))
         old = machines.servers[2]
-        until(lambda: any("belongs to another group" in text for text in old.lines))
+        until(lambda: any("belongs to another cluster" in text for text in old.lines))
         machines.lose(2)
         machines.start(2, line.replace("--node-id a", "--node-id b"))
         client = machines.client(1)
@@ -172,10 +172,10 @@ def recover(recipe: Recipe) -> None:
         until(lambda: members(client) == {"a": "true", "b": "true"})
 
 
-def stand_alone(recipe: Recipe) -> None:
+def return_to_standalone(recipe: Recipe) -> None:
     with ExitStack() as stack:
         machines = Machines(recipe, stack)
-        if machines.form() != 1:
+        if machines.bootstrap() != 1:
             assert machines.client(1).ask(vtp.PromoteFollower()) == vtp.Ok()
         assert machines.type(machines.client(1)) == [vtp.Ok(), vtp.Ok()]
         machines.servers[1].stop()
@@ -193,7 +193,7 @@ def stand_alone(recipe: Recipe) -> None:
 def begin_from_copy(recipe: Recipe) -> None:
     with ExitStack() as stack:
         machines = Machines(recipe, stack)
-        writer = machines.client(machines.form())
+        writer = machines.client(machines.bootstrap())
         assert writer.ask(vtp.Set(b"kept", b"1")) == vtp.Ok()
         first = machines.client(1)
         until(lambda: first.ask(vtp.Get(b"kept")) == vtp.Value(b"1"))
@@ -213,13 +213,13 @@ def begin_from_copy(recipe: Recipe) -> None:
         assert client.ask(vtp.Get(b"kept")) == vtp.Value(b"1")
         assert members(client) == {"a": "true"}
         old = machines.servers[2]
-        until(lambda: any("belongs to another group" in text for text in old.lines))
+        until(lambda: any("belongs to another cluster" in text for text in old.lines))
 
 
-def read_along(recipe: Recipe) -> None:
+def add_read_replica(recipe: Recipe) -> None:
     with ExitStack() as stack:
         machines = Machines(recipe, stack)
-        machines.form()
+        machines.bootstrap()
         machines.start(9)
         reader = machines.client(9)
         until(lambda: reader.ask(vtp.Get(b"k")) == vtp.Value(b"v"))
@@ -227,11 +227,11 @@ def read_along(recipe: Recipe) -> None:
 
 
 CLUSTER_SCENARIOS: Mapping[str, Callable[[Recipe], None]] = {
-    "Cluster": form,
+    "Cluster": bootstrap,
     "Grow a server into a cluster": grow,
     "Replace a node that is lost": replace_node,
     "When most nodes are lost": recover,
-    "Back to a single server": stand_alone,
+    "Back to a single server": return_to_standalone,
     "A cluster from a copy": begin_from_copy,
-    "A node for reading": read_along,
+    "A node for reading": add_read_replica,
 }

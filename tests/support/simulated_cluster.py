@@ -20,8 +20,8 @@ from vaylix_protocol.testing import ConnectedPair
 from vaylix_replication import Join, Leave, decode_message, encode_message
 from vaylix_replication.errors import RefusedError
 from vaylix_replication.testing.simulation.linearizability import Interval, is_linearizable
-from vaylix_server.cluster.members.state import Group, GroupMember
-from vaylix_server.cluster.raft.clock import GroupClock, Times
+from vaylix_server.cluster.members.state import ClusterState, StoredMember
+from vaylix_server.cluster.raft.clock import ClusterClock, Times
 from vaylix_server.cluster.raft.driver import Driver
 from vaylix_server.cluster.raft.log import ReplicationLog
 from vaylix_server.cluster.raft.transfers import Transfers
@@ -104,7 +104,7 @@ class Disk:
         done(outcome)
 
     def crash(self, vfs) -> None:
-        """Lose what waits, but perhaps the beginning of the first piece of work."""
+        """Lose what waits, but perhaps the beginning of the first task."""
         self._is_lost = True
         if self._waiting and self._world.chance.random() < 0.7:
             vfs.crash_at(vfs.call_count + self._world.chance.randint(1, 6))
@@ -156,11 +156,11 @@ class Node:
         self.machine.replace_with = lambda state: (world.note_snapshot(), replace_with(state))
         self.disk = Disk(world)
         loop = asyncio.get_running_loop()
-        clock = GroupClock(wall_ms=self.wall_ms, elapsed_ms=lambda: int(loop.time() * 1000))
+        clock = ClusterClock(wall_ms=self.wall_ms, elapsed_ms=lambda: int(loop.time() * 1000))
         for other in world.names:
             if other != self.name:
                 offset = world.offsets[other] - self.clock_offset_ms
-                clock.note(other, self.wall_ms() + offset)
+                clock.observe(other, self.wall_ms() + offset)
         transfers = Transfers(self.storage, lambda line: world.fail(AssertionError(line)))
         self.driver = Driver(
             log=ReplicationLog(self.storage.group_log, install=transfers.install),
@@ -169,7 +169,7 @@ class Node:
             clock=clock,
             times=TIMES,
             draw=world.chance.randint,
-            patience_seconds=world.patience_seconds,
+            ack_timeout_seconds=world.ack_timeout_seconds,
             now=loop.time,
         )
         self.path = WritePath(
@@ -181,17 +181,17 @@ class Node:
             on_failure=self._on_failure,
         )
         driver = self.driver
-        group = world.group(self.name)
         driver.join(
-            group,
+            world.state(self.name),
             self.machine.restored_entry,
-            lambda messages: world.send(self, driver, messages),
-            lambda: None,
+            send=lambda messages: world.send(self, driver, messages),
+            on_elected=lambda: None,
+            on_configuration=lambda _members, _is_committed: None,
         )
         self.machine.describe_entry = driver.describe_entry
 
     def ask(self, command) -> asyncio.Future:
-        """Submit a command as a session does: a plain SET by the native module, if it is built."""
+        """Submit a command as a session does: a simple SET by the native module, if built."""
         owner = LoneOwner()
         run = Run(owner, "")
         if take_plain is not None and isinstance(command, log.Set) and command.options is None:
@@ -239,8 +239,8 @@ class Node:
             return
         sink = self.storage.snapshots.create(snapshot.meta)
         name = None
-        while (piece := snapshot.next_piece()) is not None:
-            section, plain, count = piece
+        while (chunk := snapshot.next_piece()) is not None:
+            section, plain, count = chunk
             if section != name:
                 sink.begin_section(name := section)
             if plain:
@@ -248,10 +248,10 @@ class Node:
         sink.finish()
         snapshot.close()
         if driver is self.driver:
-            self.storage.keep_log_from(max(1, self._world.find_shared_index()))
+            self.storage.keep_log_from(max(1, self._world.find_min_match_index()))
             snapshots = self.storage.snapshots
             await driver.between_batches(lambda: snapshots.commit(self.wall_ms()))
-            driver.forget_before(self.storage.group_snapshots.removes_before)
+            driver.compact_before(self.storage.group_snapshots.removes_before)
             await driver.between_batches(snapshots.prune)
             self._world.shortened_logs += self.storage.log.first_index > 1
 
@@ -259,11 +259,11 @@ class Node:
 class World:
     """Nodes, the network between them, and all operations of clients."""
 
-    def __init__(self, seed: int, count: int, patience_seconds: float) -> None:
-        self.patience_seconds = patience_seconds
+    def __init__(self, seed: int, count: int, ack_timeout_seconds: float) -> None:
+        self.ack_timeout_seconds = ack_timeout_seconds
         self.chance = random.Random(seed)
         self.names = [f"n{number}" for number in range(count)]
-        self.founders = tuple(self.names)
+        self.initial_members = tuple(self.names)
         self.changes = 0
         # One clock is a year ahead or behind, all others differ by seconds.
         self.offsets = {name: self.chance.randint(-3000, 3000) for name in self.names}
@@ -274,16 +274,16 @@ class World:
         self.drops = lambda _name, _message: False
         self.history: list[SimpleNamespace] = []
         # By value: where each write that was committed stands in the log.
-        self.places: dict[bytes, int] = {}
+        self.positions: dict[bytes, int] = {}
         self.is_over = False
         self.failed_disks = 0
-        self.shared_index = 0
+        self.min_match_index = 0
         self.shortened_logs = 0
         self.installed_snapshots = 0
         self.led: dict[int, str] = {}
         self.failure = asyncio.get_running_loop().create_future()
         self.nodes = {}
-        for name in self.founders:
+        for name in self.initial_members:
             self.nodes[name] = Node(self, name, self.offsets[name])
 
     def fail(self, error: BaseException) -> None:
@@ -291,36 +291,40 @@ class World:
         if not self.failure.done():
             self.failure.set_exception(error)
 
-    def find_shared_index(self) -> int:
-        """Return what leaders have told so far."""
+    def find_min_match_index(self) -> int:
+        """Return the highest index that a leader has seen on every member."""
         for node in self.nodes.values():
             if node.driver is not None:
-                self.shared_index = max(self.shared_index, node.driver.shared_index)
-        return self.shared_index
+                self.min_match_index = max(self.min_match_index, node.driver.min_match_index)
+        return self.min_match_index
 
     def note(self, batch) -> None:
         """Note where each write stands; all nodes must agree on that."""
         if batch.kind == BatchKind.KEYSPACE:
             for offset, command in enumerate(describe_batch(batch)):
-                place = 2 * (batch.first_index + offset)
+                position = 2 * (batch.first_index + offset)
                 if isinstance(command, log.Set):
-                    assert self.places.setdefault(command.value, place) == place, "logs have parted"
+                    assert self.positions.setdefault(command.value, position) == position, (
+                        "logs have diverged"
+                    )
 
     def note_snapshot(self) -> None:
         self.installed_snapshots += 1
 
-    def group(self, name: str) -> Group:
-        founders = tuple(GroupMember(each, f"{each}:1", f"dir-{each}") for each in self.founders)
-        return Group(
-            group_name="sim",
-            group_id="sim",
+    def state(self, name: str) -> ClusterState:
+        initial_members = tuple(
+            StoredMember(each, f"{each}:1", f"dir-{each}") for each in self.initial_members
+        )
+        return ClusterState(
+            cluster_name="sim",
+            cluster_id="sim",
             secret=bytes(32),
             node_id=name,
-            members=founders
-            if name in self.founders
-            else (*founders, GroupMember(name, f"{name}:1", f"dir-{name}")),
+            members=initial_members
+            if name in self.initial_members
+            else (*initial_members, StoredMember(name, f"{name}:1", f"dir-{name}")),
             # The log of a node that comes later begins without members.
-            founders=None if name in self.founders else (),
+            initial_members=None if name in self.initial_members else (),
         )
 
     def send(self, source, driver, messages) -> None:
@@ -375,7 +379,7 @@ class World:
                 operation.never = True
             self.history.append(operation)
 
-    async def trouble(self) -> None:
+    async def inject_faults(self) -> None:
         """Let nodes crash, links be cut and snapshots be taken."""
         chance = self.chance
         if chance.random() < 0.5:
@@ -395,14 +399,14 @@ class World:
                 self.fail_disk,
                 self.crash,
                 self.cut_links,
-                self.mend,
+                self.restore_links,
                 self.save,
                 self.hand_over,
                 self.add_member,
                 self.remove_member,
             )
-            (trouble,) = chance.choices(kinds, weights=(1, 3, 2, 2, 6, 1, 3, 2))
-            await trouble(node)
+            (fault,) = chance.choices(kinds, weights=(1, 3, 2, 2, 6, 1, 3, 2))
+            await fault(node)
 
     async def fail_disk(self, node) -> None:
         node.fail_disk()
@@ -417,7 +421,7 @@ class World:
         back = [(other, node.name) for other in others]
         self.cut = set(self.chance.choice((ways, back, ways + back)))
 
-    async def mend(self, _node) -> None:
+    async def restore_links(self, _node) -> None:
         self.cut = set()
 
     async def save(self, node) -> None:
@@ -426,7 +430,7 @@ class World:
 
     async def hand_over(self, node) -> None:
         leader = node.driver.leader
-        if leader and leader[0] == node.name and node.driver.is_answering:
+        if leader and leader[0] == node.name and node.driver.is_active_leader:
             others = [name for name in self.names if name != node.name]
             node.driver.transfer_to(self.chance.choice(others))
 
@@ -446,7 +450,7 @@ class World:
     async def change(self, change) -> None:
         for _ in range(50):
             for node in self.nodes.values():
-                if node.driver is not None and node.driver.is_answering:
+                if node.driver is not None and node.driver.is_active_leader:
                     with suppress(RefusedError):
                         node.driver.change_members(change)
                         self.changes += 1
@@ -466,7 +470,7 @@ class World:
             node.start()
 
     async def heal(self) -> None:
-        """End all trouble, and wait until all nodes have applied the same."""
+        """End all faults, and wait until all nodes have applied the same."""
         self.is_over, self.cut, self.loss = True, set(), 0.0
         for node in self.nodes.values():
             self.revive(node)
@@ -476,46 +480,51 @@ class World:
                 members = [self.nodes[name] for name in self.find_members()]
                 applied = {node.machine.last_applied for node in members}
                 ends = {node.driver.status.last_index for node in members}
-                if len(applied | ends) == 1 and any(node.driver.is_answering for node in members):
+                if len(applied | ends) == 1 and any(
+                    node.driver.is_active_leader for node in members
+                ):
                     self.members = members
                     return
 
     def check(self) -> None:
         """Check that histories are linearizable, and that nothing acknowledged is missing."""
-        places = self.places
+        positions = self.positions
         for key in KEYS:
             intervals = [
-                interval_of(operation, places)
+                interval_of(operation, positions)
                 for operation in self.history
-                if operation.key == key and is_relevant(operation, places)
+                if operation.key == key and is_relevant(operation, positions)
             ]
             assert is_linearizable(intervals), f"the history of {key} has no order"
         states = {contents(node) for node in self.members}
-        assert len(states) == 1, "nodes have parted"
+        assert len(states) == 1, "nodes have diverged"
         end_ms = max(node.machine.last_timestamp_ms for node in self.members)
         usual_ms = 1_700_000_000_000 + asyncio.get_running_loop().time() * 1000
-        assert abs(end_ms - usual_ms) < 70_000, "a clock has carried its time into the group"
+        assert abs(end_ms - usual_ms) < 70_000, "a clock has carried its time into the cluster"
 
 
-def is_relevant(operation, places) -> bool:
+def is_relevant(operation, positions) -> bool:
     if operation.written is None:
         return operation.end is not None
-    is_there = operation.written in places
+    is_there = operation.written in positions
     assert not (is_there and hasattr(operation, "never")), "what never happened has happened"
     assert is_there or operation.end is None, "an acknowledged write is missing"
     return is_there
 
 
-def interval_of(operation, places) -> Interval:
-    """Return an operation on a register that holds the place in the log of its newest write."""
+def interval_of(operation, positions) -> Interval:
+    """Return an operation on a register that holds the position in the log of its newest write."""
     end = int(1e9) if operation.end is None else int(operation.end * 1e6)
     if operation.written is not None:
-        place = places[operation.written]
-        return Interval(int(operation.begin * 1e6), end, lambda _: place, place)
-    place = 0 if operation.read is None else places[operation.read]
+        position = positions[operation.written]
+        return Interval(int(operation.begin * 1e6), end, lambda _: position, position)
+    position = 0 if operation.read is None else positions[operation.read]
     # None says that the read does not fit here.
     return Interval(
-        int(operation.begin * 1e6), end, lambda state: state if state == place else None, place + 1
+        int(operation.begin * 1e6),
+        end,
+        lambda state: state if state == position else None,
+        position + 1,
     )
 
 
@@ -524,11 +533,11 @@ def contents(node) -> bytes:
     return repr([node.machine.keyspace.get(key, now_ms) for key in KEYS]).encode()
 
 
-def simulate(scenario, *, seed: int = 0, count: int = 3, patience_seconds: float = 5.0) -> World:
+def simulate(scenario, *, seed: int = 0, count: int = 3, ack_timeout_seconds: float = 5.0) -> World:
     """Run `scenario(world)` to its end, or to the first error anywhere in the world."""
 
     async def watch() -> World:
-        world = World(seed, count, patience_seconds)
+        world = World(seed, count, ack_timeout_seconds)
         loop.set_exception_handler(
             lambda _, context: world.fail(context.get("exception") or AssertionError(context))
         )

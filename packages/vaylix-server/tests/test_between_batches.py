@@ -1,4 +1,4 @@
-"""What the write path does between batches, and whom it tells that writes are applied."""
+"""Tasks that the write path runs between batches, and its callbacks for applied writes."""
 
 from __future__ import annotations
 
@@ -15,18 +15,18 @@ from vaylix_server.testing import serve_in_memory
 from vaylix_storage.errors import LogPoisonedError
 
 
-async def test_a_chore_waits_for_the_batch_under_way_and_the_next_batch_for_the_chore(
+async def test_a_task_waits_for_the_batch_under_way_and_the_next_batch_for_the_task(
     tmp_path: Path,
 ) -> None:
     order: list[str] = []
-    go_on = threading.Event()
+    resume = threading.Event()
     async with serve_in_memory(tmp_path) as server:
         client = await server.login()
         write_path = server.server.services.write_path
 
         def work() -> int:
             order.append("begun")
-            assert go_on.wait(30)
+            assert resume.wait(30)
             order.append("done")
             return 7
 
@@ -38,14 +38,14 @@ async def test_a_chore_waits_for_the_batch_under_way_and_the_next_batch_for_the_
             await asyncio.sleep(0)
         write_path.when_applied(lambda: order.append("applied"))
         assert order == ["begun"]
-        go_on.set()
+        resume.set()
         assert await client.receive() == Ok()
         assert await done == 7
         await asyncio.sleep(0)
         assert order == ["begun", "done", "applied"]
 
 
-async def test_an_error_of_a_chore_is_told_and_writes_go_on(tmp_path: Path) -> None:
+async def test_an_error_of_a_task_is_raised_and_writes_continue(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path) as server:
         client = await server.login()
 
@@ -57,7 +57,7 @@ async def test_an_error_of_a_chore_is_told_and_writes_go_on(tmp_path: Path) -> N
         assert await client.ask(vtp.Set(b"k", b"v")) == Ok()
 
 
-async def test_a_chore_that_meets_a_failed_log_ends_acknowledgements_before_a_write_is_tried(
+async def test_a_task_that_meets_a_failed_log_ends_acknowledgements_before_a_write_is_tried(
     tmp_path: Path,
 ) -> None:
     async with serve_in_memory(tmp_path) as server:
@@ -76,7 +76,7 @@ async def test_a_chore_that_meets_a_failed_log_ends_acknowledgements_before_a_wr
         assert refusal.code == "SRV-005"
 
 
-async def test_no_chore_is_done_after_a_failure(tmp_path: Path) -> None:
+async def test_no_task_is_done_after_a_failure(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path) as server:
         write_path = server.server.services.write_path
         write_path.failed(OSError("disk gone"))
@@ -84,7 +84,7 @@ async def test_no_chore_is_done_after_a_failure(tmp_path: Path) -> None:
             await write_path.between_batches(lambda: None)
 
 
-async def test_a_chore_that_no_thread_can_be_started_for_fails_and_writes_go_on(
+async def test_a_task_that_no_thread_can_be_started_for_fails_and_writes_continue(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(*_: object) -> None:
@@ -108,7 +108,7 @@ async def test_with_nothing_under_way_everything_is_applied(tmp_path: Path) -> N
         await called.wait()
 
 
-async def test_a_stop_waits_for_chores(tmp_path: Path) -> None:
+async def test_a_stop_waits_for_tasks(tmp_path: Path) -> None:
     done: list[bool] = []
     async with serve_in_memory(tmp_path) as server:
         server.server.services.write_path.between_batches(lambda: done.append(True))

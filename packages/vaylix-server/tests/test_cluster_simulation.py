@@ -24,14 +24,14 @@ def test_no_acknowledged_write_is_lost_and_every_history_is_linearizable(seed) -
         async with asyncio.TaskGroup() as tasks:
             for number in range(5):
                 tasks.create_task(world.client(number))
-            tasks.create_task(world.trouble())
+            tasks.create_task(world.inject_faults())
             await asyncio.sleep(30)
             await world.heal()
         await world.heal()
         world.check()
 
     world = simulate(scenario, seed=seed, count=3 if seed % 3 else 5)
-    # Among many seeds some leave the cluster no peace.
+    # Among many seeds some keep the cluster unavailable most of the time.
     if seed < 8:
         answered = sum(operation.end is not None for operation in world.history)
         assert answered > 300, "the cluster was hardly ever there"
@@ -42,7 +42,7 @@ async def settle(world):
     """End all faults; return the nodes, the leader first."""
     world.drops = lambda _name, _message: False
     await world.heal()
-    return sorted(world.nodes.values(), key=lambda node: not node.driver.is_answering)
+    return sorted(world.nodes.values(), key=lambda node: not node.driver.is_active_leader)
 
 
 async def until(condition) -> None:
@@ -68,7 +68,7 @@ def test_a_write_that_outlives_its_leader_gets_its_real_result() -> None:
         assert not isinstance(await write, ErrorReply)
         assert [read_at(node, log.Get(b"k")) for node in nodes] == [b"1"] * 3
 
-    simulate(scenario, patience_seconds=60)
+    simulate(scenario, ack_timeout_seconds=60)
 
 
 def test_a_leader_that_is_elected_again_refuses_only_the_writes_that_were_replaced() -> None:
@@ -93,7 +93,7 @@ def test_a_leader_that_is_elected_again_refuses_only_the_writes_that_were_replac
         assert await new == [1]
         assert await first.ask(log.MGet((b"old", b"new"))) == [(None, b"1")]
 
-    simulate(scenario, patience_seconds=60)
+    simulate(scenario, ack_timeout_seconds=60)
 
 
 def test_w11_w12_counters_agree_across_expiry_reads_snapshots_and_restarts() -> None:

@@ -1,4 +1,4 @@
-"""A directory with what is not of a server: a start says what that is, or goes on beside it."""
+"""A data directory with foreign content: the server names it and refuses, or ignores it."""
 
 from __future__ import annotations
 

@@ -7,7 +7,7 @@ import asyncio
 import vaylix_protocol as vtp
 from vaylix_replication.messages import Heartbeat
 from vaylix_server.cluster.network import peers as peers_module
-from vaylix_server.cluster.network.peers import LINK_BYTES_MAX, UNPROVEN_MAX, Peers
+from vaylix_server.cluster.network.peers import LINK_BYTES_MAX, UNAUTHENTICATED_MAX, Peers
 from vaylix_server.cluster.network.wire import (
     NONCE_BYTES,
     PEER_NAME,
@@ -28,26 +28,26 @@ def hello(name) -> Hello:
         semantics_version=1,
         node_id=name,
         directory_id="d",
-        group_name="main",
-        group_id="g",
+        cluster_name="main",
+        cluster_id="g",
         wall_ms=0,
         nonce=name.encode() * NONCE_BYTES,
     )
 
 
-class Owner:
-    """The node `a`, which everybody may talk to who knows the key."""
+class PeerHandler:
+    """The node `a`, which accepts every peer that knows the key."""
 
     def __init__(self) -> None:
         self.received = []
 
-    def greet(self):
+    def hello(self):
         return hello("a")
 
-    def judge(self, _hello, **_how):
+    def authorize(self, _hello, **_how):
         return KEY
 
-    def proven(self, _hello, **_how):
+    def on_authenticated(self, _hello, **_how):
         return None
 
     def receive(self, _hello, message):
@@ -69,7 +69,7 @@ class Wire(asyncio.Transport):
         assert not self.is_closed
         self.written += data
 
-    def take(self):
+    def drain(self):
         data, self.written = self.written, b""
         return data
 
@@ -92,16 +92,16 @@ class Wire(asyncio.Transport):
 
 def open_link(wire) -> None:
     """Answer as the node `b` does, first as a server and then as a peer."""
-    door = vtp.Connection(vtp.Role.SERVER, vtp.ConnectionSettings())
-    (greeting,) = door.receive_data(wire.take())
-    assert greeting.client_name == PEER_NAME
-    wire.protocol.data_received(door.accept(greeting, bytes(16)))
-    (request,) = door.receive_data(wire.take())
+    connection = vtp.Connection(vtp.Role.SERVER, vtp.ConnectionSettings())
+    (client_hello,) = connection.receive_data(wire.drain())
+    assert client_hello.client_name == PEER_NAME
+    wire.protocol.data_received(connection.accept(client_hello, bytes(16)))
+    (request,) = connection.receive_data(wire.drain())
     assert request.command == vtp.OpenPeerStream()
-    wire.protocol.data_received(door.send_reply(request.request_id, vtp.Ok()))
+    wire.protocol.data_received(connection.send_reply(request.request_id, vtp.Ok()))
     stream = PeerStream(hello("b"), lambda _: KEY, dials=False)
     for _ in range(2):
-        stream.receive(wire.take())
+        stream.receive(wire.drain())
         answer, stream.to_send = stream.to_send, b""
         wire.protocol.data_received(answer)
 
@@ -112,7 +112,7 @@ async def test_a_link_sends_up_to_its_bound_and_drops_the_rest() -> None:
     async def dial(_address, make_protocol):
         wires.append(Wire(make_protocol()))
 
-    peers = Peers(Owner(), dial, lambda _: None)
+    peers = Peers(PeerHandler(), dial, lambda _: None)
     peers.set_members({"b": "h:1"})
     peers.send([("b", HEARTBEAT)])
     assert peers.dropped_control == 1, "there is no connection yet"
@@ -122,18 +122,18 @@ async def test_a_link_sends_up_to_its_bound_and_drops_the_rest() -> None:
         open_link(wire)
     frame = encode_frame(peers_module.encode_message(HEARTBEAT))
     wires[0].waiting_bytes = LINK_BYTES_MAX - len(frame)
-    peers.send([("b", HEARTBEAT), ("stranger", HEARTBEAT)])
-    assert wires[0].take() == frame
+    peers.send([("b", HEARTBEAT), ("unknown", HEARTBEAT)])
+    assert wires[0].drain() == frame
     wires[0].waiting_bytes += 1
     peers.send([("b", HEARTBEAT)])
-    assert (wires[0].take(), peers.dropped_control) == (b"", 2)
+    assert (wires[0].drain(), peers.dropped_control) == (b"", 2)
     await peers.close()
     assert all(wire.is_closed for wire in wires)
 
 
-async def test_only_so_many_connections_may_be_without_a_proof() -> None:
-    peers = Peers(Owner(), None, lambda _: None)
-    wires = [Wire(peers.accept()) for _ in range(UNPROVEN_MAX)]
+async def test_only_so_many_connections_may_be_unauthenticated() -> None:
+    peers = Peers(PeerHandler(), None, lambda _: None)
+    wires = [Wire(peers.accept()) for _ in range(UNAUTHENTICATED_MAX)]
     assert not any(wire.is_closed for wire in wires)
     assert Wire(peers.accept()).is_closed
     wires[0].close()
@@ -142,32 +142,32 @@ async def test_only_so_many_connections_may_be_without_a_proof() -> None:
 
 
 async def test_a_wrong_key_is_answered_late(monkeypatch) -> None:
-    monkeypatch.setattr(peers_module, "FAILURE_SECONDS", 0.05)
-    told = []
-    peers = Peers(Owner(), None, told.append)
+    monkeypatch.setattr(peers_module, "REFUSAL_DELAY_SECONDS", 0.05)
+    warnings = []
+    peers = Peers(PeerHandler(), None, warnings.append)
     wire = Wire(peers.accept())
     guesser = PeerStream(hello("b"), lambda _: b"guess", dials=True)
     wire.protocol.data_received(guesser.to_send)
     guesser.to_send = b""
-    guesser.receive(wire.take())
+    guesser.receive(wire.drain())
     wire.protocol.data_received(guesser.to_send)
     assert (wire.written, wire.is_closed) == (b"", False)
-    assert "refused a node that calls itself b" in told[0]
+    assert "refused a node that calls itself b" in warnings[0]
     while not wire.is_closed:
         await asyncio.sleep(0.01)
     assert wire.written
 
 
 async def test_a_member_speaks_for_itself_only() -> None:
-    owner = Owner()
-    peers = Peers(owner, None, lambda _: None)
+    handler = PeerHandler()
+    peers = Peers(handler, None, lambda _: None)
     wire = Wire(peers.accept())
     member = PeerStream(hello("b"), lambda _: KEY, dials=True)
     for _ in range(2):
         data, member.to_send = member.to_send, b""
         wire.protocol.data_received(data)
-        member.receive(wire.take())
-    assert member.is_proven
-    # It is of the node `a`.
+        member.receive(wire.drain())
+    assert member.is_authenticated
+    # Its sender is the node `a`.
     wire.protocol.data_received(encode_frame(peers_module.encode_message(HEARTBEAT)))
-    assert (owner.received, wire.is_closed) == ([], True)
+    assert (handler.received, wire.is_closed) == ([], True)

@@ -13,10 +13,12 @@ from vaylix_protocol import Compression, ConnectionSettings
 from vaylix_server.access.authenticator import Authenticator
 from vaylix_server.access.lockout import LockoutPolicy, LockoutTable
 from vaylix_server.audit.opening import open_trail
-from vaylix_server.cluster.assembly import assemble
-from vaylix_server.cluster.members.administrator import Administrator
+from vaylix_server.cluster.assembly import make_driver, make_node
+from vaylix_server.cluster.events import Events
+from vaylix_server.cluster.members.bootstrap import check_startup
 from vaylix_server.cluster.members.secret import with_secret
-from vaylix_server.cluster.node import choose_group, read_group
+from vaylix_server.cluster.members.state import read_state
+from vaylix_server.cluster.node import Host
 from vaylix_server.cluster.raft.log import describe_state
 from vaylix_server.commands.services import Services
 from vaylix_server.commands.spec import Limits
@@ -46,7 +48,8 @@ if TYPE_CHECKING:
     from contextlib import AsyncExitStack
     from pathlib import Path
 
-    from vaylix_server.cluster.members.state import Group
+    from vaylix_server.audit.trail import AuditTrail
+    from vaylix_server.cluster.members.state import ClusterState
     from vaylix_server.cluster.node import ClusterNode
     from vaylix_server.commands.handlers.clients import Clients
     from vaylix_server.interfaces import AckMode, DataEngine, KeySource, StorageBackend
@@ -72,7 +75,7 @@ class Composition:
     services: Services
     # False when the administrator has another password than the configured one.
     is_password_current: bool
-    # What this server is to others, None where it stands alone.
+    # None on a standalone server.
     cluster: ClusterNode | None = None
 
 
@@ -101,19 +104,19 @@ class Foundation:
         `StartupError`.
         """
         settings, started = self.settings, time.perf_counter()
-        group = read_group(settings.data_dir, RealVfs())
-        is_member = group is not None or settings.forms_cluster
+        stored = read_state(settings.data_dir, RealVfs())
+        is_member = stored is not None or settings.forms_cluster
         if is_member and self.data_engine is not None:
             raise SettingsError(
                 "--data-engine is for servers without a cluster: several of them may share one "
-                "database; choose another --data-dir, and leave the flags of the cluster out"
+                "database; choose another --data-dir, and omit the cluster flags"
             )
         # Other nodes rely on what this one has written.
-        asked = replace(settings, wal_sync="sync") if is_member else settings
+        effective = replace(settings, wal_sync="sync") if is_member else settings
         storage = self.backend.open(
             StorageRequest(
                 directory=settings.data_dir,
-                settings=asked,
+                settings=effective,
                 key_source=self.key_source,
                 keeps_history=is_member,
             )
@@ -124,7 +127,7 @@ class Foundation:
         if keeps_files or settings.backup_dir is not None:
             _make_backup_directory(settings.backup_directory)
         if is_member:
-            return self._open_member(group, storage, started)
+            return self._open_member(stored, storage, started)
         try:
             machine = rebuild(storage)
             current = storage.snapshots.current
@@ -148,42 +151,50 @@ class Foundation:
             storage=storage, services=services, is_password_current=is_password_current
         )
 
-    def _open_member(self, group: Group | None, storage: Storage, started: float) -> Composition:
+    def _open_member(
+        self, stored: ClusterState | None, storage: Storage, started: float
+    ) -> Composition:
         """Do the same for a node of a cluster, which learns from the others what is committed."""
-        own = choose_group(group, self.settings, storage)
+        own = check_startup(stored, self.settings, storage)
         assert storage.group_log is not None
         try:
             machine = restore(storage)
             restored_entry = machine.restored_entry or describe_state(machine)
             # Before clients come: the snapshot may have old passwords and rights.
             replay(storage, machine, storage.group_log.hard_state.commit)
-            if group is not None:
-                own = with_secret(group, machine, storage)
+            if stored is not None:
+                own = with_secret(stored, machine, storage)
         except (StorageError, OSError) as error:
             raise refusal(error) from error
-        settings = self.settings
-        node = assemble(own, settings, storage, machine.access, self.certificates, self.log)
-        node.restored_entry = restored_entry
-        machine.describe_entry = node.driver.describe_entry
-        start = self._start_facts(started)
-        services = self._wire(storage, machine, node.clock, node.driver, start, node)
+        driver = make_driver(self.settings, storage, self.log)
+        machine.describe_entry = driver.describe_entry
+        has_standalone_snapshot = (
+            storage.snapshots.current is not None and not machine.restored_entry
+        )
         snapshots = storage.group_snapshots
         assert snapshots is not None
-        services.snapshotter.before_removal = lambda: node.driver.forget_before(
-            snapshots.removes_before
-        )
-        if storage.snapshots.current is not None and not machine.restored_entry:
-            node.save = services.snapshotter.ask
-        if not settings.disable_auth:
-            node.administrator = administrator = Administrator(
-                settings, node=node, access=machine.access, write_path=services.write_path
+
+        def wire_node(
+            write_path: WritePath, snapshotter: Snapshotter, audit: AuditTrail | None
+        ) -> ClusterNode:
+            snapshotter.before_removal = lambda: driver.compact_before(snapshots.removes_before)
+            host = Host(
+                settings=self.settings,
+                storage=storage,
+                access=machine.access,
+                write_path=write_path,
+                events=Events(self.log, audit),
+                restored_entry=restored_entry,
+                replace_snapshot=snapshotter.ask if has_standalone_snapshot else None,
             )
-            machine.access.interim_admin = administrator.interim
+            node = make_node(own, host, driver, self.certificates)
+            machine.access.interim_admin = node.interim_admin
+            return node
+
+        start = self._start_facts(started)
+        services = self._wire(storage, machine, driver.clock, driver, start, wire_node)
         return Composition(
-            storage=storage,
-            services=services,
-            is_password_current=True,
-            cluster=node,
+            storage=storage, services=services, is_password_current=True, cluster=services.cluster
         )
 
     def _start_facts(self, started: float) -> StartFacts:
@@ -199,7 +210,7 @@ class Foundation:
         clock: Clock,
         persister: Persister,
         start: StartFacts,
-        cluster: ClusterNode | None = None,
+        wire_node: Callable[[WritePath, Snapshotter, AuditTrail | None], ClusterNode] | None = None,
     ) -> Services:
         settings, loop = self.settings, asyncio.get_running_loop()
         maintenance = Maintenance(settings.data_dir if start.is_durable else None)
@@ -219,6 +230,8 @@ class Foundation:
         snapshotter, slow_commands = self._wire_snapshots(
             storage, machine, write_path, run_path, memory
         )
+        audit = open_trail(settings, self.problems, self.log, is_durable=self.backend.is_durable)
+        cluster = None if wire_node is None else wire_node(write_path, snapshotter, audit)
         return Services(
             loop=loop,
             settings=settings,
@@ -255,7 +268,7 @@ class Foundation:
             memory=memory,
             clients=self.clients,
             cluster=cluster,
-            audit=open_trail(settings, self.problems, self.log, is_durable=self.backend.is_durable),
+            audit=audit,
         )
 
     def _wire_engine(self, machine: StateMachine) -> Engine | None:
@@ -294,13 +307,13 @@ class Foundation:
         run_path: RunPath,
         memory: MemoryLimit,
     ) -> tuple[Snapshotter, SlowCommands]:
-        walk = WalkGuard(storage)
+        iteration_lock = WalkGuard(storage)
         snapshotter = Snapshotter(
             settings=self.settings,
             storage=storage,
             machine=machine,
             write_path=write_path,
-            walk=walk,
+            walk=iteration_lock,
             metrics=self.metrics,
             problems=self.problems,
             wall_ms=wall_ms,
@@ -311,7 +324,7 @@ class Foundation:
             run_path=run_path,
             snapshotter=snapshotter,
             backups=BackupDirectory(self.settings.backup_directory, vfs=RealVfs()),
-            walk=walk,
+            walk=iteration_lock,
             memory=memory,
             wall_ms=wall_ms,
             new_id=lambda: secrets.token_bytes(16),

@@ -1,4 +1,4 @@
-"""Housekeeping: what a running server does every now and then, a millisecond at a time."""
+"""Housekeeping: the periodic tasks of a running server, a millisecond at a time."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ if TYPE_CHECKING:
 
 __all__ = ["Housekeeping"]
 
-PAUSE_SECONDS = 0.1
+TICK_SECONDS = 0.1
 # While there are more expired keys to remove.
-BUSY_PAUSE_SECONDS = 0.005
-MARK_SECONDS = 1.0
+BUSY_TICK_SECONDS = 0.005
+CLUSTER_TICK_SECONDS = 1.0
 # Removing so many takes about a millisecond.
-EXPIRED_KEYS_A_SLICE = 500
+EXPIRED_KEYS_PER_TICK = 500
 
 
 class Housekeeping:
@@ -28,39 +28,39 @@ class Housekeeping:
         self._certificates = certificates
         self._sweep_interval = services.settings.expiration_sweep_interval_seconds
         self._next_sweep_at = services.loop.time() + (self._sweep_interval or 0)
-        self._next_mark_at = 0.0
+        self._next_cluster_tick_at = 0.0
         self._handle: asyncio.TimerHandle | None = None
         self._histograms = services.metrics.histograms
 
     def start(self) -> None:
-        """Do what is due, and come back later."""
+        """Do what is due, and schedule the next tick."""
         if self._histograms is not None and self._handle is not None:
             delay = self._services.loop.time() - self._handle.when()
             self._histograms.loop_delays.observe(delay)
         has_more = self._remove_expired_keys()
         self._services.snapshotter.look()
-        self._mark_time()
+        self._tick_cluster()
         self._services.memory.look()
         self._certificates.look(self._services.loop.time())
-        pause = BUSY_PAUSE_SECONDS if has_more else PAUSE_SECONDS
-        self._handle = self._services.loop.call_later(pause, self.start)
+        interval = BUSY_TICK_SECONDS if has_more else TICK_SECONDS
+        self._handle = self._services.loop.call_later(interval, self.start)
 
     def stop(self) -> None:
-        """Do nothing more."""
+        """Cancel the next tick."""
         if self._handle is not None:
             self._handle.cancel()
             self._handle = None
 
-    def _mark_time(self) -> None:
-        """Have the leader of a cluster log the time, once a second while keys have expired.
+    def _tick_cluster(self) -> None:
+        """Once a second, tick the node, and have a leader log the time if keys have expired.
 
-        Also during a restore: one whose leader has failed is given up by the time of the log.
+        Also during a restore: one whose leader has failed times out by the time of the log.
         """
         services = self._services
-        if services.cluster is None or services.loop.time() < self._next_mark_at:
+        if services.cluster is None or services.loop.time() < self._next_cluster_tick_at:
             return
-        self._next_mark_at = services.loop.time() + MARK_SECONDS
-        services.cluster.look()
+        self._next_cluster_tick_at = services.loop.time() + CLUSTER_TICK_SECONDS
+        services.cluster.tick()
         keyspace, marked_ms = services.keyspace, services.write_path.sweep_time_ms()
         services.cluster.driver.mark_time(
             lambda now_ms: (
@@ -74,11 +74,11 @@ class Housekeeping:
         services, freed = self._services, 0
         if services.loop.time() >= self._next_sweep_at:
             now_ms = services.write_path.sweep_time_ms()
-            freed = services.keyspace.expire_step(now_ms, EXPIRED_KEYS_A_SLICE)
+            freed = services.keyspace.expire_step(now_ms, EXPIRED_KEYS_PER_TICK)
             if freed:
                 services.metrics.expiration_sweeps += 1
             elif self._sweep_interval is not None:
                 self._next_sweep_at += self._sweep_interval
         # Writes remove expired keys, too.
         services.metrics.expired_keys_removed = services.keyspace.expired_count
-        return freed >= EXPIRED_KEYS_A_SLICE
+        return freed >= EXPIRED_KEYS_PER_TICK

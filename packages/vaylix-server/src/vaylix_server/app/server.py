@@ -1,6 +1,6 @@
 """The server itself: start, stop and reload, each in its order.
 
-`composition` wires what the sessions share, `housekeeping` does the periodic work, `announcement`
+`composition` wires what the sessions share, `housekeeping` does the periodic work, `startup_log`
 writes the lines of a start, and `process` gives signals their meaning.
 """
 
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 
 __all__ = ["Server", "compose"]
 
-# Shares of `--stop-timeout-seconds`: when clients that do not take their replies are cut off, and
+# Shares of `--stop-timeout-seconds`: when clients that do not read their replies are cut off, and
 # when long commands and the last snapshot are given up. The rest is for closing the log.
 CLIENTS_SHARE = 0.5
 WORK_SHARE = 0.9
@@ -92,7 +92,7 @@ class Server:
         if settings.ssl:
             self.on_reload("certificate", self._certificates.reload)
         self._failed = False
-        self._is_unwell = False
+        self._snapshot_failed = False
 
     @property
     def listener(self) -> Listener:
@@ -119,7 +119,7 @@ class Server:
     @property
     def has_failed(self) -> bool:
         """Whether the log or the last snapshot has failed."""
-        return self._failed or self._is_unwell
+        return self._failed or self._snapshot_failed
 
     async def __aenter__(self) -> Self:
         """Start."""
@@ -139,7 +139,7 @@ class Server:
     async def start(self) -> None:
         """Listen, recover, and accept clients. After a `StartupError` nothing is left open.
 
-        The port is taken first, so that a second server on the same port creates no file. Clients
+        The port is bound first, so that a second server on the same port creates no file. Clients
         that connect during the recovery wait for its end.
         """
         self._certificates.load()
@@ -154,8 +154,6 @@ class Server:
             opened.callback(services.authenticator.close)
             if services.audit is not None:
                 self._certificates.record = services.audit.runtime
-                if services.cluster is not None:
-                    services.cluster.record = services.audit.runtime
                 opened.push_async_callback(services.audit.close)
             if services.engine is not None:
                 opened.push_async_callback(services.engine.close)
@@ -210,7 +208,7 @@ class Server:
             await services.engine.close()
         if self._composition.cluster is not None:
             # The listener waits for the streams of other nodes, too.
-            await self._composition.cluster.leave()
+            await self._composition.cluster.stop()
         await self._listener.wait_closed()
         if self.http is not None:
             await self.http.stop()
@@ -226,8 +224,8 @@ class Server:
     def on_reload(self, what: str, reload: Callable[[], str]) -> None:
         """Have `reload` called on SIGHUP: it reads `what` again and returns what is used now.
 
-        It raises `OSError` or `ServerError` when the new state cannot be used, and goes on with
-        the old one.
+        It raises `OSError` or `ServerError` when the new state cannot be used, and keeps the
+        old one.
         """
         self._reloads[what] = reload
 
@@ -269,22 +267,22 @@ class Server:
         # Both have the interface, but not the base class.
         return cast("asyncio.Protocol", protocol)
 
-    async def _take_final_snapshot(self, services: Services, patience_seconds: float) -> None:
+    async def _take_final_snapshot(self, services: Services, timeout_seconds: float) -> None:
         """Save the next start the replay. Acknowledged writes do not depend on it."""
         is_possible = self._backend.is_durable and not services.keyspace.is_being_restored
         if is_possible and not self._failed:
             try:
-                async with asyncio.timeout(patience_seconds):
+                async with asyncio.timeout(timeout_seconds):
                     await services.snapshotter.take()
             except TimeoutError:
                 self._log.warning(
                     "server.shutdown",
                     "no time for a last snapshot, so the next start replays the log; "
-                    "--stop-timeout-seconds gives more",
+                    "raise --stop-timeout-seconds to allow it",
                 )
             except (StorageError, OSError):
                 # It has been logged; the exit code of the process shows it, too.
-                self._is_unwell = True
+                self._snapshot_failed = True
         await services.snapshotter.close()
 
     def _close_storage(self, storage: Storage) -> None:
@@ -304,8 +302,8 @@ class Server:
         self._failed = True
         self._problems.report(
             "log_failed",
-            f"{what}; no write is acknowledged any more, reads go on; make room or repair the "
-            f"disk, then restart the server to recover",
+            f"{what}; no write is acknowledged any more, reads continue; free space or repair "
+            f"the disk, then restart the server to recover",
             stops_service=True,
         )
 

@@ -1,4 +1,7 @@
-"""Puts a node of a cluster together: its log thread, its driver and its links."""
+"""Builds a node of a cluster on real threads, sockets and clocks.
+
+The Raft driver comes first, since the write path needs it; the node then needs the write path.
+"""
 
 from __future__ import annotations
 
@@ -9,9 +12,10 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, TypeVar
 
-from vaylix_server.cluster.members.recovery import log_members
+from vaylix_server.cluster.events import COMPONENT
+from vaylix_server.cluster.members.state import StateStore
 from vaylix_server.cluster.node import ClusterNode
-from vaylix_server.cluster.raft.clock import GroupClock, Times
+from vaylix_server.cluster.raft.clock import ClusterClock, Times
 from vaylix_server.cluster.raft.driver import Driver
 from vaylix_server.cluster.raft.log import ReplicationLog
 from vaylix_server.cluster.raft.transfers import Transfers
@@ -24,26 +28,26 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from concurrent.futures import Future
 
-    from vaylix_server.access import AccessState
-    from vaylix_server.cluster.members.state import Applicant, Group
+    from vaylix_server.cluster.members.state import ClusterState, NewNode
+    from vaylix_server.cluster.node import Host
     from vaylix_server.settings import Settings
     from vaylix_server.system.certificates import Certificates
     from vaylix_server.telemetry.event_log import EventLog
     from vaylix_storage.backend import Storage
 
-__all__ = ["assemble"]
+__all__ = ["make_driver", "make_node"]
 
 _T = TypeVar("_T")
 
 
 class _LogThread:
-    """Does one piece of work after the other, beside the loop but for short writes."""
+    """Runs tasks in order in a thread; small writes to a fast disk run on the loop itself."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="vaylix-log")
         self._gate = SyncGate()
-        # What the thread has not finished.
+        # Tasks that the thread has not finished.
         self._submitted_count = 0
 
     def write(
@@ -67,16 +71,16 @@ class _LogThread:
     def submit(self, work: Callable[[], _T], done: Callable[[_T | Exception], None]) -> None:
         self._submitted_count += 1
 
-        def tell(outcome: _T | Exception) -> None:
+        def notify(outcome: _T | Exception) -> None:
             self._submitted_count -= 1
             done(outcome)
 
         def finish(future: Future[_T]) -> None:
             error = future.exception()
             if error is None:
-                self._loop.call_soon_threadsafe(tell, future.result())
+                self._loop.call_soon_threadsafe(notify, future.result())
             elif isinstance(error, Exception):
-                self._loop.call_soon_threadsafe(tell, error)
+                self._loop.call_soon_threadsafe(notify, error)
 
         self._thread.submit(work).add_done_callback(finish)
 
@@ -84,19 +88,15 @@ class _LogThread:
         self._thread.shutdown(wait=True)
 
 
-def assemble(
-    own: Applicant | Group,
-    settings: Settings,
-    storage: Storage,
-    access: AccessState,
-    certificates: Certificates,
-    log: EventLog,
-) -> ClusterNode:
-    """Return the node that a server with this storage is."""
+def make_driver(settings: Settings, storage: Storage, log: EventLog) -> Driver:
+    """Return the Raft driver for a storage; it is idle until its node has a cluster."""
     assert storage.group_log is not None
-    clock = GroupClock(wall_ms=wall_ms, elapsed_ms=boot_ms)
-    transfers = Transfers(storage, lambda line: log.warning("server.cluster", line))
-    driver = Driver(
+    clock = ClusterClock(wall_ms=wall_ms, elapsed_ms=boot_ms)
+    transfers = Transfers(storage, lambda line: log.warning(COMPONENT, line))
+    if storage.keep_log_from is not None:
+        # Until the leader says how much of the log every member has.
+        storage.keep_log_from(1)
+    return Driver(
         log=ReplicationLog(storage.group_log, install=transfers.install),
         transfers=transfers,
         disk=_LogThread(),
@@ -107,36 +107,28 @@ def assemble(
             election_max_ms=settings.replication_election_timeout_max_ms,
         ),
         draw=random.SystemRandom().randint,
-        patience_seconds=settings.replication_ack_timeout_ms / 1000,
+        ack_timeout_seconds=settings.replication_ack_timeout_ms / 1000,
     )
-    silence_ms = settings.replication_election_timeout_max_ms
+
+
+def make_node(
+    own: NewNode | ClusterState, host: Host, driver: Driver, certificates: Certificates
+) -> ClusterNode:
+    """Return the node of a server."""
+    timeout_ms = host.settings.replication_election_timeout_max_ms
 
     async def dial(address: str, make_protocol: Callable[[], asyncio.Protocol]) -> None:
-        host, _, port = address.rpartition(":")
+        name, _, port = address.rpartition(":")
         transport, _ = await asyncio.get_running_loop().create_connection(
             make_protocol,
-            host.removeprefix("[").removesuffix("]"),
+            name.removeprefix("[").removesuffix("]"),
             int(port),
             ssl=certificates.dialing_context,
         )
-        # Else the kernel would send into a cut link for many minutes, ever more rarely.
+        # Otherwise the kernel retransmits on a dead link for many minutes, with growing backoff.
         transport.get_extra_info("socket").setsockopt(
-            socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, silence_ms
+            socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, timeout_ms
         )
 
-    node = ClusterNode(
-        own,
-        settings=settings,
-        driver=driver,
-        access=access,
-        clock=clock,
-        vfs=RealVfs(),
-        log=log,
-        dial=dial,
-    )
-    log_port, snapshots = storage.group_log, storage.snapshots
-    node.log_members = lambda members: log_members(log_port, snapshots.current, members)
-    node.keep_log_from = storage.keep_log_from
-    if storage.keep_log_from is not None:
-        storage.keep_log_from(1)
-    return node
+    store = StateStore(own, host.settings.data_dir, RealVfs(), host.events.warn)
+    return ClusterNode(host, store=store, driver=driver, dial=dial)

@@ -1,6 +1,6 @@
-"""What a node says about its cluster: the fields of SHOW CLUSTER, SHOW REPLICATION and INFO.
+"""What a node reports about its cluster: the fields of SHOW CLUSTER, SHOW REPLICATION and INFO.
 
-Everything is read at the moment of asking. A server that stands alone has the same fields.
+Everything is read at the moment of asking. A standalone server has the same fields.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _ROLES = {
 
 
 class ClusterReport:
-    """The cluster as this node sees it now. `problem` is what ails the node itself, if anything."""
+    """The cluster as this node sees it now. `problem` is a fault of the node itself, if any."""
 
     def __init__(
         self,
@@ -45,11 +45,11 @@ class ClusterReport:
         self._status: Status | None = None if node is None else node.driver.status
         self._leader = None if node is None else node.driver.leader
         self.node_id = (settings.node_id or directory_id) if node is None else node.node_id
-        self._group = settings.replication_group_id if node is None else node.group_name
+        self._cluster_name = settings.replication_group_id if node is None else node.cluster_name
 
     @property
     def role(self) -> str:
-        """What the node does."""
+        """The Raft role, or "standalone"."""
         if self._node is None:
             return "standalone"
         if self._status is None or not self._node.membership.is_member:
@@ -63,8 +63,8 @@ class ClusterReport:
 
     @property
     def lack(self) -> str | None:
-        """What the node lacks of its cluster to serve clients, None if nothing."""
-        if self._node is None or self._node.driver.is_answering:
+        """Why the cluster keeps this node from serving clients, None if it does not."""
+        if self._node is None or self._node.driver.is_active_leader:
             return None
         if not self._node.membership.is_member:
             return "removed_from_cluster"
@@ -84,7 +84,7 @@ class ClusterReport:
 
     @property
     def phase(self) -> str | None:
-        """How far a follower is, None on others."""
+        """The replication phase of a follower, None on others."""
         status = self._status
         if self.role != "follower":
             return None
@@ -102,7 +102,7 @@ class ClusterReport:
         """Return SHOW CLUSTER."""
         return [
             ("node_id", self.node_id),
-            ("group_id", self._group),
+            ("group_id", self._cluster_name),
             ("role", self.role),
             ("current_term", 0 if self._status is None else self._status.term),
             *self._leader_pairs(),
@@ -123,7 +123,7 @@ class ClusterReport:
         knows_lag = self.phase not in {None, "paused", "stale"}
         return [
             ("node_id", self.node_id),
-            ("group_id", self._group),
+            ("group_id", self._cluster_name),
             ("role", self.role),
             ("advertise_addr", self._address),
             *self._leader_pairs(),
@@ -153,7 +153,7 @@ class ClusterReport:
         return {
             "replication.role": self.role,
             "replication.node_id": self.node_id,
-            "replication.group_id": self._group,
+            "replication.group_id": self._cluster_name,
             "replication.write_ack_mode": self._mode,
             "replication.leader_node_id": None if self._leader is None else self._leader[0],
             "replication.upstream": self._upstream,
@@ -173,7 +173,7 @@ class ClusterReport:
 
     @property
     def _is_stale(self) -> bool:
-        """Whether the leader is silent. A node without a vote holds no election to show that."""
+        """Whether the leader is silent. A read replica starts no election that would show it."""
         if self._status is None or self._node is None:
             return False
         settings = self._settings
@@ -230,7 +230,7 @@ class ClusterReport:
         return pairs
 
     def _followers(self) -> list[tuple[str, int, int]]:
-        """Return name, last acknowledged entry, and milliseconds of silence of each follower."""
+        """Return name, last acknowledged entry, and idle milliseconds of each follower."""
         if self._status is None or self._node is None:
             return []
         tick_ms = self._node.driver.tick_ms
@@ -249,14 +249,14 @@ class ClusterReport:
         assert not followers or self._status is not None
         last = 0 if self._status is None else self._status.last_index
         stale_ms = 1000 * self._settings.replication_stale_after_seconds
-        for name, match, silence_ms in followers:
+        for name, match, idle_ms in followers:
             pairs += [
                 (f"follower.{name}.applied_sequence", match),
                 (f"follower.{name}.lag_entries", last - match),
-                (f"follower.{name}.lag_ms", silence_ms),
-                (f"follower.{name}.stale", silence_ms > stale_ms),
+                (f"follower.{name}.lag_ms", idle_ms),
+                (f"follower.{name}.stale", idle_ms > stale_ms),
             ]
-        # Last, where older programs do not look.
+        # Last, so that the positions of the other fields stay as older programs expect.
         for peer in () if self._status is None else self._status.peers:
             if peer.snapshot_bytes:
                 percent = 100 * peer.snapshot_received_bytes // peer.snapshot_bytes

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 __all__ = ["ClusterProcesses", "free_ports"]
 
-_PATIENCE_SECONDS = 60.0
+_TIMEOUT_SECONDS = 60.0
 # How long a node may take for an answer, also on a busy machine.
 _ANSWER_SECONDS = 5.0
 _LOWEST_PORT = 10_000
@@ -81,7 +81,7 @@ class ClusterProcesses:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        """Stop all nodes that still run, with force if an error is on its way."""
+        """Stop all nodes that still run, with force if an exception is propagating."""
         with ExitStack() as ends:
             for node in self.nodes.values():
                 ends.push(node)
@@ -109,7 +109,7 @@ class ClusterProcesses:
         return node
 
     def add(self, name: str, *, upstream: str | None = None) -> str:
-        """Start a node that waits for CLUSTER JOIN, or reads along; return its address."""
+        """Start a node that waits for CLUSTER JOIN, or a read replica; return its address."""
         if name not in self._ports:
             (self._ports[name],) = free_ports(1)
         address = f"127.0.0.1:{self._ports[name]}"
@@ -152,7 +152,7 @@ class ClusterProcesses:
         try:
             reply = self._watchers[name].ask(Health())
         except OSError:
-            # An answer that comes too late would be taken for that to the next question.
+            # An answer that comes too late would be mistaken for that to the next request.
             self._watchers.pop(name).close()
             raise
         assert isinstance(reply, Entries), reply
@@ -160,7 +160,7 @@ class ClusterProcesses:
 
     def wait_for_leader(self, *, but: str | None = None) -> str:
         """Return the name of a leader that answers, and is not `but`."""
-        end = time.monotonic() + _PATIENCE_SECONDS
+        end = time.monotonic() + _TIMEOUT_SECONDS
         while time.monotonic() < end:
             for name in self.nodes:
                 with suppress(OSError):
@@ -169,11 +169,11 @@ class ClusterProcesses:
                         return name
             time.sleep(0.02)
         lines = {name: node.lines[-5:] for name, node in self.nodes.items()}
-        raise TimeoutError(f"no leader within {_PATIENCE_SECONDS} s: {lines}")
+        raise TimeoutError(f"no leader within {_TIMEOUT_SECONDS} s: {lines}")
 
     def wait_until_current(self, name: str) -> None:
         """Return when a node follows a leader and has applied all that it has of the log."""
-        end = time.monotonic() + _PATIENCE_SECONDS
+        end = time.monotonic() + _TIMEOUT_SECONDS
         while time.monotonic() < end:
             with suppress(OSError):
                 health = self.health(name)

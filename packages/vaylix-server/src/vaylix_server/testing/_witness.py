@@ -1,4 +1,4 @@
-"""Writers that remember, to find out after a crash whether anything acknowledged is gone."""
+"""Writers that record their writes, to check after a crash that nothing acknowledged is lost."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class Witness(threading.Thread):
     """Writes until the connection breaks, and remembers what is certain and what is possible.
 
     It works on keys of its own. Set `client` and `start` it; after the crash `join` it, `check`
-    what the next server holds, and go on with its `successor`.
+    what the next server holds, and continue with its `successor`.
     """
 
     def __init__(self, number: int, seed: int) -> None:
@@ -102,7 +102,7 @@ class Witness(threading.Thread):
             self.possible[key] = {value}
 
     def successor(self) -> Witness:
-        """Return a fresh thread that goes on with what this one knows; raises what went wrong."""
+        """Return a fresh thread that continues with what this one knows; raises what went wrong."""
         if self.failure is not None:
             raise self.failure
         successor = Witness(self.number, self.random.randrange(1 << 30))

@@ -1,4 +1,4 @@
-"""`vaylix cluster`: make a new cluster of what is left of one."""
+"""`vaylix cluster`: recover a cluster that has lost its majority."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from vaylix_server.cli.tools._common import (
     progress,
     provider_of,
 )
-from vaylix_server.cluster.members.recovery import describe_price, recover
-from vaylix_server.cluster.node import STATE_NAME, read_group
+from vaylix_server.cluster.members.recovery import describe_losses, recover
+from vaylix_server.cluster.members.state import STATE_NAME, read_state
 from vaylix_server.errors import StartupError
 from vaylix_storage import RealVfs
 from vaylix_storage.offline import State, verify_directory
@@ -31,44 +31,44 @@ __all__ = ["cluster"]
 
 @click.group()
 def cluster() -> None:
-    """Help a cluster that has lost its majority for good."""
+    """Recover a cluster that has permanently lost its majority."""
 
 
 @cluster.command("recover")
 @data_dir_option
 @key_options
-@click.option("--standalone", is_flag=True, help="Make a single server of it, not a cluster.")
-@click.option("--yes", is_flag=True, help="Do it; without this, only the price is shown.")
+@click.option("--standalone", is_flag=True, help="Make it a standalone server, not a cluster.")
+@click.option("--yes", is_flag=True, help="Apply the recovery; without this, it is a dry run.")
 def recover_command(
     data_dir: Path, key_provider: str, key_file: Path | None, *, standalone: bool, yes: bool
 ) -> None:
-    """Begin a new cluster with the data of one node, after showing what is lost."""
+    """Start a new cluster from the data of one node, after showing what is lost."""
     vfs, provider = RealVfs(), provider_of(key_provider, key_file, data_dir)
     try:
-        group = read_group(data_dir, vfs)
+        state = read_state(data_dir, vfs)
     except StartupError as error:
         click.echo(str(error), err=True)
         sys.exit(1)
-    if group is None:
+    if state is None:
         raise click.UsageError(f"{data_dir} does not belong to a node of a cluster")
     with errors_reported():
         found = verify_directory(data_dir, vfs=vfs, provider=provider, progress=progress())
     if found.state is State.CORRUPT:
         click.echo("the directory is damaged; see `vaylix storage repair`", err=True)
         sys.exit(EXIT_CORRUPT)
-    for line in describe_price(group, found):
+    for line in describe_losses(state, found):
         click.echo(line, err=True)
     if not yes:
-        click.echo("nothing was changed; say --yes to do it", err=True)
+        click.echo("nothing was changed; pass --yes to recover", err=True)
         return
     with errors_reported():
         recovered = recover(
-            data_dir, data_dir / STATE_NAME, group, provider=provider, vfs=vfs, now_ms=now_ms()
+            data_dir, data_dir / STATE_NAME, state, provider=provider, vfs=vfs, now_ms=now_ms()
         )
         if standalone:
             vfs.unlink(data_dir / STATE_NAME)
             vfs.sync_directory(data_dir)
     if standalone:
-        emit(f"{recovered.node_id} is a single server now; start it without the flags of a cluster")
+        emit(f"{recovered.node_id} is a standalone server now; start it without cluster flags")
     else:
-        emit(f"{recovered.node_id} is a cluster of one now; start it, and let others join")
+        emit(f"{recovered.node_id} is a single-node cluster now; start it, and let others join")

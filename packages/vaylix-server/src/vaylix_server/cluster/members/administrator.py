@@ -1,8 +1,8 @@
-"""The administrator of the configuration, in a cluster: written by the leader, when it has changed.
+"""The configured administrator in a cluster: the leader logs it when it has changed.
 
-Each node remembers the pair that it was configured with. When another one is configured, it asks
-the leader to log that. A node that remembers none, such as a new one with an old environment, must
-not bring an old password back: its pair counts only while the log knows no users at all.
+Each node remembers the credentials that it was configured with. When others are configured, it asks
+the leader to log them. A node that remembers none, such as a new one with an old environment, must
+not bring an old password back: its credentials count only while the log holds no users at all.
 """
 
 from __future__ import annotations
@@ -10,40 +10,54 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING, Final
 
+import msgspec
+
 from vaylix_server.access import ADMIN_ROLE, ReconcileAdmin, User
 from vaylix_server.access.passwords import hash_password, verify_password
+from vaylix_server.cluster.network.wire import WriteAdmin
 from vaylix_server.write.run import LoneOwner, Run
 
 if TYPE_CHECKING:
     from vaylix_server.access import AccessState
-    from vaylix_server.cluster.node import ClusterNode
+    from vaylix_server.cluster.members.state import StateStore
+    from vaylix_server.cluster.network.peers import Peers
+    from vaylix_server.cluster.raft.driver import Driver
     from vaylix_server.settings import Settings
     from vaylix_server.write.write_path import WritePath
 
 __all__ = ["Administrator"]
 
-LOOK_SECONDS: Final = 1.0
+RETRY_SECONDS: Final = 1.0
 
 
 class Administrator:
-    """Sees to it that the log has the configured pair.
+    """Reconciles the log with the configured credentials.
 
-    The well-known default pair never overwrites anything: it only serves to get in the first time.
+    The well-known default ones never overwrite anything: they only serve for the first login.
     """
 
     def __init__(
-        self, settings: Settings, *, node: ClusterNode, access: AccessState, write_path: WritePath
+        self,
+        settings: Settings,
+        *,
+        store: StateStore,
+        driver: Driver,
+        peers: Peers,
+        access: AccessState,
+        write_path: WritePath,
     ) -> None:
         self._command = ReconcileAdmin(settings.user, hash_password(settings.password))
         self._password = settings.password
         self._is_default = settings.uses_default_credentials
-        self._node = node
+        self._store = store
+        self._driver = driver
+        self._peers = peers
         self._access = access
         self._write_path = write_path
         self._timer: asyncio.TimerHandle | None = None
 
     @property
-    def pair(self) -> tuple[str, str]:
+    def credentials(self) -> tuple[str, str]:
         """The configured name, and the hash of the password."""
         return self._command.username, self._command.password_hash
 
@@ -53,42 +67,45 @@ class Administrator:
         user = User(self._command.password_hash, frozenset((ADMIN_ROLE,)))
         return self._command.username, user
 
-    def look(self) -> None:
-        """Do what is to be done now, and look again until nothing is."""
+    def reconcile(self) -> None:
+        """Have the configured credentials logged if need be; retry until that is done."""
         self.stop()
         if not self._is_settled():
-            self._timer = asyncio.get_running_loop().call_later(LOOK_SECONDS, self.look)
+            self._timer = asyncio.get_running_loop().call_later(RETRY_SECONDS, self.reconcile)
 
     def stop(self) -> None:
-        """Do nothing more."""
+        """Stop retrying."""
         if self._timer is not None:
             self._timer.cancel()
 
     def write(self, command: ReconcileAdmin) -> None:
         """Log an administrator, if this node leads."""
-        if self._node.driver.is_answering:
+        if self._driver.is_active_leader:
             run = Run(LoneOwner(), "")
             run.change = command
             self._write_path.submit(run)
 
     def _is_settled(self) -> bool:
-        node, command, group = self._node, self._command, self._node.group
-        if group is None:
+        command, state = self._command, self._store.state
+        if state is None:
             return False
         if self._access.is_empty:
             self.write(command)
             return False
         if self._is_default:
             return True
-        known = group.administrator
+        known = state.administrator
         is_same_name = known is not None and known[0] == command.username
         if known is not None and is_same_name and verify_password(self._password, known[1]):
             return True
         user = self._access.user(command.username)
         is_written = user is not None and user.password_hash == command.password_hash
         if known is None or is_written:
-            node.remember_administrator(self.pair)
+            # Stored, so that a later start notices a change.
+            self._store.update(msgspec.structs.replace(state, administrator=self.credentials))
             return True
         self.write(command)
-        node.ask_for_administrator(command)
+        leader = self._driver.leader
+        if leader is not None:
+            self._peers.request(leader[0], WriteAdmin(*self.credentials))
         return False

@@ -1,43 +1,45 @@
-"""Members that operators add and remove, through the log and one at a time.
+"""Membership changes: operators add and remove nodes, through the log and one at a time.
 
-join      the leader calls the new node -> who it is -> log -> the node hears of its group, receives
-          the log, and gets a vote once it has caught up
-remove    is a majority of the others there? -> log -> the node is told
-          A leader that is to go hands over first, and asks its successor.
+join      the leader dials the new node -> handshake -> log -> the node receives the cluster state
+          and the log, and becomes a voter once it has caught up
+remove    is a majority of the others reachable? -> log -> the node is notified
+          A leader that is to be removed transfers leadership first, and asks its successor.
 
-Every node follows the members of its log: they are whom it calls, and whom it lets in.
+Every node follows the members that its log names: it dials those, and accepts those.
 """
 
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import ErrorCode, ErrorReply, Ok, Reply
 from vaylix_replication import Join, JoinAsLearner, MemberKind
-from vaylix_replication import Leave as LeaveGroup
+from vaylix_replication import Leave as RemoveMember
 from vaylix_replication.errors import ChangeInProgressError, NotReadyError, RefusedError
-from vaylix_server.cluster.members.state import judge_invited
-from vaylix_server.cluster.network.wire import Dismissed, Leave
+from vaylix_server.cluster.members.leadership import transfer_to_best
+from vaylix_server.cluster.network.wire import Leave, Removed
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from vaylix_replication import Configuration, Member, MembershipChange
-    from vaylix_server.cluster.network.wire import Hello, TakeIn
-    from vaylix_server.cluster.node import ClusterNode
+    from vaylix_server.cluster.events import Events
+    from vaylix_server.cluster.members.state import ClusterState, StateStore
+    from vaylix_server.cluster.network.peers import Peers
+    from vaylix_server.cluster.network.wire import AddLearner, Hello, InitialState
+    from vaylix_server.cluster.raft.driver import Driver
 
 __all__ = ["Membership"]
 
-# How often what could not be done yet is tried again.
+# How often a step that is not possible yet is retried.
 RETRY_SECONDS: Final = 0.1
-# A client waits 30 seconds for an answer, unless told otherwise.
-PATIENCE_SECONDS: Final = 20.0
+# Below the default timeout of clients, 30 seconds.
+CHANGE_TIMEOUT_SECONDS: Final = 20.0
 
 
 class _Pending:
-    """What an operator waits for: that a node is a member, or is none."""
+    """A join or a removal that an operator waits for."""
 
     def __init__(
         self, name: str, address: str | None, answer: Callable[[Reply], None], timer: asyncio.Handle
@@ -52,98 +54,102 @@ class _Pending:
 
 
 class Membership:
-    """Who belongs to the group, and changes of that. Used on the loop's thread only."""
+    """Changes the members, and keeps links to them. Used on the loop's thread only."""
 
-    def __init__(self, node: ClusterNode, *, silence_ms_max: int) -> None:
-        self._node = node
+    def __init__(
+        self,
+        *,
+        store: StateStore,
+        driver: Driver,
+        peers: Peers,
+        events: Events,
+        contact_timeout_ms: int,
+    ) -> None:
+        self._store = store
+        self._driver = driver
+        self._peers = peers
+        self._events = events
         self._loop = asyncio.get_running_loop()
-        # How long a removal waits to hear the voters that remain.
-        self._silence_ms_max = silence_ms_max
+        # How long a removal waits to hear from the voters that remain.
+        self._contact_timeout_ms = contact_timeout_ms
         self._pending: _Pending | None = None
         self.is_member = True
-        # Nodes whose log was newer when they greeted: they know better where they are reached.
+        # Nodes whose log was newer at their handshake: their own address is the more recent one.
         self._ahead: dict[str, Hello] = {}
 
-    # What operators ask for
+    @property
+    def invited(self) -> str | None:
+        """The node that CLUSTER JOIN is adding, until the log names it."""
+        pending, state = self._pending, self._store.state
+        if pending is None or pending.address is None or state is None:
+            return None
+        return pending.name if state.find(pending.name) is None else None
+
+    # Commands of operators
 
     def join(self, name: str, address: str, answer: Callable[[Reply], None]) -> None:
-        """Add a node, or let it have another address; answer once the log says so."""
+        """Add a node, or change its address; answer once the log says so."""
         host, _, port = address.rpartition(":")
         if not name or not host or not port.isascii() or not port.isdigit():
-            answer(_refuse("a node has a name, and an address host:port"))
+            answer(_refuse("a node needs a name and an address of the form host:port"))
         elif self._begin(name, address, answer):
             if self._find(name) is None:
-                # Its greeting says which directory it has; see `greeted`.
-                self.keep_links()
+                # Its hello says which directory it has; see `on_authenticated`.
+                self.update_links()
             else:
                 self._propose(Join(name, address))
 
     def remove(self, name: str, answer: Callable[[Reply], None]) -> None:
         """Remove a node, unless too few would be left; answer once the log says so."""
         if self._begin(name, None, answer):
-            self._remove_when_safe(self._pending, self._node.driver.tick_count)
+            self._remove_when_safe(self._pending, self._driver.tick_count)
 
     def _remove_when_safe(self, pending: _Pending | None, asked_tick: int) -> None:
         """Wait for new answers of the other voters: one may have failed a moment ago."""
         if pending is None or pending is not self._pending:
             return
-        driver, name = self._node.driver, pending.name
+        driver, name = self._driver, pending.name
         waited_ticks = driver.tick_count - asked_tick
         danger = self._danger_without(name, waited_ticks)
         if (refusal := driver.refusal()) is not None:
             self._end(refusal)
-        elif danger is not None and waited_ticks * driver.tick_ms <= self._silence_ms_max:
+        elif danger is not None and waited_ticks * driver.tick_ms <= self._contact_timeout_ms:
             self._loop.call_later(RETRY_SECONDS, self._remove_when_safe, pending, asked_tick)
         elif danger is not None:
             self._end(_refuse(danger))
-        elif name == self._node.node_id:
-            self.hand_over()
+        elif name == self._store.node_id:
+            transfer_to_best(driver)
             self._ask_successor()
         else:
-            self._propose(LeaveGroup(name))
-
-    def hand_over(self) -> bool:
-        """Hand leadership to the voter that is nearest; return whether that has begun."""
-        driver = self._node.driver
-        status = driver.status
-        if status is None or not driver.is_answering:
-            return False
-        voters = [peer for peer in status.peers if peer.node_id in status.configuration.voters]
-        if not voters:
-            return False
-        successor = max(voters, key=lambda peer: (peer.match, -peer.contact_ticks))
-        with suppress(RefusedError):
-            driver.transfer_to(successor.node_id)
-            return True
-        return False
+            self._propose(RemoveMember(name))
 
     def pause(self, *, is_paused: bool) -> Reply:
-        """Let this node stand still, or go on, if no other one waits for it."""
-        driver = self._node.driver
-        own = self._find(self._node.node_id)
+        """Pause or resume replication to this node, if it is a read replica."""
+        driver = self._driver
+        own = self._find(self._store.node_id)
         if own is None or own.kind is MemberKind.VOTER:
             return _refuse(
-                f"{self._node.node_id} has a vote, so others wait for it; only a node that reads "
-                "along can be paused",
-                what="replication goes on",
+                f"{self._store.node_id} is a voter, so others wait for it; only a read replica "
+                "can be paused",
+                what="replication continues",
             )
         driver.is_paused = is_paused
-        self._node.record("replication_pause", {"paused": str(is_paused).lower()})
+        self._events.audit("replication_pause", {"paused": str(is_paused).lower()})
         return Ok()
 
     def _danger_without(self, name: str, waited_ticks: int) -> str | None:
-        """Return why the group could not go on without a member, None if it could."""
-        driver = self._node.driver
+        """Return why the cluster could not continue without a member, None if it could."""
+        driver = self._driver
         status = driver.status
         assert status is not None
         voters = [voter for voter in status.configuration.voters if voter != name]
         if len(voters) == len(status.configuration.voters):
             return None
         if not voters:
-            return f"{name} is the last one with a vote"
-        # An answer of the first tick may have been on its way before.
-        there = {peer.node_id for peer in status.peers if peer.contact_ticks < waited_ticks - 1}
-        missing = [voter for voter in voters if voter not in there | {self._node.node_id}]
+            return f"{name} is the last voter"
+        # A reply in the first tick may have been sent before the removal was requested.
+        reachable = {peer.node_id for peer in status.peers if peer.contact_ticks < waited_ticks - 1}
+        missing = [voter for voter in voters if voter not in reachable | {self._store.node_id}]
         quorum = len(voters) // 2 + 1
         if len(voters) - len(missing) >= quorum:
             return None
@@ -153,25 +159,25 @@ class Membership:
         )
 
     def _begin(self, name: str, address: str | None, answer: Callable[[Reply], None]) -> bool:
-        refusal = self._node.driver.refusal()
+        refusal = self._driver.refusal()
         if refusal is not None:
             answer(refusal)
         elif self._pending is not None:
             answer(_refuse(f"{self._pending.name} is being added or removed; try again"))
         else:
-            timer = self._loop.call_later(PATIENCE_SECONDS, self._give_up)
+            timer = self._loop.call_later(CHANGE_TIMEOUT_SECONDS, self._time_out)
             self._pending = _Pending(name, address, answer, timer)
             return True
         return False
 
-    def _give_up(self) -> None:
+    def _time_out(self) -> None:
         pending = self._pending
         assert pending is not None
-        reason = pending.obstacle or self._node.peers.failure(pending.name)
+        reason = pending.obstacle or self._peers.failure(pending.name)
         self._end(
             _refuse(
-                f"it took too long{': ' if reason else ''}{reason}; it may still happen, and SHOW "
-                "CLUSTER tells"
+                f"timed out{': ' if reason else ''}{reason}; the change may still happen, check "
+                "SHOW CLUSTER"
             )
         )
 
@@ -179,7 +185,7 @@ class Membership:
         pending, self._pending = self._pending, None
         assert pending is not None
         pending.timer.cancel()
-        self.keep_links()
+        self.update_links()
         pending.answer(reply)
 
     def _propose(self, change: MembershipChange) -> None:
@@ -188,7 +194,7 @@ class Membership:
         if pending is None or pending.name != change.node_id:
             return
         try:
-            self._node.driver.change_members(change)
+            self._driver.change_members(change)
         except (ChangeInProgressError, NotReadyError) as error:
             pending.obstacle = str(error)
             self._loop.call_later(RETRY_SECONDS, self._propose, change)
@@ -196,123 +202,119 @@ class Membership:
             self._end(_refuse(str(error)))
         else:
             pending.obstacle = ""
-            # Perhaps nothing was to be changed.
-            self._look()
+            # The log may say so already.
+            self._answer_if_committed()
 
     def _ask_successor(self) -> None:
         """Ask the next leader to remove this node, until it has done so."""
-        if self._pending is None or self._pending.name != self._node.node_id:
+        if self._pending is None or self._pending.name != self._store.node_id:
             return
-        leader = self._node.driver.leader
-        if leader is not None and leader[0] != self._node.node_id:
-            self._node.peers.ask(leader[0], Leave())
+        leader = self._driver.leader
+        if leader is not None and leader[0] != self._store.node_id:
+            self._peers.request(leader[0], Leave())
         self._loop.call_later(RETRY_SECONDS, self._ask_successor)
 
-    # What other nodes say
+    # Events from peers
 
-    def judge(self, hello: Hello, dialed: str) -> bool:
-        """Return whether a node is the one that an operator wants to add; raises `StreamError`."""
-        pending, group = self._pending, self._node.group
-        if pending is None or pending.name != dialed or group is None:
-            return False
-        if pending.address is None or group.find(dialed) is not None:
-            return False
-        judge_invited(group, hello, dialed)
-        return True
+    def on_authenticated(
+        self, state: ClusterState, hello: Hello, *, dialed: bool
+    ) -> InitialState | None:
+        """Register an authenticated peer; return the cluster state if it needs that."""
+        name, pending = hello.node_id, self._pending
+        if hello.cluster_id:
+            if hello.log_end > self._driver.log_end:
+                # Dial it back: this node may have missed its join, or its new address.
+                self._ahead[name] = hello
+                self.update_links(keep_former=True)
+            if name in state.awaited and state.has(hello):
+                self._store.update(state.without_awaited(name))
+        elif state.find(name) is not None:
+            return state.initial_state_for(name) if dialed else None
+        elif pending is not None and pending.address is not None and pending.name == name:
+            self._propose(Join(name, pending.address, hello.directory_id))
+        return None
 
-    def greeted(self, hello: Hello) -> None:
-        """Log a new member: it has proven itself, and said which directory it has."""
-        pending = self._pending
-        if pending is not None and pending.address is not None and pending.name == hello.node_id:
-            self._propose(Join(pending.name, pending.address, hello.directory_id))
-
-    def welcome(self, hello: Hello) -> None:
-        """Call a node of the group back, if this one has missed its join or its new address."""
-        if hello.log_end > self._node.driver.log_end:
-            self._ahead[hello.node_id] = hello
-            self.keep_links(and_former=True)
-
-    def let_go(self, name: str) -> None:
-        """Remove a member that has led until now, and asks for it."""
-        driver = self._node.driver
-        if driver.is_answering:
+    def handle_leave(self, name: str) -> None:
+        """Remove the former leader, at its request."""
+        driver = self._driver
+        if driver.is_active_leader:
             try:
-                driver.change_members(LeaveGroup(name))
+                driver.change_members(RemoveMember(name))
             except RefusedError as error:
-                self._node.tell(f"{name} is to be removed: {error}; it asks again")
+                self._events.warn(f"{name} cannot be removed yet: {error}; it will retry")
 
-    def take_in(self, request: TakeIn) -> str:
-        """Log a node that reads along, or ask the leader to; return what comes of it."""
-        driver, name = self._node.driver, request.node_id
-        if driver.is_answering:
+    def add_learner(self, request: AddLearner) -> str:
+        """Add a read replica, or forward the request to the leader; return the outcome."""
+        driver, name = self._driver, request.node_id
+        if driver.is_active_leader:
             try:
                 driver.change_members(JoinAsLearner(name, request.address, request.directory_id))
             except RefusedError as error:
                 return f"{name} cannot be added: {error}"
-            return f"{name} is being added, and will be called"
+            return f"{name} is being added; the leader will connect to it"
         leader = driver.leader
         if leader is None:
             return "there is no leader now"
-        self._node.peers.ask(leader[0], request)
+        self._peers.request(leader[0], request)
         return f"{leader[0]} was asked to add {name}"
 
-    def dismissed(self) -> None:
-        """Take note that this node is no member any more."""
-        self._node.tell("this node was removed from the cluster; nothing reaches it any more")
+    def handle_removed(self) -> None:
+        """Stop dialing: the leader says that this node is no longer a member."""
+        self._events.warn("this node was removed from the cluster; it receives no more updates")
         self.is_member = False
-        self.keep_links()
-        if self._pending is not None and self._pending.name == self._node.node_id:
+        self.update_links()
+        if self._pending is not None and self._pending.name == self._store.node_id:
             self._end(Ok())
 
-    # What the log says
+    # Events from the log
 
-    def follow(self, configuration: Configuration, is_committed: bool) -> None:  # noqa: FBT001
-        """Go by the members that the log names."""
-        group = self._node.group
-        assert group is not None
-        followed = group.follow(configuration)
-        if followed is not group:
-            self._node.store(followed)
-            for member in followed.members:
-                if group.find(member.node_id) is None:
-                    self._node.peers.restart(member.node_id)
-        if is_committed and self._node.driver.is_answering:
-            for name in self._node.peers.addresses:
-                if configuration.find(name) is None and not self._is_invited(name):
-                    self._node.peers.ask(name, Dismissed())
-        if is_committed or followed is not group:
-            self.keep_links(and_former=not is_committed)
-        self._look()
+    def on_configuration(self, configuration: Configuration, is_committed: bool) -> None:  # noqa: FBT001
+        """Adopt the members that the log names."""
+        state = self._store.state
+        assert state is not None
+        updated = state.with_members(configuration)
+        if updated is not state:
+            self._store.update(updated)
+            for member in updated.members:
+                if state.find(member.node_id) is None:
+                    self._peers.restart(member.node_id)
+        if is_committed and self._driver.is_active_leader:
+            for name in self._peers.addresses:
+                if configuration.find(name) is None and not self._is_being_added(name):
+                    self._peers.request(name, Removed())
+        if is_committed or updated is not state:
+            self.update_links(keep_former=not is_committed)
+        self._answer_if_committed()
 
-    def keep_links(self, *, and_former: bool = False) -> None:
-        """Call all members, and the node that is to become one."""
-        group, peers = self._node.group, self._node.peers
-        assert group is not None
+    def update_links(self, *, keep_former: bool = False) -> None:
+        """Dial all members, and the node that is being added."""
+        state, peers = self._store.state, self._peers
+        assert state is not None
         if not self.is_member:
             peers.set_members({})
             return
-        addresses = peers.addresses if and_former else {}
-        addresses |= {member.node_id: member.advertise_addr for member in group.members}
-        end = self._node.driver.log_end
+        addresses = peers.addresses if keep_former else {}
+        addresses |= {member.node_id: member.advertise_addr for member in state.members}
+        end = self._driver.log_end
         self._ahead = {name: hello for name, hello in self._ahead.items() if hello.log_end > end}
         addresses |= {name: hello.address for name, hello in self._ahead.items()}
         pending = self._pending
         if pending is not None and pending.address is not None:
             addresses.setdefault(pending.name, pending.address)
-        addresses.pop(self._node.node_id, None)
+        addresses.pop(self._store.node_id, None)
         peers.set_members(addresses)
 
-    def _is_invited(self, name: str) -> bool:
+    def _is_being_added(self, name: str) -> bool:
         pending = self._pending
         return pending is not None and pending.name == name and pending.address is not None
 
     def _find(self, name: str) -> Member | None:
-        status = self._node.driver.status
+        status = self._driver.status
         return None if status is None else status.configuration.find(name)
 
-    def _look(self) -> None:
-        """Answer the operator when the log says what was asked for, for good."""
-        pending, status = self._pending, self._node.driver.status
+    def _answer_if_committed(self) -> None:
+        """Answer the operator once the requested change is committed."""
+        pending, status = self._pending, self._driver.status
         if pending is None or status is None or status.configuration_index > status.commit:
             return
         member = status.configuration.find(pending.name)
@@ -325,7 +327,7 @@ class Membership:
             what = "removed" if member is None else "a member"
             if member is not None and member.kind is MemberKind.JOINING:
                 what += ", and votes once it has caught up"
-            self._node.tell(
+            self._events.warn(
                 f"{pending.name} is {what}; {voters // 2 + 1} of {voters} voters must agree"
             )
             self._end(Ok())

@@ -1,8 +1,8 @@
-"""What is left of a cluster becomes a new one, which begins with the data of one node.
+"""Recovery: makes a new cluster from the data of one node, after the majority is lost for good.
 
-For a cluster that has lost its majority for good: nobody can be asked any more what was committed.
-So the log of this node counts as it is, and a membership of this node alone is its next entry.
-The new cluster has an id and a secret of its own; members of the old one refuse it, and it them.
+No quorum can say any more what was committed. So the log of this node counts as it is, and a
+configuration of only this node is its next entry. The new cluster has its own id and secret, so it
+and the members of the old one refuse each other.
 """
 
 from __future__ import annotations
@@ -13,7 +13,12 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from vaylix_replication import Configuration
-from vaylix_server.cluster.members.state import SECRET_BYTES, Group, GroupMember
+from vaylix_server.cluster.members.state import (
+    SECRET_BYTES,
+    ClusterState,
+    StoredMember,
+    new_cluster_id,
+)
 from vaylix_storage import Batch, BatchKind, Engine, HardState, replace_file_durably
 
 if TYPE_CHECKING:
@@ -23,24 +28,24 @@ if TYPE_CHECKING:
     from vaylix_storage.backend import GroupLogPort
     from vaylix_storage.offline import Verification
 
-__all__ = ["describe_price", "log_members", "recover"]
+__all__ = ["describe_losses", "log_members", "recover"]
 
 
-def describe_price(group: Group, found: Verification) -> list[str]:
-    """Return what a recovery would do and may cost, for people."""
+def describe_losses(state: ClusterState, found: Verification) -> list[str]:
+    """Return lines for the operator on what a recovery would do, and what it may lose."""
     newest, committed = found.report.newest_sequence or 0, found.commit_index or 0
-    others = [member.node_id for member in group.members if member.node_id != group.node_id]
+    others = [member.node_id for member in state.members if member.node_id != state.node_id]
     if not others:
-        return [f"{group.node_id} is the only member, so nothing is lost"]
+        return [f"{state.node_id} is the only member, so nothing is lost"]
     lines = [
-        f"{group.node_id} goes on alone, with the log that it has: up to entry {newest}",
+        f"{state.node_id} becomes the only member, with its log up to entry {newest}",
         "acknowledged writes that only other nodes have are lost",
         "recover the node that has the most: compare newest_sequence of `vaylix storage verify`",
     ]
     if newest > committed:
         lines.append(
-            f"entries {committed + 1} to {newest} count from now on, also those whose clients were "
-            "told that the outcome is not known"
+            f"entries {committed + 1} to {newest} become committed, including writes whose outcome "
+            "was reported as unknown"
         )
     lines.append(
         f"{', '.join(others)} cannot come back with their data: give them empty directories "
@@ -50,43 +55,49 @@ def describe_price(group: Group, found: Verification) -> list[str]:
 
 
 def recover(
-    directory: Path, state_path: Path, group: Group, *, provider: KeyProvider, vfs: Vfs, now_ms: int
-) -> Group:
-    """Make the new cluster; after a crash it can be done again. Raises StorageError."""
+    directory: Path,
+    state_path: Path,
+    state: ClusterState,
+    *,
+    provider: KeyProvider,
+    vfs: Vfs,
+    now_ms: int,
+) -> ClusterState:
+    """Make the new cluster; this can be repeated after a crash. Raises StorageError."""
     engine = Engine.open(directory, vfs=vfs, provider=provider, now_ms=now_ms)
     try:
-        own = group.find(group.node_id)
+        own = state.find(state.node_id)
         assert own is not None
-        alone = Configuration((own.as_voter(),))
-        group = msgspec.structs.replace(
-            group.follow(alone),
-            group_id=f"{group.group_name[:200]}-{secrets.token_hex(8)}",
+        single = Configuration((own.as_voter(),))
+        state = msgspec.structs.replace(
+            state.with_members(single),
+            cluster_id=new_cluster_id(state.cluster_name),
             secret=secrets.token_bytes(SECRET_BYTES),
             is_secret_logged=False,
-            members=(GroupMember(own.node_id, own.advertise_addr, own.directory_id),),
+            members=(StoredMember(own.node_id, own.advertise_addr, own.directory_id),),
             awaited=(),
         )
-        # First, so that the old members never meet a log that goes on without them.
-        replace_file_durably(vfs, state_path, group.encode())
+        # First, so that the old members never accept a log that continues without them.
+        replace_file_durably(vfs, state_path, state.encode())
         current = engine.manifest.current
-        log_members(engine.log, None if current is None else current.meta, alone)
+        log_members(engine.log, None if current is None else current.meta, single)
         engine.close()
     finally:
         engine.abandon()
-    return group
+    return state
 
 
 def log_members(log: GroupLogPort, snapshot: SnapshotMeta | None, members: Configuration) -> None:
-    """Let the members of a node's log be these from its end on, whatever it has said before.
+    """Append a configuration with these members, which overrides all earlier ones.
 
-    Only for a log that no other node goes on with.
+    Only for a log that no other node continues.
     """
     time_ms, term = (0, 0) if snapshot is None else (snapshot.timestamp_ms, snapshot.term)
     if log.last_index >= log.first_index:
         (last,) = log.read(log.last_index)
         time_ms, term = last.timestamp_ms, last.term
-    state = log.hard_state
-    term = 1 + max(state.term, term)
+    hard_state = log.hard_state
+    term = 1 + max(hard_state.term, term)
     batch = Batch.create(
         first_index=log.last_index + 1,
         count=1,
@@ -95,5 +106,5 @@ def log_members(log: GroupLogPort, snapshot: SnapshotMeta | None, members: Confi
         timestamp_ms=time_ms,
         payload=members.encode(),
     )
-    log.append((batch,), HardState(term=term, vote=b"", commit=state.commit))
+    log.append((batch,), HardState(term=term, vote=b"", commit=hard_state.commit))
     log.sync()

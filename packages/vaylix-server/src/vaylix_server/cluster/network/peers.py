@@ -1,8 +1,8 @@
-"""Links to the other nodes of a group, and the streams that they open to this one.
+"""Links to the other nodes of a cluster, and the streams that they open to this one.
 
 A node dials every other node, and sends on what it has dialed; it receives on what others have
 dialed. For each node there are two links, so that no heartbeat waits behind megabytes of entries.
-A link that ends is dialed again after a pause.
+A link that ends is dialed again, with backoff.
 
 What cannot be sent now is dropped: the replication core sends again what was lost. So a node that
 is slow or gone costs a bounded amount of memory and holds up no other.
@@ -11,6 +11,7 @@ is slow or gone costs a bounded amount of memory and holds up no other.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, Protocol, cast
 
@@ -19,59 +20,59 @@ from vaylix_replication import encode_message
 from vaylix_replication.messages import Append, InstallSnapshot
 from vaylix_server.cluster.network.wire import (
     PEER_NAME,
-    Founding,
+    AddLearner,
+    InitialState,
     MemberRequest,
     PeerStream,
     StreamError,
-    TakeIn,
     encode_frame,
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable, Mapping
+    from collections.abc import Mapping
 
     from vaylix_replication import Message
     from vaylix_server.cluster.network.wire import Hello, Request
 
-__all__ = ["Dial", "Owner", "Peers"]
+__all__ = ["Dial", "PeerHandler", "Peers"]
 
-# What may wait on one link for the network. Above what the core has on its way to one follower.
+# What may wait on one link for the network. Above what the core has in flight to one follower.
 LINK_BYTES_MAX: Final = 64 * 1024 * 1024
-# How long a greeting may take, with the connection before it.
-GREETING_SECONDS: Final = 2.0
-PAUSE_SECONDS_MIN: Final = 0.05
-PAUSE_SECONDS_MAX: Final = 0.5
-# A node that has failed to prove itself is told so only then: that is how many can guess.
-FAILURE_SECONDS: Final = 1.0
-# Streams that have not proven anything yet, at a time.
-UNPROVEN_MAX: Final = 64
+# Includes the time to connect.
+HANDSHAKE_TIMEOUT_SECONDS: Final = 2.0
+BACKOFF_SECONDS_MIN: Final = 0.05
+BACKOFF_SECONDS_MAX: Final = 0.5
+# A failed handshake is answered only after this, which limits the rate of guesses.
+REFUSAL_DELAY_SECONDS: Final = 1.0
+# Incoming streams that may be in their handshake at a time.
+UNAUTHENTICATED_MAX: Final = 64
 # Requests on a connection that is to become a stream: there is only one.
 _REQUEST_ID: Final = bytes(16)
 
 # Connects a protocol to an address; raises OSError.
-Dial = "Callable[[str, Callable[[], asyncio.Protocol]], Awaitable[object]]"
+Dial = Callable[[str, Callable[[], asyncio.Protocol]], Awaitable[object]]
 
 
-class Owner(Protocol):
-    """What the streams need to know, and whom they tell. Called on the loop's thread."""
+class PeerHandler(Protocol):
+    """Decides on handshakes, and gets what peers send. Called on the loop's thread."""
 
-    def greet(self) -> Hello:
+    def hello(self) -> Hello:
         """Return the hello of this node, with a new nonce."""
 
-    def judge(self, hello: Hello, *, dialed: str | None) -> bytes:
+    def authorize(self, hello: Hello, *, dialed: str | None) -> bytes:
         """Return the key that the other node must know; raises `StreamError` to refuse it."""
 
-    def proven(self, hello: Hello, *, dialed: bool) -> Founding | TakeIn | None:
-        """Take note of a node that has proven itself; return what it has to hear first."""
+    def on_authenticated(self, hello: Hello, *, dialed: bool) -> InitialState | AddLearner | None:
+        """Register an authenticated peer; return the first message for it."""
 
-    def found(self, founding: Founding) -> None:
-        """Store the group that this node belongs to from now on; raises `StreamError`."""
+    def accept_state(self, received: InitialState) -> None:
+        """Join the cluster whose state a member has sent; raises `StreamError`."""
 
     def receive(self, hello: Hello, message: Message | MemberRequest) -> None:
-        """Take what a node of the group sends; raises `StreamError` when it has no say any more."""
+        """Handle what a node of the cluster sends; raises `StreamError` if it was removed."""
 
-    def take_in(self, hello: Hello, request: TakeIn) -> str:
-        """Let a node that belongs to no group read along; return what comes of it."""
+    def add_learner(self, hello: Hello, request: AddLearner) -> str:
+        """Add a new node as a read replica; return the outcome, for its log."""
 
 
 class Peers:
@@ -79,16 +80,16 @@ class Peers:
 
     def __init__(
         self,
-        owner: Owner,
-        dial: Callable[[str, Callable[[], asyncio.Protocol]], Awaitable[object]],
-        tell: Callable[[str], None],
+        handler: PeerHandler,
+        dial: Dial,
+        warn: Callable[[str], None],
     ) -> None:
-        self._owner = owner
+        self._handler = handler
         self._dial = dial
-        self._tell = tell
+        self._warn = warn
         self._links: dict[str, tuple[_Link, _Link]] = {}
         self._streams: set[_Receiver] = set()
-        self.unproven_count = 0
+        self.unauthenticated_count = 0
         self._last_refusal = ""
         self.opened_count = 0
         self.reconnect_count = 0
@@ -116,7 +117,7 @@ class Peers:
 
     @property
     def addresses(self) -> dict[str, str]:
-        """Where it calls them."""
+        """The address of each node that is dialed."""
         return {name: links[0].address for name, links in self._links.items()}
 
     def send(self, messages: list[tuple[str, Message]]) -> None:
@@ -138,8 +139,8 @@ class Peers:
                 else:
                     self.dropped_control += 1
 
-    def ask(self, name: str, request: Request) -> bool:
-        """Send a node something beside the messages; return whether it could be sent."""
+    def request(self, name: str, request: Request) -> bool:
+        """Send a node a request, without a reply; return whether it could be sent."""
         links = self._links.get(name)
         return links is not None and links[0].send(encode_frame(request))
 
@@ -148,7 +149,7 @@ class Peers:
         return cast("asyncio.Protocol", _Receiver(self))
 
     def restart(self, name: str) -> None:
-        """End the connections to a node, which has to hear something in its greeting."""
+        """Reconnect to a node, which needs a new handshake to receive the cluster state."""
         for link in self._links.get(name, ()):
             link.restart()
 
@@ -158,7 +159,7 @@ class Peers:
         return "" if links is None else links[0].last_reason
 
     def reconnect(self) -> None:
-        """End all streams, since this node has become another one: it belongs to a group now."""
+        """End all streams, for new handshakes: this node has become a member."""
         for stream in list(self._streams):
             stream.abort()
         for links in self._links.values():
@@ -178,33 +179,33 @@ class Peers:
     # For links and streams.
 
     @property
-    def owner(self) -> Owner:
-        """Who decides."""
-        return self._owner
+    def handler(self) -> PeerHandler:
+        """Who decides on handshakes, and gets the messages."""
+        return self._handler
 
     async def connect(self, address: str, protocol: _Sender) -> None:
         """Dial, and return once the connection is there; raises OSError."""
         await self._dial(address, lambda: cast("asyncio.Protocol", protocol))
 
-    def tell(self, line: str) -> None:
-        """Log a line for the operator."""
-        self._tell(line)
+    def warn(self, line: str) -> None:
+        """Log a warning."""
+        self._warn(line)
 
-    def tell_refusal(self, line: str) -> None:
+    def log_refusal(self, line: str) -> None:
         """Log a refusal, once while the same node tries again and again."""
         if line != self._last_refusal:
             self._last_refusal = line
-            self._tell(line)
+            self._warn(line)
 
     def add(self, stream: _Receiver) -> None:
-        """Take a stream in, which has proven nothing."""
+        """Register a stream, which is not authenticated yet."""
         self._streams.add(stream)
-        self.unproven_count += 1
+        self.unauthenticated_count += 1
 
-    def remove(self, stream: _Receiver, *, was_proven: bool) -> None:
-        """Let a stream go."""
+    def remove(self, stream: _Receiver, *, was_authenticated: bool) -> None:
+        """Unregister a stream."""
         self._streams.discard(stream)
-        self.unproven_count -= not was_proven
+        self.unauthenticated_count -= not was_authenticated
 
 
 class _Link:
@@ -218,7 +219,7 @@ class _Link:
         self._sender: _Sender | None = None
         self.last_reason = ""
         self._was_open = False
-        self.task = asyncio.get_running_loop().create_task(self._keep())
+        self.task = asyncio.get_running_loop().create_task(self._maintain())
 
     def send(self, frame: bytes) -> bool:
         """Send a frame, or drop it and return False."""
@@ -233,35 +234,35 @@ class _Link:
         """End for good."""
         self.task.cancel()
 
-    async def _keep(self) -> None:
-        pause = PAUSE_SECONDS_MIN
+    async def _maintain(self) -> None:
+        backoff = BACKOFF_SECONDS_MIN
         while True:
             self._sender = sender = _Sender(self._peers, self._name)
             try:
-                async with asyncio.timeout(GREETING_SECONDS):
+                async with asyncio.timeout(HANDSHAKE_TIMEOUT_SECONDS):
                     await self._peers.connect(self.address, sender)
-                    await sender.greeted
+                    await sender.authenticated
                 self.last_reason = ""
-                pause = PAUSE_SECONDS_MIN
+                backoff = BACKOFF_SECONDS_MIN
                 self._peers.opened_count += 1
                 self._peers.reconnect_count += self._was_open
                 self._was_open = True
                 await sender.closed
             except (OSError, TimeoutError) as error:
-                self._explain("no answer" if isinstance(error, TimeoutError) else str(error))
+                self._log_failure("no answer" if isinstance(error, TimeoutError) else str(error))
             finally:
                 self._sender = None
                 sender.end("")
-            await asyncio.sleep(pause)
-            pause = min(2 * pause, PAUSE_SECONDS_MAX)
+            await asyncio.sleep(backoff)
+            backoff = min(2 * backoff, BACKOFF_SECONDS_MAX)
 
-    def _explain(self, reason: str) -> None:
+    def _log_failure(self, reason: str) -> None:
         """Log why a node cannot be reached, once for each reason; none if this node has hung up."""
         if not reason or reason == self.last_reason:
             return
         self.last_reason = reason
         if not self._is_quiet:
-            self._peers.tell(f"no link to {self._name} at {self.address}: {reason}; trying again")
+            self._peers.warn(f"no link to {self._name} at {self.address}: {reason}; trying again")
 
 
 class _Sender:
@@ -273,36 +274,36 @@ class _Sender:
         self._name = name
         self._transport: asyncio.Transport | None = None
         settings = vtp.ConnectionSettings(client_name=PEER_NAME, compression=vtp.Compression.NONE)
-        self._door: vtp.Connection | None = vtp.Connection(vtp.Role.CLIENT, settings)
-        self._stream = PeerStream(peers.owner.greet(), self._judge, dials=True)
+        self._vtp: vtp.Connection | None = vtp.Connection(vtp.Role.CLIENT, settings)
+        self._stream = PeerStream(peers.handler.hello(), self._authorize, dials=True)
         self.is_ready = False
-        # Done once the other node has proven itself, or with the reason why not.
-        self.greeted: asyncio.Future[None] = loop.create_future()
+        # Done once the other node is authenticated, or with the reason why not.
+        self.authenticated: asyncio.Future[None] = loop.create_future()
         self.closed: asyncio.Future[None] = loop.create_future()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Say hello, as a client does."""
         self._transport = cast("asyncio.Transport", transport)
-        if self.greeted.done():
+        if self.authenticated.done():
             self._transport.abort()
             return
-        assert self._door is not None
-        self._transport.write(self._door.hello())
+        assert self._vtp is not None
+        self._transport.write(self._vtp.hello())
 
     def data_received(self, data: bytes) -> None:
-        """Take the answers to the greeting; nothing comes afterwards but a refusal."""
-        if self._door is not None:
-            self._take_answers(self._door, data)
+        """Handle the replies of the handshake; only a refusal can come afterwards."""
+        if self._vtp is not None:
+            self._handle_vtp(self._vtp, data)
             return
         try:
             self._stream.receive(data)
         except StreamError as error:
-            self._write(error.farewell)
+            self._write(error.refusal_frame)
             self.end(str(error))
             return
         self._write(self._stream.to_send)
         self._stream.to_send = b""
-        if self._stream.is_proven and not self.is_ready:
+        if self._stream.is_authenticated and not self.is_ready:
             self._begin()
 
     def eof_received(self) -> bool:
@@ -310,15 +311,15 @@ class _Sender:
         return False
 
     def connection_lost(self, error: Exception | None) -> None:
-        """Tell the link."""
+        """Notify the link."""
         self._transport = None
         self.end(str(error) if error is not None else "the connection was closed")
 
     def pause_writing(self) -> None:
-        """Go on: what is too much is dropped by `send`."""
+        """Ignore backpressure: `send` drops what exceeds `LINK_BYTES_MAX`."""
 
     def resume_writing(self) -> None:
-        """Go on."""
+        """Do nothing; see `pause_writing`."""
 
     def send(self, frame: bytes) -> bool:
         """Send a frame, unless too much waits already; return whether it was sent."""
@@ -335,40 +336,40 @@ class _Sender:
     def end(self, reason: str) -> None:
         """Close the connection."""
         self.is_ready = False
-        if not self.greeted.done():
-            self.greeted.set_exception(ConnectionError(reason))
+        if not self.authenticated.done():
+            self.authenticated.set_exception(ConnectionError(reason))
             # It may be that nobody waits for it any more.
-            self.greeted.exception()
+            self.authenticated.exception()
         if not self.closed.done():
             self.closed.set_result(None)
         if self._transport is not None:
             self._transport.close()
 
-    def _judge(self, hello: Hello) -> bytes:
-        return self._peers.owner.judge(hello, dialed=self._name)
+    def _authorize(self, hello: Hello) -> bytes:
+        return self._peers.handler.authorize(hello, dialed=self._name)
 
-    def _take_answers(self, door: vtp.Connection, data: bytes) -> None:
+    def _handle_vtp(self, connection: vtp.Connection, data: bytes) -> None:
         """Ask for a stream once the server has said hello, and begin it when that is granted."""
-        for event in door.receive_data(data):
+        for event in connection.receive_data(data):
             if isinstance(event, vtp.ServerHello) and event.error_message is None:
-                self._write(door.send_request(_REQUEST_ID, vtp.OpenPeerStream()))
+                self._write(connection.send_request(_REQUEST_ID, vtp.OpenPeerStream()))
             elif isinstance(event, vtp.Response) and isinstance(event.reply, vtp.Ok):
-                self._door = None
+                self._vtp = None
                 self._write(self._stream.to_send)
                 self._stream.to_send = b""
             else:
-                self.end(f"it takes no peers: {_reason_of(event)}")
+                self.end(f"it accepts no peers: {_reason_of(event)}")
                 return
 
     def _begin(self) -> None:
         hello = self._stream.peer
         assert hello is not None
-        founding = self._peers.owner.proven(hello, dialed=True)
-        if founding is not None:
-            self._write(encode_frame(founding))
-        self.is_ready = bool(hello.group_id)
-        if not self.greeted.done():
-            self.greeted.set_result(None)
+        first = self._peers.handler.on_authenticated(hello, dialed=True)
+        if first is not None:
+            self._write(encode_frame(first))
+        self.is_ready = bool(hello.cluster_id)
+        if not self.authenticated.done():
+            self.authenticated.set_result(None)
 
     def _write(self, data: bytes) -> None:
         if data and self._transport is not None:
@@ -382,7 +383,7 @@ def _reason_of(event: vtp.Event) -> str:
         return f"{event.reply.code} {event.reply.message}"
     if isinstance(event, vtp.ConnectionBroken):
         return event.error.described
-    return "it is no Vaylix server"
+    return "it is not a Vaylix server"
 
 
 class _Receiver:
@@ -390,22 +391,22 @@ class _Receiver:
 
     def __init__(self, peers: Peers) -> None:
         self._peers = peers
-        self._owner = peers.owner
+        self._handler = peers.handler
         self._transport: asyncio.Transport | None = None
-        self._stream = PeerStream(self._owner.greet(), self._judge, dials=False)
-        self._is_known = False
+        self._stream = PeerStream(self._handler.hello(), self._authorize, dials=False)
+        self._is_authenticated = False
         self._timer: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Wait for the hello of the other node, for a while."""
         self._transport = cast("asyncio.Transport", transport)
-        if self._peers.unproven_count >= UNPROVEN_MAX:
+        if self._peers.unauthenticated_count >= UNAUTHENTICATED_MAX:
             self._transport.abort()
         self._peers.add(self)
-        self._timer = asyncio.get_running_loop().call_later(GREETING_SECONDS, self.abort)
+        self._timer = asyncio.get_running_loop().call_later(HANDSHAKE_TIMEOUT_SECONDS, self.abort)
 
     def data_received(self, data: bytes) -> None:
-        """Take messages, after a proof."""
+        """Handle the handshake, and then messages."""
         transport = self._transport
         if transport is None or transport.is_closing():
             return
@@ -414,10 +415,10 @@ class _Receiver:
             if self._stream.to_send:
                 transport.write(self._stream.to_send)
                 self._stream.to_send = b""
-            if self._stream.is_proven and not self._is_known:
-                self._know()
+            if self._stream.is_authenticated and not self._is_authenticated:
+                self._on_authenticated()
             for message in received:
-                self._take(message)
+                self._handle(message)
         except StreamError as error:
             self._refuse(error)
 
@@ -426,66 +427,66 @@ class _Receiver:
         return False
 
     def connection_lost(self, _error: Exception | None) -> None:
-        """Let go."""
+        """Unregister the stream."""
         self._transport = None
         if self._timer is not None:
             self._timer.cancel()
-        self._peers.remove(self, was_proven=self._is_known)
+        self._peers.remove(self, was_authenticated=self._is_authenticated)
 
     def pause_writing(self) -> None:
-        """Go on: there is hardly anything to send."""
+        """Ignore backpressure: this end sends only the handshake."""
 
     def resume_writing(self) -> None:
-        """Go on."""
+        """Do nothing; see `pause_writing`."""
 
     def abort(self) -> None:
-        """Close at once."""
+        """Close immediately."""
         if self._transport is not None:
             self._transport.abort()
 
-    def _judge(self, hello: Hello) -> bytes:
-        return self._owner.judge(hello, dialed=None)
+    def _authorize(self, hello: Hello) -> bytes:
+        return self._handler.authorize(hello, dialed=None)
 
-    def _know(self) -> None:
-        self._is_known = True
-        self._peers.unproven_count -= 1
+    def _on_authenticated(self) -> None:
+        self._is_authenticated = True
+        self._peers.unauthenticated_count -= 1
         assert self._timer is not None
         self._timer.cancel()
         assert self._stream.peer is not None
-        self._owner.proven(self._stream.peer, dialed=False)
+        self._handler.on_authenticated(self._stream.peer, dialed=False)
 
-    def _take(self, message: Message | Request) -> None:
+    def _handle(self, message: Message | Request) -> None:
         assert self._stream.peer is not None
-        if not self._stream.peer.group_id:
-            if not isinstance(message, TakeIn):
-                raise StreamError("only members of the group may ask for that")
-            # The group calls it as soon as it is a member.
-            raise StreamError(self._owner.take_in(self._stream.peer, message))
-        if isinstance(message, Founding):
-            self._owner.found(message)
+        if not self._stream.peer.cluster_id:
+            if not isinstance(message, AddLearner):
+                raise StreamError("only members of the cluster may send that")
+            # The stream ends here: the members dial the node as soon as it is one of them.
+            raise StreamError(self._handler.add_learner(self._stream.peer, message))
+        if isinstance(message, InitialState):
+            self._handler.accept_state(message)
             return
         peer = self._stream.peer
         if not isinstance(message, MemberRequest) and message.sender != peer.node_id:
             raise StreamError(f"{peer.node_id} speaks for {message.sender}")
-        self._owner.receive(peer, message)
+        self._handler.receive(peer, message)
 
     def _refuse(self, error: StreamError) -> None:
-        """Close, later where the other node has proven nothing: it may be guessing."""
+        """Close; with a delay if the other node is unauthenticated, as it may be guessing."""
         transport, peer = self._transport, self._stream.peer
         if transport is None:
             return
         name = "a connection" if peer is None else f"a node that calls itself {peer.node_id}"
-        self._peers.tell_refusal(f"refused {name}: {error}")
+        self._peers.log_refusal(f"refused {name}: {error}")
 
         def close() -> None:
             with suppress(RuntimeError):
-                transport.write(error.farewell)
+                transport.write(error.refusal_frame)
                 transport.close()
 
-        if self._is_known:
+        if self._is_authenticated:
             close()
             return
         transport.pause_reading()
         assert self._timer is not None
         self._timer.cancel()
-        self._timer = asyncio.get_running_loop().call_later(FAILURE_SECONDS, close)
+        self._timer = asyncio.get_running_loop().call_later(REFUSAL_DELAY_SECONDS, close)

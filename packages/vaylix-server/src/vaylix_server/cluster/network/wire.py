@@ -1,7 +1,7 @@
-"""The stream between two nodes, without a socket: frames, hellos, and a proof in both directions.
+"""The stream between two nodes, without a socket: frames, and a mutually authenticated handshake.
 
 A connection on the client port becomes such a stream when the server has answered the command
-`PeerStream` with OK. Then, as frames:
+`OpenPeerStream` with OK. Then, as frames:
 
     dialer                          acceptor
     Hello             ->
@@ -14,9 +14,11 @@ A connection on the client port becomes such a stream when the server has answer
     body     0x00, then MessagePack of one of the structs below; or an encoded `Message`
 
 A proof is an HMAC over both hellos, with the key that the two share; each hello has a random nonce,
-so no proof is good for another connection. The dialer proves itself first: an acceptor gives nobody
-anything to guess a password from. What is sent later is protected by TLS or by nothing, as the
+so no proof is good for another connection. The dialer authenticates first, so an acceptor reveals
+nothing to guess a password from. What is sent later is protected by TLS or by nothing, as the
 requests of clients are.
+
+A struct is encoded as an array: tag and field order are the protocol, the names are not.
 
 Each stream carries messages in one direction, from the node that has dialed; the acceptor may only
 refuse. A node thus has a stream of its own for what it sends, and needs no order between the two.
@@ -40,22 +42,22 @@ if TYPE_CHECKING:
 
 __all__ = [
     "FRAME_BYTES_MAX",
-    "GREETING_BYTES_MAX",
+    "HANDSHAKE_BYTES_MAX",
     "NONCE_BYTES",
     "PEER_NAME",
     "STREAM_VERSION",
-    "Dismissed",
-    "Founding",
+    "AddLearner",
     "Hello",
+    "InitialState",
     "Leave",
     "MemberRequest",
+    "MinMatchIndex",
     "PeerStream",
     "Refusal",
+    "Removed",
     "Request",
-    "Shared",
     "StreamError",
-    "TakeIn",
-    "TakeOver",
+    "TransferLeader",
     "WriteAdmin",
     "encode_frame",
 ]
@@ -64,9 +66,9 @@ STREAM_VERSION: Final = 1
 NONCE_BYTES: Final = 32
 # How nodes call themselves in the hello of VTP2.
 PEER_NAME: Final = "vaylix-peer"
-# What a connection that has proven nothing may send at once.
-GREETING_BYTES_MAX: Final = 64 * 1024
-# The largest batch, or the largest piece of a snapshot, with all that stands beside it.
+# The largest frame of an unauthenticated connection.
+HANDSHAKE_BYTES_MAX: Final = 64 * 1024
+# The largest batch, or the largest chunk of a snapshot, with the rest of its message.
 FRAME_BYTES_MAX: Final = 17 * 1024 * 1024
 
 _HEADER: Final = Struct(">II")
@@ -77,22 +79,21 @@ _Nonce = Annotated[bytes, msgspec.Meta(min_length=NONCE_BYTES, max_length=NONCE_
 
 
 class StreamError(Exception):
-    """The stream cannot go on. `farewell` is what to send before it is closed."""
+    """The stream cannot continue. `refusal_frame` is what to send before it is closed."""
 
-    def __init__(self, reason: str, farewell: bytes = b"") -> None:
+    def __init__(self, reason: str, refusal_frame: bytes = b"") -> None:
         super().__init__(reason)
-        self.farewell = farewell
+        self.refusal_frame = refusal_frame
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True, tag=1, kw_only=True):
-    """Who is speaking. `group_id` is empty while the node belongs to no group.
+    """Who the sender is. `cluster_id` is empty on a new node, which belongs to no cluster.
 
-    `group_name` is what operators call the group. `semantics_version` is the newest version of the
-    command rules that the node speaks.
-    `directory_id` is that of the data directory: a name with another directory is another node.
-    `founders` are the nodes that a node without a group was told to form one with. `wall_ms` is the
-    wall clock: the group goes by none that is far away from all others. A member also says where it
-    is reached, and with which term and index its log ends.
+    `cluster_name` is what operators call the cluster. `semantics_version` is the newest state
+    machine version that the node supports. `directory_id` is that of the data directory: a name
+    with another directory is another node. `initial_members` are the nodes that a new node is
+    configured to bootstrap a cluster with. `wall_ms` is its wall clock, to detect skew. A member
+    also sends its address, and the term and index with which its log ends.
     """
 
     version: int = STREAM_VERSION
@@ -100,14 +101,14 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag=1, kw_only=True):
     semantics_version: int
     node_id: _Name
     directory_id: _Name
-    group_name: _Name
-    group_id: _Name
-    founders: Annotated[tuple[_Name, ...], msgspec.Meta(max_length=255)] = ()
+    cluster_name: _Name
+    cluster_id: _Name
+    initial_members: Annotated[tuple[_Name, ...], msgspec.Meta(max_length=255)] = ()
     wall_ms: int
     nonce: _Nonce
     address: _Address = ""
     log_end: tuple[int, int] = (0, 0)
-    # Whether it keeps the secret of the group when the log brings it.
+    # Whether it keeps the cluster secret when the log brings it.
     logs_secret: bool = False
 
 
@@ -123,56 +124,56 @@ class Refusal(msgspec.Struct, frozen=True, array_like=True, tag=3):
     reason: Annotated[str, msgspec.Meta(max_length=4096)]
 
 
-class Founding(msgspec.Struct, frozen=True, array_like=True, tag=4, kw_only=True):
-    """The group that the recipient is a member of from now on, with all that it has to store.
+class InitialState(msgspec.Struct, frozen=True, array_like=True, tag=4, kw_only=True):
+    """The cluster state that a new node has to store: it is a member from now on.
 
     `members` are (name, address, directory id), ordered by name. `begins_log` says whether the log
     of the recipient begins with them.
     """
 
-    group_name: _Name
-    group_id: _Name
+    cluster_name: _Name
+    cluster_id: _Name
     secret: Annotated[bytes, msgspec.Meta(min_length=32, max_length=32)]
     members: Annotated[tuple[tuple[_Name, _Address, _Name], ...], msgspec.Meta(max_length=255)]
     begins_log: bool = True
 
 
-class TakeOver(msgspec.Struct, frozen=True, array_like=True, tag=5):
+class TransferLeader(msgspec.Struct, frozen=True, array_like=True, tag=5):
     """The sender wants to lead: the recipient is to hand leadership to it, if it has that."""
 
 
 class WriteAdmin(msgspec.Struct, frozen=True, array_like=True, tag=6):
-    """The sender has another administrator in its configuration: the leader is to log that."""
+    """The sender is configured with another administrator, which the leader is to log."""
 
     username: str
     password_hash: str
 
 
-class Shared(msgspec.Struct, frozen=True, array_like=True, tag=7):
+class MinMatchIndex(msgspec.Struct, frozen=True, array_like=True, tag=7):
     """Every member has the log up to this entry, so no other node needs what is before it."""
 
     index: int
 
 
 class Leave(msgspec.Struct, frozen=True, array_like=True, tag=8):
-    """The sender, which has led until now, is to be removed from the group."""
+    """The sender, which has led until now, is to be removed from the cluster."""
 
 
-class Dismissed(msgspec.Struct, frozen=True, array_like=True, tag=9):
-    """The recipient is no member of the group any more."""
+class Removed(msgspec.Struct, frozen=True, array_like=True, tag=9):
+    """The recipient is no longer a member of the cluster."""
 
 
-class TakeIn(msgspec.Struct, frozen=True, array_like=True, tag=10):
-    """A node wants to read along, without a vote. A member passes that to the leader."""
+class AddLearner(msgspec.Struct, frozen=True, array_like=True, tag=10):
+    """A new node asks to become a read replica. A member forwards that to the leader."""
 
     node_id: _Name
     address: _Address
     directory_id: _Name
 
 
-# What a member may ask of another one, or tell it.
-MemberRequest = TakeOver | WriteAdmin | Shared | Leave | Dismissed | TakeIn
-Request = Founding | MemberRequest
+# What members send each other besides Raft messages.
+MemberRequest = TransferLeader | WriteAdmin | MinMatchIndex | Leave | Removed | AddLearner
+Request = InitialState | MemberRequest
 _Control = Hello | Proof | Refusal | Request
 _Received = Message | Request
 
@@ -186,35 +187,35 @@ def encode_frame(content: bytes | _Control) -> bytes:
 class PeerStream:
     """One end of a stream: bytes in, messages out.
 
-    `judge` is asked about the hello of the other node, and returns the key that both must know; it
-    raises `StreamError` to refuse that node. `to_send` grows by what the greeting needs; the owner
+    `authorize` gets the hello of the other node, and returns the key that both must know; it raises
+    `StreamError` to refuse that node. `to_send` collects the bytes of the handshake; the owner
     sends and clears it after each call.
     """
 
     __slots__ = (
-        "_awaits",
+        "_authorize",
         "_buffer",
         "_dials",
+        "_expected",
         "_hello",
-        "_judge",
         "_key",
         "_transcript",
-        "is_proven",
+        "is_authenticated",
         "peer",
         "to_send",
     )
 
-    def __init__(self, hello: Hello, judge: Callable[[Hello], bytes], *, dials: bool) -> None:
+    def __init__(self, hello: Hello, authorize: Callable[[Hello], bytes], *, dials: bool) -> None:
         self._hello = encode_frame(hello)
-        self._judge = judge
+        self._authorize = authorize
         self._dials = dials
         self._buffer = bytearray()
-        self._awaits: type[Hello | Proof] = Hello
+        self._expected: type[Hello | Proof] = Hello
         self._key = b""
         self._transcript = b""
         self.peer: Hello | None = None
         # Whether the other node has proven that it knows the key.
-        self.is_proven = False
+        self.is_authenticated = False
         self.to_send = self._hello if dials else b""
 
     def receive(self, data: bytes) -> list[_Received]:
@@ -224,24 +225,24 @@ class PeerStream:
         position = 0
         while len(self._buffer) - position >= _HEADER.size:
             length, checksum = _HEADER.unpack_from(self._buffer, position)
-            limit = FRAME_BYTES_MAX if self.is_proven else GREETING_BYTES_MAX
+            limit = FRAME_BYTES_MAX if self.is_authenticated else HANDSHAKE_BYTES_MAX
             if not 0 < length <= limit:
-                raise _refuse(f"a frame has {length} bytes; up to {limit} are taken here")
+                raise _refuse(f"a frame has {length} bytes; up to {limit} are accepted here")
             start = position + _HEADER.size
             if len(self._buffer) < start + length:
                 break
             with memoryview(self._buffer) as view:
                 body = bytes(view[start : start + length])
             if zlib.crc32(body) != checksum:
-                raise _refuse("a frame does not fit its checksum")
+                raise _refuse("a frame does not match its checksum")
             position = start + length
-            self._take(body, received)
+            self._handle(body, received)
         del self._buffer[:position]
         return received
 
-    def _take(self, body: bytes, received: list[_Received]) -> None:
+    def _handle(self, body: bytes, received: list[_Received]) -> None:
         if body[:1] != _CONTROL:
-            if not self.is_proven or self._dials:
+            if not self.is_authenticated or self._dials:
                 raise _refuse("a message came where none is expected")
             try:
                 received.append(decode_message(body))
@@ -251,20 +252,20 @@ class PeerStream:
         try:
             control: _Control = msgspec.msgpack.decode(memoryview(body)[1:], type=_Control)
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-            raise _refuse(f"the greeting cannot be read: {error}") from None
+            raise _refuse(f"the handshake cannot be read: {error}") from None
         if isinstance(control, Refusal):
             raise StreamError(f"refused by the other node: {control.reason}")
-        if isinstance(control, Request) and self.is_proven and not self._dials:
+        if isinstance(control, Request) and self.is_authenticated and not self._dials:
             received.append(control)
-        elif self.is_proven or type(control) is not self._awaits:
-            raise _refuse("the greeting is out of order")
+        elif self.is_authenticated or type(control) is not self._expected:
+            raise _refuse("the handshake is out of order")
         elif isinstance(control, Hello):
-            self._take_hello(control, body)
+            self._handle_hello(control, body)
         else:
             assert isinstance(control, Proof)
-            self._take_proof(control)
+            self._handle_proof(control)
 
-    def _take_hello(self, hello: Hello, body: bytes) -> None:
+    def _handle_hello(self, hello: Hello, body: bytes) -> None:
         if hello.version != STREAM_VERSION:
             raise _refuse(
                 f"{hello.node_id} ({hello.program}) speaks version {hello.version} of the peer "
@@ -272,22 +273,22 @@ class PeerStream:
             )
         self.peer = hello
         try:
-            self._key = self._judge(hello)
+            self._key = self._authorize(hello)
         except StreamError as error:
             raise _refuse(str(error)) from None
         own, other = self._hello[_HEADER.size :], body
         first, second = (own, other) if self._dials else (other, own)
         self._transcript = sha256(first).digest() + sha256(second).digest()
-        self._awaits = Proof
+        self._expected = Proof
         self.to_send += self._prove() if self._dials else self._hello
 
-    def _take_proof(self, proof: Proof) -> None:
+    def _handle_proof(self, proof: Proof) -> None:
         if not hmac.compare_digest(proof.code, self._code(dialer=not self._dials)):
             raise _refuse(
-                "the other node does not know the secret of the group, or while one is formed, "
+                "the other node does not know the secret of the cluster, or, during bootstrap, "
                 "--replication-user and --replication-password differ"
             )
-        self.is_proven = True
+        self.is_authenticated = True
         if not self._dials:
             self.to_send += self._prove()
 

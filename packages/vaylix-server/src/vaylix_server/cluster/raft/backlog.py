@@ -1,4 +1,4 @@
-"""The batches of a leader that are on their way to their commit."""
+"""The uncommitted batches of a leader; their bounds put backpressure on the write path."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ __all__ = ["BATCHES_BYTES_MAX", "BATCHES_MAX", "SPACING_SECONDS", "Backlog"]
 # More would only wait longer.
 BATCHES_MAX: Final = 16
 BATCHES_BYTES_MAX: Final = 8 * 1024 * 1024
-# A batch costs the nodes as much as some thirty commands in it. So the next one gathers until the
-# commit; only where that is slow, by network or disk, several are on their way.
+# A batch costs the nodes as much as some thirty commands in it. So the next one accumulates until
+# the commit; batches are pipelined only where network or disk make that slow.
 SPACING_SECONDS: Final = 0.008
 
 
 class Backlog:
-    """Counts them, and how long they take. Times are in seconds."""
+    """Counts the batches in flight, and measures their latency. Times are in seconds."""
 
     def __init__(self) -> None:
         # (last index, bytes, when it began), oldest first.
@@ -43,12 +43,12 @@ class Backlog:
         return round(1000 * self._seconds / max(1, self._committed_count))
 
     def add(self, last_index: int, size_bytes: int, now: float) -> None:
-        """Note a batch that begins."""
+        """Record a batch that was proposed."""
         self._batches.append((last_index, size_bytes, now))
         self._bytes += size_bytes
 
     def commit(self, index: int, now: float) -> None:
-        """Note that everything up to an entry is committed."""
+        """Record that everything up to an entry is committed."""
         while self._batches and self._batches[0][0] <= index:
             _, size_bytes, began = self._batches.popleft()
             self._bytes -= size_bytes

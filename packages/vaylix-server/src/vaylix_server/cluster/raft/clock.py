@@ -1,9 +1,9 @@
-"""The time of a group: that of its leader, which goes by the clocks of several nodes.
+"""The time of a cluster: that of its leader, checked against the clocks of the other nodes.
 
-A node whose clock runs a year ahead must not carry that time into the group, where it would stay:
-every key with an expiry would die, and time never goes back. So each node learns, with each
-greeting, how far the clocks of the others are from its own. A leader whose clock is far away from
-the middle one goes by that. Followers have no say: they go by what the leader tells them.
+A node whose clock runs a year ahead must not carry that time into the cluster, where it would stay:
+every key with a TTL would expire, and time never goes back. So each handshake tells a node the
+clock skew to that peer. A leader whose clock is far from the median uses the median. Followers use
+the time that the leader sends.
 """
 
 from __future__ import annotations
@@ -15,13 +15,13 @@ from vaylix_server.system.clock import TimeKeeper
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["GroupClock", "Times"]
+__all__ = ["ClusterClock", "Times"]
 
-# Clocks that are synchronised differ by less, and a jump of the time has its price as well.
+# Clocks that are synchronised differ by less, and a correction makes the time jump.
 OFFSET_MS_MAX: Final = 60_000
 
 
-class GroupClock:
+class ClusterClock:
     """The wall clock of this node, corrected by those of the others; in Unix milliseconds."""
 
     def __init__(self, *, wall_ms: Callable[[], int], elapsed_ms: Callable[[], int]) -> None:
@@ -29,17 +29,17 @@ class GroupClock:
         self._elapsed_ms = elapsed_ms
         # The clocks of others minus the elapsed time: the wall clock here may be set meanwhile.
         self._offsets_ms: dict[str, int] = {}
-        # What the leader has told, or a batch was stamped with: the time of reads here.
+        # What the leader has sent, or a batch was stamped with: the time of reads here.
         self.time_ms = 0
 
     @property
     def offset_ms(self) -> int:
-        """How far this clock is ahead of the middle one of the group, if that is much."""
+        """How far this clock is ahead of the median; 0 within `OFFSET_MS_MAX`."""
         return -self.correction_ms
 
     @property
     def is_far_off(self) -> bool:
-        """Whether this clock is too far away from the others to go by it."""
+        """Whether this clock is too far away from the others to be used."""
         return self.correction_ms != 0
 
     def now(self) -> int:
@@ -50,13 +50,13 @@ class GroupClock:
         """Return what the clock of this node says."""
         return self._wall_ms()
 
-    def note(self, node_id: str, wall_ms: int) -> None:
-        """Take note of what the clock of another node says now."""
+    def observe(self, node_id: str, wall_ms: int) -> None:
+        """Record what the clock of another node says now."""
         self._offsets_ms[node_id] = wall_ms - self._elapsed_ms()
 
     @property
     def correction_ms(self) -> int:
-        """How far this clock is behind the middle one of all; 0 when that is not much.
+        """How far this clock is behind the median; 0 within `OFFSET_MS_MAX`.
 
         Of two in the middle the earlier one counts: time that has run ahead cannot be taken back.
         """
@@ -66,7 +66,7 @@ class GroupClock:
         return middle if abs(middle) > OFFSET_MS_MAX else 0
 
     def lead(self, start_ms: int) -> TimeKeeper:
-        """Return the clock of a leader, which goes on from `start_ms`."""
+        """Return the clock of a leader, which continues from `start_ms`."""
         return TimeKeeper(
             wall_ms=lambda: self._wall_ms() + self.correction_ms,
             elapsed_ms=self._elapsed_ms,
@@ -75,7 +75,7 @@ class GroupClock:
 
 
 class Times:
-    """The times of a group in ticks of about 100 ms, the unit of the core."""
+    """The Raft timeouts in ticks of about 100 ms, the unit of the core."""
 
     def __init__(self, *, heartbeat_ms: int, election_min_ms: int, election_max_ms: int) -> None:
         self.heartbeat_ticks = max(1, round(heartbeat_ms / 100))

@@ -1,14 +1,14 @@
-"""Drives the replication core: the persister of a node in a group.
+"""Drives the replication core: the persister of a node in a cluster.
 
 The duties of a driver are numbered in docs/replication.md. This is the loop around `Ready`:
 
     batches of the write path, messages, ticks -> core -> log thread, peers, write path
 
-What the core sends because of a write leaves when that is durable; everything else leaves at once.
+A message that depends on a write is sent when that is durable; all others are sent immediately.
 
 Reads. A leader may answer a read once a majority has confirmed that it still leads, so it shuts the
-read gate, and one question to the others confirms all reads of a turn. A follower answers at once,
-from what is committed and perhaps old.
+read gate, and one read index request confirms all reads of a loop iteration. A follower answers
+immediately, from committed state that may be stale.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from __future__ import annotations
 import asyncio
 from functools import partial
 from time import monotonic
-from typing import TYPE_CHECKING, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Final, Protocol, TypeVar, cast
 
 import msgspec
 
@@ -27,8 +27,8 @@ from vaylix_replication.errors import CorruptionError, RefusedError
 from vaylix_replication.messages import InstallSnapshot
 from vaylix_server.cluster.raft.backlog import Backlog
 from vaylix_server.cluster.raft.log import to_replication, to_storage
-from vaylix_server.cluster.raft.read_index import Questions
-from vaylix_server.cluster.raft.transfers import PIECE_BYTES, PIECES_MAX
+from vaylix_server.cluster.raft.read_index import ReadIndexRequests
+from vaylix_server.cluster.raft.transfers import CHUNK_BYTES, CHUNKS_MAX
 from vaylix_server.cluster.raft.writes import WriteQueue
 from vaylix_server.interfaces import Progress
 from vaylix_server.state.machine import SEMANTICS_VERSION
@@ -47,8 +47,7 @@ if TYPE_CHECKING:
         Status,
         Write,
     )
-    from vaylix_server.cluster.members.state import Group
-    from vaylix_server.cluster.raft.clock import GroupClock, Times
+    from vaylix_server.cluster.raft.clock import ClusterClock, Times
     from vaylix_server.cluster.raft.log import ReplicationLog
     from vaylix_server.cluster.raft.transfers import Transfers
     from vaylix_server.cluster.raft.writes import Disk, Outgoing
@@ -57,7 +56,7 @@ if TYPE_CHECKING:
     from vaylix_server.write.persist import GroupPipeline, Pipeline
     from vaylix_storage import Batch
 
-__all__ = ["Driver"]
+__all__ = ["Driver", "Identity"]
 
 _T = TypeVar("_T")
 
@@ -67,10 +66,30 @@ _UNCOMMITTED_BYTES_MAX: Final = 64 * 1024 * 1024
 TURN_SECONDS: Final = 0.005
 
 
-class Driver:
-    """One member of a group, as the persister of its write path. Used on the loop's thread only.
+class Identity(Protocol):
+    """Which member of which cluster a driver is."""
 
-    Until `join` there is no group: writes are refused, and no vote is given.
+    @property
+    def cluster_id(self) -> str:
+        """The unique id of the cluster."""
+
+    @property
+    def node_id(self) -> str:
+        """The name of this node."""
+
+    @property
+    def directory_id(self) -> str:
+        """The id of its data directory."""
+
+    @property
+    def configuration(self) -> Configuration:
+        """The members with which its log begins."""
+
+
+class Driver:
+    """One member of a cluster, as the persister of its write path. Used on the loop's thread only.
+
+    Until `join` there is no cluster: writes are refused, and no vote is given.
     """
 
     is_alone = False
@@ -81,28 +100,27 @@ class Driver:
         log: ReplicationLog,
         transfers: Transfers,
         disk: Disk,
-        clock: GroupClock,
+        clock: ClusterClock,
         times: Times,
         draw: Callable[[int, int], int],
-        patience_seconds: float,
+        ack_timeout_seconds: float,
         now: Callable[[], float] = monotonic,
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._log = log
         self._transfers = transfers
         self._disk = disk
-        self._clock = clock
+        self.clock = clock
         self._times = times
         self._draw = draw
         # In seconds; also while a callback runs, when the time of some loops stands still.
         self._now = now
         # How long a client waits for a commit.
-        self._patience_seconds = patience_seconds
-        # Set by `join`: what messages leave by, and what a new leader does first.
+        self._ack_timeout_seconds = ack_timeout_seconds
+        # Set by `join`.
         self._send: Callable[[Outgoing], None] = _nothing
-        self._on_lead: Callable[[], None] = _nothing
-        # Called with the members of the log and whether they are committed, when that changes.
-        self.on_members: Callable[[Configuration, bool], None] = _nothing
+        self._on_elected: Callable[[], None] = _nothing
+        self._on_configuration: Callable[[Configuration, bool], None] = _nothing
         self._members: tuple[Configuration | None, bool] = (None, False)
         self._pipeline: GroupPipeline | None = None
         self._node: RaftNode | None = None
@@ -110,7 +128,7 @@ class Driver:
         self._ticker: asyncio.TimerHandle | None = None
         self._is_scheduled = False
         self._has_stopped = False
-        # Set by an operator, on a node without a vote.
+        # Set by an operator, on a read replica.
         self.is_paused = False
         # Set while this node does not lead.
         self.is_following = asyncio.Event()
@@ -129,67 +147,65 @@ class Driver:
             end=self._all_persisted,
             fail=self._fail,
         )
-        # Pieces of a snapshot that are not on the disk, and a message that waits for them.
-        self._piece_count = 0
-        self._next_piece: InstallSnapshot | None = None
-        self._chore_count = 0
-        self._questions = Questions()
+        # Chunks of a snapshot that are not on the disk, and a message that waits for them.
+        self._chunk_count = 0
+        self._deferred_chunk: InstallSnapshot | None = None
+        self._task_count = 0
+        self._read_requests = ReadIndexRequests()
 
-    # Life
+    # Lifecycle
 
     def join(
         self,
-        group: Group,
+        identity: Identity,
         restored_entry: bytes,
+        *,
         send: Callable[[Outgoing], None],
-        on_lead: Callable[[], None],
+        on_elected: Callable[[], None],
+        on_configuration: Callable[[Configuration, bool], None],
     ) -> None:
-        """Take part in a group from now on, with the state that was restored.
+        """Take part in a cluster from now on, with the state that was restored.
 
         `restored_entry` is what `describe_entry` has returned for the entry that this state ends
-        with, or `describe_state` for a server that stood alone. It counts when the oldest entries
-        are gone.
+        with, or `describe_state` for a former standalone server. It is used when the oldest entries
+        are gone. `on_elected` is called before a new leader accepts writes; `on_configuration` with
+        the members of the log and whether they are committed, whenever either changes.
         Raises `ReplicationError` when what is on the disk contradicts itself.
         """
-        assert self._node is None, "a node belongs to one group"
-        self._send, self._on_lead = send, on_lead
+        assert self._node is None, "a node belongs to one cluster"
+        self._send, self._on_elected, self._on_configuration = send, on_elected, on_configuration
         times = self._times
         settings = Settings(
-            cluster_id=group.group_id,
-            node_id=group.node_id,
-            identity=group.directory_id,
+            cluster_id=identity.cluster_id,
+            node_id=identity.node_id,
+            identity=identity.directory_id,
             heartbeat_ticks=times.heartbeat_ticks,
             election_ticks_min=times.election_ticks_min,
             election_ticks_max=times.election_ticks_max,
             uncommitted_bytes_max=_UNCOMMITTED_BYTES_MAX,
-            chunk_bytes_max=PIECE_BYTES,
+            chunk_bytes_max=CHUNK_BYTES,
             semantics_version_max=SEMANTICS_VERSION,
         )
         assert self._pipeline is not None
         applied = self._pipeline.commit_index
-        base = SnapshotMeta(configuration=group.configuration, semantics_version=0)
+        base = SnapshotMeta(configuration=identity.configuration, semantics_version=0)
         if self._log.first_index > 1:
-            base = self._log.find_base(restored_entry, group.configuration)
+            base = self._log.find_base(restored_entry, identity.configuration)
         restored = Restored(hard_state=self._log.hard_state, snapshot=base, applied=applied)
-        self._own_id = group.node_id
+        self._own_id = identity.node_id
         self._node = RaftNode(
             settings, restored, log=self._log, snapshots=self._transfers, draw=self._draw
         )
         self._ticker = self._loop.call_later(times.tick_seconds, self._tick)
         self._wake()
 
-    @property
-    def is_new(self) -> bool:
-        """Whether nothing was ever logged here."""
-        return self._log.last_index == 0
-
     def describe_entry(self, index: int) -> bytes:
-        """Return what a snapshot that ends with this entry has to say of it."""
+        """Return what a snapshot that ends with this entry stores about it."""
         assert self._node is not None
         return msgspec.msgpack.encode(self._node.describe_snapshot(index, b"", 0))
 
     def stop(self) -> None:
-        """Take part no more; what is on its way to the disk is still written."""
+        """Stop taking part; a write in progress still completes."""
         self._has_stopped = True
         self._writes.stop()
         if self._ticker is not None:
@@ -199,17 +215,17 @@ class Driver:
         """Stop for good: only the next start can tell what is on the disk."""
         if not self._has_stopped:
             self.stop()
-            self._questions.drop()
+            self._read_requests.drop()
             if self._led_term:
                 self._step_down()
             assert self._pipeline is not None
             self._pipeline.failed(error)
 
-    # What the write path asks for
+    # The `Persister` of the write path
 
     @property
     def is_busy(self) -> bool:
-        """Whether a leader can take no further batch now."""
+        """Whether a leader accepts no further batch now: its backpressure."""
         node = self._node
         return (
             node is not None
@@ -220,10 +236,10 @@ class Driver:
     @property
     def has_chores(self) -> bool:
         """Whether work for `between_batches` is under way."""
-        return self._chore_count > 0
+        return self._task_count > 0
 
     def attach(self, pipeline: Pipeline) -> None:
-        """Take note of who applies the batches."""
+        """Set the pipeline that applies the batches."""
         self._pipeline = cast("GroupPipeline", pipeline)
 
     def refusal(self) -> ErrorReply | None:
@@ -251,7 +267,7 @@ class Driver:
         return Position(node.next_index, node.term, max(clock.now(), node.time_ms))
 
     def is_worth_starting(self, gathered_seconds: float) -> bool:
-        """Say no: the backlog decides when a batch begins."""
+        """Return False: the backlog decides when a batch begins."""
         del gathered_seconds
         return False
 
@@ -264,7 +280,7 @@ class Driver:
         self._wake()
 
     def progress(self) -> Progress:
-        """Return how far the voters are."""
+        """Return the match index of each voter."""
         if self._node is None:
             return Progress(own_id="", match={"": 0}, commit=0)
         progress = self._node.ack_progress()
@@ -277,7 +293,7 @@ class Driver:
         future: asyncio.Future[_T] = self._loop.create_future()
 
         def done(outcome: _T | Exception) -> None:
-            self._chore_count -= 1
+            self._task_count -= 1
             if isinstance(outcome, LogPoisonedError):
                 self._fail(outcome)
             if not future.done():
@@ -288,12 +304,12 @@ class Driver:
             assert self._pipeline is not None
             self._pipeline.go_on()
 
-        self._chore_count += 1
+        self._task_count += 1
         self._disk.submit(lambda: self._log.exclude(work), done)
         return future
 
     def begin_chore(self, failure: str | None) -> bool:
-        """Say that there is none: chores begin at once."""
+        """Return False: `between_batches` starts its tasks immediately, so none waits."""
         del failure
         return False
 
@@ -302,13 +318,13 @@ class Driver:
         self.stop()
         self._disk.close()
 
-    # What operators ask for
+    # For the node
 
     @property
     def status(self) -> Status | None:
-        """The node in figures, None before it belongs to a group.
+        """The status of the core, None before `join`.
 
-        One that has stopped hears of no leader any more, and is none.
+        A node that has stopped is reported as a follower without a leader.
         """
         if self._node is None:
             return None
@@ -327,7 +343,7 @@ class Driver:
         return None if member is None else (member.node_id, member.address)
 
     @property
-    def is_answering(self) -> bool:
+    def is_active_leader(self) -> bool:
         """Whether this node leads, and has committed an entry of its term: it may answer then."""
         node = self._node
         return bool(self._led_term) and node is not None and node.term_at(node.commit) == node.term
@@ -346,12 +362,12 @@ class Driver:
         return self._node.term_at(index) or 0, index
 
     @property
-    def shared_index(self) -> int:
+    def min_match_index(self) -> int:
         """Leader: the last entry that every member has; 0 on others, and while one is unknown."""
         status = self.status
         if status is None or not self._led_term:
             return 0
-        # Who receives a snapshot goes on behind that.
+        # A member that receives a snapshot continues after it.
         return min(
             (max(peer.match, peer.snapshot_index) for peer in status.peers), default=status.commit
         )
@@ -362,15 +378,15 @@ class Driver:
         if status is not None and not any(peer.snapshot_index for peer in status.peers):
             self._transfers.end()
 
-    def forget_before(self, index: int) -> None:
-        """Let go of the log before an entry, where a segment begins: it is removed next."""
+    def compact_before(self, index: int) -> None:
+        """Release the log before an entry that begins a segment; the storage removes it next."""
         node = self._node
         if node is not None and index > node.status().first_index:
             node.compact(index - 1)
 
     def mark_time(self, is_due: Callable[[int], bool]) -> None:
-        """Log the time of an idle leader, if something is due by it: all nodes go by the log."""
-        if self.is_answering and not self.backlog and not self.is_busy:
+        """Log the time of an idle leader, if something is due by it: nodes use the log's time."""
+        if self.is_active_leader and not self.backlog and not self.is_busy:
             now_ms = self.position().timestamp_ms
             if is_due(now_ms):
                 self.log_noop(b"", now_ms)
@@ -410,23 +426,23 @@ class Driver:
     # The loop around the core
 
     def receive(self, message: Message) -> None:
-        """Take a message of another node."""
+        """Handle a message of another node."""
         if self._node is None or self._has_stopped or self.is_paused:
             return
-        if isinstance(message, InstallSnapshot) and self._piece_count >= PIECES_MAX:
+        if isinstance(message, InstallSnapshot) and self._chunk_count >= CHUNKS_MAX:
             # The leader sends the next one when this one is answered.
-            self._next_piece = message
+            self._deferred_chunk = message
             return
         try:
             self._node.step(message)
         except CorruptionError as error:
             self._fail(error)
             return
-        self._follow_role()
+        self._sync_role()
         self._wake()
 
     def _tick(self) -> None:
-        """Let time pass: once, also after a pause in which many ticks were missed."""
+        """Advance by one tick, even after a pause in which many ticks were missed."""
         node = self._node
         assert node is not None
         if self._has_stopped:
@@ -436,9 +452,9 @@ class Driver:
         node.tick(time_ms=0 if self._lead_clock is None else self._lead_clock.now())
         if self._led_term:
             self._begin_leading(node)
-        self._follow_role()
+        self._sync_role()
         assert self._pipeline is not None
-        self._pipeline.give_up(self._now() - self._patience_seconds)
+        self._pipeline.give_up(self._now() - self._ack_timeout_seconds)
         # A transfer that has failed leaves no other trace.
         self._pipeline.go_on()
         self._wake()
@@ -449,7 +465,7 @@ class Driver:
             self._loop.call_soon(self._run)
 
     def _run(self) -> None:
-        """Do what the core wants done, but let other callbacks have their turn."""
+        """Process the output of the core, yielding to the loop after `TURN_SECONDS`."""
         self._is_scheduled = False
         node = self._node
         assert node is not None
@@ -466,12 +482,12 @@ class Driver:
             # A failed assertion, or a batch that could not be applied. Nothing may follow it.
             self._fail(error)
             raise
-        self._follow_role()
+        self._sync_role()
         members = (node.configuration, node.is_settled)
         if members != self._members:
             self._members = members
-            self.on_members(*members)
-        self._clock.time_ms = node.time_ms
+            self._on_configuration(*members)
+        self.clock.time_ms = node.time_ms
         if self._led_term:
             assert self._pipeline is not None
             self._pipeline.progressed()
@@ -482,15 +498,17 @@ class Driver:
         if ready.messages:
             self._send(ready.messages)
         for chunk in ready.snapshot_chunks:
-            self._piece_count += 1
-            self._disk.submit(partial(self._transfers.take, chunk), partial(self._taken, chunk))
+            self._chunk_count += 1
+            self._disk.submit(
+                partial(self._transfers.store, chunk), partial(self._chunk_stored, chunk)
+            )
         if ready.write is not None:
             self._writes.add(ready.write, ready.messages_after_write)
         elif ready.messages_after_write and not self._writes.hold(ready.messages_after_write):
             self._send(ready.messages_after_write)
         if ready.committed:
             self._apply(node, ready)
-        self._questions.answer(ready)
+        self._read_requests.resolve(ready)
 
     def _apply(self, node: RaftNode, ready: Ready) -> None:
         assert self._pipeline is not None
@@ -506,26 +524,26 @@ class Driver:
             self._send(messages)
 
     def _all_persisted(self) -> None:
-        self._follow_role()
+        self._sync_role()
         self._wake()
 
     # Snapshots of a leader
 
-    def _taken(self, chunk: SnapshotChunk, outcome: object) -> None:
-        """Go on when a piece is on the disk; a snapshot that is not whole begins anew."""
-        self._piece_count -= 1
+    def _chunk_stored(self, chunk: SnapshotChunk, outcome: object) -> None:
+        """Continue once a chunk is on the disk; an incomplete snapshot is sent again."""
+        self._chunk_count -= 1
         if self._has_stopped:
             return
         assert self._node is not None
         if chunk.is_last:
             self._node.snapshot_received(chunk.meta, valid=outcome is True)
             self._wake()
-        message, self._next_piece = self._next_piece, None
+        message, self._deferred_chunk = self._deferred_chunk, None
         if message is not None:
             self.receive(message)
 
     def _restore(self, done: Callable[[], None]) -> None:
-        """Go on from the state of a snapshot that was installed; clients are served meanwhile."""
+        """Continue from the state of an installed snapshot; clients are served meanwhile."""
 
         def use(state: StateMachine | Exception) -> None:
             if isinstance(state, Exception):
@@ -539,7 +557,7 @@ class Driver:
 
     # Leading
 
-    def _follow_role(self) -> None:
+    def _sync_role(self) -> None:
         """Shut or open the gates as soon as the core has changed its role."""
         node = self._node
         assert node is not None
@@ -549,7 +567,7 @@ class Driver:
         if leads and not self._led_term:
             self._led_term = node.term
             self.is_following.clear()
-            self._lead_clock = self._clock.lead(node.time_ms)
+            self._lead_clock = self.clock.lead(node.time_ms)
             assert self._pipeline is not None
             self._pipeline.read_gate.shut(self._confirm)
 
@@ -564,29 +582,29 @@ class Driver:
         self._pipeline.drop_reads()
 
     def _begin_leading(self, node: RaftNode) -> None:
-        """Write the version of the rules, which a new log begins with and an upgrade raises."""
+        """Log the state machine version, which a new log begins with and an upgrade raises."""
         if self._has_begun and node.semantics_version == SEMANTICS_VERSION:
             return
         try:
             node.propose_semantics(SEMANTICS_VERSION)
         except RefusedError:
-            # Not every member is known to speak it, or nothing of this term is committed yet.
+            # Not every member is known to support it, or nothing of this term is committed yet.
             if not node.semantics_version:
                 return
         if not self._has_begun:
             self._has_begun = True
-            self._on_lead()
+            self._on_elected()
             assert self._pipeline is not None
             self._pipeline.go_on()
 
     def _confirm(self, done: Callable[[int | None], None]) -> None:
-        """Ask the others whether this node still leads; the answer is a time, or None."""
+        """Start a read index request; `done` gets the time of the read, or None if refused."""
         assert self._node is not None
-        if self._questions.ask(self._node, self.position().timestamp_ms, done):
+        if self._read_requests.submit(self._node, self.position().timestamp_ms, done):
             self._wake()
         else:
             self._loop.call_soon(done, None)
 
 
 def _nothing(*_: object) -> None:
-    """Do nothing: there is no group yet."""
+    """Do nothing: there is no cluster yet."""

@@ -1,4 +1,4 @@
-"""The log of `vaylix_storage` as the replication core wants to see it.
+"""The log of `vaylix_storage` behind the interface of the replication core.
 
 Neither package knows the other; both call the same seven fields a batch, compute its checksum in
 the same way, and number the kinds alike. So nothing is encoded or checked here: a value of one
@@ -70,7 +70,7 @@ class ReplicationLog:
         batches: list[vaylix_replication.Batch] = []
         payload_bytes = 0
         with self._lock:
-            # The log stops behind the bound, the port before it; one batch more is read at most.
+            # The log stops after the bound, this method before it: at most one batch is wasted.
             for batch in self._log.read(index, bytes_max=bytes_max + 1):
                 payload_bytes += len(batch.payload)
                 if batches and payload_bytes > bytes_max:
@@ -81,7 +81,7 @@ class ReplicationLog:
     def find_base(
         self, restored_entry: bytes, configuration: vaylix_replication.Configuration
     ) -> vaylix_replication.SnapshotMeta:
-        """Return the entry behind which the log begins for the core: the oldest that is left.
+        """Return the entry after which the log begins for the core: the oldest that is left.
 
         `restored_entry` describes the one that the restored state ends with. That is the one, where
         nothing before it is left.
@@ -102,14 +102,14 @@ class ReplicationLog:
         )
 
     def write(self, *writes: Write) -> None:
-        """For each write install, cut, append and remember, durably, in this order.
+        """Per write, durably and in order: install, truncate, append, store the hard state.
 
-        A crash in between leaves a log that was cut but not continued, with the old hard state.
+        A crash in between leaves a log truncated but not continued, with the old hard state.
         That is safe: nothing was answered on the strength of this write yet, and what a later
-        leader made this node cut can never be committed. Had a majority acknowledged it, one of
+        leader made this node drop can never be committed. Had a majority acknowledged it, one of
         them would have voted for that leader, and would not have without finding it there.
 
-        A crash behind an install leaves the snapshot, and of the old log what agrees with it.
+        A crash after an install leaves the snapshot, and of the old log what agrees with it.
         """
         with self._lock:
             for write in writes:
@@ -141,7 +141,7 @@ class ReplicationLog:
 
 
 def describe_state(machine: StateMachine) -> bytes:
-    """Return what a server that stood alone can say of the entry that its state ends with.
+    """Return what a former standalone server knows of the entry that its state ends with.
 
     Nobody else has that entry, so its checksum is never compared.
     """

@@ -1,4 +1,4 @@
-"""Reads of a leader that wait until others confirm that it still leads."""
+"""Read index requests: reads that wait until a majority confirms that this node still leads."""
 
 from __future__ import annotations
 
@@ -11,18 +11,18 @@ if TYPE_CHECKING:
 
     from vaylix_replication import RaftNode, Ready
 
-__all__ = ["Questions"]
+__all__ = ["ReadIndexRequests"]
 
 
-class Questions:
-    """Who waits, by the number of the question. Each hears of a time, or None when refused."""
+class ReadIndexRequests:
+    """The pending requests by id. Each callback gets the time of the read, or None if refused."""
 
     def __init__(self) -> None:
         self._waiting: dict[int, Callable[[int | None], None]] = {}
         self._last = 0
 
-    def ask(self, node: RaftNode, time_ms: int, done: Callable[[int | None], None]) -> bool:
-        """Ask; return whether an answer will come."""
+    def submit(self, node: RaftNode, time_ms: int, done: Callable[[int | None], None]) -> bool:
+        """Start a request; return whether `done` will be called."""
         self._last += 1
         try:
             node.read_index(self._last, time_ms=time_ms)
@@ -31,8 +31,8 @@ class Questions:
         self._waiting[self._last] = done
         return True
 
-    def answer(self, ready: Ready) -> None:
-        """Tell those whose answers are there."""
+    def resolve(self, ready: Ready) -> None:
+        """Call back the requests that were confirmed or dropped."""
         for read in ready.reads:
             self._waiting.pop(read.context)(read.time_ms)
         for context in ready.reads_dropped:

@@ -1,7 +1,7 @@
 """Snapshots between nodes: those of this node for others, and those that come from a leader.
 
-A member whose next entries are gone from the log gets the newest snapshot, piece by piece, in the
-form that `vaylix_storage` gives it: opened by the sender, sealed by the receiver.
+A member whose next entries are gone from the log gets the newest snapshot, in chunks, in the form
+that `vaylix_storage` gives it: decrypted by the sender, encrypted again by the receiver.
 """
 
 from __future__ import annotations
@@ -23,27 +23,27 @@ if TYPE_CHECKING:
     from vaylix_server.state.machine import StateMachine
     from vaylix_storage.backend import IncomingSnapshot, SnapshotTransfer, Storage
 
-__all__ = ["PIECES_MAX", "PIECE_BYTES", "Transfers"]
+__all__ = ["CHUNKS_MAX", "CHUNK_BYTES", "Transfers"]
 
 # Small enough that clients do not notice how one is read and sent.
-PIECE_BYTES = 256 * 1024
-# Pieces that arrive and may wait for the disk.
-PIECES_MAX = 8
+CHUNK_BYTES = 256 * 1024
+# Chunks that have arrived and may wait for the disk.
+CHUNKS_MAX = 8
 _COMPLETE_MAX = 2
 
 
 class Transfers:
     """A `vaylix_replication.SnapshotReader`, and the receiving side.
 
-    What sends is used on the loop's thread, what receives on the log thread.
+    Sending runs on the loop's thread, receiving on the log thread.
     """
 
-    def __init__(self, storage: Storage, tell: Callable[[str], None]) -> None:
+    def __init__(self, storage: Storage, warn: Callable[[str], None]) -> None:
         assert storage.group_snapshots is not None
         self._loop = asyncio.get_running_loop()
         self._storage = storage
         self._port = storage.group_snapshots
-        self._tell = tell
+        self._warn = warn
         # What is being sent, by the id of the snapshot. An open one outlives its removal.
         self._sent: dict[bytes, tuple[SnapshotMeta, SnapshotTransfer]] = {}
         # One that could not be read, which is not tried again.
@@ -56,7 +56,7 @@ class Transfers:
     # Sending
 
     def latest(self) -> SnapshotMeta | None:
-        """Return the newest snapshot that a node of this group has taken, None without one."""
+        """Return the newest snapshot that a node of this cluster has taken, None without one."""
         try:
             transfer = self._port.open_transfer()
             if transfer is None:
@@ -69,19 +69,19 @@ class Transfers:
                     return meta
             transfer.close()
         except StorageError as error:
-            self._tell(f"the snapshot for another node cannot be read: {error}")
+            self._warn(f"the snapshot for another node cannot be read: {error}")
             return None
         return self._sent[snapshot_id][0] if snapshot_id in self._sent else None
 
     def read(self, meta: SnapshotMeta, offset_bytes: int, bytes_max: int) -> bytes | None:
-        """Return a piece of a snapshot, None when it is not sent any more."""
+        """Return a chunk of a snapshot, None when it is not sent any more."""
         if meta.snapshot_id not in self._sent:
             return None
         _, transfer = self._sent[meta.snapshot_id]
         try:
             return transfer.read(offset_bytes, bytes_max)
         except StorageError as error:
-            self._tell(f"the snapshot for another node cannot be read: {error}")
+            self._warn(f"the snapshot for another node cannot be read: {error}")
             self._unreadable = meta.snapshot_id
             del self._sent[meta.snapshot_id]
             transfer.close()
@@ -104,7 +104,7 @@ class Transfers:
             return None
         meta = msgspec.msgpack.decode(entry, type=vaylix_replication.SnapshotMeta)
         if meta.index != transfer.index:
-            # Another one has just taken its place.
+            # Another one has just replaced it.
             return None
         return msgspec.structs.replace(
             meta, snapshot_id=transfer.transfer_id, size_bytes=transfer.size_bytes
@@ -112,10 +112,10 @@ class Transfers:
 
     # Receiving
 
-    def take(self, chunk: SnapshotChunk) -> bool:
-        """Store a piece; return whether it was the last one of a snapshot that is whole.
+    def store(self, chunk: SnapshotChunk) -> bool:
+        """Store a chunk; return whether it was the last one of a snapshot that is whole.
 
-        Raises StorageError, after which only a new beginning helps.
+        Raises StorageError, after which the transfer must start again.
         """
         if chunk.offset_bytes == 0:
             if self._incoming is not None:
@@ -152,10 +152,10 @@ class Transfers:
         turn_seconds: float,
         now: Callable[[], float],
     ) -> None:
-        """Build the state of the newest snapshot beside the one in use; other callbacks go on."""
+        """Build the state of the newest snapshot beside the one in use; yields to the loop."""
         steps = restore_beside(self._storage)
 
-        def go_on() -> None:
+        def step() -> None:
             began = now()
             try:
                 while now() - began < turn_seconds:
@@ -166,6 +166,6 @@ class Transfers:
             except Exception as error:  # noqa: BLE001 - the caller stops the node.
                 done(error)
                 return
-            self._loop.call_soon(go_on)
+            self._loop.call_soon(step)
 
-        go_on()
+        step()

@@ -1,7 +1,7 @@
 """The writes of the replication core on their way to the disk, and the messages that wait for them.
 
 All writes that wait are written together and synced once: by the log thread, or while the disk is
-quick by the loop itself, as two steps from thread to thread take longer than such a sync.
+fast by the loop itself, as two thread switches take longer than such a sync.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ Outgoing = list[tuple[str, "Message"]]
 
 
 class Disk(Protocol):
-    """The log thread: does one piece of work after the other, beside the loop."""
+    """The log thread: runs tasks in order, off the event loop."""
 
     def submit(self, work: Callable[[], _T], done: Callable[[_T | Exception], None]) -> None:
         """Do `work`, then call `done` on the loop's thread with its result or exception."""
@@ -33,7 +33,7 @@ class Disk(Protocol):
         """Do the same for a write to the log, perhaps before this returns; `done` comes later."""
 
     def close(self) -> None:
-        """Take no more work; return when all is done."""
+        """Accept no more work; return when all is done."""
 
 
 class WriteQueue:
@@ -60,13 +60,13 @@ class WriteQueue:
         self._report = report
         self._end = end
         self._fail = fail
-        # Without a report, oldest first. The first ones are with the disk.
+        # Not reported yet, oldest first. The first ones are being written.
         self._waiting: deque[tuple[Write, Outgoing]] = deque()
         self._is_writing = False
         self._has_stopped = False
 
     def add(self, write: Write, messages: Outgoing) -> None:
-        """Take a write, and what may be sent only when it is durable."""
+        """Queue a write, and the messages that may be sent only when it is durable."""
         self._waiting.append((write, messages))
         self._begin()
 
@@ -78,7 +78,7 @@ class WriteQueue:
         return True
 
     def stop(self) -> None:
-        """Report nothing any more; what is with the disk is still written."""
+        """Report nothing any more; a write in progress still completes."""
         self._has_stopped = True
 
     def _begin(self) -> None:

@@ -1,0 +1,36 @@
+"""Where the parts of a node report: the server log, and the audit log."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from vaylix_server.audit.trail import AuditTrail
+    from vaylix_server.telemetry.event_log import EventLog
+
+__all__ = ["COMPONENT", "Events"]
+
+COMPONENT: Final = "server.cluster"
+
+
+class Events:
+    """Writes the events of a node. `trail` is None without an audit log."""
+
+    def __init__(self, log: EventLog, trail: AuditTrail | None) -> None:
+        self._log = log
+        self._trail = trail
+
+    def inform(self, line: str) -> None:
+        """Log a line."""
+        self._log.info(COMPONENT, line)
+
+    def warn(self, line: str) -> None:
+        """Log a warning."""
+        self._log.warning(COMPONENT, line)
+
+    def audit(self, event_type: str, details: Mapping[str, str]) -> None:
+        """Add an event to the audit log, if there is one."""
+        if self._trail is not None:
+            self._trail.runtime(event_type, details)

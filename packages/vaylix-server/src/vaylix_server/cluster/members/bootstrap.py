@@ -1,0 +1,197 @@
+"""Bootstrap: how a new node gets its first cluster state. There are three ways.
+
+initial member  `--cluster-peers` names all of them. The *coordinator*, whose name sorts first,
+                dials the others. Once each has authenticated as a new node with the same flags, it
+                stores the members with the ids of their directories, and sends that to the others.
+CLUSTER JOIN    The node waits. The leader logs it as a member, dials it and sends the state.
+read replica    The node dials `--replication-upstream` and asks to be added as a learner. The rest
+                is as with CLUSTER JOIN.
+
+The log of a node that is added later begins without members.
+
+The checks are in three places: `check_startup` for the node's own directory, `handshake.authorize`
+for the other nodes, and `join_cluster` for the state that it is sent.
+"""
+
+from __future__ import annotations
+
+import secrets
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from vaylix_server.cluster.members.recovery import log_members
+from vaylix_server.cluster.members.state import (
+    SECRET_BYTES,
+    STATE_NAME,
+    ClusterState,
+    NewNode,
+    StoredMember,
+    new_cluster_id,
+    startup_error,
+)
+from vaylix_server.cluster.network.wire import AddLearner, StreamError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from vaylix_server.cluster.members.state import StateStore
+    from vaylix_server.cluster.network.peers import Peers
+    from vaylix_server.cluster.network.wire import Hello, InitialState
+    from vaylix_server.settings import Settings
+    from vaylix_storage.backend import Storage
+
+__all__ = ["Bootstrap", "check_startup", "create_cluster", "join_cluster"]
+
+
+def check_startup(
+    stored: ClusterState | None, settings: Settings, storage: Storage
+) -> NewNode | ClusterState:
+    """Return what a node with this storage starts as; raises `StartupError` if it may not."""
+    if storage.group_log is None or storage.group_snapshots is None:
+        raise startup_error(
+            f"--storage-backend {settings.storage_backend} cannot keep the log of a cluster",
+            "choose `wal`",
+        )
+    if stored is not None:
+        if stored.directory_id != storage.node_id:
+            raise startup_error(
+                f"{settings.data_dir / STATE_NAME} belongs to another data directory",
+                "start the node with the directory that it joined the cluster with",
+            )
+        return stored
+    assert settings.node_id is not None
+    # A single-node cluster can begin with data: no other log can conflict with it.
+    if len(settings.initial_members) != 1 and storage.log.last_index:
+        raise startup_error(
+            f"{settings.data_dir} holds the data of a standalone server, but a node must be empty "
+            "to bootstrap a cluster with others or to join one",
+            "start this one with --replication-role leader and without --cluster-peers, and let "
+            "new nodes join it",
+        )
+    return NewNode(
+        cluster_name=settings.replication_group_id,
+        node_id=settings.node_id,
+        directory_id=storage.node_id,
+        initial_members=settings.initial_members,
+    )
+
+
+def create_cluster(own: NewNode, directory_ids: Mapping[str, str]) -> ClusterState:
+    """Return the state of a new cluster, given the directory of every initial member."""
+    assert own.is_coordinator
+    assert directory_ids.keys() >= own.initial_members.keys()
+    return ClusterState(
+        cluster_name=own.cluster_name,
+        cluster_id=new_cluster_id(own.cluster_name),
+        secret=secrets.token_bytes(SECRET_BYTES),
+        node_id=own.node_id,
+        members=tuple(
+            StoredMember(name, own.initial_members[name], directory_ids[name])
+            for name in own.initial_names
+        ),
+        awaited=tuple(name for name in own.initial_names if name != own.node_id),
+    )
+
+
+def join_cluster(own: NewNode, received: InitialState) -> ClusterState:
+    """Return the state that a member has sent; raises `StreamError` if it is not for this node."""
+    state = ClusterState(
+        cluster_name=received.cluster_name,
+        cluster_id=received.cluster_id,
+        secret=received.secret,
+        node_id=own.node_id,
+        members=tuple(StoredMember(*member) for member in received.members),
+        initial_members=None if received.begins_log else (),
+    )
+    member = state.find(own.node_id)
+    if member is None or member.directory_id != own.directory_id:
+        raise StreamError(f"{own.node_id} with this directory is not in the cluster")
+    return state
+
+
+class Bootstrap:
+    """Takes a new node to its first cluster state. Used on the loop's thread only.
+
+    `administrator` is the configured user and password hash, None without authentication.
+    `on_done` is called once, when the state is durable.
+    """
+
+    def __init__(
+        self,
+        *,
+        settings: Settings,
+        storage: Storage,
+        store: StateStore,
+        peers: Peers,
+        administrator: tuple[str, str] | None,
+        inform: Callable[[str], None],
+        on_done: Callable[[ClusterState], None],
+    ) -> None:
+        self._upstream = settings.read_replica_upstream
+        self._address = settings.replication_advertise_addr or ""
+        self._storage = storage
+        self._store = store
+        self._peers = peers
+        self._administrator = administrator
+        self._inform = inform
+        self._on_done = on_done
+        # Of the initial members that have authenticated, by name.
+        self._directory_ids = {store.node_id: store.own.directory_id}
+
+    def start(self, own: NewNode) -> None:
+        """Dial the nodes that this one needs, or wait to be dialed."""
+        if self._upstream is not None:
+            self._inform(f"asking {self._upstream} to add this node as a read replica")
+            self._peers.set_members({"": self._upstream})
+        elif not own.initial_members:
+            self._inform(f"waiting until CLUSTER JOIN {own.node_id} is called at a leader")
+        elif self._has_all(own):
+            self._create(own)
+        else:
+            names = ", ".join(own.initial_names)
+            self._inform(f"bootstrap: waiting for all initial members of the cluster: {names}")
+            if own.is_coordinator:
+                others = own.initial_names[1:]
+                self._peers.set_members({name: own.initial_members[name] for name in others})
+
+    def on_authenticated(self, own: NewNode, hello: Hello, *, dialed: bool) -> AddLearner | None:
+        """Register an authenticated peer; return the first message for it."""
+        if hello.cluster_id and dialed:
+            return AddLearner(own.node_id, self._address, own.directory_id)
+        if not hello.cluster_id and own.is_coordinator:
+            self._directory_ids[hello.node_id] = hello.directory_id
+            if self._has_all(own):
+                self._create(own)
+        return None
+
+    def accept(self, received: InitialState) -> None:
+        """Join the cluster whose state a member has sent; raises `StreamError`."""
+        own = self._store.own
+        if isinstance(own, ClusterState):
+            raise StreamError(f"{own.node_id} is in a cluster already")
+        self._finish(join_cluster(own, received))
+
+    def _has_all(self, own: NewNode) -> bool:
+        return self._directory_ids.keys() >= own.initial_members.keys()
+
+    def _create(self, own: NewNode) -> None:
+        state, storage = create_cluster(own, self._directory_ids), self._storage
+        if storage.log.last_index:
+            # The data may come from another cluster, whose members the log still names.
+            assert storage.group_log is not None
+            log_members(storage.group_log, storage.snapshots.current, state.configuration)
+        self._finish(state)
+
+    def _finish(self, state: ClusterState) -> None:
+        if self._administrator is not None:
+            # The first leader logs its administrator, and those of the others count as reconciled.
+            # A former standalone server has users: there the configured one applies, as before.
+            reconciled = ("", "") if self._storage.log.last_index else self._administrator
+            state = msgspec.structs.replace(state, administrator=reconciled)
+        self._store.create(state)
+        names = ", ".join(member.node_id for member in state.members)
+        self._inform(f"the cluster {state.cluster_name!r} is formed: {names}")
+        # The hello of this node has changed.
+        self._peers.reconnect()
+        self._on_done(state)

@@ -1,0 +1,121 @@
+"""Leadership transfers: by PROMOTE FOLLOWER, to the preferred first leader, and at shutdown."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from vaylix_protocol import ErrorCode, Ok, Reply, error_reply
+from vaylix_replication import Role
+from vaylix_replication.errors import RefusedError
+from vaylix_server.cluster.network.wire import TransferLeader
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from vaylix_server.cluster.events import Events
+    from vaylix_server.cluster.network.peers import Peers
+    from vaylix_server.cluster.raft.driver import Driver
+    from vaylix_server.settings import Settings
+
+__all__ = ["Leadership", "transfer_to_best"]
+
+
+def transfer_to_best(driver: Driver) -> bool:
+    """Transfer leadership to the most up-to-date voter; return whether that has begun."""
+    status = driver.status
+    if status is None or not driver.is_active_leader:
+        return False
+    voters = [peer for peer in status.peers if peer.node_id in status.configuration.voters]
+    if not voters:
+        return False
+    successor = max(voters, key=lambda peer: (peer.match, -peer.contact_ticks))
+    with suppress(RefusedError):
+        driver.transfer_to(successor.node_id)
+        return True
+    return False
+
+
+class Leadership:
+    """Requests leadership for this node, and gives it up. Used on the loop's thread only."""
+
+    def __init__(
+        self, node_id: str, *, settings: Settings, driver: Driver, peers: Peers, events: Events
+    ) -> None:
+        self._node_id = node_id
+        self._driver = driver
+        self._peers = peers
+        self._events = events
+        self._election_seconds = settings.replication_election_timeout_max_ms / 1000
+        self._is_configured_to_lead = settings.replication_role == "leader"
+        # From the bootstrap until it has led once, if it is configured to lead.
+        self._wants_first_lead = False
+        # Answers the pending PROMOTE FOLLOWER.
+        self._promotion: Callable[[Reply], None] | None = None
+
+    def promote(self, answer: Callable[[Reply], None]) -> None:
+        """Make this node the leader: by a transfer, or without a leader by an election."""
+        status = self._driver.status
+        if status is None or status.role is Role.LEADER or self._promotion is not None:
+            answer(error_reply(ErrorCode.PROMOTION_DENIED, detail="only followers may be promoted"))
+            return
+
+        def end(reply: Reply) -> None:
+            timer.cancel()
+            self._promotion = None
+            answer(reply)
+
+        failure = error_reply(
+            ErrorCode.PROMOTION_DENIED,
+            detail="this node was not elected; SHOW CLUSTER shows the leader",
+        )
+        timer = asyncio.get_running_loop().call_later(2 * self._election_seconds, end, failure)
+        self._promotion = end
+        leader = status.leader_id
+        if leader is not None and self._peers.request(leader, TransferLeader()):
+            return
+        try:
+            self._driver.campaign()
+        except RefusedError as error:
+            end(error_reply(ErrorCode.PROMOTION_DENIED, detail=str(error)))
+
+    def handle_transfer(self, name: str) -> None:
+        """Transfer leadership to a member that has requested it."""
+        try:
+            self._driver.transfer_to(name)
+        except RefusedError as error:
+            self._events.warn(f"cannot transfer leadership to {name}: {error}")
+        else:
+            self._events.inform(f"transferring leadership to {name} at its request")
+
+    async def step_down(self) -> None:
+        """Hand leadership over, so that no client waits for an election."""
+        if transfer_to_best(self._driver):
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._election_seconds):
+                    await self._driver.is_following.wait()
+
+    def tick(self) -> None:
+        """Request the lead of a new cluster, if this node is configured to have it."""
+        leader = self._driver.leader
+        if self._wants_first_lead and leader is not None and leader[0] != self._node_id:
+            self._peers.request(leader[0], TransferLeader())
+
+    def on_bootstrapped(self) -> None:
+        """Apply `--replication-role leader`, which counts only for a new node."""
+        self._wants_first_lead = self._is_configured_to_lead
+
+    def on_elected(self) -> None:
+        """Record the election, and answer a pending promotion."""
+        status, node_id = self._driver.status, self._node_id
+        assert status is not None
+        self._wants_first_lead = False
+        self._events.inform(f"{node_id} leads in term {status.term}")
+        # An election ends with the vote that makes a majority.
+        votes = len(status.configuration.voters) // 2 + 1
+        details = {"node_id": node_id, "term": str(status.term), "votes": str(votes)}
+        self._events.audit("leader_elected", details)
+        if self._promotion is not None:
+            self._events.audit("replication_promote", {"node_id": node_id, "result": "ok"})
+            self._promotion(Ok())
