@@ -1,7 +1,7 @@
 """A system call of a snapshot or a backup fails: only its caller is affected.
 
 `strace` makes the call fail, as a full or broken disk would, and writes down which file it was. It
-counts the calls of each thread by itself, and of those only the ones that it is told to trace.
+counts the calls of each thread by itself, and of those only the ones that it is set to trace.
 """
 
 from __future__ import annotations
@@ -272,7 +272,7 @@ def test_a_log_that_fails_beside_a_snapshot_acknowledges_nothing_more(
         value = client.ask(vtp.Get(b"beside"))
         assert isinstance(value, Value)
         # The write that failed is in doubt; what was acknowledged is not.
-        assert int(value.data) in {writer.acknowledged, beside.acknowledged + 1}
+        assert int(value.data) in {writer.acknowledged, writer.acknowledged + 1}
         assert not list(data.rglob("*.tmp"))
         assert client.ask(vtp.Save()) == Ok()
 
