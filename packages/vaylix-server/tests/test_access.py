@@ -126,7 +126,7 @@ K, L = b"app:1", b"app:2"
         ),
     ],
 )
-def test_a_logged_command_is_judged_by_its_keys(grants, permitted, refused):
+def test_a_logged_command_is_authorized_by_its_keys(grants, permitted, refused):
     pairs = (text.split(" on ") for text in grants)
     rights = Rights(Grant(Permission(permission), pattern) for permission, pattern in pairs)
     for command in permitted:

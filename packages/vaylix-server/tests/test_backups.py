@@ -1,4 +1,4 @@
-"""BACKUP and RESTORE in all their forms, over the wire (commands 9.3, server section 11)."""
+"""BACKUP and RESTORE in all their forms, over the wire."""
 
 from __future__ import annotations
 

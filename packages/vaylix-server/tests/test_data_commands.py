@@ -1,4 +1,4 @@
-"""Data commands over the wire: every row of commands spec 6.2 to 6.6, by what a client can see."""
+"""Data commands over the wire: their effects and replies, by what a client can see."""
 
 from __future__ import annotations
 

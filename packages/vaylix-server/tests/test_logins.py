@@ -20,7 +20,7 @@ from vaylix_protocol import (
     Ok,
 )
 from vaylix_server.access import AccessState
-from vaylix_server.access.authenticator import VERIFICATIONS_AT_ONCE_MAX, Authenticator, Presence
+from vaylix_server.access.authenticator import CONCURRENT_VERIFICATIONS_MAX, Authenticator, Presence
 from vaylix_server.access.lockout import LockoutPolicy, LockoutTable
 from vaylix_server.access.passwords import verify_password
 from vaylix_server.connections.flow_control import presence_of, tune
@@ -54,13 +54,13 @@ async def test_clients_that_wait_come_first_and_those_that_have_gone_are_dropped
     def done(name: str, refusal: ErrorReply | None) -> None:
         assert refusal is not None
         answered.append(name)
-        if len(answered) == VERIFICATIONS_AT_ONCE_MAX + 3:
+        if len(answered) == CONCURRENT_VERIFICATIONS_MAX + 3:
             all_answered.set()
 
     def ask(name: str, presence: Presence) -> None:
         authenticator.authenticate(name, "wrong", Client(presence), partial(done, name))
 
-    for number in range(VERIFICATIONS_AT_ONCE_MAX):
+    for number in range(CONCURRENT_VERIFICATIONS_MAX):
         ask(f"first {number}", Presence.CONNECTED)
     ask("finished sending", Presence.FINISHED_SENDING)
     for _ in range(100):
@@ -70,7 +70,7 @@ async def test_clients_that_wait_come_first_and_those_that_have_gone_are_dropped
     await all_answered.wait()
     assert "gone" not in answered
     # Two are checked at once, so neighbours may change places.
-    assert answered.index("finished sending") >= len(answered) - VERIFICATIONS_AT_ONCE_MAX
+    assert answered.index("finished sending") >= len(answered) - CONCURRENT_VERIFICATIONS_MAX
     assert metrics.auth_failures == len(answered)
     authenticator.close()
 

@@ -101,7 +101,7 @@ async def test_changes_reach_open_sessions_at_once(tmp_path):
         assert code(await ann.ask(vtp.Get(b"app:1"))) == "SRV-007"
 
 
-async def test_a_transaction_is_judged_by_the_rights_of_its_end(tmp_path):
+async def test_a_transaction_is_authorized_by_the_rights_of_its_end(tmp_path):
     async with serve_in_memory(tmp_path) as server:
         admin = await server.login()
         await prepare(admin, ("write", "*"), ("read", "*"))
@@ -125,7 +125,7 @@ async def test_a_transaction_is_judged_by_the_rights_of_its_end(tmp_path):
         )
     ],
 )
-async def test_writes_behind_a_change_are_judged_by_it(tmp_path, name, change, expected):
+async def test_writes_behind_a_change_are_authorized_by_it(tmp_path, name, change, expected):
     """They were admitted before it was applied, and the log says the same to a restart."""
     async with serve_in_memory(tmp_path) as server:
         admin, other = await server.login(), await server.login()
@@ -157,7 +157,7 @@ async def test_writes_behind_a_change_are_judged_by_it(tmp_path, name, change, e
         assert await shown(admin, vtp.ShowUsers()) == before
 
 
-async def test_the_empty_name_is_logged_as_the_rules_in_force_allow(tmp_path, monkeypatch):
+async def test_the_empty_name_is_logged_as_the_active_version_allows(tmp_path, monkeypatch):
     """Until all nodes of a cluster know version 3, some could not decode its principal."""
     for version in (2, 3):
         monkeypatch.setattr("vaylix_server.state.recovery.SEMANTICS_VERSION", version)

@@ -105,7 +105,7 @@ def test_a_scan_whose_keys_do_not_fit_is_postponed_and_undoes_nothing(live: Keys
         assert isinstance(result, ExecResult)
         assert reply_bytes(result) <= bytes_max
         pages = [page for page in result.results if isinstance(page, ScanPage)]
-        assert [bool(page.keys) for page in pages] == [place < fitting for place in range(2)]
+        assert [bool(page.keys) for page in pages] == [index < fitting for index in range(2)]
         assert live.scan(pages[1].cursor, None, None, NOW).keys in ([], first.keys)
 
 

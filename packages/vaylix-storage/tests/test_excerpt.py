@@ -38,7 +38,7 @@ def test_an_excerpt_answers_and_changes_as_the_keyspace_does(seed: int) -> None:
 
 
 @pytest.mark.parametrize(("pattern", "count"), [(None, None), (None, 0), (b"k*7", 5), (None, 9999)])
-def test_a_scan_of_pieces_returns_every_key_once(pattern: bytes | None, count: int | None) -> None:
+def test_a_scan_of_chunks_returns_every_key_once(pattern: bytes | None, count: int | None) -> None:
     whole = Keyspace()
     whole.apply([c.Set(b"k%d" % number, b"") for number in range(1500)], NOW_MS, want_results=False)
     entries, excerpt, cursor, found = whole.table.entries(), Excerpt(), 0, []
@@ -48,8 +48,8 @@ def test_a_scan_of_pieces_returns_every_key_once(pattern: bytes | None, count: i
         while page is None:
             fetched = fetch_count(command, fetched)
             start = bisect(ordered, (scan_position(command), b""))
-            piece = {key: entries[key] for _, key in ordered[start : start + fetched]}
-            page = excerpt.scan(command, piece, fetched, NOW_MS)
+            chunk = {key: entries[key] for _, key in ordered[start : start + fetched]}
+            page = excerpt.scan(command, chunk, fetched, NOW_MS)
         found += page.keys
         cursor = page.cursor
         if cursor == 0:

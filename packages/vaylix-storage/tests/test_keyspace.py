@@ -1,4 +1,4 @@
-"""The keyspace, row by row of VTP2 commands sections 6.2 to 6.5."""
+"""The keyspace: versions, and the effect and the result of each command."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def live() -> Keyspace:
     return keyspace
 
 
-# Section 6.2: versions
+# Versions
 
 
 @pytest.mark.parametrize(
@@ -170,7 +170,7 @@ def test_versions_saturate() -> None:
         assert keyspace.version(b"k", NOW) == U64_MAX
 
 
-# Section 6.3: commands
+# Commands
 
 
 def test_get(live: Keyspace) -> None:
@@ -258,7 +258,7 @@ def test_incr_clears_the_ttl(keyspace: Keyspace) -> None:
 
 
 def test_incr_of_a_dead_counter_starts_at_0_also_on_replay() -> None:
-    """The published server answered 1 and restarted with 42, or not at all (weakness 3)."""
+    """Version 0.9 answered 1 and restarted with 42, or not at all."""
     for value in (b"41", b"abc"):
         history: list[tuple[Command, int]] = [
             (set_with(b"n", value, ttl_ms=30), NOW),
@@ -369,7 +369,7 @@ def test_ping_gives_back_the_message(keyspace: Keyspace) -> None:
     assert one(keyspace, Ping(b"hello")) == b"hello"
 
 
-# Section 6.4: SET
+# SET
 
 PASSES = {
     ("none", True): True,
@@ -438,7 +438,7 @@ def test_a_ttl_beats_keepttl(live: Keyspace) -> None:
     assert live.ttl(b"k", NOW) == 9
 
 
-# Section 6.5: INCR and DECR
+# INCR and DECR
 
 
 @pytest.mark.parametrize(

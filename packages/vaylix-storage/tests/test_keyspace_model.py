@@ -295,7 +295,7 @@ class KeyspaceMachine(RuleBasedStateMachine):
     @rule(chunk_bytes=st.sampled_from([1, 100, CHUNK_BYTES]))
     def begin_dump(self, chunk_bytes: int) -> None:
         self.held_at_begin = held_by(self.keyspace)
-        self.dump = KeyspaceDump(self.keyspace.begin_walk(), chunk_bytes)
+        self.dump = KeyspaceDump(self.keyspace.begin_iteration(), chunk_bytes)
         self.chunks = []
 
     @precondition(lambda self: self.dump is not None)

@@ -165,13 +165,13 @@ def test_what_a_restore_replaces_or_leaves_is_freed_in_small_steps() -> None:
     assert keyspace.key_count(NOW) == 20_000
 
 
-def test_a_restore_does_not_disturb_a_walk(keyspace: Keyspace) -> None:
+def test_a_restore_does_not_disturb_an_iterator(keyspace: Keyspace) -> None:
     before = held(keyspace)
-    walk = keyspace.begin_walk()
+    iterator = keyspace.begin_iteration()
     apply(keyspace, BEGIN, chunk((b"a", b"1", 1, 0)), c.RestoreCommit(ID, 1))
     apply(keyspace, c.Set(b"a", b"2"), c.Set(b"sentinel", b"2"))
     found: dict[bytes, Entry] = {}
-    while (shard := walk.next_shard()) is not None:
+    while (shard := iterator.next_shard()) is not None:
         found |= unpack_all(shard)
     assert found == before
 

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from vaylix_storage import ExecResult, Keyspace, ScanPage
 from vaylix_storage.commands import Clear, Del, Exec, Incr, Scan, Set, SetOptions
 from vaylix_storage.keyspace._glob import Glob
-from vaylix_storage.keyspace._scan import LOOKS_MAX
+from vaylix_storage.keyspace._scan import VISITS_MAX
 
 NOW = 1_000_000
 
@@ -265,15 +265,15 @@ def test_dead_keys_are_passed_over() -> None:
     assert scan_all(keyspace, now_ms=NOW + 5) == [b"alive"]
 
 
-def test_a_call_looks_at_a_bounded_number_of_keys() -> None:
-    keyspace = keyspace_of([b"key:%d" % number for number in range(3 * LOOKS_MAX)])
+def test_a_call_visits_a_bounded_number_of_keys() -> None:
+    keyspace = keyspace_of([b"key:%d" % number for number in range(3 * VISITS_MAX)])
     page = keyspace.scan(0, b"nothing*", 10, NOW)
     assert page.keys == []
     assert page.cursor != 0
     page = keyspace.scan(0, None, 10**9, NOW)
-    assert LOOKS_MAX <= len(page.keys) < LOOKS_MAX + 10
+    assert VISITS_MAX <= len(page.keys) < VISITS_MAX + 10
     assert len(scan_all(keyspace, b"key:1*")) == sum(
-        str(number).startswith("1") for number in range(3 * LOOKS_MAX)
+        str(number).startswith("1") for number in range(3 * VISITS_MAX)
     )
 
 
@@ -329,18 +329,18 @@ def test_keys_that_are_not_utf_8_are_matched_too() -> None:
 
 def test_all_scans_of_a_transaction_share_one_bound() -> None:
     keyspace = Keyspace()
-    keys = [b"%d" % number for number in range(3 * LOOKS_MAX)]
+    keys = [b"%d" % number for number in range(3 * VISITS_MAX)]
     keyspace.set_all(keys, [b""] * len(keys), NOW)
     seen: list[bytes] = []
     cursor, transactions = 0, 0
     while True:
-        scans = (Scan(cursor, None, LOOKS_MAX), Scan(cursor, b"*", LOOKS_MAX))
+        scans = (Scan(cursor, None, VISITS_MAX), Scan(cursor, b"*", VISITS_MAX))
         (result,) = keyspace.apply([Exec(scans)], NOW, want_results=True)
         assert isinstance(result, ExecResult)
         whole, rest = result.results
         assert isinstance(whole, ScanPage)
         assert isinstance(rest, ScanPage)
-        assert len(whole.keys) > 0.9 * LOOKS_MAX or whole.cursor == 0
+        assert len(whole.keys) > 0.9 * VISITS_MAX or whole.cursor == 0
         if transactions == 0:
             assert rest.keys == [], "the first has used the bound up"
             assert keyspace.scan(rest.cursor, None, 10, NOW) == keyspace.scan(0, None, 10, NOW)
@@ -354,9 +354,9 @@ def test_all_scans_of_a_transaction_share_one_bound() -> None:
 
 def test_a_scan_behind_a_transaction_has_a_bound_of_its_own() -> None:
     keyspace = Keyspace()
-    keys = [b"%d" % number for number in range(LOOKS_MAX)]
+    keys = [b"%d" % number for number in range(VISITS_MAX)]
     keyspace.set_all(keys, [b""] * len(keys), NOW)
-    whole = Scan(0, None, LOOKS_MAX)
+    whole = Scan(0, None, VISITS_MAX)
     results = keyspace.apply([Exec((whole,)), whole], NOW, want_results=True)
     assert isinstance(results[1], ScanPage)
-    assert len(results[1].keys) > 0.9 * LOOKS_MAX
+    assert len(results[1].keys) > 0.9 * VISITS_MAX

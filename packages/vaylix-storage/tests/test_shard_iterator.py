@@ -1,4 +1,4 @@
-"""The consistent walk and the keyspace section; the model of the keyspace has the main property."""
+"""The shard iterator and the keyspace section; the model of the keyspace has the main property."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def test_the_dump_shows_the_beginning_whatever_happens(
 ) -> None:
     keyspace = filled(key_count)
     at_begin = held_by(keyspace)
-    dump = KeyspaceDump(keyspace.begin_walk(), key_count * 6)
+    dump = KeyspaceDump(keyspace.begin_iteration(), key_count * 6)
     chunks = [chunk for chunk in (dump.next_chunk(), dump.next_chunk()) if chunk is not None]
     assert len(chunks) == 2
     keyspace.apply(commands, NOW, want_results=False)
@@ -81,7 +81,7 @@ def test_the_dump_shows_the_beginning_whatever_happens(
 def test_dead_keys_may_be_reclaimed_during_the_dump() -> None:
     keyspace = filled(3000, options=SetOptions(ttl_ms=10))
     at_begin = held_by(keyspace)
-    dump = KeyspaceDump(keyspace.begin_walk(), 1000)
+    dump = KeyspaceDump(keyspace.begin_iteration(), 1000)
     chunks = []
     while (chunk := dump.next_chunk()) is not None:
         chunks.append(chunk)
@@ -96,7 +96,7 @@ def test_dead_keys_may_be_reclaimed_during_the_dump() -> None:
 def test_a_keyspace_can_be_replaced_during_the_dump() -> None:
     keyspace, shadow = filled(3000), filled(10, b"other")
     at_begin, in_shadow = held_by(keyspace), held_by(shadow)
-    dump = KeyspaceDump(keyspace.begin_walk())
+    dump = KeyspaceDump(keyspace.begin_iteration())
     keyspace.replace_with(shadow)
     keyspace.apply([Set(b"key:1", b"changed")], NOW, want_results=False)
     assert held_by(loaded_from(rest_of(dump))) == at_begin
@@ -104,44 +104,53 @@ def test_a_keyspace_can_be_replaced_during_the_dump() -> None:
     assert keyspace.expire_step(NOW, 100_000) >= 3000, "what was replaced is freed bit by bit"
 
 
-def test_two_walks_at_a_time_are_refused() -> None:
+def test_two_iterators_at_a_time_are_refused() -> None:
     keyspace = filled(10)
-    walk = keyspace.begin_walk()
+    iterator = keyspace.begin_iteration()
     with pytest.raises(StorageBusyError):
-        KeyspaceDump(keyspace.begin_walk())
-    walk.close()
-    walk.close()
-    assert walk.next_shard() is None
-    KeyspaceDump(keyspace.begin_walk()).close()
-    assert len(rest_of(KeyspaceDump(keyspace.begin_walk()))) == 1
-    assert rest_of(KeyspaceDump(keyspace.begin_walk()))
+        KeyspaceDump(keyspace.begin_iteration())
+    iterator.close()
+    iterator.close()
+    assert iterator.next_shard() is None
+    KeyspaceDump(keyspace.begin_iteration()).close()
+    assert len(rest_of(KeyspaceDump(keyspace.begin_iteration()))) == 1
+    assert rest_of(KeyspaceDump(keyspace.begin_iteration()))
 
 
-def test_a_closed_walk_holds_nothing_and_frees_bit_by_bit() -> None:
+def test_the_names_of_earlier_releases_begin_and_abandon_an_iteration() -> None:
+    keyspace = Keyspace()
+    keyspace.begin_walk()
+    with pytest.raises(StorageBusyError):
+        keyspace.begin_iteration()
+    keyspace.abandon_walk()
+    assert keyspace.begin_iteration().next_shard() is None
+
+
+def test_a_closed_iterator_holds_nothing_and_frees_bit_by_bit() -> None:
     keyspace = filled(6000)
     key, shard = next((next(iter(shard)), shard) for shard in keyspace.table.shards if shard)
     references = sys.getrefcount(shard)
-    walk = keyspace.begin_walk()
+    iterator = keyspace.begin_iteration()
     keyspace.apply([Clear()], NOW, want_results=False)
-    walk.close()
+    iterator.close()
     while keyspace.expire_step(NOW, 100):
         pass
     assert sys.getrefcount(shard) == references - 1, "the table has let go of it as well"
     assert key in shard
 
 
-def test_a_write_copies_a_shard_once_and_only_ahead_of_the_walk() -> None:
+def test_a_write_copies_a_shard_once_and_only_ahead_of_the_iterator() -> None:
     keyspace = filled(6000)
     table = keyspace.table
-    walk = keyspace.begin_walk()
-    first = walk.next_shard()
-    assert first is table.shards[walk.shard_index], "an untouched shard is shown as it is"
+    iterator = keyspace.begin_iteration()
+    first = iterator.next_shard()
+    assert first is table.shards[iterator.shard_index], "an untouched shard is shown as it is"
     keyspace.apply([Set(next(iter(first)), b"new")], NOW, want_results=False)
-    ahead = next(shard for shard in table.shards[walk.shard_index + 1 :] if shard)
+    ahead = next(shard for shard in table.shards[iterator.shard_index + 1 :] if shard)
     before = dict(ahead)
     keyspace.apply([Set(key, b"new") for key in list(ahead)], NOW, want_results=False)
     keyspace.apply([Set(key, b"newer") for key in list(ahead)], NOW, want_results=False)
-    assert walk.next_shard() == before
+    assert iterator.next_shard() == before
 
 
 def test_a_shard_larger_than_a_chunk_is_spread() -> None:
@@ -151,7 +160,7 @@ def test_a_shard_larger_than_a_chunk_is_spread() -> None:
     ][:200]
     keyspace.apply([Set(key, b"y" * 3000) for key in rivals], NOW, want_results=False)
     at_begin = held_by(keyspace)
-    dump = KeyspaceDump(keyspace.begin_walk())
+    dump = KeyspaceDump(keyspace.begin_iteration())
     chunks = []
     while (chunk := dump.next_chunk()) is not None:
         assert len(chunk[0]) < 5 * CHUNK_BYTES
@@ -162,7 +171,7 @@ def test_a_shard_larger_than_a_chunk_is_spread() -> None:
 
 
 def test_an_empty_keyspace_has_no_chunks() -> None:
-    assert rest_of(KeyspaceDump(Keyspace().begin_walk())) == []
+    assert rest_of(KeyspaceDump(Keyspace().begin_iteration())) == []
 
 
 def chunk_of(*pieces: tuple[int, object]) -> bytes:
@@ -204,7 +213,7 @@ def test_the_largest_numbers_survive() -> None:
     loader.finish()
     assert loader.key_count == 1
     assert keyspace.version(b"a", NOW) == most
-    assert rest_of(KeyspaceDump(keyspace.begin_walk())) == [(plain, 1)]
+    assert rest_of(KeyspaceDump(keyspace.begin_iteration())) == [(plain, 1)]
 
 
 def test_beginning_does_not_touch_the_keys() -> None:
@@ -220,7 +229,7 @@ def test_beginning_does_not_touch_the_keys() -> None:
 
 def _seconds_to_begin(keyspace: Keyspace) -> float:
     started = time.perf_counter()
-    walk = keyspace.begin_walk()
+    iterator = keyspace.begin_iteration()
     seconds = time.perf_counter() - started
-    walk.close()
+    iterator.close()
     return seconds

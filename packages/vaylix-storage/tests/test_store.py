@@ -57,7 +57,7 @@ def open_store(
     return Store.open(PATH, vfs=vfs, now_ms=Clock() if clock is None else clock, sync_policy=policy)
 
 
-# What the published server got wrong: VTP2 storage section 18, items 1 to 3
+# What version 0.9 got wrong
 
 
 def test_a_restart_after_a_snapshot_counts_nothing_twice() -> None:
@@ -419,7 +419,7 @@ def test_the_snapshot_of_a_server_is_refused(sections: list[tuple[str, bytes]]) 
         open_store(vfs)
 
 
-def test_entries_and_chunks_that_make_no_sense_are_refused_with_their_place() -> None:
+def test_entries_and_chunks_that_make_no_sense_are_refused_with_their_location() -> None:
     vfs = MemoryVfs()
     open_store(vfs).close()
     engine = server_engine(vfs)
@@ -473,11 +473,11 @@ def test_any_thread_may_call_anything_and_nothing_is_lost(tmp_path: Path) -> Non
             store.snapshot()
             store.backup(tmp_path / f"dump-{threading.get_ident()}.json")
 
-    def look(number: int) -> None:
+    def read(number: int) -> None:
         assert len({*store.get_many(b"left", b"right")}) == 1, "half a batch was seen"
         list(store.scan(count=1))
 
-    threads = [run(work) for work in (use_a_batch, use_a_batch, look, look)]
+    threads = [run(work) for work in (use_a_batch, use_a_batch, read, read)]
     threads += [run(lambda _: store.incr(b"n")) for _ in range(3)]
     for thread in threads:
         thread.join(60)

@@ -36,7 +36,7 @@ def test_a_backup_never_goes_among_the_files_of_the_store(
     link = tmp_path / "link"
     link.symlink_to(data)
     monkeypatch.chdir(data)
-    places = [
+    locations = [
         *before,
         data,
         data / "new.json",
@@ -50,9 +50,9 @@ def test_a_backup_never_goes_among_the_files_of_the_store(
         Path("node.json"),
         Path("wal/new.json"),
     ]
-    assert len(places) > 15
-    for place in places:
-        for path in (place, os.fspath(place)):
+    assert len(locations) > 15
+    for location in locations:
+        for path in (location, os.fspath(location)):
             with pytest.raises(BackupPathError) as caught:
                 store.backup(path)
             assert caught.value.remedy
@@ -92,30 +92,30 @@ def test_a_backup_never_goes_among_the_files_of_another_store(tmp_path: Path) ->
 
 
 def test_only_an_earlier_backup_of_the_same_store_is_replaced(tmp_path: Path) -> None:
-    place = tmp_path / "backups"
-    dump, text = place / "dump.json", place / "notes.txt"
+    location = tmp_path / "backups"
+    dump, text = location / "dump.json", location / "notes.txt"
     with Store.open(tmp_path / "other") as store:
         store.set(b"k", b"other")
         store.backup(dump)
         store.set(b"k", b"newer")
         store.backup(dump)
-    BackupDirectory(place, vfs=RealVfs()).write("of-a-server.json", *document())
+    BackupDirectory(location, vfs=RealVfs()).write("of-a-server.json", *document())
     text.write_bytes(b"do not lose me")
-    before = contents(place)
+    before = contents(location)
     with Store.open(tmp_path / "data") as store:
         store.set(b"k", b"v")
-        for path in (dump, place / "of-a-server.json", text):
+        for path in (dump, location / "of-a-server.json", text):
             with pytest.raises(
                 ForeignBackupError, match="no earlier backup of this store"
             ) as caught:
                 store.backup(path)
             assert "another path" in str(caught.value.remedy)
             assert isinstance(caught.value, StorageError)
-        assert contents(place) == before
+        assert contents(location) == before
         # Taken is also a name whose sidecar would have a taken one.
-        dump.rename(place / "x.json.manifest.json")
+        dump.rename(location / "x.json.manifest.json")
         with pytest.raises(ForeignBackupError):
-            store.backup(place / "x.json")
+            store.backup(location / "x.json")
         dump.with_name("dump.json.manifest.json").unlink()
         store.backup(dump)
         assert store.restore_backup(dump) == 1
@@ -175,7 +175,7 @@ def document(owner: str | None = None) -> tuple[DocumentWriter, list[bytes]]:
     return writer, [writer.begin(), writer.end()]
 
 
-def test_a_place_that_cannot_be_looked_at_is_a_file_error() -> None:
+def test_a_path_that_cannot_be_inspected_is_a_file_error() -> None:
     class Unsearchable(MemoryVfs):
         def exists(self, path: Path) -> bool:
             if path.parent == Path("/backups"):

@@ -69,7 +69,7 @@ CALLS: dict[str, Callable[[Store, Path], object]] = {
 }
 
 
-def test_a_child_is_told_and_the_parent_goes_on(tmp_path: Path) -> None:
+def test_a_child_gets_an_error_and_the_parent_goes_on(tmp_path: Path) -> None:
     with Store.open(tmp_path / "data") as store:
         store.set(b"k", b"v")
         store.backup(tmp_path / "dump.json")
@@ -184,7 +184,7 @@ def test_a_child_that_lives_on_does_not_keep_the_directory_locked(tmp_path: Path
         os.waitpid(child, 0)
 
 
-def test_a_process_of_multiprocessing_is_told(tmp_path: Path) -> None:
+def test_a_process_of_multiprocessing_gets_an_error(tmp_path: Path) -> None:
     context = multiprocessing.get_context("fork")
     answers = context.SimpleQueue()
     with Store.open(tmp_path / "data") as store:

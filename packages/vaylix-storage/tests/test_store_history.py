@@ -19,8 +19,8 @@ def test_a_store_is_brought_back_to_a_point(tmp_path: Path) -> None:
             points[store.sequence] = number
             if number == 3:
                 store.snapshot()
-    for place, (sequence, number) in enumerate(points.items()):
-        target = tmp_path / f"restored {place}"
+    for index, (sequence, number) in enumerate(points.items()):
+        target = tmp_path / f"restored {index}"
         assert Store.restore_to_point(source, target, sequence=sequence) == sequence
         with Store.open(target) as store:
             assert store.get(b"n") == b"%d" % number

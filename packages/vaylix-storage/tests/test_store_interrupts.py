@@ -1,8 +1,8 @@
 """An interrupt anywhere in a call leaves a store that goes on, or one that says it has stopped.
 
 Python raises KeyboardInterrupt where a function begins and where a call returns. A profile function
-is called just there, so one stands in for the signal, at each of the first hundred places and at
-ever fewer of the others: walks over the shards have thousands that are alike.
+is called just there, so one stands in for the signal, at each of the first hundred points and at
+ever fewer of the others: loops over the shards have thousands that are alike.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ CALLS: dict[str, Callable[[Store], object]] = {
 
 @contextmanager
 def interrupted_at(number: int) -> Iterator[list[int]]:
-    """Interrupt the block at the place of this number; yields how many there were."""
+    """Interrupt the block at the point of this number; yields how many there were."""
     count = [0]
 
     def profile(frame: FrameType, event: str, _: object) -> None:

@@ -1,11 +1,12 @@
 """The prepared commands of the keyspace: what the log holds and `Keyspace.apply` carries out.
 
 A prepared command has nothing left to decide: no clock, no randomness, no secret. Times to live
-stay relative; "now" is the timestamp of the batch. `SetOptions` is apart from `Set` so that a plain
-SET, by far the most frequent, is four MessagePack items and one check.
+stay relative; "now" is the timestamp of the batch. `SetOptions` is apart from `Set` so that a SET
+without options, by far the most frequent, is four MessagePack items and one check.
 
 On disk a list of commands is one MessagePack array; each command is an array that begins with its
-tag. Tags are part of the storage format: they are never reused.
+tag. Tags are part of the storage format: they are never reused. Each command has a record in
+`vaylix_storage.operations`.
 """
 
 from __future__ import annotations
@@ -80,7 +81,7 @@ class SetCondition(IntEnum):
 
 
 class SetOptions(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The options of SET (VTP2 commands section 6.4).
+    """The options of SET.
 
     `ttl_ms` beats `keep_ttl`; a `ttl_ms` of 0 leaves no key behind. `if_version` holds only when
     the key exists with exactly this version.
@@ -276,7 +277,7 @@ class RestoreChunk(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=6
 
 
 class RestoreCommit(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=67):
-    """Put what was built in the place of the live keyspace, if all `chunk_count` chunks came."""
+    """Replace the live keyspace with what was built, if all `chunk_count` chunks came."""
 
     restore_id: bytes
     chunk_count: Unsigned

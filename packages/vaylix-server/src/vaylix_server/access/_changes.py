@@ -123,7 +123,7 @@ def _revoke_permission(
 
 
 def _is_last_admin(username: str, users: Users) -> bool:
-    """Say whether no other enabled user holds the role `admin`, and this one does."""
+    """Return whether no other enabled user holds the role `admin`, and this one does."""
     user = users.get(username)
     if user is None or ADMIN_ROLE not in user.roles:
         return False

@@ -39,7 +39,7 @@ Principal: TypeAlias = str | None
 
 
 class ReconcileAdmin(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """Make `username` the managed administrator and retire its predecessor (server spec 2.2)."""
+    """Make `username` the managed administrator and retire its predecessor."""
 
     username: str
     password_hash: str

@@ -37,7 +37,7 @@ class KeyCover:
         self.is_everything = b"" in prefixes
 
     def has_all(self, keys: Iterable[bytes]) -> bool:
-        """Tell whether each key matches one of the patterns."""
+        """Return whether each key matches one of the patterns."""
         prefixes = self.prefixes
         # A loop, since a compiled one is much quicker than a generator.
         for key in keys:  # noqa: SIM110

@@ -1,6 +1,6 @@
 """Permission names, grants, and the three ways in which a grant can cover a command.
 
-A grant is a permission on a pattern. Commands ask in one of three ways (commands spec 4.1):
+A grant is a permission on a pattern. Commands ask in one of three ways:
 
 * *global*: the permission must be held on exactly `*`;
 * *keys*: every key must match the pattern of some grant of the permission;
@@ -24,7 +24,7 @@ __all__ = ["Grant", "Permission", "Rights"]
 
 
 class Permission(enum.StrEnum):
-    """The ten permissions in canonical order (server spec 5.1)."""
+    """The ten permissions in canonical order."""
 
     READ = "read"
     WRITE = "write"
@@ -71,11 +71,11 @@ class Rights:
         return cls(Grant(permission, "*") for permission in Permission)
 
     def permits_globally(self, permission: Permission) -> bool:
-        """Say whether the permission is held on exactly `*`."""
+        """Return whether the permission is held on exactly `*`."""
         return self.is_admin or permission in self.global_permissions
 
     def permits_keys(self, permission: Permission, keys: Iterable[bytes]) -> bool:
-        """Say whether every key is covered; an empty list asks for the global permission."""
+        """Return whether every key is covered; an empty list asks for the global permission."""
         if self.permits_globally(permission):
             return True
         cover, asked = self._covers.get(permission), tuple(keys)
@@ -86,7 +86,7 @@ class Rights:
         return EVERY_KEY if self.permits_globally(permission) else self._covers.get(permission)
 
     def permits_pattern(self, permission: Permission, requested: str) -> bool:
-        """Say whether a SCAN over `requested` (`*` when the client gave none) is covered."""
+        """Return whether a SCAN over `requested` (`*` when the client gave none) is covered."""
         if self.permits_globally(permission):
             return True
         for pattern in self._patterns.get(permission, ()):

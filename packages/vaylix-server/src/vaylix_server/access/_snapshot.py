@@ -3,7 +3,7 @@
 One MessagePack array, sorted, so that equal states have equal bytes:
 
     [revision, managed admin or nil, [[user, password hash, [role ...], disabled] ...],
-     [[role, [[permission, pattern] ...]] ...], secret of the group if there is one]
+     [[role, [[permission, pattern] ...]] ...], cluster secret if there is one]
 """
 
 from __future__ import annotations

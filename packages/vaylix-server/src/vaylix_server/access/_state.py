@@ -46,12 +46,12 @@ class AccessState:
         self._roles = dict(roles or {})
         self._managed_admin = managed_admin
         self.revision = revision
-        # What lets other nodes in; see `cluster.secret`. No revision counts it.
+        # Authenticates other nodes; see `cluster.members.secret`. No revision counts it.
         self.group_secret = group_secret
         # At which revision a user was created since this process began.
         self._created_at: dict[str, int] = {}
         # Who may do everything while no entry has been applied: the configured administrator of a
-        # node whose group is still being formed. Belongs to this node, not to the state.
+        # node whose cluster is still bootstrapping. Belongs to this node, not to the state.
         self.interim_admin: tuple[str, User] | None = None
 
     @property
@@ -82,7 +82,7 @@ class AccessState:
         return self._users.get(username)
 
     def created_at(self, username: str) -> int:
-        """Tell users of one name apart that followed each other while this process ran."""
+        """Return the revision that created the user, which tells users of one name apart."""
         return self._created_at.get(username, 0)
 
     def rights(self, username: str) -> Rights | None:
@@ -125,7 +125,7 @@ class AccessState:
     def replace_with(self, other: AccessState) -> None:
         """Hold what another state held.
 
-        Whose password is another one may be another user of that name, so those log in again.
+        A user whose password differs may be another user of that name, and has to log in again.
         """
         for name, user in other.users.items():
             known = self._users.get(name)

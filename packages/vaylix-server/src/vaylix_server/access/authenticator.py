@@ -32,7 +32,7 @@ if TYPE_CHECKING:
 
 __all__ = ["Authenticator", "Presence"]
 
-VERIFICATIONS_AT_ONCE_MAX = 2
+CONCURRENT_VERIFICATIONS_MAX = 2
 
 
 class Presence(enum.Enum):
@@ -85,7 +85,7 @@ class Authenticator:
         self._waiting_last: deque[_Check] = deque()
         self._running = 0
         self._threads = ThreadPoolExecutor(
-            VERIFICATIONS_AT_ONCE_MAX, thread_name_prefix="vaylix-auth"
+            CONCURRENT_VERIFICATIONS_MAX, thread_name_prefix="vaylix-auth"
         )
 
     def authenticate(
@@ -133,7 +133,7 @@ class Authenticator:
         self._threads.shutdown(wait=True, cancel_futures=True)
 
     def _start_checks(self) -> None:
-        while self._running < VERIFICATIONS_AT_ONCE_MAX:
+        while self._running < CONCURRENT_VERIFICATIONS_MAX:
             check = self._next_check()
             if check is None:
                 return
@@ -158,13 +158,13 @@ class Authenticator:
         user = self._access.user(check.username)
         phc = user.password_hash if user is not None else DUMMY_HASH
 
-        # It is told the future instead of holding it: the two would hold each other, and with them
-        # the session, until a full collection that hardly ever comes.
+        # The future is an argument, not captured: that would be a reference cycle, which keeps the
+        # session alive until a full garbage collection, and those are rare.
         def finish(future: Future[bool]) -> None:
             self._running -= 1
             if future.cancelled():
                 return
-            fits = future.exception() is None and future.result()
+            matches = future.exception() is None and future.result()
             # The user may have been dropped by now.
             user = self._access.user(check.username)
             if user is not None and user.password_hash != phc:
@@ -173,16 +173,20 @@ class Authenticator:
                 self._start_checks()
                 return
             known = user is not None and not user.disabled
-            check.done(self._judge(check.username, check.client.address, accepted=known and fits))
+            check.done(
+                self._record_attempt(
+                    check.username, check.client.address, accepted=known and matches
+                )
+            )
             self._start_checks()
 
         self._threads.submit(verify_password, check.password, phc).add_done_callback(
             lambda future: self._loop.call_soon_threadsafe(finish, future)
         )
 
-    def _judge(self, username: str, address: str, *, accepted: bool) -> ErrorReply | None:
+    def _record_attempt(self, username: str, address: str, *, accepted: bool) -> ErrorReply | None:
         if self._lockouts.is_locked(username, address, self._now_ms()):
-            # Guesses that were in line together must not get past the lock that one of them set.
+            # Guesses that were queued together must not get past the lock that one of them set.
             self._metrics.auth_locked_attempts += 1
             return error_reply(ErrorCode.LOCKED_OUT, username=username)
         if accepted:

@@ -43,7 +43,7 @@ class LockoutTable:
         self._records: OrderedDict[tuple[str, str], _Record] = OrderedDict()
 
     def is_locked(self, username: str, address: str, now_ms: int) -> bool:
-        """Return whether an attempt must be refused without a look at its password."""
+        """Return whether an attempt must be refused without verifying its password."""
         keys = _scopes(username, address)
         return any(self._is_active(self._records.get(key), now_ms) for key in keys)
 

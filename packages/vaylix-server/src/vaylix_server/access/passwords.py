@@ -1,4 +1,4 @@
-"""Argon2id password hashes as PHC strings (server spec 4.3).
+"""Argon2id password hashes as PHC strings.
 
 Both functions take about 30 ms of one core and must run on a thread of their own, never on the
 event loop.
@@ -50,7 +50,7 @@ def hash_password(password: str, *, salt: bytes | None = None) -> str:
 
 
 def verify_password(password: str, phc: str) -> bool:
-    """Compare in constant time, with the parameters found in `phc`; a broken `phc` never fits."""
+    """Compare in constant time, with the parameters found in `phc`; a broken `phc` is no match."""
     try:
         Argon2id.verify_phc_encoded(password.encode(), phc)
     except (InvalidKey, ValueError):
@@ -59,7 +59,7 @@ def verify_password(password: str, phc: str) -> bool:
 
 
 def is_acceptable(password: str) -> bool:
-    """Say whether users may choose `password`: 12 bytes or more, with a letter and a digit."""
+    """Return whether users may choose `password`: 12 bytes or more, with a letter and a digit."""
     return (
         len(password.encode()) >= _PASSWORD_BYTES_MIN
         and any(character in string.ascii_letters for character in password)

@@ -1,4 +1,4 @@
-"""Actions: the values by which checks and handlers tell a session what to do for a request."""
+"""Actions: what checks and handlers return to make a session act on a request."""
 
 from __future__ import annotations
 
@@ -52,5 +52,5 @@ class HandOver(msgspec.Struct, frozen=True):
     make_protocol: Callable[[], asyncio.Protocol]
 
 
-# A plain reply is sent after all earlier ones.
+# A bare reply is sent after all earlier ones.
 Action: TypeAlias = Reply | Submit | Read | Start | End | HandOver

@@ -67,7 +67,7 @@ _NAMED: Final[Mapping[type[object], tuple[str, Mapping[str, str]]]] = MappingPro
 )
 # Refusals that are recorded whatever the command was.
 _ALWAYS: Final = frozenset((ErrorCode.RATE_LIMITED.code, ErrorCode.QUOTA_EXCEEDED.code))
-# Refusals for the metadata of a request, whose command was not looked at.
+# Refusals for the metadata of a request, whose command was not decoded.
 _NEVER: Final = frozenset(
     (ErrorCode.DEADLINE_EXCEEDED.code, ErrorCode.PROTOCOL_STATE_VIOLATION.code)
 )
@@ -100,8 +100,8 @@ class RequestAudit:
         self._slow_ms = settings.slow_command_threshold_ms
         self._templates: dict[tuple[str | None, str, bool, str | None], EventTemplate] = {}
         # Those of a GET without and with a value and of a SET, at hand without a lookup.
-        self._plain_templates: list[EventTemplate | None] = [None, None, None]
-        self._plain_user: str | None = None
+        self._fast_path_templates: list[EventTemplate | None] = [None, None, None]
+        self._fast_path_user: str | None = None
 
     @property
     def takes_runs(self) -> bool:
@@ -109,21 +109,21 @@ class RequestAudit:
         return self._trail.takes_runs
 
     def answered(self, outcomes: list[tuple[bytes, str, bool]], run: Run | None = None) -> None:
-        """Record plain requests by id, opcode and whether the reply was OK or NOT_FOUND."""
+        """Record fast-path requests by id, opcode and whether the reply was OK or NOT_FOUND."""
         user, latency_ms = self._user_and_latency(run)
-        if user is not self._plain_user:
-            self._plain_user, self._plain_templates = user, [None, None, None]
+        if user is not self._fast_path_user:
+            self._fast_path_user, self._fast_path_templates = user, [None, None, None]
         now_ms = wall_ms()
         for request_id, opcode, is_ok in outcomes:
-            place = 0 if not is_ok else 1 if opcode == "GET" else 2
-            template = self._plain_templates[place]
+            index = 0 if not is_ok else 1 if opcode == "GET" else 2
+            template = self._fast_path_templates[index]
             if template is None:
                 template = self._command(user, opcode, _OK if is_ok else _NOT_FOUND, None)
-                self._plain_templates[place] = template
+                self._fast_path_templates[index] = template
             self._trail.add((template, now_ms, request_id, latency_ms), is_admitted=True)
 
     def settled(self, run: Run, outcomes: Sequence[Outcome]) -> None:
-        """Record a run in its order. Commands that `watch` has not seen are plain GETs and SETs."""
+        """Record a run in its order. What `watch` has not seen are fast-path GETs and SETs."""
         if run.native is not None:
             self.answered(PlainRun.outcomes(outcomes), run)
             return
@@ -155,7 +155,7 @@ class RequestAudit:
             return error_reply(ErrorCode.SERVER_IO_FAILED, err="the audit log cannot be written")
         action = decide(request)
         if isinstance(action, Start):
-            return Start(lambda answer: action.begin(self._told(request, started, answer)))
+            return Start(lambda answer: action.begin(self._recording(request, started, answer)))
         if not is_recorded and type(action) is not ErrorReply:
             return action
         if isinstance(action, (Submit, Read)):
@@ -173,27 +173,27 @@ class RequestAudit:
         return action
 
     def _probe(self, request: Request, action: Action) -> Action:
-        """Record a request that was not admitted, if there is room for its event."""
+        """Record a request that was not admitted, if the queue has capacity for its event."""
         if isinstance(action, Reply):
             opcode = name_of(type(request.command))
             template = self._command(self._caller.username, opcode, *_status_of_reply(action))
             self._trail.add((template, wall_ms(), request.request_id, 0))
         return action
 
-    def _told(
+    def _recording(
         self,
         request: Request,
         started: float,
         answer: Callable[[Reply | Exception], None],
     ) -> Callable[[Reply | Exception], None]:
-        def tell(reply: Reply | Exception) -> None:
+        def record_and_answer(reply: Reply | Exception) -> None:
             try:
                 self._record(request, started, self._caller.username, *_status_of_reply(reply))
             finally:
                 # Last, since the session goes on with the next requests.
                 answer(reply)
 
-        return tell
+        return record_and_answer
 
     def slow(self, kind: type[object], seconds: float, count: int) -> None:
         """Record `count` requests that were answered together, and too late.

@@ -27,7 +27,7 @@ class Caller:
 
     Almost all requests are GETs and SETs. Without an open transaction, a rate limit and a log of
     requests, few checks can fail for them: sizes, the rights on the keys, and maintenance. Runs of
-    them are then served as a whole; `gets_at_once` and `sets_at_once` tell for which keys.
+    them then take the fast path; `fast_path_gets` and `fast_path_sets` say for which keys.
     """
 
     def __init__(self, services: Services) -> None:
@@ -46,15 +46,15 @@ class Caller:
         self.rights: Rights | None = Rights.everything() if services.settings.disable_auth else None
         self._rights_revision = services.access.revision
         self._created_at = 0
-        # Whether the system vouches for the client, so that it needs no login.
+        # Whether the operating system authenticated the client, so that it needs no login.
         self.is_local = False
         self.may_log_in = True
         # Whether the client wants no data of a node that does not lead.
         self.reads_at_leader = False
         self.transaction: Transaction | None = None
         # The keys for which runs need no dispatcher; None if there are none.
-        self.gets_at_once: KeyCover | None = None
-        self.sets_at_once: KeyCover | None = None
+        self.fast_path_gets: KeyCover | None = None
+        self.fast_path_sets: KeyCover | None = None
         self._choose_path()
 
     @property
@@ -74,7 +74,7 @@ class Caller:
         return "" if name is None else name or self.services.principal_of(name)
 
     @property
-    def is_known(self) -> bool:
+    def is_authenticated(self) -> bool:
         """Whether the client has logged in, or need not."""
         return self.rights is not None
 
@@ -128,7 +128,7 @@ class Caller:
 
     def _choose_path(self) -> None:
         settings, limits, rights = self.services.settings, self.services.limits, self.rights
-        is_plain = (
+        has_fast_path = (
             self.transaction is None
             and settings.requests_per_second is None
             and not settings.log_requests
@@ -136,6 +136,6 @@ class Caller:
             and limits.key_bytes_max + limits.value_bytes_max + _SET_OVERHEAD_BYTES_MAX
             <= settings.max_request_payload_bytes
         )
-        served = rights if is_plain else None
-        self.gets_at_once = None if served is None else served.cover(Permission.READ)
-        self.sets_at_once = None if served is None else served.cover(Permission.WRITE)
+        served = rights if has_fast_path else None
+        self.fast_path_gets = None if served is None else served.cover(Permission.READ)
+        self.fast_path_sets = None if served is None else served.cover(Permission.WRITE)

@@ -125,7 +125,7 @@ class Dispatcher:
     def _refuse_session(self, *, needs_login: bool) -> ErrorReply | None:
         """Check that the client is authenticated, and that its transaction has not expired."""
         services, caller = self._services, self._caller
-        if needs_login and not caller.is_known:
+        if needs_login and not caller.is_authenticated:
             services.metrics.auth_failures += 1
             return error_reply(ErrorCode.AUTH_REQUIRED)
         lifetime = services.settings.transaction_max_seconds

@@ -62,7 +62,7 @@ class Services:
     clients: Clients
     # None where nothing is kept beyond the process, unless a path was given.
     audit: AuditTrail | None
-    # What this server is to the other nodes of a cluster; None where it stands alone.
+    # What this server is to the other nodes of a cluster; None if it is standalone.
     cluster: ClusterNode | None = None
     # Whose path `run_path` is, where another database keeps the keys.
     engine: Engine | None = None

@@ -90,7 +90,7 @@ class DataPath:
 
     def take_gets(self, run: GetRun, now_ms: int) -> Sequence[Event]:
         """Serve as many GETs as allowed at once; return the rest."""
-        cover = self._caller.gets_at_once
+        cover = self._caller.fast_path_gets
         if (
             cover is None
             or self._is_audit_behind()
@@ -117,7 +117,7 @@ class DataPath:
 
     def take_sets(self, run: SetRun) -> Sequence[Event]:
         """Add as many SETs as the session may have in flight; return the rest."""
-        cover = self._caller.sets_at_once
+        cover = self._caller.fast_path_sets
         if (
             cover is None
             or self._is_audit_behind()
@@ -159,7 +159,7 @@ class DataPath:
 
     def take_lone(self, data: bytes, now_ms: int) -> bool:
         """Serve `data` if it is one plain request for which nothing can fail; else do nothing."""
-        gets, sets = self._caller.gets_at_once, self._caller.sets_at_once
+        gets, sets = self._caller.fast_path_gets, self._caller.fast_path_sets
         take = self._take_lone
         if take is None or self._replies.waiting or self._is_audit_behind():
             return False
@@ -183,7 +183,7 @@ class DataPath:
 
     def _may_take(self, run: PlainRun, count: int, set_count: int) -> bool:
         """Tell whether nothing can fail for any of the requests."""
-        gets, sets = self._caller.gets_at_once, self._caller.sets_at_once
+        gets, sets = self._caller.fast_path_gets, self._caller.fast_path_sets
         if self.run is not None or not run.fits(self._key_bytes_max, self._value_bytes_max):
             return False
         if self._is_audit_behind():

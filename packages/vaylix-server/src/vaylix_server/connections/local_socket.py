@@ -72,7 +72,7 @@ async def open_local_socket(
     if not opens_data:
         services.log.info(
             "server.startup",
-            f"{path} only tells the health, since the storage key is not in the data directory; "
+            f"{path} only reports health, since the storage key is not in the data directory; "
             f"with --local-socket {path} it gives all rights",
         )
     return local

@@ -117,7 +117,7 @@ class Session:
         self._registry.add(self)
         caller.number = self.number
         self._silence.start(self._services.settings.handshake_timeout_seconds, is_deadline=True)
-        if not caller.is_known:
+        if not caller.is_authenticated:
             self._distrust()
 
     def connection_lost(self, _exc: Exception | None) -> None:
@@ -226,7 +226,7 @@ class Session:
                 events = list(rest)
         if events:
             self._take(events)
-        if not self._caller.is_known:
+        if not self._caller.is_authenticated:
             self._note_waiting()
 
     def _take_lone(self, data: bytes) -> bool:
@@ -387,7 +387,7 @@ class Session:
             self._caller.reads_at_leader = True
             self._data_path.read_at_leader()
         # Another node takes no slot. It has to ask for its stream before the deadline.
-        if self._caller.is_known and not is_peer:
+        if self._caller.is_authenticated and not is_peer:
             self._trust()
 
     def _distrust(self) -> None:
@@ -446,7 +446,7 @@ class Session:
         connection, waiting_bytes = self._connection, 0
         if self._transport is None:
             return
-        if not self._caller.is_known:
+        if not self._caller.is_authenticated:
             if not connection.one_at_a_time:
                 self._distrust()
             waiting_bytes = connection.buffered_bytes
@@ -522,7 +522,7 @@ class Session:
         self._reply(request_id, reply)
         self.write_out()
         self._count_slow(started, 1)
-        if self._connection.one_at_a_time and self._caller.is_known:
+        if self._connection.one_at_a_time and self._caller.is_authenticated:
             self._trust()
         self._release(Hold.BARRIER)
 

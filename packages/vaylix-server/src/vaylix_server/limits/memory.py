@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 __all__ = ["MemoryLimit", "container_limit", "held_bytes"]
 
-# The rest of a container's memory is for what comes between two looks.
+# The rest of a container's memory is for what comes between two polls.
 _CONTAINER_SHARE: Final = 0.9
 _WARNING_SHARE: Final = 0.9
 _RECOVERED_SHARE: Final = 0.85
@@ -77,7 +77,7 @@ class MemoryLimit:
         return ErrorReply(code.code, code.title, why)
 
     def refuse_more(self, content_bytes: int, entry_count: int = 0) -> ErrorReply | None:
-        """Return the answer to a command that takes so much at once, None if there is room."""
+        """Return the answer to a command that takes so much at once, None if it fits."""
         needed = content_bytes + _ENTRY_BYTES * entry_count
         if self._limit_bytes is None or self._held() + needed <= self._limit_bytes:
             return None
@@ -112,12 +112,12 @@ def container_limit(root: Path = Path("/")) -> int | None:
             top, name = root / "sys/fs/cgroup/memory", "memory.limit_in_bytes"
         else:
             continue
-        place = top / group.lstrip("/")
-        while place.is_relative_to(top):
+        directory = top / group.lstrip("/")
+        while directory.is_relative_to(top):
             # There is no such file at the top, and `max` stands for no limit.
             with suppress(OSError, ValueError):
-                limits.append(int((place / name).read_text(encoding="ascii")))
-            place = place.parent
+                limits.append(int((directory / name).read_text(encoding="ascii")))
+            directory = directory.parent
     limit = min(limits, default=None)
     # Version 1 says "no limit" with a number that no machine has.
     return None if limit is None or limit >= 2**60 else int(limit * _CONTAINER_SHARE)

@@ -401,7 +401,7 @@ cdef class Setter:
     def __init__(self, table, now_ms):
         self.table = table
         self.now_ms = now_ms
-        self.shard_keys_max, self.value_bytes_max = table.usual_case()
+        self.shard_keys_max, self.value_bytes_max = table.fast_path_limits()
 
     cdef int set(
         self, dict shard, bytes key, PyObject *held, const uint8_t *value, Py_ssize_t value_bytes

@@ -4,7 +4,7 @@ What a batch does depends on the state and the batch alone, so replay after a cr
 the node that answered the client all arrive at the same state. The parts are the keyspace and
 access control; the kind of a batch says which part it is for.
 
-The version of the rules is itself an entry. A node that meets a version it does not speak stops
+The state machine version is itself an entry. A node that meets a version it does not support stops
 there, since guessing would fork history.
 """
 
@@ -129,7 +129,7 @@ class StateMachine:
         self.restored_entry = b""
 
     def principal_of(self, username: str) -> Principal:
-        """Return how the log names a user; nodes with older rules could not decode None."""
+        """Return how the log names a user; nodes of an older version could not decode None."""
         return None if not username and self.semantics_version >= _KNOWS_EMPTY_NAME else username
 
     def encode_keyspace(
@@ -139,7 +139,7 @@ class StateMachine:
         return _ENCODER.encode(KeyspacePayload(access_revision, principals, commands))
 
     def replay(self, batch: Batch) -> None:
-        """Apply a batch from the log; raises `StartupError` on rules of a later version."""
+        """Apply a batch from the log; raises `StartupError` at a later state machine version."""
         self.keyspace.reclaim_ms_max = batch.timestamp_ms
         if batch.kind == BatchKind.KEYSPACE:
             self._replay_keyspace(batch)
@@ -216,12 +216,12 @@ class StateMachine:
         self.last_timestamp_ms = other.last_timestamp_ms
 
     def adopt_semantics(self, version: int) -> None:
-        """Go on by these rules; raises `StartupError` when they are not known here."""
+        """Activate a state machine version; raises `StartupError` if it is not supported."""
         if version > SEMANTICS_VERSION:
             raise StartupError(
                 "ENG-009",
                 "Unsupported Storage Format",
-                f"the log speaks version {version} of the command rules, this server knows up to "
+                f"the log has state machine version {version}, and this server supports up to "
                 f"{SEMANTICS_VERSION}",
                 "start a newer server",
             )

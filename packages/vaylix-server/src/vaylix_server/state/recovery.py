@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 __all__ = ["bootstrap", "rebuild", "replay", "restore", "restore_beside"]
 
 # What entries let expire or clear must not pile up before the first housekeeping.
-_RECLAIMED_A_BATCH = 500
+_RECLAIMED_PER_BATCH = 500
 
 
 def rebuild(storage: Storage) -> StateMachine:
@@ -57,7 +57,7 @@ def replay(storage: Storage, machine: StateMachine, last_index: int) -> None:
                 f"entry {batch.first_index} of the log is not one that this server writes: {error}",
                 "the directory belongs to another program; choose another one with --data-dir",
             ) from error
-        storage.keyspace.expire_step(batch.timestamp_ms, _RECLAIMED_A_BATCH)
+        storage.keyspace.expire_step(batch.timestamp_ms, _RECLAIMED_PER_BATCH)
 
 
 def restore(storage: Storage) -> StateMachine:
@@ -119,17 +119,17 @@ def bootstrap(
     if settings.disable_auth:
         return True
     user = access.user(settings.user)
-    fits = (
+    matches = (
         user is not None
         and not user.disabled
         and verify_password(settings.password, user.password_hash)
     )
     if settings.uses_default_credentials and not access.is_empty:
-        return fits
+        return matches
     is_managed = access.managed_admin == settings.user
     role = access.roles.get(ADMIN_ROLE)
     has_all_grants = role is not None and role.grants >= {Grant(one, "*") for one in Permission}
-    if user is not None and fits and is_managed and has_all_grants and ADMIN_ROLE in user.roles:
+    if user is not None and matches and is_managed and has_all_grants and ADMIN_ROLE in user.roles:
         return True
     command = ReconcileAdmin(settings.user, hash_password(settings.password))
     _append(storage, machine, clock, BatchKind.ACCESS, encode_access_commands([command]))

@@ -1,11 +1,11 @@
 """The whole state as the sections of a snapshot, and back.
 
-    machine    [version of the semantics]
+    machine    [state machine version]
     access     users, roles and grants; see `access`
     keyspace   all keys; see vaylix_storage
     entry      in a cluster: the last entry of the state, as the replication core describes it
 
-The state may go on changing while its pieces are taken one by one: the small sections are encoded
+The state may go on changing while its chunks are taken one by one: the small sections are encoded
 at the beginning, and the dump of the keyspace shows what it held then.
 """
 
@@ -64,10 +64,10 @@ class StateSnapshot:
         ]
         if machine.describe_entry is not None:
             self._small.append((ENTRY, machine.describe_entry(machine.last_applied), 1))
-        self._keyspace = KeyspaceDump(machine.keyspace.begin_walk())
+        self._keyspace = KeyspaceDump(machine.keyspace.begin_iteration())
 
     def next_piece(self) -> tuple[str, bytes, int] | None:
-        """Return section, content and number of items of the next piece; None at the end.
+        """Return section, content and number of items of the next chunk; None at the end.
 
         Takes a fraction of a millisecond, on the thread that applies batches.
         """
@@ -82,7 +82,7 @@ class StateSnapshot:
 
 
 def find_entry(source: SnapshotSource) -> bytes | None:
-    """Return the section `entry`, None in a snapshot of a server that stood alone."""
+    """Return the section `entry`, None in a snapshot of a standalone server."""
     for section, plain in source.chunks():
         if section == ENTRY:
             return plain
@@ -92,7 +92,7 @@ def find_entry(source: SnapshotSource) -> bytes | None:
 
 
 class StateLoader:
-    """Builds the state of a fresh machine from the pieces of a snapshot.
+    """Builds the state of a fresh machine from the chunks of a snapshot.
 
     It is quicker when the machine is used only after the end. While others are `served`, no step
     takes more than some milliseconds.
@@ -105,7 +105,7 @@ class StateLoader:
         self._keyspace = None if served else KeyspaceLoader(machine.keyspace)
 
     def add(self, section: str, plain: bytes) -> None:
-        """Take a piece. Raises `StartupError` for one that this server does not know."""
+        """Load a chunk. Raises `StartupError` for one that this server does not know."""
         machine = self._machine
         if section == KEYSPACE:
             if self._keyspace is None:

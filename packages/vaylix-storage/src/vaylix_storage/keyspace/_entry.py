@@ -14,7 +14,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
 
     It is a struct that the garbage collector does not know. Tuples leave the collector's youngest
     generation only when that is collected, which allocations less releases bring about; writes that
-    replace one entry by another never do, until a million of them are looked at in one go.
+    replace one entry by another never do, until a million of them are traversed in one go.
     """
 
     value: bytes

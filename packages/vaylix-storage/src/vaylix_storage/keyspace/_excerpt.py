@@ -1,6 +1,6 @@
 """Commands on entries that are kept elsewhere: read there, changed here, written back there.
 
-Thus a database of another make gets the semantics of this one, and no command is written twice.
+Thus another database gets the semantics of this one, and no command is written twice.
 """
 
 from __future__ import annotations
@@ -12,8 +12,8 @@ from vaylix_storage.keyspace._operations import keys_of
 from vaylix_storage.keyspace._position import position_of
 from vaylix_storage.keyspace._results import Result, ScanPage
 from vaylix_storage.keyspace._scan import (
-    LOOKS_MAX,
     PAGE_KEYS_DEFAULT,
+    VISITS_MAX,
     cursor_at,
     position_at,
 )
@@ -29,7 +29,7 @@ __all__ = ["Excerpt", "fetch_count", "keys_of", "scan_position"]
 # Keys that are fetched where a pattern leaves some out.
 _FILTERED_KEYS: Final = 1024
 # Only names made for it share a position in such numbers; the rest of them is left out.
-_FETCHED_KEYS_MAX: Final = 2 * LOOKS_MAX
+_FETCHED_KEYS_MAX: Final = 2 * VISITS_MAX
 
 
 class Excerpt:
@@ -54,7 +54,7 @@ class Excerpt:
             changes: dict[bytes, Entry | None] = {}
             for command in commands:
                 for key in keys_of(command):
-                    # At the beginning of time nothing has expired.
+                    # At time 0 nothing has expired.
                     after = table.find(key, 0)
                     if after != entries.get(key):
                         changes[key] = after
@@ -98,9 +98,9 @@ def fetch_count(command: c.Scan, before: int) -> int:
     if command.pattern is not None:
         return _FILTERED_KEYS
     wanted = PAGE_KEYS_DEFAULT if command.count is None else command.count
-    return min(max(wanted, 1), LOOKS_MAX) + 1
+    return min(max(wanted, 1), VISITS_MAX) + 1
 
 
 def scan_position(command: c.Scan) -> int:
-    """Return the position of the first key that a SCAN looks at."""
+    """Return the position of the first key that a SCAN visits."""
     return position_at(command.cursor)

@@ -5,7 +5,7 @@ the keys that are due without popping them nor forget a key whose time to live c
 and removing cost two binary searches and a short move, counting what is due costs one step per
 block, and nothing ever costs a pass over all keys, not even a million keys due at once.
 
-An item is a string of bytes: the time, big end first, then the key. So items sort by time, take
+An item is a string of bytes: the time, big-endian, then the key. So items sort by time, take
 half of what a tuple takes, and are nothing to the garbage collector (see `_entry`).
 """
 
@@ -59,9 +59,9 @@ class ExpiryIndex:
         item = expiry_item(expires_at_ms, key)
         position = bisect_left(self._bounds, item)
         block = self._blocks[position]
-        place = bisect_left(block, item)
-        assert block[place] == item
-        del block[place]
+        index = bisect_left(block, item)
+        assert block[index] == item
+        del block[index]
         if not block:
             del self._blocks[position], self._bounds[position]
 
@@ -91,7 +91,7 @@ class ExpiryIndex:
             count += bisect_left(blocks[whole], first_alive)
         return count
 
-    def take_due(self, now_ms: int, keys_max: int) -> list[bytes]:
+    def pop_due(self, now_ms: int, keys_max: int) -> list[bytes]:
         """Remove and return the first keys that are due, at most `keys_max`, perhaps fewer.
 
         The result is empty only when nothing is due.
@@ -103,12 +103,12 @@ class ExpiryIndex:
         if block[0] >= first_alive:
             return []
         due = min(bisect_left(block, first_alive), keys_max)
-        taken = [item[_TIME_BYTES:] for item in block[:due]]
+        keys = [item[_TIME_BYTES:] for item in block[:due]]
         if due == len(block):
             del blocks[0], self._bounds[0]
         else:
             del block[:due]
-        return taken
+        return keys
 
     def items(self) -> list[tuple[int, bytes]]:
         """Return all times and keys in order; for checks."""
@@ -119,7 +119,7 @@ class ExpiryIndex:
         ]
 
     def release_blocks(self) -> list[list[bytes]]:
-        """Empty the index and hand over what it held, to be freed piece by piece."""
+        """Empty the index and hand over what it held, to be freed block by block."""
         blocks = self._blocks
         self._blocks = []
         self._bounds = []

@@ -1,6 +1,6 @@
 """The keyspace: the state that the log describes.
 
-Rules:
+Invariants:
 
 - `apply` depends on the state, the commands and "now" alone, so that replicas and replays agree.
 - A key is dead from its expiry on (`expires_at <= now`). Dead keys act like missing ones at once;
@@ -26,11 +26,11 @@ from vaylix_storage.keyspace._results import (
     SimpleResult,
     reply_bytes,
 )
-from vaylix_storage.keyspace._scan import LOOKS_MAX, postponed, scan_page
+from vaylix_storage.keyspace._scan import VISITS_MAX, postponed, scan_page
 from vaylix_storage.keyspace._semantics import KeyspaceState, too_large
 
 if TYPE_CHECKING:
-    from vaylix_storage.keyspace._shard_walk import ShardWalk
+    from vaylix_storage.keyspace._shard_walk import ShardIterator
 
 __all__ = ["LIST_BYTES_MAX_DEFAULT", "Keyspace"]
 
@@ -43,7 +43,7 @@ _TAG_BYTES: Final = 1
 # Freed by `apply` besides its own work, so that garbage cannot outgrow what writes pay for.
 _RECLAIM_PER_APPLY: Final = 16
 _RECLAIM_PER_COMMAND: Final = 2
-# Named once: to search an enum for its member takes as long as a look into a dict.
+# Named once: to search an enum for its member takes as long as a dict lookup.
 _OK: Final = Answer.OK
 
 # Derived from the records once, so that a command costs one lookup.
@@ -89,7 +89,7 @@ class Keyspace(KeyspaceState):
         while position < count:
             command = commands[position]
             if type(command) is c.Set and command.options is None:
-                keys, values = _plain_sets(commands, position)
+                keys, values = _sets_without_options(commands, position)
                 table.set_all(keys, values, now_ms)
                 position += len(keys)
                 if want_results:
@@ -127,7 +127,7 @@ class Keyspace(KeyspaceState):
         """Carry out a command whose reply fits, or change nothing.
 
         Reads count, so replicas that owe no reply read, too: a SCAN or LIST that answers otherwise
-        than before is a change of the rules of the log.
+        than before needs a new state machine version.
         """
         inner, bytes_max = command.command, command.reply_bytes_max
         if type(inner) is c.Exec:
@@ -158,7 +158,7 @@ class Keyspace(KeyspaceState):
         # All LISTs of a transaction share one bound, since one reply has to carry them, and so do
         # all SCANs, since everybody waits for them.
         bytes_left = self.list_bytes_max if bytes_max is None else bytes_max - _COUNT_BYTES
-        looks_left = LOOKS_MAX
+        visits_left = VISITS_MAX
         failure: CommandFailure | None = None
         for part in command.commands:
             kind = type(part)
@@ -167,8 +167,8 @@ class Keyspace(KeyspaceState):
             self.list_bytes_left = bytes_left
             result: SimpleResult
             if isinstance(part, c.Scan):
-                result, looks = self._scan(part, now_ms, looks_left)
-                looks_left -= looks
+                result, visits = self._scan(part, now_ms, visits_left)
+                visits_left -= visits
             else:
                 result = _APPLY[kind](self, part, now_ms)
             if kind in _CAN_FAIL and isinstance(result, CommandFailure):
@@ -215,7 +215,7 @@ class Keyspace(KeyspaceState):
         return self._table.value(key, now_ms)
 
     def exists(self, key: bytes, now_ms: int) -> bool:
-        """Tell whether a key exists."""
+        """Return whether a key exists."""
         return self._table.find(key, now_ms) is not None
 
     def values(self, keys: list[bytes], now_ms: int) -> list[bytes | None]:
@@ -231,7 +231,7 @@ class Keyspace(KeyspaceState):
         return semantics.seconds_left(self._table, key, now_ms)
 
     def version(self, key: bytes, now_ms: int) -> int:
-        """Return the version of a key, 0 if missing (VTP2 commands section 6.2)."""
+        """Return the version of a key, 0 if missing."""
         entry = self._table.find(key, now_ms)
         return 0 if entry is None else entry.version
 
@@ -241,16 +241,16 @@ class Keyspace(KeyspaceState):
         `count` is how many keys are wanted (None: 10, 0 counts as 1, at most 4096). A page may be
         shorter. A key that exists during the whole scan is returned exactly once.
         """
-        return self._scan(c.Scan(cursor, pattern, count), now_ms, LOOKS_MAX)[0]
+        return self._scan(c.Scan(cursor, pattern, count), now_ms, VISITS_MAX)[0]
 
-    def _scan(self, command: c.Scan, now_ms: int, looks_max: int) -> tuple[ScanPage, int]:
+    def _scan(self, command: c.Scan, now_ms: int, visits_max: int) -> tuple[ScanPage, int]:
         return scan_page(
             self._table,
             command.cursor,
             command.pattern,
             command.count,
             now_ms,
-            looks_max=looks_max,
+            visits_max=visits_max,
         )
 
     def key_count(self, now_ms: int) -> int:
@@ -267,17 +267,25 @@ class Keyspace(KeyspaceState):
 
     # As a whole
 
-    def begin_walk(self) -> ShardWalk:
-        """Show all entries of now, dead ones included, while the keyspace goes on changing.
+    def begin_iteration(self) -> ShardIterator:
+        """Iterate over all present entries, dead ones included, while the keyspace changes.
 
         For a snapshot (`KeyspaceDump`) or a backup (`SortedWalk`). One at a time; StorageBusyError
         otherwise.
         """
-        return self._table.begin_walk()
+        return self._table.begin_iteration()
+
+    def abandon_iteration(self) -> None:
+        """End an iteration that an interrupt has left without an owner, if there is one."""
+        self._table.abandon_iteration()
+
+    def begin_walk(self) -> ShardIterator:
+        """Call `begin_iteration`; this was its name in earlier releases."""
+        return self.begin_iteration()
 
     def abandon_walk(self) -> None:
-        """End a walk that an interrupt has left without an owner, if there is one."""
-        self._table.abandon_walk()
+        """Call `abandon_iteration`; this was its name in earlier releases."""
+        self.abandon_iteration()
 
     def replace_with(self, other: Keyspace) -> None:
         """Hold what another keyspace held, which is left empty; costs no pass over the keys."""
@@ -286,7 +294,9 @@ class Keyspace(KeyspaceState):
         self.restore, other.restore = other.restore, None
 
 
-def _plain_sets(commands: Sequence[c.Command], start: int) -> tuple[list[bytes], list[bytes]]:
+def _sets_without_options(
+    commands: Sequence[c.Command], start: int
+) -> tuple[list[bytes], list[bytes]]:
     """Return keys and values of the SETs without options that begin at `start`."""
     keys: list[bytes] = []
     values: list[bytes] = []
@@ -308,12 +318,12 @@ def _fit_pages(
     need not have, so it must not decide whether the transaction is carried out.
     """
     cursors = iter([command.cursor for command in commands if isinstance(command, c.Scan)])
-    for place, result in enumerate(results):
+    for index, result in enumerate(results):
         if isinstance(result, ScanPage):
             empty = postponed(next(cursors))
             keys_bytes = reply_bytes(result) - reply_bytes(empty)
             if keys_bytes > bytes_left:
-                results[place] = empty
+                results[index] = empty
             else:
                 bytes_left -= keys_bytes
     return tuple(results)
@@ -322,7 +332,7 @@ def _fit_pages(
 def _result_bytes(command: c.Command, result: SimpleResult) -> int:
     """Return what a result takes of the reply of a transaction, or would have taken.
 
-    The keys of a SCAN come later, as far as there is room: see `_fit_pages`.
+    The keys of a SCAN come later, as far as they fit: see `_fit_pages`.
     """
     if isinstance(command, c.Scan):
         result = postponed(command.cursor)

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from vaylix_storage.keyspace._keyspace import Keyspace
-    from vaylix_storage.keyspace._shard_walk import ShardWalk
+    from vaylix_storage.keyspace._shard_walk import ShardIterator
     from vaylix_storage.keyspace._table import Table
 
 __all__ = ["CHUNK_BYTES", "KeyspaceDump", "KeyspaceLoader", "load_keyspace_chunk"]
@@ -40,30 +40,30 @@ _DECODER: Final = msgspec.msgpack.Decoder(list[tuple[_ShardIndex, dict[bytes, En
 
 
 class KeyspaceDump:
-    """The chunks of the section, one for each call, from `Keyspace.begin_walk`.
+    """The chunks of the section, one for each call, from `Keyspace.begin_iteration`.
 
     A call takes a fraction of a millisecond, but for single entries that are large. It shows the
     keyspace as it was at the beginning and is used by the thread that changes the keyspace, between
     any two changes. Close it when it is given up; coming to the end closes it, too.
     """
 
-    __slots__ = ("_chunk_bytes", "_rest", "_walk")
+    __slots__ = ("_chunk_bytes", "_iterator", "_rest")
 
-    def __init__(self, walk: ShardWalk, chunk_bytes: int = CHUNK_BYTES) -> None:
-        self._walk = walk
+    def __init__(self, walk: ShardIterator, chunk_bytes: int = CHUNK_BYTES) -> None:
+        self._iterator = walk
         self._chunk_bytes = chunk_bytes
         # The rest of a shard that is larger than a chunk.
         self._rest: Iterator[tuple[bytes, Entry]] | None = None
 
     def next_chunk(self) -> tuple[bytes, int] | None:
         """Return a chunk and the number of its keys; None at the end."""
-        pieces: list[tuple[int, dict[bytes, Entry]]] = []
+        shards: list[tuple[int, dict[bytes, Entry]]] = []
         held_bytes = key_count = 0
         while held_bytes < self._chunk_bytes and key_count < _CHUNK_KEYS:
             if self._rest is not None:
                 entries, entry_bytes = self._cut(self._rest)
             else:
-                shard = self._walk.next_shard()
+                shard = self._iterator.next_shard()
                 if shard is None:
                     break
                 entries = unpack_all(shard)
@@ -72,15 +72,15 @@ class KeyspaceDump:
                     self._rest = iter(entries.items())
                     continue
             if entries:
-                pieces.append((self._walk.shard_index, entries))
+                shards.append((self._iterator.shard_index, entries))
             held_bytes += entry_bytes
             key_count += len(entries)
-        return (_ENCODER.encode(pieces), key_count) if pieces else None
+        return (_ENCODER.encode(shards), key_count) if shards else None
 
     def close(self) -> None:
         """Give up. Allowed at any time, any number of times."""
         self._rest = None
-        self._walk.close()
+        self._iterator.close()
 
     def _cut(self, rest: Iterator[tuple[bytes, Entry]]) -> tuple[dict[bytes, Entry], int]:
         """Return the next part of a large shard and its size."""
@@ -130,9 +130,9 @@ def load_keyspace_chunk(keyspace: Keyspace, plain: bytes) -> int:
     """Add the entries of one chunk to a keyspace; return how many keys these are.
 
     Each call leaves the keyspace fit for use and takes a few milliseconds at most, so that a node
-    that serves others can load between two requests. Raises CorruptionError, without a place, when
-    these are not entries, or not all of them new: the keyspace is of no use then. No walk must be
-    open.
+    that serves others can load between two requests. Raises CorruptionError, without a location,
+    when these are not entries, or not all of them new: the keyspace is of no use then. No iterator
+    may be open.
     """
     expiring: list[bytes] = []
     key_count = _load(keyspace.table, plain, expiring)
@@ -142,11 +142,11 @@ def load_keyspace_chunk(keyspace: Keyspace, plain: bytes) -> int:
 
 def _load(table: Table, plain: bytes, expiring: list[bytes]) -> int:
     try:
-        pieces = _DECODER.decode(plain)
+        shards = _DECODER.decode(plain)
     except msgspec.MsgspecError as error:
         raise CorruptionError(f"a chunk does not hold entries of a keyspace: {error}") from error
     key_count = 0
-    for shard_index, shard in pieces:
+    for shard_index, shard in shards:
         expiring += [
             expiry_item(entry.expires_at_ms, key)
             for key, entry in shard.items()

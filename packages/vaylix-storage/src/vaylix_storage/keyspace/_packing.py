@@ -1,10 +1,10 @@
 """Small entries as one string of bytes: the version (8 bytes), then the value.
 
-Why: a million keys are far more than fits the caches of a processor, and what is not there costs a
-tenth of a microsecond a piece. An entry whose value and version are objects of their own is three
-pieces to read, and to free when it is replaced; a string is one. It takes about 50 bytes less, too.
+Why: a million keys are far more than fits the caches of a processor, and each cache miss costs a
+tenth of a microsecond. An entry whose value and version are objects of their own is three objects
+to read, and to free when it is replaced; a string is one. It takes about 50 bytes less, too.
 
-Entries that expire are rare, and copying a large value costs more than a piece of memory; both stay
+Entries that expire are rare, and copying a large value costs more than a cache miss; both stay
 as they are. Which form an entry has depends on the entry alone, so equal entries are held alike.
 """
 
@@ -39,7 +39,7 @@ PACKED_VALUE_BYTES_MAX: Final = 448
 VERSION: Final = Struct("<Q")
 VERSION_BYTES: Final = VERSION.size
 VERSION_1: Final = VERSION.pack(1)
-# Looked up once; and compiled code needs to be told what comes out.
+# Looked up once; and compiled code needs the result types.
 _encode_version: Final[Callable[[int], bytes]] = VERSION.pack
 _decode_version: Final[Callable[[bytes], tuple[int]]] = VERSION.unpack_from
 

@@ -1,4 +1,4 @@
-"""The place of a key in the order of a SCAN: 52 bits that depend on the key alone.
+"""The position of a key in the order of a SCAN: 52 bits that depend on the key alone.
 
 CRC-32 of the key, then 20 bits of BLAKE2b, which only matter where CRCs are equal.
 """

@@ -54,11 +54,11 @@ class Restore:
         self._gives_up_at_ms = now_ms + RESTORE_IDLE_MS_MAX
 
     def is_given_up(self, now_ms: int) -> bool:
-        """Tell whether it was given up."""
+        """Return whether it has timed out."""
         return now_ms >= self._gives_up_at_ms
 
     def add(self, chunk: c.RestoreChunk, now_ms: int) -> SimpleResult:
-        """Take the entries of a chunk, unless it belongs to another restore."""
+        """Add the entries of a chunk, unless it belongs to another restore."""
         if chunk.restore_id != self.restore_id:
             return CommandFailure(FailureCode.NO_SUCH_RESTORE)
         self._gives_up_at_ms = now_ms + RESTORE_IDLE_MS_MAX

@@ -45,14 +45,14 @@ class FailureCode(Enum):
     NOT_AN_INTEGER = "ENG-015"
     NUMERIC_OVERFLOW = "ENG-016"
     REPLY_TOO_LARGE = "SRV-013"
-    LIST_TOO_LARGE = "SRV-013"  # noqa: PIE796  # The first name of the same.
+    LIST_TOO_LARGE = "SRV-013"  # noqa: PIE796  # Its earlier name.
     NO_SUCH_RESTORE = "ENG-011"
 
 
 class CommandFailure(msgspec.Struct, frozen=True, gc=False):
     """A command that was refused and changed nothing.
 
-    `key` is the key that it stumbled over and `value` what was found there, if that matters. For a
+    `key` is the key that it failed on and `value` what was found there, if that matters. For a
     reply that is too large, `reply_bytes` is what it takes at least, and `reply_bytes_max` what it
     may take.
     """
@@ -65,7 +65,7 @@ class CommandFailure(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def message(self) -> str:
-        """The text of the error, as VTP2 commands section 6.5 words it (without a prefix)."""
+        """The text of the error, as the error catalogue words it (without a prefix)."""
         key = self.key.decode(errors="replace")
         if self.code is FailureCode.NOT_AN_INTEGER:
             value = self.value.decode(errors="replace")

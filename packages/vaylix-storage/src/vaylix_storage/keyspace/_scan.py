@@ -1,12 +1,12 @@
-"""SCAN: walking the keys in the order of their positions.
+"""SCAN: iterating over the keys in the order of their positions.
 
 A position depends on the key alone (`_position`), so a cursor means the same on every node and
 after a restart, and a key that exists during the whole scan is passed exactly once: writes move no
-other key. The cursor names the first position not yet looked at. It is odd and below 2**53, which
+other key. The cursor names the first position not yet visited. It is odd and below 2**53, which
 clients that hold numbers as doubles keep as it is. An even or larger one comes from an older
 release, whose order was the same: the scan goes on with the first key of that CRC.
 
-A call looks at a bounded number of keys and may therefore return a short page; long keys end it
+A call visits a bounded number of keys and may therefore return a short page; long keys end it
 sooner, so that the keys of a page take little more than 1 MiB. To sort a shard counts, too. All
 SCANs of a transaction share one bound. Those that come after it is used up return no keys, and the
 cursor to go on with.
@@ -31,8 +31,8 @@ if TYPE_CHECKING:
     from vaylix_storage.keyspace._expiry import ExpiryIndex
 
 __all__ = [
-    "LOOKS_MAX",
     "PAGE_KEYS_DEFAULT",
+    "VISITS_MAX",
     "cursor_at",
     "position_at",
     "postponed",
@@ -40,15 +40,15 @@ __all__ = [
 ]
 
 PAGE_KEYS_DEFAULT: Final = 10
-# Keys looked at in one call or transaction; also the longest page.
-LOOKS_MAX: Final = 4096
-# A key on the page counts as one more look for each 256 bytes.
-_LOOK_SHIFT: Final = 8
-# To sort eight keys by their CRC takes as long as one look.
+# Keys visited in one call or transaction; also the longest page.
+VISITS_MAX: Final = 4096
+# A key on the page counts as one more visit for each 256 bytes.
+_VISIT_SHIFT: Final = 8
+# To sort eight keys by their CRC takes as long as one visit.
 _SORT_SHIFT: Final = 3
 # Keys of one position come on one page. Only names made for it share one in such numbers: then the
 # rest of them is left out.
-_SAME_POSITION_LOOKS_MAX: Final = 2 * LOOKS_MAX
+_SAME_POSITION_VISITS_MAX: Final = 2 * VISITS_MAX
 _SHARD_SHIFT: Final = POSITION_BITS - SHARD_BITS
 _CURSOR_MAX: Final = (1 << 53) - 1
 
@@ -60,69 +60,69 @@ def scan_page(
     count: int | None,
     now_ms: int,
     *,
-    looks_max: int,
+    visits_max: int,
 ) -> tuple[ScanPage, int]:
-    """Return the next page from `cursor` on, and how often it looked at a key.
+    """Return the next page from `cursor` on, and its cost in key visits.
 
     A cursor past the end yields the end.
     """
     start = position_at(cursor)
-    if looks_max <= 0:
+    if visits_max <= 0:
         return postponed(cursor), 0
-    page = _Page(pattern, count, now_ms, looks_max)
+    page = _Page(pattern, count, now_ms, visits_max)
     shards = table.shards
     shard_index = _next_filled(shards, start >> _SHARD_SHIFT)
     while shard_index < SHARD_COUNT:
         ordered, cost = _ordered(table, shard_index, start)
-        page.looks += cost
+        page.visits += cost
         end = page.fill(shards[shard_index], ordered)
         shard_index = _next_filled(shards, shard_index + 1)
         if end is None and shard_index < SHARD_COUNT and page.is_full:
             end = shard_index << _SHARD_SHIFT
         if end is not None:
-            return ScanPage(cursor_at(end), sorted(page.found)), page.looks
-    return ScanPage(0, sorted(page.found)), page.looks
+            return ScanPage(cursor_at(end), sorted(page.found)), page.visits
+    return ScanPage(0, sorted(page.found)), page.visits
 
 
 class _Page:
-    """The keys that a SCAN has found so far, and how much it may still look at."""
+    """The keys that a SCAN has found so far, and how many it may still visit."""
 
-    __slots__ = ("_glob", "_looks_max", "_now_ms", "_wanted", "found", "looks")
+    __slots__ = ("_glob", "_now_ms", "_visits_max", "_wanted", "found", "visits")
 
     def __init__(
-        self, pattern: bytes | None, count: int | None, now_ms: int, looks_max: int
+        self, pattern: bytes | None, count: int | None, now_ms: int, visits_max: int
     ) -> None:
         self._glob = None if pattern is None else Glob(pattern)
-        self._wanted = PAGE_KEYS_DEFAULT if count is None else min(max(count, 1), LOOKS_MAX)
+        self._wanted = PAGE_KEYS_DEFAULT if count is None else min(max(count, 1), VISITS_MAX)
         self._now_ms = now_ms
-        self._looks_max = looks_max
+        self._visits_max = visits_max
         self.found: list[bytes] = []
-        self.looks = 0
+        self.visits = 0
 
     @property
     def is_full(self) -> bool:
-        return len(self.found) >= self._wanted or self.looks >= self._looks_max
+        return len(self.found) >= self._wanted or self.visits >= self._visits_max
 
     def fill(self, shard: Shard, ordered: Iterable[tuple[int, bytes]]) -> int | None:
-        """Look at keys of a shard, at least one; return where to go on, None for its end."""
+        """Visit keys of a shard, at least one; return where to go on, None for its end."""
         last_position = -1
         for position, key in ordered:
             if last_position >= 0 and self.is_full:
                 if position != last_position:
                     return position
-                if self.looks >= self._looks_max + _SAME_POSITION_LOOKS_MAX:
+                if self.visits >= self._visits_max + _SAME_POSITION_VISITS_MAX:
                     return position + 1
             last_position = position
-            self.looks += 1
+            self.visits += 1
             if not 0 < expiry_of(shard[key]) <= self._now_ms and self._matches(key):
-                self.looks += len(key) >> _LOOK_SHIFT
+                self.visits += len(key) >> _VISIT_SHIFT
                 self.found.append(key)
         return None
 
     def _matches(self, key: bytes) -> bool:
         if self._glob is None:
             return True
-        self.looks += len(key) >> self._glob.cost_shift
+        self.visits += len(key) >> self._glob.cost_shift
         return self._glob.matches(key)
 
 
@@ -150,14 +150,14 @@ def _next_filled(shards: Sequence[Shard], shard_index: int) -> int:
 
 
 def _ordered(table: Table, shard_index: int, start: int) -> tuple[Iterable[tuple[int, bytes]], int]:
-    """Return the keys of a shard from a position on, in order, and how many looks that took.
+    """Return the keys of a shard from a position on, in order, and how many visits that took.
 
     Where all CRCs differ and the start has no lower part, the lower parts cannot matter and are
     left 0: BLAKE2b costs ten times what all the rest does.
     """
     order = table.order_of(shard_index)
     if order is not None:
-        return _walk(order, start), 0
+        return _iterate(order, start), 0
     shard = table.shards[shard_index]
     hashes = {crc32(key): key for key in shard}
     if len(hashes) == len(shard) and not start & ((1 << LOWER_BITS) - 1):
@@ -169,7 +169,7 @@ def _ordered(table: Table, shard_index: int, start: int) -> tuple[Iterable[tuple
     return sorted(item for item in positions if item[0] >= start), cost
 
 
-def _walk(order: ExpiryIndex, start: int) -> Iterator[tuple[int, bytes]]:
+def _iterate(order: ExpiryIndex, start: int) -> Iterator[tuple[int, bytes]]:
     item = expiry_item(start, b"")
     while items := order.items_from(item):
         for item in items:

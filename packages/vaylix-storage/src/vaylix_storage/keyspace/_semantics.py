@@ -19,7 +19,7 @@ from vaylix_storage.keyspace._results import (
     ScanPage,
     SimpleResult,
 )
-from vaylix_storage.keyspace._scan import LOOKS_MAX, scan_page
+from vaylix_storage.keyspace._scan import VISITS_MAX, scan_page
 from vaylix_storage.keyspace._table import Table
 
 _I64_DIGITS_MAX: Final = 19
@@ -291,7 +291,7 @@ def seconds_left(table: Table, key: bytes, now_ms: int) -> int:
 def scan(state: KeyspaceState, command: c.Scan, now_ms: int) -> ScanPage:
     """SCAN outside of a transaction, where it has the whole budget to itself."""
     cursor, pattern = command.cursor, command.pattern
-    return scan_page(state.table, cursor, pattern, command.count, now_ms, looks_max=LOOKS_MAX)[0]
+    return scan_page(state.table, cursor, pattern, command.count, now_ms, visits_max=VISITS_MAX)[0]
 
 
 def count(state: KeyspaceState, _command: c.DbSize | c.Count, now_ms: int) -> int:

@@ -1,13 +1,13 @@
-"""A consistent walk over a table that goes on changing: before-images, entry by entry.
+"""A point-in-time iterator over a table that goes on changing: before-images, entry by entry.
 
-The walk starts with a list of references to the shards as they are. Before the table changes an
-entry of a shard that has not been passed, it notes what the entry was; a table that is cleared goes
-on with new shards and leaves the old ones to the walk. When the walk comes to a shard, it puts the
-noted entries back into a copy. So a write costs one look more, beginning costs the same for every
-number of keys, and what is held is what was overwritten. (Copying a shard before its first change
-would cost the first writes 40 us each at a million keys, since the items are in no cache.)
+The iterator starts with a list of references to the shards as they are. Before the table changes an
+entry of a shard that has not been passed, it saves what the entry was; a table that is cleared goes
+on with new shards and leaves the old ones to the iterator. When the iterator comes to a shard, it
+puts the saved entries back into a copy. So a write costs one more lookup, beginning costs the same
+for every number of keys, and what is held is what was overwritten. (Copying a shard before its
+first change would cost the first writes 40 us each at a million keys: the items are in no cache.)
 
-What the walk has passed leaves its list at once: nothing is held longer than it is needed.
+What the iterator has passed leaves its list immediately: nothing is held longer than it is needed.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ if TYPE_CHECKING:
 
     from vaylix_storage.keyspace._entry import Before, Shard
 
-__all__ = ["ShardWalk"]
+__all__ = ["ShardIterator", "ShardWalk"]
 
 
-class ShardWalk:
-    """The entries of a table when the walk began, dead ones included; see `Table.begin_walk`.
+class ShardIterator:
+    """The entries of a table at one moment, dead ones included; see `Table.begin_iteration`.
 
     To be used by the thread that changes the table. Close it when it is no longer wanted: until
     then each write does a little more work. Coming to the end closes it, too.
@@ -34,7 +34,7 @@ class ShardWalk:
     def __init__(
         self, view: list[Shard | None], before: dict[int, Before], end: Callable[[], None]
     ) -> None:
-        # Tells the table that the walk is over; None once it has been told.
+        # Notifies the table of the end; None once it has been called.
         self._end: Callable[[], None] | None = end
         self._view = view
         self._before = before
@@ -70,8 +70,12 @@ class ShardWalk:
             end()
 
 
+# Its name in earlier releases.
+ShardWalk = ShardIterator
+
+
 def _as_it_was(shard: Shard, before: Before) -> Shard:
-    """Return a copy of a shard without what has changed since the walk began."""
+    """Return a copy of a shard without what has changed since the iteration began."""
     shard = shard.copy()
     for key, entry in before.items():
         if entry is None:

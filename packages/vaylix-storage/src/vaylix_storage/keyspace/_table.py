@@ -2,18 +2,18 @@
 
 Why shards: CPython resizes a dict in one go. One dict of a million keys stops everything for more
 than 100 ms when it grows and again when it is cleared; 4096 small dicts never do. A key's shard is
-the top bits of CRC-32 of the key: fixed, so that every node walks the keys in the same order.
+the top bits of CRC-32 of the key: fixed, so that every node scans the keys in the same order.
 
 Keys can be chosen for their CRC, so that one shard gets far more than its share. The keys of such a
 crowded shard are also kept in the order of a SCAN, which would have to sort all of them otherwise.
 
 Why many keys are looked up before the first is used: what a random key needs of a large table is in
-no cache, and the processor waits for it, unless it can begin with the next key meanwhile. It looks
+no cache, and the processor waits for it, unless it can begin with the next key meanwhile. It runs
 some five hundred instructions ahead. So loops that do nothing else touch what a batch needs. With
 packed entries that gives a fifth more SETs and a quarter more GETs at a million random keys,
 nothing at a thousand. Huge pages, other numbers of shards, and changing entries in place gave
 little or nothing. A table of packed records in lists would be a little faster still, but a full
-garbage collection looks at each of its slots (65 ms for a million keys), and uncompiled it is
+garbage collection visits each of its slots (65 ms for a million keys), and uncompiled it is
 slower than a dict.
 
 How entries are held: see `_entry` and `_packing`.
@@ -42,7 +42,7 @@ from vaylix_storage.keyspace._packing import (
     version_of,
 )
 from vaylix_storage.keyspace._position import position_of
-from vaylix_storage.keyspace._shard_walk import ShardWalk
+from vaylix_storage.keyspace._shard_walk import ShardIterator
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -58,7 +58,7 @@ SHARD_SHIFT: Final = 32 - SHARD_BITS
 # A shard is crowded when it holds more than this and twice its share.
 _CROWD_KEYS_MIN: Final = 1024
 
-# A keyspace this small is cleared on the spot, which is cheaper than new shards.
+# A keyspace this small is cleared in place, which is cheaper than new shards.
 _CLEAR_IN_PLACE_KEYS_MAX: Final = 4096
 
 
@@ -79,7 +79,7 @@ class Table:
     """Key to entry, dead entries included until they are reclaimed.
 
     `entry_count` and `content_bytes` (keys and values) are exact and include the dead entries.
-    Change `shards` through the methods only, or as `usual_case` says.
+    Change `shards` through the methods only, or as `fast_path_limits` says.
     """
 
     __slots__ = (
@@ -110,11 +110,11 @@ class Table:
         # Containers that the keyspace does not use any more, freed one at a time.
         self._retired: list[list[Shard] | list[list[bytes]]] = []
         self._journal: list[tuple[bytes, Held | None] | _Contents] | None = None
-        # The shards that an open walk has not passed, by their number.
+        # The shards that an open iterator has not passed, by their number.
         self._view: list[Shard | None] | None = None
-        # The entries of these shards that have changed since the walk began, as they were.
+        # The entries of these shards that have changed since the iteration began, as they were.
         self._before: dict[int, Before] = {}
-        # Whether there is a journal or a view: the one question that each write asks.
+        # Whether there is a journal or a view: the one check that each write makes.
         self._is_watched = False
 
     def entries(self) -> dict[bytes, Entry]:
@@ -157,7 +157,7 @@ class Table:
     def set_all(self, keys: list[bytes], values: list[bytes], now_ms: int) -> None:
         """Store values without a time to live, in order.
 
-        It is `set_plain` for each, with the usual case spelled out: there is no hotter write.
+        It is `set_plain` for each, with the fast path inlined: there is no hotter write.
         """
         encode_version: Callable[[int], bytes] = VERSION.pack
         decode_version: Callable[[bytes], tuple[int]] = VERSION.unpack_from
@@ -191,11 +191,11 @@ class Table:
         self.content_bytes += new_bytes
         before.clear()
 
-    def usual_case(self) -> tuple[int, int]:
-        """Tell code that stores packed values in `shards` itself what to leave to `set_plain`.
+    def fast_path_limits(self) -> tuple[int, int]:
+        """Return the limits for code that stores packed values in `shards` itself.
 
-        That is a new key in a shard of at least so many keys, a value of more bytes than the second
-        number, and a key that holds an `Entry`. It has to keep the totals, too.
+        It leaves to `set_plain` a new key in a shard of at least the first number of keys, a value
+        longer than the second, and a key that holds an `Entry`. It has to keep the totals, too.
         """
         shard_keys_max = 0 if self.crowds else self._crowd_keys
         return shard_keys_max, -1 if self._is_watched else PACKED_VALUE_BYTES_MAX
@@ -284,7 +284,7 @@ class Table:
             if not containers:
                 self._retired.pop()
         while freed < entries_max:
-            due = self.expiry.take_due(now_ms, entries_max - freed)
+            due = self.expiry.pop_due(now_ms, entries_max - freed)
             if not due:
                 break
             freed += len(due)
@@ -336,25 +336,25 @@ class Table:
             if len(self.shards[shard_index]) < _CROWD_KEYS_MIN // 2:
                 del self.crowds[shard_index]
 
-    def begin_walk(self) -> ShardWalk:
+    def begin_iteration(self) -> ShardIterator:
         """Start to show what the table holds now, shard by shard, while it goes on changing.
 
-        One walk at a time, and not inside a transaction; StorageBusyError otherwise.
+        One iterator at a time, and not inside a transaction; StorageBusyError otherwise.
         """
         if self._is_watched:
-            raise StorageBusyError("another walk over this keyspace has not ended yet")
+            raise StorageBusyError("another iteration over this keyspace has not ended yet")
         # A list of references: what this costs does not depend on the number of keys.
         self._view = list(self.shards)
         self._is_watched = True
         self._before = {}
-        return ShardWalk(self._view, self._before, self._end_walk)
+        return ShardIterator(self._view, self._before, self._end_iteration)
 
-    def abandon_walk(self) -> None:
-        """End a walk that an interrupt has left without an owner; nothing if there is none."""
+    def abandon_iteration(self) -> None:
+        """End an iteration that an interrupt has left without an owner, if there is one."""
         if self._view is not None:
-            self._end_walk()
+            self._end_iteration()
 
-    def _end_walk(self) -> None:
+    def _end_iteration(self) -> None:
         """Stop to save what is about to change."""
         view = self._view
         assert view is not None
@@ -374,10 +374,10 @@ class Table:
             self._retired.append(left)
 
     def adopt(self, shard_index: int, entries: dict[bytes, Entry]) -> bool:
-        """Take over entries of one shard from a snapshot.
+        """Adopt entries of one shard from a snapshot.
 
-        The caller adds to `expiry` those that expire. Returns False, and leaves the table in
-        pieces, when a key belongs to another shard or is there already.
+        The caller adds to `expiry` those that expire. Returns False, and leaves the table
+        inconsistent, when a key belongs to another shard or is there already.
         """
         assert not self._is_watched
         shard = self.shards[shard_index]
@@ -438,14 +438,14 @@ class Table:
                 self.expiry.add(expires_at_ms, key)
 
     def _note_change(self, key: bytes, old: Held | None) -> None:
-        """Note the entry that is about to change for the journal and the walk."""
+        """Note the entry that is about to change for the journal and the iterator."""
         if self._view is not None:
             self._save_entry(key, old)
         if self._journal is not None:
             self._journal.append((key, old))
 
     def _save_entry(self, key: bytes, old: Held | None) -> None:
-        """Let the walk see the entry of a key as it is now, if it has still to see it.
+        """Save the entry of a key as it is now, if the iterator has not passed it yet.
 
         A shard that was passed or cleared away is not in the view any more.
         """

@@ -30,7 +30,7 @@ __all__ = [
 
 # The latest time that a batch may have.
 _TIME_MS_MAX: Final = 2**63 - 1
-# The one place in a data directory where its own files never are.
+# The one folder in a data directory where its own files never are.
 _BACKUPS_NAME: Final = "backups"
 
 
@@ -81,23 +81,23 @@ def engine_options(
 def check_backup_path(path: Path, directory: Path, vfs: Vfs) -> None:
     """Refuse to write a backup among the files of the store in `directory`, or of another one.
 
-    Raises BackupPathError, and BackupFileError for a place that cannot be looked at.
+    Raises BackupPathError, and BackupFileError for a path that cannot be inspected.
     """
     own = vfs.resolve(directory)
-    place = vfs.resolve(path.parent.absolute()) / path.name
-    for around in (place, *place.parents):
-        if around / _BACKUPS_NAME in place.parents:
+    target = vfs.resolve(path.parent.absolute()) / path.name
+    for ancestor in (target, *target.parents):
+        if ancestor / _BACKUPS_NAME in target.parents:
             continue
-        if around == own:
+        if ancestor == own:
             whose = "the store"
-        elif around != place and _is_data_directory(around, vfs):
+        elif ancestor != target and _is_data_directory(ancestor, vfs):
             whose = "another data directory"
         else:
             continue
         raise BackupPathError(
             f"a backup cannot be written among the files of {whose}",
             path=path,
-            remedy=f"choose a path outside of {around}, or below {around / _BACKUPS_NAME}",
+            remedy=f"choose a path outside of {ancestor}, or below {ancestor / _BACKUPS_NAME}",
         )
 
 

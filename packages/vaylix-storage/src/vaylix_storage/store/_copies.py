@@ -1,7 +1,7 @@
 """Snapshots, backups and restores of a store: work that takes longer than a call.
 
 Others may read and write between its steps, each of which takes the lock of the store. Only one
-walk over the keyspace can be open, so a second lock is held during all of it, and taken first.
+iterator over the keyspace can be open, so a second lock is held during all of it, and taken first.
 """
 
 from __future__ import annotations
@@ -44,17 +44,17 @@ class Copies:
         self._core = core
         self._lock = lock
         self._vfs = vfs
-        self._walk_lock = CallLock()
+        self._iteration_lock = CallLock()
 
-    def walk(self, work: Callable[[], _T]) -> _T:
-        """Call `work` with the lock of walks, and without the other one."""
+    def exclusively(self, work: Callable[[], _T]) -> _T:
+        """Call `work` with the iteration lock, and without the other one."""
         # Its owner may be waiting for the other one.
         self._lock.check()
-        return self._walk_lock.run(work)
+        return self._iteration_lock.run(work)
 
     def snapshot(self) -> SnapshotMeta:
         """Write a snapshot and apply the retention policy, unless the last one is current."""
-        return self.walk(self._snapshot)
+        return self.exclusively(self._snapshot)
 
     def _snapshot(self) -> SnapshotMeta:
         begun = self._lock.run(self._begin_snapshot)
@@ -80,9 +80,9 @@ class Copies:
             core.append_marker()
         meta = SnapshotMeta(core.last_index, 0, core.entry_ms, core.read_clock())
         writer = core.engine.create_snapshot(meta)
-        # It has no owner: this thread has the lock of walks.
-        core.keyspace.abandon_walk()
-        return writer, KeyspaceDump(core.keyspace.begin_walk())
+        # An open iterator has no owner: this thread has the iteration lock.
+        core.keyspace.abandon_iteration()
+        return writer, KeyspaceDump(core.keyspace.begin_iteration())
 
     def _write_snapshot(self, writer: SnapshotWriter, dump: KeyspaceDump) -> None:
         """Write and commit a snapshot; takes the lock for each step."""
@@ -105,15 +105,15 @@ class Copies:
     def backup(self, path: Path) -> None:
         """Write all live keys to a JSON document, and its sidecar."""
         check_backup_path(path, self._core.engine.directory.path, self._vfs)
-        self.walk(lambda: self._backup(path))
+        self.exclusively(lambda: self._backup(path))
 
     def _backup(self, path: Path) -> None:
         directory = BackupDirectory(path.parent.absolute(), vfs=self._vfs)
-        writer, walk = self._lock.run(self._begin_backup)
+        writer, entries = self._lock.run(self._begin_backup)
         try:
-            directory.write(path.name, writer, self._step_by_step(writer, walk))
+            directory.write(path.name, writer, self._step_by_step(writer, entries))
         finally:
-            self._lock.run(walk.close)
+            self._lock.run(entries.close)
 
     def _begin_backup(self) -> tuple[DocumentWriter, SortedWalk]:
         core = self._core
@@ -121,8 +121,8 @@ class Copies:
         now_ms = core.read_time()
         header = BackupHeader(created_at_ms=now_ms, source_sequence=core.last_index)
         writer = DocumentWriter(header, core.engine.directory.identity.node_id)
-        core.keyspace.abandon_walk()
-        return writer, SortedWalk(core.keyspace.begin_walk(), now_ms)
+        core.keyspace.abandon_iteration()
+        return writer, SortedWalk(core.keyspace.begin_iteration(), now_ms)
 
     def restore(self, path: Path) -> int:
         """Replace all keys by those of a document that are still alive; return how many."""
@@ -137,8 +137,8 @@ class Copies:
 
         return self._lock.run(replace_all)
 
-    def _step_by_step(self, writer: DocumentWriter, walk: SortedWalk) -> Iterator[bytes]:
-        """Return the pieces of a backup, taking the lock for each."""
-        pieces = backup_pieces(writer, walk)
-        while (piece := self._lock.run(lambda: next(pieces, None))) is not None:
-            yield piece
+    def _step_by_step(self, writer: DocumentWriter, entries: SortedWalk) -> Iterator[bytes]:
+        """Return the chunks of a backup, taking the lock for each."""
+        chunks = backup_pieces(writer, entries)
+        while (chunk := self._lock.run(lambda: next(chunks, None))) is not None:
+            yield chunk

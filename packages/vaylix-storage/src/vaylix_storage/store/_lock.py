@@ -4,7 +4,7 @@ A signal handler, a finalizer or a clock may run in the middle of a call, in its
 the store again, it must not wait for the call that waits for it. The lock is a reentrant one, not
 to be entered twice, but because that kind knows its owner from the very instruction that takes it.
 
-A fork copies the store: two processes would write to the same place of one file. And it copies the
+A fork copies the store: two processes would write to the same offset of one file. And it copies the
 lock as it is, perhaps held by a thread that only the parent has.
 """
 
@@ -40,7 +40,7 @@ class CallLock:
 
     def run(self, work: Callable[[], _T]) -> _T:
         """Call `work` with the lock held. Raises what `check` raises."""
-        # The same as `check`, spelled out: this is on the way of every read.
+        # The same as `check`, inlined: this is on the path of every read.
         if os.getpid() != self._process_id or self._lock._is_owned():  # type: ignore[attr-defined] # noqa: SLF001 - as below
             self.check()
         try:

@@ -35,7 +35,7 @@ __all__ = [
     "load",
 ]
 
-# A kind of batch that servers do not have; the payload gives the version of the rules.
+# A kind of batch that servers do not have; the payload gives the state machine version.
 MARKER_KIND: Final = 64
 MARKER: Final = msgspec.msgpack.encode(["vaylix store", 1])
 STORE_SECTION: Final = "store"
@@ -80,7 +80,7 @@ def load(engine: Engine) -> tuple[Keyspace, int]:
         else:
             raise _of_a_server(path)
         entry_ms = batch.timestamp_ms
-    # A restore that a crash has interrupted is never gone on with.
+    # A restore that a crash has interrupted is never resumed.
     keyspace.drop_restore()
     return keyspace, entry_ms
 

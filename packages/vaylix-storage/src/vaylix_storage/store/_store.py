@@ -134,7 +134,7 @@ class Store:
         return self._lock.run(lambda: list(self._core.keyspace.mget(keys, self._core.read_time())))
 
     def exists(self, key: bytes) -> bool:
-        """Tell whether a key exists."""
+        """Return whether a key exists."""
         check_bytes(key)
         return self._lock.run(lambda: self._core.keyspace.exists(key, self._core.read_time()))
 
@@ -259,7 +259,7 @@ class Store:
         batch holds an answer for each. Writes to the store itself in the block come before them.
         """
         self._check_open()
-        return StoreBatch(self._lock, self._carry_out)
+        return StoreBatch(self._lock, self._apply_batch)
 
     # As a whole
 
@@ -344,7 +344,7 @@ class Store:
         if self._lock.is_inherited:
             self._core.engine.abandon()
             return
-        self._copies.walk(lambda: self._lock.run(self._core.close))
+        self._copies.exclusively(lambda: self._lock.run(self._core.close))
 
     def __enter__(self) -> Self:
         self._check_open()
@@ -388,7 +388,7 @@ class Store:
             raise failure_of(result)
         return result
 
-    def _carry_out(self, commands: tuple[SimpleCommand, ...]) -> Results:
+    def _apply_batch(self, commands: tuple[SimpleCommand, ...]) -> Results:
         """Log and apply the commands of a batch."""
         result = cast("ExecResult", self._write(Exec(commands)))
         return tuple(True if part is Answer.OK else part for part in result.results)

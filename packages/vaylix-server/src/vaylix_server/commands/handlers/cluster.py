@@ -53,7 +53,7 @@ def _open_peer_stream(caller: Caller, _request: Request) -> Action:
 
 
 def _start(caller: Caller, begin: Callable[[Callable[[Reply], None]], None]) -> Action:
-    """Return the action of a command of the cluster, which may know its answer at once."""
+    """Return the action of a cluster command, whose answer must not come before this returns."""
 
     def begin_later(answer: Callable[[Reply | Exception], None]) -> None:
         def answer_later(reply: Reply) -> None:
@@ -78,8 +78,8 @@ def _change_members(caller: Caller, request: Request) -> Action:
     if cluster is None:
         return error_reply(
             ErrorCode.INVALID_ARGUMENTS,
-            detail="this server stands alone; with --node-id, --replication-role leader and "
-            "--replication-advertise-addr it goes on as a cluster that others can join",
+            detail="this server is standalone; with --node-id, --replication-role leader and "
+            "--replication-advertise-addr it becomes a cluster that others can join",
         )
     members = cluster.membership
     if isinstance(command, vtp.ClusterJoin):
@@ -91,10 +91,10 @@ def _change_members(caller: Caller, request: Request) -> Action:
 
 
 def _pause(caller: Caller, request: Request) -> Action:
-    """Let a node that reads along stand still, or go on."""
+    """Pause or resume the replication to this read replica."""
     cluster = caller.services.cluster
     if cluster is None:
-        return error_reply(ErrorCode.INVALID_ARGUMENTS, detail="this server stands alone")
+        return error_reply(ErrorCode.INVALID_ARGUMENTS, detail="this server is standalone")
     return cluster.membership.pause(is_paused=isinstance(request.command, vtp.PauseReplication))
 
 
