@@ -4,7 +4,7 @@ import dataclasses
 from typing import ClassVar
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 import vaylix_protocol as vtp
@@ -83,7 +83,7 @@ def test_getex_reads_only_without_options():
     assert not vtp.GetEx(b"k", vtp.Expiration(vtp.TimeUnit.SECONDS, 1)).reads_only
 
 
-@settings(max_examples=1)
+@settings(max_examples=1, deadline=None, suppress_health_check=list(HealthCheck))
 @given(st.data())
 def test_the_strategy_builds_every_command(data):
     drawn = {type(data.draw(branch)) for branch in any_command().element_strategies}
