@@ -241,7 +241,7 @@ def test_without_its_only_snapshot_inspect_says_that_there_is_no_window(
     assert [found[name] for name in ends] == ["none"] * 4
     assert f"unusable: {snapshot}" in text.err
     assert "window: none, no point can be restored" in text.err
-    assert "bring back" in text.err
+    assert "restore the missing files" in text.err
     # What the manifest and the log still prove.
     assert f"lost snapshot {snapshot.stem} of 20" in text.err
     last = int(found["newest_sequence"])
