@@ -7,15 +7,21 @@ from pathlib import Path
 import pytest
 
 HERE = Path(__file__).parent
-# Two releases disagree on these values, so only the later can hold.
-SUPERSEDED = {
-    # The value is a description. Programs use the member.
-    "3ed27ce [module vaylix_client.testing] Fault.WRONG_ID: was "
-    "`member 'the answer carries the id of nobody'` and is "
-    "`member 'the answer carries an id that no request has'`",
+# Where two releases contradict each other, one of them has to give way.
+CONTRADICTIONS = {
+    # The value is a description; programs use the member.
+    (
+        "3ed27ce [module vaylix_client.testing] Fault.WRONG_ID: "
+        "was `member 'the answer carries the id of nobody'` "
+        "and is `member 'the answer carries an id that no request has'`"
+    ),
     # 3ed27ce has no clusters, and the majority of a standalone server is that server.
-    "3ed27ce [module vaylix_server] Settings(): "
-    "the default of `write_ack_mode` was 'local' and is 'majority'",
+    (
+        "3ed27ce [module vaylix_server] Settings(): "
+        "the default of `write_ack_mode` was 'local' and is 'majority'"
+    ),
+    # The releases name the first argument differently. Both keywords are accepted.
+    "79324c4 [module vaylix_audit] AuditLog(): `path` took the position of `site`",
 }
 
 
@@ -29,6 +35,6 @@ def test_the_api_of_every_release_is_still_there() -> None:
         check=True,
     )
     found = check.stdout.splitlines()
-    if breaks := [line for line in found if line not in SUPERSEDED]:
+    if breaks := [line for line in found if line not in CONTRADICTIONS]:
         pytest.fail("\n".join(breaks), pytrace=False)
-    assert set(found) == SUPERSEDED
+    assert set(found) == CONTRADICTIONS
