@@ -1,4 +1,4 @@
-"""Data directories that the first release has written open unchanged (`data/first_release`)."""
+"""Data directories that the first release has written open unchanged (`releases/3ed27ce`)."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from vaylix_server.settings import Settings
 from vaylix_server.testing import WireClient, serve_in_memory
 from vaylix_storage import RealVfs, list_archive
 
-DATA = Path(__file__).parent / "data" / "first_release"
+DATA = Path(__file__).parent / "releases" / "3ed27ce"
 KEYS = {
     "plain": b"v2",
     "ключ": bytes(range(256)),
