@@ -141,15 +141,14 @@ def describe_value(value: object) -> str:
 
 
 @functools.cache
-def _classes_in(module: str) -> dict[str, ast.ClassDef]:
+def _classes_in(path: Path) -> dict[str, ast.ClassDef]:
     # The source of a compiled module lies beside it.
-    path = Path(sys.modules[module].__file__)
     tree = ast.parse(path.with_name(f"{path.name.partition('.')[0]}.py").read_bytes())
     return {node.name: node for node in tree.body if isinstance(node, ast.ClassDef)}
 
 
 def _source_of(cls: type) -> ast.ClassDef | None:
-    return _classes_in(cls.__module__).get(cls.__name__)
+    return _classes_in(Path(sys.modules[cls.__module__].__file__)).get(cls.__name__)
 
 
 @functools.cache
