@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-import tarfile
 from pathlib import Path
 
 import pytest
 
 import vaylix_protocol as vtp
+from compat.released_data import RELEASES, unpack
 from vaylix_protocol import Entries, Integer, Ok
 from vaylix_server.settings import Settings
 from vaylix_server.testing import WireClient, serve_in_memory
 from vaylix_storage import RealVfs, list_archive
 
-DATA = Path(__file__).parent / "releases" / "3ed27ce"
+DATA = RELEASES / "3ed27ce"
 KEYS = {
     "plain": b"v2",
     "ключ": bytes(range(256)),
@@ -33,11 +33,6 @@ USERS = {
 }
 
 
-def unpack(shape: str, target: Path) -> None:
-    with tarfile.open(DATA / f"{shape}.tar.xz") as packed:
-        packed.extractall(target, filter="data")
-
-
 async def entries(client: WireClient) -> dict[str, bytes]:
     reply = await client.ask(vtp.List())
     assert isinstance(reply, Entries)
@@ -46,7 +41,7 @@ async def entries(client: WireClient) -> dict[str, bytes]:
 
 @pytest.mark.parametrize("shape", ["snapshot", "log_only", "key_file", "archive"])
 async def test_every_key_and_the_administrator_are_there(tmp_path: Path, shape: str) -> None:
-    unpack(shape, tmp_path)
+    unpack(DATA / f"{shape}.tar.xz", tmp_path)
     settings = Settings(
         data_dir=tmp_path / "data",
         port=0,
@@ -68,7 +63,7 @@ async def test_every_key_and_the_administrator_are_there(tmp_path: Path, shape: 
 
 
 async def test_every_user_of_a_migrated_directory_is_there(tmp_path: Path) -> None:
-    unpack("migrated", tmp_path)
+    unpack(DATA / "migrated.tar.xz", tmp_path)
     for _ in range(2):
         async with serve_in_memory(tmp_path) as server:
             for user, password in USERS.items():

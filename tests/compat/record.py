@@ -1,0 +1,49 @@
+"""Records a release with its own code and locked dependencies; see README.md."""
+
+import argparse
+import io
+import shutil
+import subprocess
+import tarfile
+import tempfile
+from pathlib import Path
+
+HERE = Path(__file__).resolve().parent
+PARTS = ("api", "snapshot_and_log", "log_only", "stopped", "cluster", "postgres")
+
+
+def git(*arguments: str) -> bytes:
+    return subprocess.check_output(["git", *arguments], cwd=HERE.parents[1])
+
+
+def export(commit: str, target: Path, *paths: str) -> None:
+    """Write the files of a commit of this repository to `target`."""
+    with tarfile.open(fileobj=io.BytesIO(git("archive", commit, *paths))) as archive:
+        archive.extractall(target, filter="data")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("commit")
+    parser.add_argument("--only", nargs="+", choices=PARTS, default=PARTS)
+    arguments = parser.parse_args()
+    commit = git("rev-parse", "--short=7", f"{arguments.commit}^{{commit}}").decode().strip()
+    target = HERE / "releases" / commit
+    if target.exists():
+        parser.error(f"{target} exists, and a record is never made again")
+    with tempfile.TemporaryDirectory() as scratch:
+        checkout, record = Path(scratch, "checkout"), Path(scratch, "record")
+        record.mkdir()
+        export(commit, checkout)
+        subprocess.run(["uv", "sync", "--frozen", "--all-packages"], cwd=checkout, check=True)
+        python = checkout / ".venv/bin/python"
+        if "api" in arguments.only:
+            api = subprocess.check_output([python, HERE / "api_description.py", checkout])
+            (record / "api.txt").write_bytes(api)
+        if data := [part for part in arguments.only if part != "api"]:
+            subprocess.run([python, HERE / "write_data.py", record, *data], check=True)
+        shutil.copytree(record, target)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,63 @@
+"""Unpacks recorded data, and compares a server with the `contents.json` beside it."""
+
+import json
+import tarfile
+from pathlib import Path
+
+import vaylix_protocol as vtp
+from vaylix_server.testing import WireClient
+
+RELEASES = Path(__file__).parent / "releases"
+# Keys were written to expire in a century.
+TTL_SECONDS_MIN = 50 * 365 * 24 * 3600
+
+
+def archives(*parts: str) -> dict[str, Path]:
+    """Return these parts of all records that `write_data.py` has made, by their ids in tests."""
+    found = {
+        f"{contents.parent.name}-{part}": archive
+        for contents in sorted(RELEASES.glob("*/contents.json"))
+        for part in parts
+        if (archive := contents.with_name(f"{part}.tar.xz")).exists()
+    }
+    assert found, parts
+    return found
+
+
+def unpack(archive: Path, target: Path) -> None:
+    with tarfile.open(archive) as packed:
+        packed.extractall(target, filter="data")
+
+
+class Contents:
+    """What the release that wrote an archive had in it."""
+
+    def __init__(self, archive: Path) -> None:
+        recorded = json.loads(archive.with_name("contents.json").read_bytes())
+        self._keys = {key.encode(): entry for key, entry in recorded["keys"].items()}
+        self._answers = recorded["answers"]
+        self.values = {key: bytes.fromhex(entry["value"]) for key, entry in self._keys.items()}
+        self.passwords = recorded["passwords"]
+        self.admin_password = self.passwords["vaylix"]
+
+    async def check_keys(self, client: WireClient) -> None:
+        """Compare values and expiry."""
+        for key, entry in self._keys.items():
+            assert await client.ask(vtp.Get(key)) == vtp.Value(self.values[key]), key
+            ttl = (await client.ask(vtp.Ttl(key))).value
+            assert ttl > TTL_SECONDS_MIN if entry["expires"] else ttl == -1, (key, ttl)
+
+    async def check_no_other_keys(self, client: WireClient) -> None:
+        assert dict((await client.ask(vtp.List())).pairs) == self.values
+
+    async def check_versions(self, client: WireClient) -> None:
+        """Write each value again on the condition of its version, so this works once."""
+        for key, entry in self._keys.items():
+            write = vtp.Set(key, self.values[key], keep_ttl=True, if_version=entry["version"])
+            assert await client.ask(write) == vtp.Bool(value=True), key
+
+    async def check_access(self, client: WireClient) -> None:
+        """Compare users, roles and grants."""
+        for query, answer in self._answers.items():
+            reply = await client.ask(vtp.parse_command(query))
+            assert {name.decode(): text.decode() for name, text in reply.pairs} == answer, query

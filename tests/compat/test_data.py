@@ -1,0 +1,132 @@
+"""Data that a release has written opens unchanged: directories, audit logs, backups, clusters."""
+
+import asyncio
+import json
+import subprocess
+import sys
+from contextlib import AsyncExitStack
+from pathlib import Path
+
+import pytest
+
+import vaylix_protocol as vtp
+from compat.released_data import Contents, archives, unpack
+from vaylix_server import Settings, compose
+from vaylix_server.testing import WireClient, free_ports, serve_in_memory
+
+
+def each_archive(*parts: str) -> pytest.MarkDecorator:
+    found = archives(*parts)
+    return pytest.mark.parametrize("archive", found.values(), ids=list(found))
+
+
+@each_archive("snapshot_and_log", "log_only", "stopped")
+async def test_a_directory_has_every_key_user_and_grant(archive: Path, tmp_path: Path) -> None:
+    unpack(archive, tmp_path)
+    contents = Contents(archive)
+    settings = Settings(password=contents.admin_password)
+    async with serve_in_memory(tmp_path, settings) as server:
+        client = await server.login()
+        await contents.check_keys(client)
+        await contents.check_no_other_keys(client)
+        await contents.check_access(client)
+    # The second start reads what the first has made of the directory.
+    async with serve_in_memory(tmp_path, settings) as server:
+        clients = {
+            user: await server.login(user, word) for user, word in contents.passwords.items()
+        }
+        await contents.check_keys(clients["vaylix"])
+        await contents.check_access(clients["vaylix"])
+        await contents.check_versions(clients["vaylix"])
+        assert isinstance(await clients["ann"].ask(vtp.Get(b"app:text")), vtp.Value)
+        assert isinstance(await clients["ann"].ask(vtp.Set(b"app:text", b"")), vtp.ErrorReply)
+
+
+@each_archive("stopped")
+async def test_an_audit_log_is_continued_and_verifies(archive: Path, tmp_path: Path) -> None:
+    unpack(archive, tmp_path)
+    log = tmp_path / "data" / "audit.log"
+    released = log.read_bytes()
+    settings = Settings(password=Contents(archive).admin_password)
+    async with serve_in_memory(tmp_path, settings) as server:
+        await server.login()
+    assert log.read_bytes().startswith(released)
+    assert log.stat().st_size > len(released)
+    verify = [sys.executable, "-m", "vaylix_server", "audit", "verify", f"--data-dir={log.parent}"]
+    await asyncio.to_thread(subprocess.run, verify, check=True)
+
+
+@each_archive("stopped")
+async def test_a_logical_backup_restores_to_a_new_server(archive: Path, tmp_path: Path) -> None:
+    unpack(archive, tmp_path / "old")
+    contents = Contents(archive)
+    async with serve_in_memory(tmp_path, Settings(backup_dir=tmp_path / "old/data/backups")) as new:
+        client = await new.login()
+        assert isinstance(await client.ask(vtp.BackupVerifyFrom("backup.json")), vtp.Entries)
+        restored = await client.ask(vtp.RestoreFrom("backup.json"))
+        assert restored == vtp.CountReply(len(contents.values))
+        await contents.check_keys(client)
+        await contents.check_no_other_keys(client)
+        await contents.check_versions(client)
+
+
+def forward_ports(monkeypatch: pytest.MonkeyPatch, forwards: dict[int, int]) -> None:
+    """Send the connections of the running loop to other ports than they name."""
+    loop = asyncio.get_running_loop()
+    connect = loop.create_connection
+
+    def connect_elsewhere(factory, host, port, **options):
+        return connect(factory, host, forwards[port], **options)
+
+    monkeypatch.setattr(loop, "create_connection", connect_elsewhere)
+
+
+async def log_in(port: int, password: str) -> WireClient:
+    _, client = await asyncio.get_running_loop().create_connection(WireClient, "127.0.0.1", port)
+    await client.say_hello()
+    assert await client.ask(vtp.Auth("vaylix", password)) == vtp.Ok()
+    return client
+
+
+async def wait_for_leader(clients: list[WireClient]) -> WireClient:
+    while True:
+        for client in clients:
+            health = dict((await client.ask(vtp.Health())).pairs)
+            if (health[b"role"], health[b"ready"]) == (b"leader", b"true"):
+                return client
+        await asyncio.sleep(0.02)
+
+
+@each_archive("cluster")
+async def test_a_cluster_elects_a_leader_has_everything_and_accepts_writes(
+    archive: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    unpack(archive, tmp_path)
+    contents = Contents(archive)
+    # The log holds the addresses of the nodes, and these ports may be in use now.
+    recorded = json.loads((tmp_path / "ports.json").read_bytes())
+    forwards = dict(zip(recorded.values(), free_ports(len(recorded)), strict=True))
+    forward_ports(monkeypatch, forwards)
+    async with AsyncExitStack() as stack:
+        clients = []
+        for name, port in recorded.items():
+            settings = Settings(
+                data_dir=tmp_path / name,
+                port=forwards[port],
+                node_id=name,
+                cluster_peers=",".join(f"{peer}@127.0.0.1:{at}" for peer, at in recorded.items()),
+                password=contents.admin_password,
+            )
+            await stack.enter_async_context(compose(settings))
+        for port in recorded.values():
+            clients.append(await log_in(port, contents.admin_password))
+            stack.callback(clients[-1].close)
+        leader = await wait_for_leader(clients)
+        await contents.check_no_other_keys(leader)
+        await contents.check_versions(leader)
+        assert await leader.ask(vtp.Set(b"upgraded", b"yes")) == vtp.Ok()
+        for client in clients:
+            while await client.ask(vtp.Get(b"upgraded")) != vtp.Value(b"yes"):
+                await asyncio.sleep(0.02)
+            await contents.check_keys(client)
+            await contents.check_access(client)
