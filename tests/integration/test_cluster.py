@@ -139,7 +139,7 @@ def test_a_standalone_server_becomes_a_single_node_cluster_with_its_data(tmp_pat
         while not can_log_in(cluster, "n1"):
             assert time.monotonic() < end, "the configured password does not count"
         lines = "\n".join(cluster.nodes["n1"].lines)
-        assert "a write is answered once a majority has it" in lines
+        assert "a write is acknowledged once a majority has it" in lines
         assert "the members of a cluster sync every write" in lines
         for _ in range(2):
             with cluster.admin(cluster.wait_for_leader()) as client:
