@@ -90,7 +90,7 @@ def test_errors_have_a_class_and_a_code(server: ServerProcess) -> None:
         async with await vaylix_client.connect(url(server)) as client:
             with pytest.raises(errors.QuotaExceededError):
                 await client.set("k", b"v" * 300_000)
-            with pytest.raises(errors.ServerError, match=r"SRV-030.*stands alone"):
+            with pytest.raises(errors.ServerError, match=r"SRV-030.*is standalone"):
                 await client.cluster_join("node-b", "127.0.0.1:0")
             assert await client.ping() == "PONG"
 
