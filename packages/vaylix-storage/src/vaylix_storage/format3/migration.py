@@ -51,14 +51,14 @@ from vaylix_storage.directory._staging import (
 )
 from vaylix_storage.errors import CorruptionError, FileSystemError, ForeignFormatError, StorageError
 from vaylix_storage.format._snapshot_format import SnapshotMeta
-from vaylix_storage.format3._carrying import (
+from vaylix_storage.format3._comparing import ReadBack, keyspace_of
+from vaylix_storage.format3._copied_files import (
     Inventory,
     carried_bytes,
     carry_over,
     left_behind,
     take_inventory,
 )
-from vaylix_storage.format3._comparing import ReadBack, keyspace_of
 from vaylix_storage.format3._files import read_whole
 from vaylix_storage.format3._mounted import move_down, move_up
 from vaylix_storage.format3._reading import Format3Contents, is_format3, read_directory

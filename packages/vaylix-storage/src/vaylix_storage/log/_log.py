@@ -10,7 +10,7 @@ predecessor counts.
 
 When a segment cannot be started for want of file descriptors or space, no file that counts has
 changed. So the one before it takes further appends, and each of them tries again. On a full disk
-history is removed first (`_room`).
+history is removed first (`_space_reclaimer`).
 
 Any other failed write or sync says nothing about what is on the disk, and trying again proves
 nothing: the kernel may have marked the pages clean. So the first failure poisons the log
@@ -41,9 +41,9 @@ from vaylix_storage.format._segment_parts import BodyKind
 from vaylix_storage.log._append_rules import check_append
 from vaylix_storage.log._options import LogOptions, RecoveryReport, SyncPolicy, report_of
 from vaylix_storage.log._recovery import RecoveredLog, recover, terms_after
-from vaylix_storage.log._room import RoomMaker
 from vaylix_storage.log._segment_chain import SegmentChain
 from vaylix_storage.log._segment_files import SegmentFiles, SegmentNotStartedError
+from vaylix_storage.log._space_reclaimer import RoomMaker
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence

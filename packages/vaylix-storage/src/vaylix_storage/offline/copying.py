@@ -1,6 +1,6 @@
 """Copying a data directory, also one that a server is using.
 
-What is copied are the files of one moment (`_moment`); a write that was under way is a torn tail at
+What is copied are the files of one moment (`_consistent_view`); a write that was under way is a torn tail at
 worst.
 
 The copy is built aside, marked as unfinished, verified from its files like any directory, and only
@@ -28,9 +28,9 @@ from vaylix_storage.directory._staging import (
     sibling,
 )
 from vaylix_storage.errors import CorruptionError, FileSystemError, StorageError
+from vaylix_storage.offline._consistent_view import SMALL_NAMES, MomentVfs, Part
 from vaylix_storage.offline._examination import missing_snapshot
 from vaylix_storage.offline._layout import load_identity, load_keyring
-from vaylix_storage.offline._moment import SMALL_NAMES, MomentVfs, Part
 from vaylix_storage.offline._read_only import ReadOnlyVfs, RenamedVfs
 from vaylix_storage.offline.progress import Progress, no_progress
 from vaylix_storage.offline.verify import State, Verification, check_is_directory, examine

@@ -6,7 +6,7 @@ as an older snapshot. When `recover` refuses, every segment is read alone to fin
 
 The directory is locked against writers meanwhile, without creating anything. With `live` it is not:
 then another process may use it. So what is examined is the directory as it was at one moment
-(`_moment`), and damage is reported only if it is still there at another.
+(`_consistent_view`), and damage is reported only if it is still there at another.
 """
 
 from __future__ import annotations
@@ -29,8 +29,8 @@ from vaylix_storage.errors import (
     MigrationRequiredError,
 )
 from vaylix_storage.log._catalog import parse_segment_name
+from vaylix_storage.offline._consistent_view import MomentVfs
 from vaylix_storage.offline._examination import Examination, LeftOut, Problem
-from vaylix_storage.offline._moment import MomentVfs
 from vaylix_storage.offline._read_only import MeteredVfs, ReadOnlyVfs
 from vaylix_storage.offline.progress import Progress, no_progress
 from vaylix_storage.offline.report import StorageReport

@@ -41,7 +41,7 @@ from vaylix_storage.errors import (
 )
 from vaylix_storage.format._batch import IDENTITY, Batch, BatchKind
 from vaylix_storage.format._snapshot_format import SnapshotMeta
-from vaylix_storage.offline._moment import MomentVfs
+from vaylix_storage.offline._consistent_view import MomentVfs
 from vaylix_storage.offline._read_only import MeteredVfs, ReadOnlyVfs
 from vaylix_storage.offline.pitr._restored_target import REPORT_NAME, RestoreTarget
 from vaylix_storage.offline.pitr.history import History, Interval, PastSnapshot, read_history
