@@ -41,7 +41,7 @@ class WrappedLog:
 
 
 class FailingLog(WrappedLog):
-    """Fails one call on demand, or holds a sync until told to go on."""
+    """Fails one call on demand, or holds a sync until it is released."""
 
     def __init__(self, log: LogPort) -> None:
         super().__init__(log)

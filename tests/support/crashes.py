@@ -44,12 +44,12 @@ class Stop:
 
     @contextmanager
     def during(self, disk: Any) -> Iterator[None]:
-        """Stop the work below, and go on behind it."""
+        """Stop the work below, and continue after it."""
         last = disk.call_count + self.call
         self._arm(disk, last)
         with suppress(*STOPPED):
             yield
-        # The work may also go on after a failure of a call that it can do without.
+        # The work may also continue after a failure of a call that it can do without.
         self.has_finished = disk.call_count < last
 
 

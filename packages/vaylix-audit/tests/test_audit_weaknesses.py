@@ -1,4 +1,4 @@
-"""Weakness 38 of Vaylix 0.9: incomplete ends after a crash, and removed records.
+"""Regressions of Vaylix 0.9: incomplete ends after a crash, and removed records.
 
 0.9 accepts a last line without newline, appends the next record to it, and fails at the following
 start. It does not report a log that was emptied, deleted or shortened. Each rule is first shown to
@@ -113,7 +113,7 @@ def test_weakness_38_a_torn_end_is_kept_aside_and_said() -> None:
     assert "100 bytes" in message
 
 
-def take_away(system: MemoryFileSystem, how: Loss) -> None:
+def remove(system: MemoryFileSystem, how: Loss) -> None:
     lines = system.content(PATH).splitlines(keepends=True)
     match how:
         case Loss.MISSING:
@@ -142,7 +142,7 @@ WORDS = {
 @pytest.mark.parametrize("loss", Loss, ids=lambda loss: loss.value)
 def test_weakness_38_a_log_that_lost_records_is_reported(loss: Loss) -> None:
     system = written_log()
-    take_away(system, loss)
+    remove(system, loss)
     before = {path: system.content(path) for path in system.paths()}
     with pytest.raises(LostRecordsError) as caught:
         open_log(system)

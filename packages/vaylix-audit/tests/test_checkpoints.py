@@ -98,7 +98,7 @@ def test_checkpoints_are_written_at_open_every_so_often_and_at_close() -> None:
     log.sync()
     assert len(lines(system)) == 1
     log.append([event(3)])
-    assert len(lines(system)) == 1, "what is not on the disk is not vouched for"
+    assert len(lines(system)) == 1, "what is not on the disk has no checkpoint"
     log.sync()
     assert (len(lines(system)), log.last_checkpoint.head) == (2, log.head)
     log.append([event(4)])
@@ -170,7 +170,7 @@ def test_checkpoints_out_of_order_are_refused() -> None:
     system = written()
     first, *others = lines(system)
     system.overwrite(CHECKPOINTS, b"".join([*others, first]))
-    with pytest.raises(CheckpointError, match="checkpoint 4 is behind the one before it"):
+    with pytest.raises(CheckpointError, match="checkpoint 4 is older than the one before it"):
         open_log(system)
 
 

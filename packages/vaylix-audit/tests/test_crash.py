@@ -58,7 +58,8 @@ class History:
     def append(self, log: AuditLog, count: int, size: int = 20) -> None:
         number = len(self.appended)
         events = [
-            AuditEvent(event_type="x" * size, timestamp_ms=number + place) for place in range(count)
+            AuditEvent(event_type="x" * size, timestamp_ms=number + position)
+            for position in range(count)
         ]
         before = log.head
         try:
@@ -95,7 +96,7 @@ class History:
 
 
 def _records_of(events: list[AuditEvent], before: ChainHead) -> list[AuditRecord]:
-    """Return the records that these events would have become behind `before`."""
+    """Return the records that these events would have become after `before`."""
     records: list[AuditRecord] = []
     sequence, previous = before.sequence, before.event_hash
     for event in events:
@@ -112,7 +113,7 @@ def open_log(system: MemoryFileSystem) -> AuditLog:
 
 
 def finished(system: MemoryFileSystem) -> list[Path]:
-    """Return the files that were set aside; their names are in the order of their records."""
+    """Return the rotated files; their names are in the order of their records."""
     return [path for path in system.paths() if path.name.startswith("audit-")]
 
 

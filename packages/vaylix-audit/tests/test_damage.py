@@ -1,6 +1,6 @@
 """Damage of every kind to a small log: it is detected, or it changes no record.
 
-A cut at the end of a line behind the newest checkpoint is the one thing that leaves no trace.
+A cut at the end of a line after the newest checkpoint is the one thing that leaves no trace.
 """
 
 from __future__ import annotations
@@ -92,10 +92,10 @@ def test_any_events_in_any_batches_come_back(given_batches: list[list[AuditEvent
 def test_every_flipped_byte_is_detected_or_changes_no_record(flip: int) -> None:
     original = records_of(LOG)
     unnoticed = 0
-    for place in range(len(LOG)):
+    for position in range(len(LOG)):
         damaged = bytearray(LOG)
-        damaged[place] ^= flip
-        check_damage(bytes(damaged), original, place)
+        damaged[position] ^= flip
+        check_damage(bytes(damaged), original, position)
         unnoticed += is_accepted(bytes(damaged))
     # Those in the name of a field that is null: without it the field is null too.
     names = len("peer" + "username" + "error_code")
@@ -105,10 +105,10 @@ def test_every_flipped_byte_is_detected_or_changes_no_record(flip: int) -> None:
 @pytest.mark.parametrize("byte", [0x00, 0x0A, 0x20, 0x22, 0x7D])
 def test_every_byte_that_was_replaced_is_detected_or_changes_no_record(byte: int) -> None:
     original = records_of(LOG)
-    for place in range(len(LOG)):
+    for position in range(len(LOG)):
         damaged = bytearray(LOG)
-        damaged[place] = byte
-        check_damage(bytes(damaged), original, place)
+        damaged[position] = byte
+        check_damage(bytes(damaged), original, position)
 
 
 def is_accepted(damaged: bytes) -> bool:
@@ -119,18 +119,18 @@ def is_accepted(damaged: bytes) -> bool:
     return log.report.messages() == ()
 
 
-def check_damage(damaged: bytes, original: list[AuditRecord], place: int) -> None:
+def check_damage(damaged: bytes, original: list[AuditRecord], position: int) -> None:
     try:
         log, found = open_damaged(damaged)
     except AuditError:
         return
     if not log.report.messages():
-        assert found == original, place
-    assert found == original[: len(found)], place
-    # What was lost lies behind the checkpoint, looks as a crash would leave it, and was said.
+        assert found == original, position
+    assert found == original[: len(found)], position
+    # What was lost lies after the checkpoint, looks as a crash would leave it, and was reported.
     assert len(found) >= 2
     if found != original:
-        assert place >= CHECKPOINTED_BYTES
+        assert position >= CHECKPOINTED_BYTES
         assert log.report.kept_path is not None
 
 
@@ -149,16 +149,16 @@ def test_every_cut_before_the_checkpoint_is_refused_and_every_one_behind_it_is_a
         assert len(found) >= 2
         if not log.report.messages():
             silent.append(size)
-    borders = [place + 1 for place, byte in enumerate(LOG) if byte == 0x0A]
+    borders = [position + 1 for position, byte in enumerate(LOG) if byte == 0x0A]
     assert silent == [border for border in borders if CHECKPOINTED_BYTES <= border < len(LOG)]
 
 
 @pytest.mark.parametrize("flip", [0x01, 0x20, 0x80])
 def test_every_flipped_byte_of_the_checkpoints_is_refused_or_said(flip: int) -> None:
-    for place in range(len(SIGNED)):
+    for position in range(len(SIGNED)):
         damaged = bytearray(SIGNED)
-        damaged[place] ^= flip
-        if place == len(SIGNED) - 1:
+        damaged[position] ^= flip
+        if position == len(SIGNED) - 1:
             log, _ = open_damaged(LOG, bytes(damaged))
             assert "torn" in log.report.messages()[0]
         else:
@@ -188,10 +188,10 @@ def test_damage_to_any_log_that_is_closed_is_refused_or_changes_no_record(
     if not content:
         return
     original = records_of(content)
-    place = data.draw(st.integers(0, len(content) - 1))
+    position = data.draw(st.integers(0, len(content) - 1))
     size = data.draw(st.integers(0, len(content) - 1))
     flipped = bytearray(content)
-    flipped[place] ^= data.draw(st.integers(1, 255))
+    flipped[position] ^= data.draw(st.integers(1, 255))
     for damaged in (bytes(flipped), content[:size]):
         system.kill()
         system.overwrite(PATH, damaged)

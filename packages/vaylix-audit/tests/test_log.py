@@ -26,7 +26,7 @@ from vaylix_audit import (
     verify_chain,
     verify_file,
 )
-from vaylix_audit._files import File, read_pieces, write_whole
+from vaylix_audit._files import File, read_chunks, write_whole
 from vaylix_audit.errors import (
     AuditError,
     AuditLogClosedError,
@@ -403,9 +403,9 @@ def test_a_process_that_is_killed_leaves_what_it_has_synced(tmp_path: Path) -> N
             [sys.executable, "-c", WRITER, str(path)], stdout=subprocess.PIPE, text=True
         )
         assert writer.stdout is not None
-        with writer, writer.stdout as said:
+        with writer, writer.stdout as messages:
             for _ in range(20):
-                synced = int(said.readline())
+                synced = int(messages.readline())
             writer.kill()
         with AuditLog.open(path, signer=SIGNER) as log:
             assert log.head.sequence >= synced
@@ -417,8 +417,8 @@ def test_reading_stops_where_it_is_told_to(tmp_path: Path) -> None:
     path = tmp_path / "file"
     path.write_bytes(bytes(range(256)) * 4096)
     file: File = RealFileSystem().open_to_read(path)
-    assert b"".join(read_pieces(file)) == path.read_bytes()
-    assert b"".join(read_pieces(file, 5, 700_000)) == path.read_bytes()[5:700_000]
+    assert b"".join(read_chunks(file)) == path.read_bytes()
+    assert b"".join(read_chunks(file, 5, 700_000)) == path.read_bytes()[5:700_000]
     file.close()
 
 

@@ -282,14 +282,14 @@ def test_a_verification_without_records_judges_every_line_alike():
     event = replace(FAILED_LOGIN, details={}, username="ann", latency_ms=10**19 - 1)
     record, line = chain_event(event, 1, GENESIS_HASH)
     field = f'"event_hash":"{record.event_hash}",'.encode()
-    place, hashed = line.index(field), line.replace(field, b"").rstrip()
+    position, hashed = line.index(field), line.replace(field, b"").rstrip()
     verdicts = set()
     for at in range(len(hashed)):
         for new in (b"", *(bytes([byte]) for byte in b'09Aa "\\\t\x7f\xff')):
             for end in (at, at + 1):
                 changed = hashed[:at] + new + hashed[end:]
                 own = f'"event_hash":"{hashlib.sha256(changed).hexdigest()}",'.encode()
-                chunks = [changed[:place], own, changed[place:], b"\n"]
+                chunks = [changed[:position], own, changed[position:], b"\n"]
                 report = verify_chain(chunks)
                 assert report == verify_chain(chunks, on_record=lambda *_: None), changed
                 verdicts.add(report.record_count)

@@ -1,4 +1,4 @@
-"""Rotation: finished files stay, and the chain goes on in a new one. Crashes: see test_crash."""
+"""Rotation: finished files stay, and the chain continues in a new one. Crashes: see test_crash."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The golden logs of the published server: read as it reads them, written as it writes them."""
+"""The golden logs of Vaylix 0.9: read as it reads them, written as it writes them."""
 
 from __future__ import annotations
 
@@ -91,9 +91,9 @@ def test_a_log_is_opened_where_the_reference_starts_or_a_crash_has_torn_it(
 @pytest.mark.parametrize("size", [1, 7, 512, 4096, 100_000])
 def test_a_log_may_come_in_pieces_of_any_size(size: int) -> None:
     content = (DATA / "audit.log").read_bytes()
-    pieces = [content[at : at + size] for at in range(0, len(content), size)]
+    chunks = [content[at : at + size] for at in range(0, len(content), size)]
     records: list[tuple[AuditRecord, ChainHead]] = []
-    report = verify_chain(pieces, on_record=lambda record, head: records.append((record, head)))
+    report = verify_chain(chunks, on_record=lambda record, head: records.append((record, head)))
     assert report == verify_file(DATA / "audit.log")
     assert (report.record_count, report.head.size_bytes) == (33, len(content))
     assert records[-1][1] == report.head

@@ -39,7 +39,7 @@ def resident_bytes() -> int:
 
 
 class Peak:
-    """The highest resident size since the last look, sampled."""
+    """The highest resident size since the last reading, sampled."""
 
     def __init__(self) -> None:
         self.highest = 0
@@ -99,9 +99,9 @@ def measure_backup(keyspace: Keyspace, directory: BackupDirectory, peak: Peak) -
     before = peak.reset()
     steps = Steps()
     writer = DocumentWriter(BackupHeader(created_at_ms=NOW, source_sequence=1))
-    pieces = backup_pieces(writer, SortedWalk(keyspace.begin_walk(), NOW))
+    chunks = backup_pieces(writer, SortedWalk(keyspace.begin_walk(), NOW))
     started = time.perf_counter()
-    directory.write("backup.json", writer, steps.timed(pieces))
+    directory.write("backup.json", writer, steps.timed(chunks))
     seconds = time.perf_counter() - started
     print(f"backup: {writer.entry_count:,} keys, {writer.byte_count / 1e6:.0f} MB, {seconds:.2f} s")
     print(f"  {steps}")

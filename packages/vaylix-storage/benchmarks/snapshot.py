@@ -3,7 +3,7 @@
 Run: python packages/vaylix-storage/benchmarks/snapshot.py [keys ...]
 
 Keys are about 16 bytes, values 16 bytes; without arguments 10 000, 100 000 and 1 000 000 of them.
-A tenth of as many entries follow in the log behind the snapshot. Each opening runs in a process of
+A tenth of as many entries follow in the log after the snapshot. Each opening runs in a process of
 its own, with automatic garbage collection off, as the server does it.
 """
 
@@ -60,7 +60,7 @@ def apply(keyspace: Keyspace, batches: list[Batch]) -> None:
         keyspace.apply(commands, batch.timestamp_ms, want_results=False)
 
 
-def take(path: Path, key_count: int, *, expiring: bool) -> None:
+def on_chunk(path: Path, key_count: int, *, expiring: bool) -> None:
     """Fill a directory, take a snapshot, let entries follow."""
     gc.disable()
     engine = Engine.open(path, now_ms=NOW)
@@ -142,7 +142,7 @@ def main() -> None:
         for expiring in (False, True):
             with tempfile.TemporaryDirectory() as directory:
                 path = Path(directory) / "data"
-                take(path, key_count, expiring=expiring)
+                on_chunk(path, key_count, expiring=expiring)
                 command = [sys.executable, __file__, "--open", str(path)]
                 sys.stdout.flush()
                 subprocess.run(command, check=True)

@@ -108,7 +108,7 @@ def test_histories_are_not_mixed() -> None:
     vfs, other = MemoryVfs(), b"u" * 16
     paths = [write_log(vfs, 1, other).segments()[0].path, write_snapshot(vfs, 1)]
     for path in zip(paths, (TIMELINE, other), strict=True):
-        with pytest.raises(ForeignFormatError, match="another history"):
+        with pytest.raises(ForeignFormatError, match="another timeline"):
             archive(vfs, *path)
     archive(vfs, paths[0], other)
     archive(vfs, paths[1])
@@ -121,7 +121,7 @@ def test_histories_are_not_mixed() -> None:
     stray = ARCHIVE / TIMELINE.hex() / "wal"
     vfs.make_directory(stray)
     vfs.rename(ARCHIVE / other.hex() / "wal" / "1-1.wal", stray / "1-1.wal")
-    with pytest.raises(ForeignFormatError, match="another history"):
+    with pytest.raises(ForeignFormatError, match="another timeline"):
         list_archive(ARCHIVE, vfs=vfs)
 
 
@@ -236,8 +236,12 @@ class Mover:
             archived.update({one.path.name: one.path for one in timeline.segments})
             archived.update({one.path.name: one.path for one in timeline.snapshots})
         for path, content in self.originals.items():
-            places = [place for place in (path, archived.get(path.name)) if place is not None]
-            found = [self.vfs.content(place) for place in places if self.vfs.exists(place)]
+            positions = [
+                position for position in (path, archived.get(path.name)) if position is not None
+            ]
+            found = [
+                self.vfs.content(position) for position in positions if self.vfs.exists(position)
+            ]
             assert found, f"{path} is lost"
             assert all(one == content for one in found)
 

@@ -1,4 +1,4 @@
-"""Both backends keep the rules of the kit, and the kit tells good from bad."""
+"""Both backends keep the rules of the kit, and the kit detects backends that break them."""
 
 from __future__ import annotations
 
@@ -148,7 +148,7 @@ class ReadsWhatComesLater(Log):
         yield from self._log.read(first_index)
 
 
-class StartsBehindTheBatch(Log):
+class StartsAfterTheBatch(Log):
     def read(self, first_index: int) -> Iterator[Batch]:
         return (batch for batch in self._log.read(first_index) if batch.first_index >= first_index)
 
@@ -221,7 +221,7 @@ def closing_does_nothing(storage: Storage) -> Storage:
                 BelongsToOneThread,
                 SaysNotHowItAppends,
                 ReadsWhatComesLater,
-                StartsBehindTheBatch,
+                StartsAfterTheBatch,
             )
         ),
         *(

@@ -123,10 +123,10 @@ def entries_of(document: RecordedDocument) -> list[BackupEntry]:
 
 def write(header: BackupHeader, entries: list[BackupEntry], step: int) -> tuple[bytes, Sidecar]:
     writer = DocumentWriter(header)
-    pieces = [writer.begin()]
-    pieces += [writer.feed(entries[at : at + step]) for at in range(0, len(entries), step)]
-    pieces.append(writer.end())
-    return b"".join(pieces), writer.sidecar()
+    chunks = [writer.begin()]
+    chunks += [writer.feed(entries[at : at + step]) for at in range(0, len(entries), step)]
+    chunks.append(writer.end())
+    return b"".join(chunks), writer.sidecar()
 
 
 @pytest.mark.parametrize("recorded", DOCUMENTS, ids=lambda d: d.file)
@@ -362,13 +362,15 @@ def test_what_is_written_is_read_back_by_both_readers(
 
 @settings(max_examples=300, deadline=None)
 @given(
-    entries=ENTRIES.filter(bool), place=st.integers(0), change=st.sampled_from(b'0{}[],:"\\ =x-1.e')
+    entries=ENTRIES.filter(bool),
+    position=st.integers(0),
+    change=st.sampled_from(b'0{}[],:"\\ =x-1.e'),
 )
 def test_the_quick_reader_never_accepts_what_the_strict_one_refuses(
-    entries: list[BackupEntry], place: int, change: int
+    entries: list[BackupEntry], position: int, change: int
 ) -> None:
     data = bytearray(write(BackupHeader(created_at_ms=1, source_sequence=2), entries, 9)[0])
-    data[place % len(data)] = change
+    data[position % len(data)] = change
     quick = parser._read_written(bytes(data))
     try:
         # The white space at the end keeps the quick reader away.
@@ -381,8 +383,8 @@ def test_the_quick_reader_never_accepts_what_the_strict_one_refuses(
 def test_long_documents_are_read_in_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
     entries = [BackupEntry(b"k%03d" % n, b"v" * n, n or None, n) for n in range(300)]
     data, _ = write(BackupHeader(created_at_ms=1, source_sequence=2), entries, 50)
-    for piece_bytes in (1, 64, 700):
-        monkeypatch.setattr(parser, "_PIECE_BYTES", piece_bytes)
+    for chunk_bytes in (1, 64, 700):
+        monkeypatch.setattr(parser, "_CHUNK_BYTES", chunk_bytes)
         found = parser._read_written(data)
         assert found is not None
         assert found.entries == entries
@@ -402,8 +404,8 @@ def test_every_flipped_byte_and_every_cut_of_a_dump_is_found_by_its_sidecar() ->
     sidecar = (DATA / "v2_simple.json.manifest.json").read_bytes()
     damaged = [data[:length] for length in range(len(data))]
     damaged += [
-        data[:place] + bytes([data[place] ^ flip]) + data[place + 1 :]
-        for place in range(len(data))
+        data[:position] + bytes([data[position] ^ flip]) + data[position + 1 :]
+        for position in range(len(data))
         for flip in (0x01, 0x20, 0x80)
     ]
     for changed in damaged:
@@ -411,7 +413,7 @@ def test_every_flipped_byte_and_every_cut_of_a_dump_is_found_by_its_sidecar() ->
             verify_document(changed, NOW, sidecar)
 
 
-PIECES_OF_JSON = [
+JSON_FRAGMENTS = [
     *(b"{", b"}", b"[", b"]", b",", b":", b'"', b"\\", b" ", b"-", b"0", b"1.5", b"1e9", b"null"),
     *(b'"key":', b'"version":', b'"entries":[', b"\\ud800", b"\\u0041", b"\xff", b"NaN", b"\x00"),
     *(HEAD.encode(), b'{"key":"a","value_base64":"","version":1}', b"]}"),
@@ -419,9 +421,9 @@ PIECES_OF_JSON = [
 
 
 @settings(max_examples=300, deadline=None)
-@given(pieces=st.lists(st.sampled_from(PIECES_OF_JSON), max_size=12))
-def test_garbage_is_a_document_or_an_error_of_this_package(pieces: list[bytes]) -> None:
-    data = b"".join(pieces)
+@given(chunks=st.lists(st.sampled_from(JSON_FRAGMENTS), max_size=12))
+def test_garbage_is_a_document_or_an_error_of_this_package(chunks: list[bytes]) -> None:
+    data = b"".join(chunks)
     assert outcome(lambda: parse_document(data)) in {None, "ENG-004", "ENG-009"}
     assert outcome(lambda: verify_document(data, NOW)) in {None, "ENG-004", "SRV-029"}
 

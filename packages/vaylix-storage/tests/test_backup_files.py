@@ -60,10 +60,10 @@ def directory(base: Path) -> BackupDirectory:
 def test_a_dump_and_its_sidecar_are_written_and_read_back(
     directory: BackupDirectory, base: Path
 ) -> None:
-    writer, pieces = document()
-    assert directory.write("daily/x.json", writer, pieces) == base / "daily" / "x.json"
+    writer, chunks = document()
+    assert directory.write("daily/x.json", writer, chunks) == base / "daily" / "x.json"
     assert everything_below(base) == ["daily", "daily/x.json", "daily/x.json.manifest.json"]
-    assert (base / "daily/x.json").read_bytes() == b"".join(pieces)
+    assert (base / "daily/x.json").read_bytes() == b"".join(chunks)
     assert (base / "daily/x.json.manifest.json").read_bytes() == writer.sidecar().encode()
     for text in ("daily/x.json", str(base / "daily/x.json"), "./daily//x.json"):
         assert len(directory.read_checked(text).entries) == 3
@@ -98,9 +98,9 @@ def test_no_dump_gets_the_name_of_a_sidecar(
     directory: BackupDirectory, base: Path, text: str
 ) -> None:
     """The next backup of `c` would put its sidecar in the place of that dump."""
-    writer, pieces = document()
+    writer, chunks = document()
     with pytest.raises(BackupNameError, match="is kept for the manifest of a backup"):
-        directory.write(text, writer, pieces)
+        directory.write(text, writer, chunks)
     assert not base.exists()
     directory.write("manifest.json", *document())
     directory.write("c.manifest.json.gz", *document())
@@ -207,9 +207,9 @@ def test_a_dump_that_is_not_utf8_is_a_file_error(directory: BackupDirectory, bas
 def test_weakness_25_a_sidecar_that_is_there_must_fit(
     directory: BackupDirectory, base: Path
 ) -> None:
-    writer, pieces = document()
-    directory.write("x.json", writer, pieces)
-    (base / "x.json").write_bytes(b"".join(pieces).replace(b"k1", b"k9"))
+    writer, chunks = document()
+    directory.write("x.json", writer, chunks)
+    (base / "x.json").write_bytes(b"".join(chunks).replace(b"k1", b"k9"))
     with pytest.raises(BackupVerificationError, match=r"x\.json: .*does not match"):
         directory.read_checked("x.json")
     with pytest.raises(BackupVerificationError, match=r"x\.json: .*does not match"):
@@ -223,7 +223,7 @@ def test_weakness_25_a_sidecar_that_is_there_must_fit(
 
 
 def test_two_backups_to_one_file_do_not_mix(directory: BackupDirectory, base: Path) -> None:
-    writer, pieces = document()
+    writer, chunks = document()
     first = directory.create("x.json")
     for text in ("x.json", "./x.json"):
         with pytest.raises(BackupFileError, match="under way"):
@@ -231,8 +231,8 @@ def test_two_backups_to_one_file_do_not_mix(directory: BackupDirectory, base: Pa
     other = directory.create("y.json")
     other.abandon()
     other.abandon()
-    for piece in pieces:
-        first.append(piece)
+    for chunk in chunks:
+        first.append(chunk)
     first.commit(writer.sidecar())
     directory.create("x.json").abandon()
     assert everything_below(base) == ["x.json", "x.json.manifest.json"]
@@ -259,15 +259,15 @@ SURVIVALS = [(data, names) for data in Survival for names in Survival]
 
 
 def back_up(vfs: MemoryVfs, value: bytes) -> None:
-    # Short pieces, so that a dump spans several sectors and writes.
-    writer, pieces = document(value * 600, 3)
+    # Short chunks, so that a dump spans several sectors and writes.
+    writer, chunks = document(value * 600, 3)
     directory = BackupDirectory(BASE, vfs=vfs, random_bytes=counting_random_bytes(vfs.generation))
-    directory.write("x.json", writer, pieces)
+    directory.write("x.json", writer, chunks)
 
 
 def expected_contents(value: bytes) -> tuple[bytes, bytes]:
-    writer, pieces = document(value * 600, 3)
-    return b"".join(pieces), writer.sidecar().encode()
+    writer, chunks = document(value * 600, 3)
+    return b"".join(chunks), writer.sidecar().encode()
 
 
 def found_contents(vfs: MemoryVfs) -> Contents:

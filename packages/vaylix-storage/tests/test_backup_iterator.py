@@ -1,4 +1,4 @@
-"""A backup of a keyspace that goes on changing: consistent, sorted, in small steps."""
+"""A backup of a keyspace that continues changing: consistent, sorted, in small steps."""
 
 from __future__ import annotations
 
@@ -117,11 +117,11 @@ def test_a_document_is_made_in_pieces_and_gives_the_walk_back() -> None:
 def test_a_backup_that_is_given_up_or_fails_ends_its_walk() -> None:
     keyspace = keyspace_of({b"a": 0, b"\xff": 0})
     header = BackupHeader(created_at_ms=NOW, source_sequence=2)
-    pieces = backup_pieces(DocumentWriter(header), SortedWalk(keyspace.begin_walk(), NOW))
+    chunks = backup_pieces(DocumentWriter(header), SortedWalk(keyspace.begin_walk(), NOW))
     with pytest.raises(StorageBusyError):
         keyspace.begin_walk()
-    next(pieces)
-    pieces.close()
+    next(chunks)
+    chunks.close()
     with pytest.raises(BackupEncodingError):
         list(backup_pieces(DocumentWriter(header), SortedWalk(keyspace.begin_walk(), NOW)))
     walk = SortedWalk(keyspace.begin_walk(), NOW)

@@ -1,4 +1,4 @@
-"""Directories that are built whole: from a state and the entries behind it."""
+"""Directories that are built whole: from a state and the entries after it."""
 
 from __future__ import annotations
 
@@ -105,7 +105,7 @@ def read_sections(vfs: MemoryVfs) -> dict[str, list[bytes]]:
         NEW,
         vfs=vfs,
         provider=provider_of(vfs),
-        take=lambda name, plain: found.setdefault(name, []).append(plain),
+        on_chunk=lambda name, plain: found.setdefault(name, []).append(plain),
     )
     return found
 

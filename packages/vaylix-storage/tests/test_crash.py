@@ -159,7 +159,7 @@ def stop_at_every_call(
     make_history: Callable[[], History] = History,
     arm: Arm = MemoryVfs.crash_at,
 ) -> None:
-    """Run the workload once for each of its calls, stop at that call, and look."""
+    """Run the workload once for each of its calls, stop at that call, and check the result."""
     for attempt in stops(arm):
         vfs, history = make_vfs(), make_history()
         with attempt.during(vfs):

@@ -1,6 +1,6 @@
-"""Crash safety of a log that begins behind a snapshot, exhaustively.
+"""Crash safety of a log that begins after a snapshot, exhaustively.
 
-Goal: the log may be rotated, cut, shortened at its beginning, and reset behind a snapshot that came
+Goal: the log may be rotated, cut, shortened at its beginning, and reset after a snapshot that came
 from elsewhere; whatever call is the last one before a crash, and whatever part of the un-synced
 bytes and names survives, the next start finds a log without a gap that continues the snapshot and
 holds what was acknowledged. Method: as in `test_crash`. The snapshots themselves are played by a
@@ -89,9 +89,9 @@ class Machine:
         log = self.log
         base_index = 0 if self.base is None else self.base.index
         assert log.first_index <= base_index + 1 <= log.last_index + 1, "a gap, or entries lost"
-        behind = list(log.read(base_index + 1))
+        following = list(log.read(base_index + 1))
         found = list(log.read(log.first_index))
-        assert behind == [batch for batch in found if batch.last_index > base_index]
+        assert following == [batch for batch in found if batch.last_index > base_index]
         states = [(self.begin, self.batches)]
         if self.before is not None:
             states.append(self.before)
@@ -139,7 +139,7 @@ class Machine:
         self.before = None
 
     def install(self, index: int, term: int) -> None:
-        """Take a snapshot from elsewhere, then let the log begin behind it."""
+        """Take a snapshot from elsewhere, then let the log begin after it."""
         self.before = (self.begin, self.batches)
         self.begin, self.batches = index + 1, []
         self.acknowledged = index
@@ -255,7 +255,7 @@ def test_a_rotation_makes_everything_durable_under_every_policy() -> None:
 
 
 class SkipsDirectorySync(MemoryVfs):
-    """Planted bug: of the syncs of a directory behind a removal, only the last is made."""
+    """Planted bug: of the syncs of a directory after a removal, only the last is made."""
 
     removed = False
 

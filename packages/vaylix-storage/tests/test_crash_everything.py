@@ -3,11 +3,11 @@
 Goal: wherever a migrated directory with rotation, snapshots, retention, cuts and changes of keys
 is stopped, it opens again, and holds a prefix of what was appended with all that was acknowledged.
 Method: the steps of `STEPS` run on a simulated disk. Each step is stopped before each of its
-changing calls, and behind the last, and then the process is killed, or the power is cut with every
+changing calls, and after the last, and then the process is killed, or the power is cut with every
 part of what was not synced surviving; and each of the calls fails once, which drops what it should
 have written. `Machine` notes what was promised up to then and checks it against what the next start
 finds. Calls that only read leave the disk as it is, so they need no stop of their own. Ways to stop
-that leave the same disk behind are one case.
+that leave the same disk after are one case.
 """
 
 from __future__ import annotations
@@ -120,7 +120,7 @@ class Machine:
         self.snapshot_indexes = {last_index}
         # The log must reach back to this entry.
         self.kept_from = last_index + 1
-        # What retention has let go: it must be where it was, or in the archive.
+        # What retention has removed: it must be where it was, or in the archive.
         self.leaving: dict[Path, bytes] = {}
         # Whether each storage key is active, and its wrappings; None while that is being changed.
         self.keys: dict[str, tuple[bool, tuple[str, ...]]] | None = None
@@ -184,7 +184,7 @@ class Machine:
         del self.hard_states[:-1]
 
     def cut(self, engine: Engine, count: int) -> None:
-        """Cut the log behind the first batches of those behind the current snapshot."""
+        """Cut the log after the first batches of those after the current snapshot."""
         self.before_cut = list(self.appended)
         del self.appended[count:]
         self.acknowledged_count = min(self.acknowledged_count, count)
@@ -254,7 +254,7 @@ class Machine:
         self.acknowledge(log)
 
     def read_state(self, engine: Engine) -> tuple[int, list[Batch]]:
-        """Return the index of the snapshot, and all batches, after a look at the rest."""
+        """Return the index of the snapshot, and all batches, after checking the rest."""
         reader = engine.open_snapshot()
         assert reader is not None, "the snapshot that the migration has made is lost"
         self.keyspace = []
@@ -290,14 +290,16 @@ class Machine:
     def check_leaving(self, engine: Engine) -> None:
         archive = ARCHIVE / engine.directory.timeline.hex()
         for path, content in self.leaving.items():
-            places = (path, archive / path.parent.name / path.name)
-            copies = [self.vfs.content(place) for place in places if self.vfs.exists(place)]
+            positions = (path, archive / path.parent.name / path.name)
+            copies = [
+                self.vfs.content(position) for position in positions if self.vfs.exists(position)
+            ]
             assert copies, f"{path.name} is neither in its place nor in the archive"
             assert all(found == content for found in copies), f"{path.name} has changed"
 
     # What comes after a stop
 
-    def go_on_after_a_failure(self) -> None:
+    def continue_after_a_failure(self) -> None:
         """Do what a process does that takes no heed of an error; what it acknowledges counts."""
         self.has_failed = True
         if self.engine is None:
@@ -312,7 +314,7 @@ class Machine:
             self.engine.close()
 
     def recover(self, step: Step) -> None:
-        """Start, lose power, do the step again if it is a command, go on, lose power, start."""
+        """Start, lose power, do the step again if it is a command, continue, lose power, start."""
         self.start()
         self.vfs.power_cut()
         if step in COMMANDS:
@@ -473,7 +475,7 @@ def stop_at_every_call(before: Machine, step: Step, arm: Arm) -> tuple[int, Coun
             assert is_crash
         except StorageError:
             assert not is_crash
-            machine.go_on_after_a_failure()
+            machine.continue_after_a_failure()
         for how, twin in stopped(machine):
             ways[how] += 1
             try:

@@ -125,7 +125,7 @@ def test_every_flipped_byte_of_reserved_space_is_harmless_or_detected() -> None:
 
 
 def test_every_zeroed_sector_is_detected_once_it_was_synced() -> None:
-    """Zeros look like a torn write; that a later frame vouches for them tells them apart."""
+    """Zeros look like a torn write; a later frame that says they were synced proves corruption."""
     files = written_files(clean=False)
     for path, content in files.items():
         last_frame_sector = (len(content) - 160) // 512
@@ -237,8 +237,8 @@ def test_a_blank_sector_that_a_later_frame_vouches_for_is_corruption(
     frame: int, sector: int
 ) -> None:
     path, content, starts = large_frames()
-    place = (starts[frame] // 512 + sector) * 512
-    first, last = max(place, starts[frame]), place + 512
+    position = (starts[frame] // 512 + sector) * 512
+    first, last = max(position, starts[frame]), position + 512
     damaged = content[:first] + bytes(last - first) + content[last:]
     with pytest.raises(CorruptionError, match="says was synced") as caught:
         open_log(disk_with({path: damaged}))
@@ -248,8 +248,8 @@ def test_a_blank_sector_that_a_later_frame_vouches_for_is_corruption(
 @pytest.mark.parametrize("sector", [0, 1, 2])
 def test_a_blank_sector_of_the_last_frame_is_a_torn_tail(sector: int) -> None:
     path, content, starts = large_frames()
-    place = (starts[3] // 512 + sector) * 512
-    first, last = max(place, starts[3]), place + 512
+    position = (starts[3] // 512 + sector) * 512
+    first, last = max(position, starts[3]), position + 512
     damaged = content[:first] + bytes(last - first) + content[last:]
     log = open_log(disk_with({path: damaged + bytes(1000)}))
     assert log.last_index == 3

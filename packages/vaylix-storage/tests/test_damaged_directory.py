@@ -105,7 +105,7 @@ EXPECTED = [(key, b"value of " + key) for key in (b"a", b"b", b"c", b"d")]
 
 
 def check(whole: MemoryVfs, path: Path, content: bytes) -> None:
-    """Look at the directory with another content of one file."""
+    """Open the directory with another content of one file."""
     vfs = copy.deepcopy(whole)
     vfs.overwrite(path, content)
     is_detected = False
@@ -116,7 +116,7 @@ def check(whole: MemoryVfs, path: Path, content: bytes) -> None:
         if is_detected:
             named = [problem.offset for problem in found.problems if problem.path == path]
             assert named, "another file is blamed"
-            # In a line of JSON there are no places, only values.
+            # In a line of JSON there are no offsets, only values.
             assert None not in named or path.name == "node.json"
     except StorageError as error:
         is_detected = str(path) in str(error)
@@ -141,10 +141,10 @@ def test_the_directory_is_good_as_it_is(whole: MemoryVfs) -> None:
 def test_every_byte_flipped_is_detected_or_harmless(whole: MemoryVfs, number: int) -> None:
     path = files(whole)[number]
     content = whole.content(path)
-    for place in range(len(content)):
+    for position in range(len(content)):
         for mask in (0x01, 0x80):
             damaged = bytearray(content)
-            damaged[place] ^= mask
+            damaged[position] ^= mask
             check(whole, path, bytes(damaged))
 
 

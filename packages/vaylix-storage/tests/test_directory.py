@@ -293,7 +293,7 @@ def test_an_identity_that_has_rotted_is_refused() -> None:
     content = vfs.content(DATA / "node.json")
     other = b"1" if content[40:41] == b"0" else b"0"
     vfs.overwrite(DATA / "node.json", content[:40] + other + content[41:])
-    with pytest.raises(CorruptionError, match="the checksum does not fit"):
+    with pytest.raises(CorruptionError, match="the checksum does not match"):
         DataDirectory.open(DATA, vfs=vfs)
 
 

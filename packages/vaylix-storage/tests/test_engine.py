@@ -1,7 +1,7 @@
 """The directory as a whole: snapshots, manifest, log and retention.
 
 The state of these tests is the list of all batches. A snapshot holds it as one chunk for each
-batch, so a start that finds a snapshot and the log behind it can be compared batch by batch.
+batch, so a start that finds a snapshot and the log after it can be compared batch by batch.
 """
 
 from __future__ import annotations

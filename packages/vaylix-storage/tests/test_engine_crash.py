@@ -1,7 +1,7 @@
 """The directory as a whole, crash by crash: before every call, with each kind of loss.
 
 The state of these tests is the list of all batches. A snapshot holds it as one chunk for each
-batch, so a start that finds a snapshot and the log behind it can be compared batch by batch.
+batch, so a start that finds a snapshot and the log after it can be compared batch by batch.
 """
 
 from __future__ import annotations
@@ -125,7 +125,7 @@ def stop_at_every_call(
     then: Callable[[MemoryVfs, History], None] = continue_after,
     arm: Arm = MemoryVfs.crash_at,
 ) -> int:
-    """Run the workload once for each of its calls, stop at that call, and look."""
+    """Run the workload once for each of its calls, stop at that call, and check the result."""
     for attempt in stops(arm):
         vfs, history = make_vfs(), History()
         with attempt.during(vfs):

@@ -103,13 +103,13 @@ class SecondReader:
         bodies = []
         while offset < end:
             sealed_bytes, synced_bytes, crc = struct.unpack_from("<IQI", self.data, offset)
-            place = struct.pack("<Q", offset)
+            position = struct.pack("<Q", offset)
             start = self.data[offset : offset + 16]
-            assert zlib.crc32(self.salt + place + start[:12]) == crc
+            assert zlib.crc32(self.salt + position + start[:12]) == crc
             assert synced_bytes <= offset
             sealed = self.data[offset + 16 : offset + 16 + sealed_bytes]
             nonce = number.to_bytes(12, "big")
-            bodies.append(self.aead.decrypt(nonce, sealed, place + tag + start))
+            bodies.append(self.aead.decrypt(nonce, sealed, position + tag + start))
             padding_bytes = 16 - sealed_bytes % 16
             offset += 16 + sealed_bytes
             assert self.data[offset : offset + padding_bytes] == bytes(

@@ -224,14 +224,14 @@ def test_reading_changes_nothing(name: str, tmp_path: Path) -> None:
 
 def test_progress_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_reading, "_PROGRESS_BYTES", 400)
-    told: list[tuple[int, int]] = []
+    reported: list[tuple[int, int]] = []
     path = FIXTURES / "f0_base_for_damage"
-    read_directory(path, vfs=RealVfs(), progress=lambda done, total: told.append((done, total)))
+    read_directory(path, vfs=RealVfs(), progress=lambda done, total: reported.append((done, total)))
     size = sum(file.stat().st_size for file in (path / "wal").iterdir())
-    assert len(told) > 4
-    assert told[0] == (0, size)
-    assert [done for done, _ in told] == sorted({done for done, _ in told})
-    assert all(done <= total == size for done, total in told)
+    assert len(reported) > 4
+    assert reported[0] == (0, size)
+    assert [done for done, _ in reported] == sorted({done for done, _ in reported})
+    assert all(done <= total == size for done, total in reported)
 
 
 # The identity of entries

@@ -1,6 +1,6 @@
 """Whatever stands in a directory of 0.9, reading it ends with contents or a StorageError.
 
-And what can be told apart is: a flipped byte or a cut of a sealed log is reported or is a torn
+And what can be distinguished is: a flipped byte or a cut of a sealed log is reported or is a torn
 tail, never other contents.
 """
 

@@ -1,4 +1,4 @@
-"""Weaknesses of 0.9 that show when a directory is read (storage section 18): none may return.
+"""Defects of Vaylix 0.9 that show when a directory is read: none may return.
 
 The number in a name is that of the weakness.
 """

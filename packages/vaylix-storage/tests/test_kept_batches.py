@@ -160,7 +160,7 @@ def test_small_pieces_take_no_more_memory_than_their_bound() -> None:
             data = body_of(batch)
             kept.add(data, parse_body(data), index)
         assert index > bytes_max // BATCH_OVERHEAD_BYTES
-        # The block that is being filled is in pieces.
+        # The block that is being filled is in parts.
         assert tracemalloc.get_traced_memory()[0] < bytes_max + 4 * 64 * 1024
         assert sum(batch.count for batch in kept.read(1, index)) == index - 1
     finally:

@@ -161,14 +161,14 @@ def test_the_keys_in_use_are_those_that_anything_names() -> None:
 @pytest.mark.parametrize("marker", ["node.json", "keyring.bin"])
 @pytest.mark.parametrize("place", ["wal/key", "snapshots/key", "wal/deeper/key", "link/key"])
 def test_no_key_file_is_made_among_segments_or_snapshots(
-    tmp_path: Path, place: str, marker: str
+    tmp_path: Path, position: str, marker: str
 ) -> None:
     """A start would take it for one of them, or for damage."""
     (tmp_path / "wal" / "deeper").mkdir(parents=True)
     (tmp_path / "snapshots").mkdir()
     (tmp_path / "link").symlink_to("snapshots")
     (tmp_path / marker).touch()
-    provider = FileKeyProvider(tmp_path / place, vfs=RealVfs())
+    provider = FileKeyProvider(tmp_path / position, vfs=RealVfs())
     with pytest.raises(FileSystemError, match="among the segments and snapshots") as caught:
         provider.prepare()
     assert caught.value.remedy
@@ -288,7 +288,7 @@ def test_a_rewrap_survives_a_crash_at_every_call_and_goes_on(ways: Ways) -> None
 
 @pytest.mark.parametrize("ways", WAYS)
 def test_a_rewrap_survives_a_failure_at_every_call_and_goes_on(ways: Ways) -> None:
-    """Whether the power is cut before it goes on, after, or never."""
+    """Whether the power is cut before it continues, after, or never."""
     for cut_before, cut_after in itertools.product([False, True], repeat=2):
         for attempt in stops(MemoryVfs.fail_at):
             vfs, before = prepare(ways)
@@ -437,9 +437,9 @@ def test_a_damaged_keyring_is_not_changed(
     change: Callable[[Disk, KeyProvider], object],
 ) -> None:
     whole = prepare(file_to_env)[0].content(PATH)
-    for place in range(0, len(whole), 7):
+    for position in range(0, len(whole), 7):
         vfs, _ = prepare(file_to_env)
-        damaged = whole[:place] + bytes([whole[place] ^ 1]) + whole[place + 1 :]
+        damaged = whole[:position] + bytes([whole[position] ^ 1]) + whole[position + 1 :]
         vfs.overwrite(PATH, damaged)
         with pytest.raises((CorruptionError, StorageError)) as caught:
             change(vfs, file_provider(vfs))

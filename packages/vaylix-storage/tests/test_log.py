@@ -399,7 +399,7 @@ def test_reading_from_the_middle_of_a_large_segment() -> None:
 
 
 def test_the_log_is_not_held_in_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Weakness 12 of the published server: writing, opening and reading take buffers only.
+    """Writing, opening and reading take buffers only.
 
     What a start keeps for the first reader is among them, and has a bound as well.
     """

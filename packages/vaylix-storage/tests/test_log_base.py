@@ -1,4 +1,4 @@
-"""A log that begins behind a snapshot: what may be missing, and what is reported as lost."""
+"""A log that begins after a snapshot: what may be missing, and what is reported as lost."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ def first_index_of(name: str) -> int:
 def test_every_set_of_missing_segments_is_reported_or_within_the_base(
     base_index: int, *, is_open: bool
 ) -> None:
-    """Weakness 19: with any segment missing, an old server went on from a wrong state."""
+    """With any segment missing, Vaylix 0.9 continued from a wrong state."""
     base = snapshot_at(base_index) if base_index else None
     for lost in itertools.product([False, True], repeat=4):
         vfs = MemoryVfs()
@@ -229,7 +229,7 @@ def test_a_reset_within_the_log_and_to_its_beginning() -> None:
 
 
 def test_an_empty_active_segment_that_begins_elsewhere_is_refused() -> None:
-    """Weakness 20: it was accepted, and after one write the directory could not be opened."""
+    """Vaylix 0.9 accepted it, and after one write the directory could not be opened."""
     for base in (None, snapshot_at(2)):
         vfs = MemoryVfs()
         log_of_segments(vfs, 1, is_open=False)

@@ -1,8 +1,8 @@
 """The log against a list: any steps in any order, stopped between them or at any of their calls.
 
 A frame is on the disk as a whole or not at all, with its batches and its hard state, so what a
-start finds must be what the log held behind one of its frames: behind the last one when only the
-process has ended, or else behind one that nobody was told is durable, or a later one.
+start finds must be what the log held after one of its frames: after the last one when only the
+process has ended, or else after one that nobody was told is durable, or a later one.
 """
 
 from __future__ import annotations
@@ -102,7 +102,7 @@ class LogModel(RuleBasedStateMachine):
         )
 
     def do(self, step: Callable[[], None], state: State) -> bool:
-        """Do what leads to a state; tell whether it came to its end."""
+        """Do what leads to a state; return whether it came to its end."""
         segment_count = self.log.segment_count
         try:
             step()

@@ -69,7 +69,7 @@ def test_whatever_is_made_after_the_log_shows_that_there_was_one(kept: str) -> N
 
 
 def test_an_installed_snapshot_does_not_stand_for_a_log_that_is_lost() -> None:
-    """What came behind it would be gone without a word."""
+    """What came after it would be gone without a word."""
     sample = Sample()
     engine = sample.open()
     sample.append(engine, 3)

@@ -118,10 +118,10 @@ def test_every_flipped_byte_and_every_cut_is_found() -> None:
     content = write_golden()
     damaged = [content[:length] for length in range(len(content))]
     damaged += [content + b"\0", content * 9000]
-    for place in range(len(content)):
+    for position in range(len(content)):
         for flip in (0x01, 0x80, 0xFF):
             flipped = bytearray(content)
-            flipped[place] ^= flip
+            flipped[position] ^= flip
             damaged.append(bytes(flipped))
     for bad in damaged:
         with pytest.raises(CorruptionError) as caught:

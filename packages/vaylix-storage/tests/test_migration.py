@@ -130,14 +130,14 @@ def contents_of(path: Path, vfs: Vfs) -> tuple[dict[bytes, Entry], int, bytes]:
     keyspace = Keyspace()
     access = b""
 
-    def take(name: str, plain: bytes) -> None:
+    def on_chunk(name: str, plain: bytes) -> None:
         nonlocal access
         if name == "keyspace":
             load_keyspace_chunk(keyspace, plain)
         else:
             access += plain
 
-    _, last_index = read_back(path, vfs=vfs, provider=provider_in(path, vfs), take=take)
+    _, last_index = read_back(path, vfs=vfs, provider=provider_in(path, vfs), on_chunk=on_chunk)
     entries = keyspace.table.entries()
     return entries, last_index, access
 
@@ -285,16 +285,16 @@ def test_a_link_is_migrated_where_it_leads(tmp_path: Path) -> None:
 
 
 def test_progress_is_told_phase_by_phase() -> None:
-    told: list[tuple[str, int, int]] = []
+    reported: list[tuple[str, int, int]] = []
     vfs = load("f0_base_for_damage")
-    run(DATA, vfs, hooks=MigrationHooks(progress=lambda *args: told.append(args)))
-    assert list(dict.fromkeys(phase for phase, _, _ in told)) == [
+    run(DATA, vfs, hooks=MigrationHooks(progress=lambda *args: reported.append(args)))
+    assert list(dict.fromkeys(phase for phase, _, _ in reported)) == [
         "reading",
         "writing",
         "copying",
         "verifying",
     ]
-    assert all(0 <= done <= total for _, done, total in told)
+    assert all(0 <= done <= total for _, done, total in reported)
 
 
 # What is refused

@@ -172,7 +172,7 @@ def test_files_of_two_moments_are_refused_or_show_a_state_that_was(
 def test_one_file_of_another_moment_is_refused_or_shows_a_state_that_was(
     kept: tuple[int, int],
 ) -> None:
-    """The likeliest mixture, looked at in full: each file of a late moment, as it was before."""
+    """The likeliest mixture, checked in full: each file of a late moment, as it was before."""
     whole = life(*kept)
     late = whole.moments[-1]
     for early in whole.moments[1::4]:

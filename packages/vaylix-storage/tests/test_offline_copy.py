@@ -129,7 +129,7 @@ def test_a_snapshot_that_goes_meanwhile_is_not_taken_for_lost(sample: Sample) ->
     assert not is_first
     assert result.verification.state is not State.CORRUPT
     assert result.verification.report.newest_sequence == engine.log.last_index
-    # It is lost, where the manifest goes on to name it.
+    # It is lost, where the manifest continues to name it.
     engine.close()
     newest = sample.path / "snapshots" / f"{result.verification.report.newest_sequence}.snapshot"
     sample.memory.remove(newest)

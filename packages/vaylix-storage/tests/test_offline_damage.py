@@ -71,7 +71,7 @@ def disk_with(files: Files) -> Sample:
     return sample
 
 
-def look(sample: Sample) -> Verification | StorageError:
+def inspect_once(sample: Sample) -> Verification | StorageError:
     """Verify; return what that says."""
     try:
         return verify_directory(sample.path, vfs=sample.vfs, provider=sample.provider())
@@ -104,7 +104,7 @@ def check_problems(found: Verification, damaged: Path, size: int) -> None:
 def check(files: Files, damaged: Path, whole: Original, *, may_lose: bool) -> None:
     """Damage one file and compare the verdict with what a start does."""
     sample = disk_with(files)
-    found = look(sample)
+    found = inspect_once(sample)
     assert sample.files() == files
     if isinstance(found, KeyringError):
         assert damaged.name == "storage.key"

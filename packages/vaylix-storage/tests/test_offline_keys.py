@@ -113,7 +113,7 @@ def environment() -> EnvKeyProvider:
 
 
 def opens(vfs: MemoryVfs, providers: list[KeyProvider]) -> bool:
-    """Tell whether all of the directory can be read with one of them."""
+    """Return whether all of the directory can be read with one of them."""
     for provider in providers:
         try:
             history = inspect(SOURCE, vfs=vfs, provider=provider)

@@ -1,4 +1,4 @@
-"""Looking at a directory while its owner goes on writing, between any two reads."""
+"""Looking at a directory while its owner continues writing, between any two reads."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ class BusyVfs(ReadOnlyVfs):
 
 
 class BusyFile:
-    """A segment that changes behind each read."""
+    """A segment that changes after each read."""
 
     def __init__(self, file: File, vfs: BusyVfs, path: Path) -> None:
         self._file = file
@@ -100,19 +100,19 @@ def test_a_log_whose_files_change_with_every_read_is_clean(sample: Sample) -> No
 
 @pytest.mark.parametrize("shown", [0, 1, 8, 15, 16, 17, 100, 300, 511, 512, 700, 1999])
 def test_a_frame_that_is_being_written_is_no_damage(sample: Sample, shown: int) -> None:
-    """At the first look, only the beginning of the last frame is there, and then all of it."""
+    """At the first attempt, only the beginning of the last frame is there, and then all of it."""
     engine = sample.open(segment_bytes_max=1 << 20)
     sample.append(engine, 2)
     path = next(path for path in sample.files() if path.name.startswith("active-"))
     offset = len(sample.memory.content(path).rstrip(b"\0"))
     sample.append(engine, size=2000)
-    looks = 0
+    inspections = 0
 
     def show(seen: Path, data: bytes, at: int) -> bytes:
-        nonlocal looks
-        if seen != path or looks > 1 or at + len(data) <= offset + shown:
+        nonlocal inspections
+        if seen != path or inspections > 1 or at + len(data) <= offset + shown:
             return data
-        looks += 1
+        inspections += 1
         kept = max(offset + shown - at, 0)
         return data[:kept] + bytes(len(data) - kept)
 
@@ -120,7 +120,7 @@ def test_a_frame_that_is_being_written_is_no_damage(sample: Sample, shown: int) 
     busy.show = show
     found = verify(sample, busy)
     assert (found.state, found.problems) == (State.CLEAN, ())
-    assert looks == 2
+    assert inspections == 2
     assert found.report.newest_sequence in {20, 22}
 
 

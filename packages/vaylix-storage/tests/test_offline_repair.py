@@ -86,7 +86,7 @@ def test_a_damaged_tail_is_cut_where_the_damage_begins(*, clean: bool) -> None:
         kept = 12 if offset < 480 else 14 if offset < 640 else 16
         assert (tail.first_index, tail.commit_index) == (kept + 1, kept)
         assert tail.offset == {12: 320, 14: 480, 16: 640}[kept]
-        # The name of a clean stop tells it.
+        # The name of a clean stop gives it.
         assert tail.last_index == (16 if clean else None)
         assert result.verification.state is State.CLEAN
         assert result.verification.report == result.plan.result.report

@@ -89,7 +89,7 @@ def test_the_audit_log_of_a_server_is_no_stray_file(sample: Sample) -> None:
     for name in ("audit.log", "audit-000000000123.log", "audit.checkpoints", "audit.key", "x.key"):
         sample.vfs.create(sample.path / name).close()
     assert verify(sample).notes == (
-        f"{sample.path}/x.key: no file of Vaylix; it was not looked at",
+        f"{sample.path}/x.key: no file of Vaylix; it was not checked",
     )
 
 
@@ -136,7 +136,7 @@ def test_a_torn_tail_is_what_a_start_leaves_out(sample: Sample) -> None:
 
 def test_everything_that_is_damaged_is_found_not_only_the_first(sample: Sample) -> None:
     sample.fill(clean=True)
-    places = {
+    positions = {
         sample.path / "snapshots" / "6.snapshot": 300,
         sample.path / "snapshots" / "12.snapshot": 40,
         sample.wal / "1-4.wal": 500,
@@ -144,14 +144,16 @@ def test_everything_that_is_damaged_is_found_not_only_the_first(sample: Sample) 
         sample.wal / "11-12.wal": 400,
         sample.wal / "closed-13-16.wal": 600,
     }
-    for path, offset in places.items():
+    for path, offset in positions.items():
         damage(sample, path, offset)
     found = verify(sample)
     assert found.state is State.CORRUPT
-    assert {problem.path for problem in found.problems} >= places.keys() - {sample.wal / "1-4.wal"}
+    assert {problem.path for problem in found.problems} >= positions.keys() - {
+        sample.wal / "1-4.wal"
+    }
     for problem in found.problems:
         assert problem.offset is not None
-        assert problem.offset <= places.get(problem.path, 10**9)
+        assert problem.offset <= positions.get(problem.path, 10**9)
         assert problem.code == "ENG-007"
         assert problem.remedy
 
@@ -252,7 +254,7 @@ def test_damage_is_found_in_a_live_directory(sample: Sample) -> None:
 
 
 def test_what_is_no_data_directory_is_refused(sample: Sample) -> None:
-    """Weakness 14: a mistyped path must not verify, and nothing may be created there."""
+    """A mistyped path must not verify, and nothing may be created there."""
     with pytest.raises(FileSystemError, match="no such directory"):
         verify_directory(sample.path, vfs=sample.vfs, provider=sample.provider())
     assert not sample.vfs.exists(sample.path)

@@ -43,9 +43,9 @@ STEPS = st.lists(
 def test_every_entry_of_any_history_can_be_restored(steps: list[list[bytes] | str]) -> None:
     vfs = MemoryVfs()
     writer = PastWriter(vfs)
-    for place, step in enumerate(steps):
+    for position, step in enumerate(steps):
         if isinstance(step, list):
-            writer.append(step, place + 1)
+            writer.append(step, position + 1)
         elif step == "snapshot":
             writer.snapshot()
         else:
@@ -271,8 +271,8 @@ def test_histories_are_never_mixed() -> None:
         vfs.make_directory(target.parent)
         vfs.create(target).close()
         body = bytearray(content)
-        place = 32 if path.suffix == ".wal" else 48
-        body[place : place + 16] = bytes.fromhex(foreign)
+        position = 32 if path.suffix == ".wal" else 48
+        body[position : position + 16] = bytes.fromhex(foreign)
         body[252:256] = zlib.crc32(body[:252]).to_bytes(4, "little")
         vfs.overwrite(target, bytes(body))
     history = history_of(vfs)
@@ -341,7 +341,7 @@ def names_in(vfs: MemoryVfs) -> list[str]:
 
 @pytest.mark.parametrize("which", ["newest", "oldest", "all"])
 def test_a_directory_that_has_lost_segments_has_no_window(which: str) -> None:
-    """Weakness 19 of the published server: it would have restored what is left."""
+    """Vaylix 0.9 would have restored what is left."""
     vfs = MemoryVfs()
     writer = PastWriter(vfs)
     for number in range(1, 13):
@@ -425,6 +425,6 @@ def test_progress_is_told_step_by_step_in_every_phase() -> None:
     for steps in seen.values():
         assert steps == sorted(steps)
         assert steps[-1][0] == steps[-1][1], "it reaches its end"
-    # Behind the snapshot of entry 8 come three batches of two, and one that is cut in half.
+    # After the snapshot of entry 8 come three batches of two, and one that is cut in half.
     assert [done for done, _ in seen["restoring entries"]] == [2, 4, 6, 7]
     assert seen["verifying"] == [(done, 8) for done in (0, 1, 3, 5, 7, 8)]

@@ -34,7 +34,7 @@ from vaylix_storage.testing import MemoryVfs
 pytestmark = pytest.mark.long
 
 # Where a bit of a file is flipped, as a share of its size; None takes the file away.
-PLACES = (None, 0.01, 0.5, 0.9)
+POSITIONS = (None, 0.01, 0.5, 0.9)
 
 
 def history(*, snapshots: int, segments: int, has_archive: bool) -> PastWriter:
@@ -70,13 +70,13 @@ def restored(vfs: MemoryVfs, point: Point) -> State | StorageError:
     return state_of(vfs, TARGET)
 
 
-def lose_or_damage(vfs: MemoryVfs, path: Path, place: float | None) -> None:
-    if place is None:
+def lose_or_damage(vfs: MemoryVfs, path: Path, position: float | None) -> None:
+    if position is None:
         vfs.remove(path)
         return
     content = bytearray(vfs.content(path))
     # What is reserved for later, and not written, is no part of it.
-    content[int(len(content.rstrip(b"\0")) * place)] ^= 1
+    content[int(len(content.rstrip(b"\0")) * position)] ^= 1
     vfs.overwrite(path, bytes(content))
 
 
@@ -131,21 +131,23 @@ def test_what_is_shown_can_be_restored_and_nothing_else(
     kinds = {"node.json", "keyring.bin", "manifest.bin", "storage.key", "8.snapshot"}
     assert kinds <= {path.name for path in paths}
     for path in (*paths, *archived(writer.vfs)):
-        for place in PLACES:
+        for position in POSITIONS:
             vfs = copy.deepcopy(writer.vfs)
-            lose_or_damage(vfs, path, place)
+            lose_or_damage(vfs, path, position)
             try:
                 assert check_points(writer, vfs) <= whole
             except BaseException as error:
-                error.add_note(f"{path} " + ("lost" if place is None else f"damaged at {place}"))
+                error.add_note(
+                    f"{path} " + ("lost" if position is None else f"damaged at {position}")
+                )
                 raise
 
 
-@pytest.mark.parametrize("place", PLACES)
-def test_without_its_only_snapshot_a_directory_has_no_window(place: float | None) -> None:
+@pytest.mark.parametrize("place", POSITIONS)
+def test_without_its_only_snapshot_a_directory_has_no_window(position: float | None) -> None:
     writer = history(snapshots=1, segments=0, has_archive=False)
     vfs, path = writer.vfs, SOURCE / "snapshots" / "8.snapshot"
-    lose_or_damage(vfs, path, place)
+    lose_or_damage(vfs, path, position)
     found = inspected(vfs)
     assert isinstance(found, History)
     assert window_of(found) is None

@@ -32,7 +32,7 @@ from vaylix_storage.testing import SURVIVALS, MemoryVfs, SimulatedCrash, Surviva
 STAGING = Path("/node/restored.restoring")
 
 
-def put_aside(vfs: MemoryVfs) -> list[Path]:
+def replaced_targets(vfs: MemoryVfs) -> list[Path]:
     names = vfs.list_subdirectories(TARGET.parent)
     return [TARGET.parent / name for name in names if ".replaced" in name]
 
@@ -50,7 +50,7 @@ def test_a_target_with_data_is_refused_or_put_aside_and_a_dry_run_does_nothing()
     assert refusal.value.code == "ENG-011"
     restore_to(vfs, Point(sequence=6), force=True)
     assert state_of(vfs, TARGET) == writer.states[6]
-    (old,) = put_aside(vfs)
+    (old,) = replaced_targets(vfs)
     assert state_of(vfs, old) == writer.states[5]
 
 
@@ -89,7 +89,7 @@ def test_a_damaged_directory_is_put_aside_like_a_whole_one(lost: str) -> None:
         restore_to(vfs, Point(sequence=6))
     restore_to(vfs, Point(sequence=6), force=True)
     assert state_of(vfs, TARGET) == writer.states[6]
-    assert len(put_aside(vfs)) == 1
+    assert len(replaced_targets(vfs)) == 1
 
 
 def test_a_directory_of_an_older_format_is_put_aside() -> None:
@@ -98,7 +98,7 @@ def test_a_directory_of_an_older_format_is_put_aside() -> None:
     vfs.make_directory(TARGET)
     vfs.create(TARGET / "snapshot.bin").close()
     restore_to(vfs, Point(sequence=6), force=True)
-    assert [vfs.list_directory(path) for path in put_aside(vfs)] == [["snapshot.bin"]]
+    assert [vfs.list_directory(path) for path in replaced_targets(vfs)] == [["snapshot.bin"]]
 
 
 def test_a_target_in_use_is_refused() -> None:
@@ -117,7 +117,7 @@ def test_a_target_in_use_is_refused() -> None:
     [SOURCE, SOURCE / "inside", SOURCE.parent, ARCHIVE, ARCHIVE / "new", Path("/node/x/../data")],
 )
 def test_a_target_must_not_be_the_source_or_the_archive_or_hold_them(target: Path) -> None:
-    """Weakness 15 of the published server."""
+    """Vaylix 0.9 compared the paths as text, and so could overwrite its source."""
     vfs = MemoryVfs()
     small_history(vfs)
     before = files_below(vfs, SOURCE.parent)
@@ -235,7 +235,7 @@ def check_after_crash(
         assert is_new or (has_target and state == writer.states[5])
     elif has_target:
         # Only for a moment; and then nothing starts afresh under that name.
-        (old,) = put_aside(vfs)
+        (old,) = replaced_targets(vfs)
         assert state_of(vfs, old) == writer.states[5]
     if not vfs.exists(TARGET) and vfs.exists(STAGING):
         with pytest.raises(FileSystemError, match="interrupted"):

@@ -23,7 +23,7 @@ def segment(
     first_index: int | None = None,
     last_index: int | None = None,
 ) -> SegmentStat:
-    """Segment n holds the ten entries up to 10 n, unless told otherwise."""
+    """Segment n holds the ten entries up to 10 n, by default."""
     return SegmentStat(
         path=Path(f"/wal/{number}"),
         number=number,
@@ -138,15 +138,15 @@ def logs(draw: st.DrawFn) -> list[SegmentStat]:
     return found
 
 
-def may_go(
+def droppable(
     log: list[SegmentStat],
-    place: int,
+    position: int,
     policy: RetentionPolicy,
     snapshot_index: int,
     needed_from: int | None,
 ) -> bool:
     """The rules, each by itself, for a segment whose elders are gone."""
-    this, rest = log[place], [other for other in log[place:] if other.is_sealed]
+    this, rest = log[position], [other for other in log[position:] if other.is_sealed]
     if not this.is_sealed or this.last_index > snapshot_index:
         return False
     if needed_from is not None and this.last_index >= needed_from:
@@ -184,7 +184,7 @@ def test_segments_against_the_rules_one_by_one(
     )
     gone = [stat for stat in log if stat.is_sealed and stat.last_index < index]
     expected = 0
-    while may_go(log, expected, policy, snapshot_index, needed_from):
+    while droppable(log, expected, policy, snapshot_index, needed_from):
         expected += 1
     assert gone == log[:expected]
 
@@ -197,12 +197,12 @@ def test_snapshots_against_the_rules_one_by_one(times: list[int], policy: Retent
     kept = kept_snapshots(times, policy=policy, now_ms=20)
     age = policy.snapshot_age_ms_max
     expected = [
-        place
-        for place in range(len(times))
-        if place == len(times) - 1
+        position
+        for position in range(len(times))
+        if position == len(times) - 1
         or (
-            len(times) - place <= policy.snapshots_max
-            and (age is None or all(20 - time <= age for time in times[place:-1]))
+            len(times) - position <= policy.snapshots_max
+            and (age is None or all(20 - time <= age for time in times[position:-1]))
         )
     ]
     assert list(range(len(times)))[len(times) - kept :] == expected

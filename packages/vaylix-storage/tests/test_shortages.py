@@ -1,4 +1,4 @@
-"""A disk without room, a process without file descriptors, a directory that is taken away."""
+"""A full disk, a process without file descriptors, a directory that is taken away."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from vaylix_storage.testing.batch_list import (
 )
 
 MIB = 1024 * 1024
-# All history is kept as long as there is room.
+# All history is kept as long as there is space.
 OPTIONS = EngineOptions(
     segment_bytes_max=MIB, retention=RetentionPolicy(segments_max=None, snapshots_max=1)
 )
@@ -102,12 +102,12 @@ def test_a_start_on_a_full_disk_makes_room_in_the_same_way(is_clean: bool) -> No
     vfs = MemoryVfs(reserves_space=True)
     engine, _ = filled(vfs)
     last = write_with_snapshots(engine, 20)
-    behind = write(engine, 1)
+    following = write(engine, 1)
     engine.close() if is_clean else vfs.kill()
     vfs.capacity_bytes = vfs_size(vfs)
     engine = open_engine(vfs, OPTIONS)
     assert engine.log.first_index > 1
-    assert state_of(engine) == [last, behind]
+    assert state_of(engine) == [last, following]
     write_with_snapshots(engine, 100)
 
 
@@ -139,7 +139,7 @@ def with_archive(segment_bytes_max: int) -> EngineOptions:
     )
 
 
-def find_no_room(vfs: MemoryVfs, engine: Engine) -> None:
+def find_no_space(vfs: MemoryVfs, engine: Engine) -> None:
     """Let the disk be full for a moment when the log next reserves space for an append."""
     while engine.log.appends_at_once:
         write(engine, 1)
@@ -156,7 +156,7 @@ def test_what_goes_for_want_of_room_is_archived_before_or_stays(is_archived: boo
     oldest = engine.log.segments()[0]
     if not is_archived:
         vfs.create(ARCHIVE / engine.directory.timeline.hex() / "wal").close()
-    find_no_room(vfs, engine)
+    find_no_space(vfs, engine)
     if is_archived:
         (timeline,) = list_archive(ARCHIVE, vfs=vfs)
         assert [part.last_index for part in timeline.segments] == [oldest.last_index]
@@ -215,12 +215,12 @@ def test_a_refused_start_changes_no_file(tmp_path: Path, pattern: str) -> None:
     content[len(content) // 2] ^= 1
     damaged.write_bytes(content)
 
-    def look() -> dict[Path, tuple[int, int]]:
+    def inspect_once() -> dict[Path, tuple[int, int]]:
         found = [path for path in tmp_path.rglob("*") if path.is_file()]
         return {path: (path.stat().st_ino, path.stat().st_mtime_ns) for path in found}
 
-    before = look()
+    before = inspect_once()
     with pytest.raises(CorruptionError) as caught:
         open_real(tmp_path)
-    assert look() == before
+    assert inspect_once() == before
     assert "vaylix storage repair" in str(caught.value.remedy)

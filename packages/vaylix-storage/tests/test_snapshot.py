@@ -171,10 +171,10 @@ def test_a_second_reader_made_from_the_document_reads_the_golden_file() -> None:
     while True:
         number += 1
         sealed_bytes, crc = struct.unpack_from("<II", data, offset)
-        place = struct.pack("<Q", offset)
-        assert zlib.crc32(salt + place + data[offset : offset + 4]) == crc
+        position = struct.pack("<Q", offset)
+        assert zlib.crc32(salt + position + data[offset : offset + 4]) == crc
         sealed = data[offset + 8 : offset + 8 + sealed_bytes]
-        additional = place + tag + data[offset : offset + 8]
+        additional = position + tag + data[offset : offset + 8]
         body = aead.decrypt(number.to_bytes(12, "big"), sealed, additional)
         tag = sealed[-16:]
         offset += 8 + sealed_bytes
@@ -204,15 +204,15 @@ def test_a_second_reader_made_from_the_document_reads_the_golden_file() -> None:
 @pytest.mark.parametrize("flip", [0x01, 0x80, 0xFF])
 def test_every_flipped_byte_is_found(flip: int) -> None:
     content = write_golden()
-    for place in range(len(content)):
+    for position in range(len(content)):
         damaged = bytearray(content)
-        damaged[place] ^= flip
+        damaged[position] ^= flip
         with pytest.raises((CorruptionError, KeyringError)) as caught:
             read_all(bytes(damaged))
         assert caught.value.path == PATH
         if isinstance(caught.value, CorruptionError):
             assert caught.value.offset is not None
-            assert caught.value.offset <= place
+            assert caught.value.offset <= position
             assert caught.value.remedy
 
 
@@ -249,7 +249,7 @@ def test_chunks_cannot_change_places_nor_come_from_another_snapshot() -> None:
 
 def test_another_history_is_refused_unless_all_are_welcome() -> None:
     vfs = vfs_with(write_golden())
-    with pytest.raises(ForeignFormatError, match="another history") as caught:
+    with pytest.raises(ForeignFormatError, match="another timeline") as caught:
         SnapshotReader.open(PATH, vfs=vfs, keyring=fixed_keyring(), timeline=b"u" * 16)
     assert caught.value.path == PATH
     reader = SnapshotReader.open(PATH, vfs=vfs, keyring=fixed_keyring(), timeline=None)
@@ -298,8 +298,8 @@ def end_of(plain: bytes, *sections: SectionCounts) -> bytes:
     return encode_end(SnapshotEnd(sections, len(plain), hashlib.sha256(plain).digest()))
 
 
-def data_body(plain: bytes, said_bytes: int, section: int = 0) -> bytes:
-    return struct.pack("<BBI", 1, section, said_bytes) + zstandard.compress(plain)
+def data_body(plain: bytes, declared_bytes: int, section: int = 0) -> bytes:
+    return struct.pack("<BBI", 1, section, declared_bytes) + zstandard.compress(plain)
 
 
 def test_a_forged_snapshot_is_read_when_it_is_right() -> None:
@@ -365,9 +365,9 @@ def without_content_size(plain: bytes) -> bytes:
     ],
     ids=["honest", "silent", "lying"],
 )
-@pytest.mark.parametrize("said_bytes", [1, PLAIN_BYTES_MAX, 2**32 - 1])
-def test_a_bomb_takes_no_memory(payload: bytes, said_bytes: int) -> None:
-    content = forge(SECTION, struct.pack("<BBI", 1, 0, said_bytes) + payload)
+@pytest.mark.parametrize("declared_bytes", [1, PLAIN_BYTES_MAX, 2**32 - 1])
+def test_a_bomb_takes_no_memory(payload: bytes, declared_bytes: int) -> None:
+    content = forge(SECTION, struct.pack("<BBI", 1, 0, declared_bytes) + payload)
     tracemalloc.start()
     try:
         with pytest.raises(CorruptionError):
@@ -378,10 +378,10 @@ def test_a_bomb_takes_no_memory(payload: bytes, said_bytes: int) -> None:
 
 
 def test_a_chunk_that_claims_to_be_huge_takes_no_memory() -> None:
-    salt, place = b"z" * 32, struct.pack("<Q", 256)
+    salt, position = b"z" * 32, struct.pack("<Q", 256)
     for size in (16, 40_000_000, 2**32 - 1):
         start = struct.pack("<I", size)
-        header = start + struct.pack("<I", zlib.crc32(salt + place + start))
+        header = start + struct.pack("<I", zlib.crc32(salt + position + start))
         tracemalloc.start()
         try:
             with pytest.raises(CorruptionError) as caught:

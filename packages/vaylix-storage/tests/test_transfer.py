@@ -39,10 +39,10 @@ def append(storage: Storage, count: int) -> None:
 
 def take_snapshot(storage: Storage) -> None:
     sink = storage.snapshots.create(SnapshotMeta(storage.log.last_index, 2, 7, 8))
-    for name, pieces in SECTIONS.items():
+    for name, chunks in SECTIONS.items():
         sink.begin_section(name)
-        for piece in pieces:
-            sink.add(piece, 1)
+        for chunk in chunks:
+            sink.add(chunk, 1)
     sink.finish()
     storage.snapshots.commit(9)
 
@@ -83,10 +83,10 @@ def test_the_next_node_has_the_same_state_behind_other_keys(sender: Storage) -> 
 
 def test_any_piece_can_be_asked_for_at_any_time(sender: Storage) -> None:
     transfer = sender.group_snapshots.open_transfer()
-    whole, chance = transfer.read(0, transfer.size_bytes), random.Random(7)
+    whole, rng = transfer.read(0, transfer.size_bytes), random.Random(7)
     assert len(whole) == transfer.size_bytes
     for _ in range(100):
-        offset, count = chance.randrange(len(whole)), chance.choice((1, 1000, 2_000_000))
+        offset, count = rng.randrange(len(whole)), rng.choice((1, 1000, 2_000_000))
         assert transfer.read(offset, count) == whole[offset : offset + count]
     assert transfer.read(0, 1) == whole[:1]
     assert transfer.read(len(whole), 1) == b""
@@ -94,10 +94,10 @@ def test_any_piece_can_be_asked_for_at_any_time(sender: Storage) -> None:
 
 
 @pytest.mark.parametrize("place", [3, 256, 283, 400, 2_000_000, -1])
-def test_damage_on_the_way_is_found(sender: Storage, place: int) -> None:
+def test_damage_on_the_way_is_found(sender: Storage, position: int) -> None:
     transfer = sender.group_snapshots.open_transfer()
     damaged = bytearray(transfer.read(0, transfer.size_bytes))
-    damaged[place] ^= 1
+    damaged[position] ^= 1
     vfs = MemoryVfs()
     receiver = open_storage(vfs, 2)
     incoming = receiver.group_snapshots.receive()

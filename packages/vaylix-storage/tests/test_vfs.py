@@ -344,10 +344,10 @@ def test_only_what_is_not_there_is_absent(
         raise OSError(error, "out of reach", str(path))
 
     monkeypatch.setattr(Path, "stat", fail)
-    looks: list[Callable[[Path], object]] = [vfs.exists, vfs.is_directory, vfs.is_mount_point]
-    for look in looks:
+    inspections: list[Callable[[Path], object]] = [vfs.exists, vfs.is_directory, vfs.is_mount_point]
+    for inspect_once in inspections:
         with pytest.raises(OSError, match="out of reach"):
-            look(tmp_path / "file")
+            inspect_once(tmp_path / "file")
 
 
 def test_a_parent_that_cannot_be_synced_is_no_error_when_the_directory_was_there(

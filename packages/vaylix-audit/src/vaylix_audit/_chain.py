@@ -141,7 +141,7 @@ def verify_chain(
 ) -> ChainReport:
     """Verify a whole log, from its first record to the first problem.
 
-    `chunks` are its bytes in order, in pieces of any size: lines with their line ends, or blocks of
+    `chunks` are its bytes in order, split anywhere: lines with their line ends, or blocks of
     a file; `verify_file` opens one. Memory is bounded by the largest chunk and `line_bytes_max`.
     `on_record` is called with each valid record and its position, or, much quicker, with those
     whose numbers are `wanted`. It raises nothing itself. `base` is the last record of the file
@@ -196,7 +196,7 @@ def _looks_torn(line: Line, *, is_cut: bool) -> bool:
 
 
 def has_unwritten_sector(line: Line) -> bool:
-    """Say whether part of a line has the zeros of a sector that never reached the disk.
+    """Return whether part of a line has the zeros of a sector that never reached the disk.
 
     After a power cut a file may have its new length but not all of its new sectors. JSON contains
     no zero byte, so zeros up to the end of a sector or of the file mean that.

@@ -52,7 +52,7 @@ class Signer(Protocol):
         ...
 
     def verify(self, message: bytes, signature: bytes) -> bool:
-        """Say whether a present or former key of this signer has signed the message."""
+        """Return whether a present or former key of this signer has signed the message."""
         ...
 
 
@@ -79,7 +79,7 @@ class HmacSigner:
         return hmac.digest(self._keys[0], message, "sha256")
 
     def verify(self, message: bytes, signature: bytes) -> bool:
-        """Say whether one of the keys has signed the message."""
+        """Return whether one of the keys has signed the message."""
         return any(
             hmac.compare_digest(hmac.digest(key, message, "sha256"), signature)
             for key in self._keys
@@ -100,7 +100,7 @@ class Checkpoint:
 class CheckpointScan:
     """What a file of checkpoints holds.
 
-    `base` is where the log begins: behind the last record of the file before it, if there was one.
+    `base` is where the log begins: after the last record of the file before it, if there was one.
     `newest` begins at byte `newest_offset`. The complete checkpoints end at `end`, which includes
     the newline of the newest even if it is missing (`lacks_newline`). `is_torn`: an incomplete
     checkpoint follows.
@@ -132,7 +132,7 @@ def scan_checkpoints(chunks: Iterable[bytes], signer: Signer, path: Path) -> Che
     """Read and verify all checkpoints, given as chunks of their file in order.
 
     An incomplete last one, as a crash leaves it, is reported in the result. Raises CheckpointError
-    for any other damaged line, a wrong signature, and a checkpoint behind the previous one.
+    for any other damaged line, a wrong signature, and a checkpoint that precedes the previous one.
     """
     newest: Checkpoint | None = None
     base = GENESIS
@@ -151,7 +151,7 @@ def scan_checkpoints(chunks: Iterable[bytes], signer: Signer, path: Path) -> Che
         if not _is_signed(checkpoint, signer):
             raise _error(number, "has a wrong signature", path)
         if newest is not None and _is_behind(checkpoint.head, newest.head):
-            raise _error(number, "is behind the one before it", path)
+            raise _error(number, "is older than the one before it", path)
         if newest is None and checkpoint.head.size_bytes == 0:
             base = checkpoint.head
         newest, newest_offset, end = checkpoint, line.offset, line.end
@@ -222,5 +222,5 @@ def _error(number: int, what: str, path: Path) -> CheckpointError:
         f"checkpoint {number} {what}",
         path=path,
         remedy="if the signing key was lost or changed, check the log and move this file away; "
-        "otherwise somebody has changed the file",
+        "otherwise the file was tampered with",
     )

@@ -170,7 +170,7 @@ def hash_record(record: AuditRecord) -> str:
 
 
 def decode_record(line: bytes) -> AuditRecord:
-    """Decode a line, with or without its newline. Its place in a chain is not checked.
+    """Decode a line, with or without its newline. Its position in a chain is not checked.
 
     Raises InvalidLineError. The messages are those of Vaylix 0.9, except about wrong types.
     """

@@ -17,11 +17,11 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-__all__ = ["File", "FileSystem", "RealFileSystem", "read_pieces", "write_whole"]
+__all__ = ["File", "FileSystem", "RealFileSystem", "read_chunks", "write_whole"]
 
 _FILE_MODE: Final = 0o600
 _DIRECTORY_MODE: Final = 0o700
-_PIECE_BYTES: Final = 256 * 1024
+_CHUNK_BYTES: Final = 256 * 1024
 
 
 class File(Protocol):
@@ -32,7 +32,7 @@ class File(Protocol):
         ...
 
     def write_at(self, offset: int, data: bytes) -> int:
-        """Write at `offset` with one call; return how many bytes the system took."""
+        """Write at `offset` with one call; return the number of bytes written."""
         ...
 
     def size(self) -> int:
@@ -48,7 +48,7 @@ class File(Protocol):
         ...
 
     def close(self) -> None:
-        """Close the file, and give up its lock."""
+        """Close the file, and release its lock."""
         ...
 
 
@@ -56,7 +56,7 @@ class FileSystem(Protocol):
     """A file system."""
 
     def exists(self, path: Path) -> bool:
-        """Say whether there is something at this path."""
+        """Return whether there is something at this path."""
         ...
 
     def open_to_read(self, path: Path) -> File:
@@ -87,16 +87,16 @@ class FileSystem(Protocol):
         ...
 
 
-def read_pieces(file: File, start: int = 0, end: int | None = None) -> Iterator[bytes]:
-    """Read a file piece by piece, up to `end` or its own."""
+def read_chunks(file: File, start: int = 0, end: int | None = None) -> Iterator[bytes]:
+    """Read a file in chunks, up to `end` or to its end."""
     offset = start
     while end is None or offset < end:
-        size = _PIECE_BYTES if end is None else min(_PIECE_BYTES, end - offset)
-        piece = file.read_at(offset, size)
-        if not piece:
+        size = _CHUNK_BYTES if end is None else min(_CHUNK_BYTES, end - offset)
+        chunk = file.read_at(offset, size)
+        if not chunk:
             return
-        yield piece
-        offset += len(piece)
+        yield chunk
+        offset += len(chunk)
 
 
 def write_whole(file: File, offset: int, data: bytes) -> None:
@@ -110,7 +110,7 @@ def write_whole(file: File, offset: int, data: bytes) -> None:
 
 
 def _exists(path: Path) -> bool:
-    """Say whether there is something at this path; OSError if that cannot be found out.
+    """Return whether there is something at this path; OSError if that cannot be found out.
 
     `Path.exists` returns False for some errors, and from Python 3.14 on for all. A log that cannot
     be read for a moment must not look like one that is missing.
@@ -137,7 +137,7 @@ class RealFileSystem:
     """The file system of the machine (Linux)."""
 
     def exists(self, path: Path) -> bool:
-        """Say whether there is something at this path."""
+        """Return whether there is something at this path."""
         return _exists(path)
 
     def open_to_read(self, path: Path) -> File:

@@ -18,7 +18,7 @@ from vaylix_audit._chain import (
 )
 from vaylix_audit._checkpoints import CheckpointScan, scan_checkpoints
 from vaylix_audit._event import LINE_BYTES_MAX
-from vaylix_audit._files import RealFileSystem, read_pieces
+from vaylix_audit._files import RealFileSystem, read_chunks
 from vaylix_audit.errors import FileSystemError, InvalidLineError, Loss, LostRecordsError
 
 if TYPE_CHECKING:
@@ -93,7 +93,7 @@ def verify_file(
         try:
             file = file_system.open_to_read(path)
             stack.callback(file.close)
-            return verify_chain(read_pieces(file), on_record=on_record, base=base)
+            return verify_chain(read_chunks(file), on_record=on_record, base=base)
         except OSError as error:
             raise FileSystemError(str(error), path=path) from error
 
@@ -140,7 +140,7 @@ def inspect(
     """
     scan = _NOTHING
     if checkpoints is not None:
-        scan = scan_checkpoints(read_pieces(checkpoints), signer, checkpoints_path(path))
+        scan = scan_checkpoints(read_chunks(checkpoints), signer, checkpoints_path(path))
     known = [(scan.newest.head, "has a signed checkpoint")] if scan.newest is not None else []
     base = scan.base
     # The first checkpoint covers everything before the beginning of this file.
@@ -164,7 +164,7 @@ def inspect(
         if record.sequence in wanted:
             seen[record.sequence] = head
 
-    report = verify_chain(read_pieces(log), on_record=note, base=base, wanted=wanted)
+    report = verify_chain(read_chunks(log), on_record=note, base=base, wanted=wanted)
     size_bytes = log.size()
     if report.problem is not None and report.problem.looks_torn:
         report = _accept_trailing_zeros(log, report, report.problem.offset, note)
@@ -186,8 +186,8 @@ def _accept_trailing_zeros(
     A start that was interrupted while it added the newline can leave the file with its new length.
     """
     content = bytearray()
-    for piece in read_pieces(log, offset):
-        content += piece
+    for chunk in read_chunks(log, offset):
+        content += chunk
         if len(content) > LINE_BYTES_MAX + 1:
             return report
     line = Line(bytes(content).rstrip(b"\0"), offset, is_ended=False)

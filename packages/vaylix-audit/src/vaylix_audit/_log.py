@@ -21,7 +21,7 @@ from vaylix_audit._checkpoints import (
     sign_checkpoint,
 )
 from vaylix_audit._event import chain_event
-from vaylix_audit._files import RealFileSystem, read_pieces, write_whole
+from vaylix_audit._files import RealFileSystem, read_chunks, write_whole
 from vaylix_audit._inspection import LogCheck, checkpoints_path, inspect
 from vaylix_audit._repair import repair_checkpoints, repair_log
 from vaylix_audit._rotation import finished_path, replace_checkpoints
@@ -63,23 +63,23 @@ class OpenReport:
     def messages(self) -> tuple[str, ...]:
         """Return what an operator has to know, as sentences; none if there was no problem."""
         check = self.check
-        said: list[str] = []
+        messages: list[str] = []
         if check.torn is not None:
-            said.append(
+            messages.append(
                 f"audit log: line {check.torn.line} was torn ({check.torn.reason}); "
                 f"{check.torn_bytes} bytes from byte {check.torn.offset} on were moved to "
                 f"{self.kept_path}"
             )
         if check.lacks_newline:
-            said.append(f"audit log: record {check.head.sequence} had no newline; it was added")
+            messages.append(f"audit log: record {check.head.sequence} had no newline; it was added")
         if check.has_torn_checkpoint:
-            said.append("audit log: the last checkpoint was torn; it was removed")
+            messages.append("audit log: the last checkpoint was torn; it was removed")
         if check.checkpoint is None and check.head.sequence:
-            said.append(
+            messages.append(
                 f"audit log: there were no checkpoints; the {check.head.sequence} records found "
                 "may have been changed unnoticed"
             )
-        return tuple(said)
+        return tuple(messages)
 
 
 class AuditLog:
@@ -95,9 +95,9 @@ class AuditLog:
         "_durable_head",
         "_failure",
         "_file",
+        "_files",
         "_head",
         "_is_closed",
-        "_site",
         "report",
     )
 
@@ -116,7 +116,7 @@ class AuditLog:
         if path is None or file is None or checkpoints is None or report is None:
             raise TypeError("path, file, checkpoints and report are required; use AuditLog.open")
         self.report = report
-        self._site = replace(checkpoints.site, path=path)
+        self._files = replace(checkpoints.files, path=path)
         self._file = file
         self._checkpoints = checkpoints
         self._checkpoint_every = checkpoint_every
@@ -150,11 +150,11 @@ class AuditLog:
             raise ValueError("checkpoint_every must be one record or more")
         file_system = RealFileSystem() if file_system is None else file_system
         names = checkpoints_path(path)
-        site = _Site(path, file_system, signer, now_ms)
+        files = _LogFiles(path, file_system, signer, now_ms)
         with ExitStack() as stack:
             try:
                 if not file_system.exists(path) and file_system.exists(names):
-                    site.mend_rotation()
+                    files.recover_rotation()
                 log = _open_existing(path, file_system, stack)
                 checkpoints = _open_existing(names, file_system, stack)
                 inspection = inspect(log, checkpoints, path=path, signer=signer, expected=expected)
@@ -168,7 +168,7 @@ class AuditLog:
                 if checkpoints is None:
                     checkpoints = _create(names, file_system, stack)
                 repair_checkpoints(checkpoints, inspection.checkpoints)
-                writer = _CheckpointWriter(checkpoints, inspection.checkpoints, site)
+                writer = _CheckpointWriter(checkpoints, inspection.checkpoints, files)
                 writer.write_if_due(inspection.check.head, 1)
             except OSError as error:
                 raise FileSystemError(str(error), path=path, remedy=REPAIR_REMEDY) from error
@@ -180,7 +180,7 @@ class AuditLog:
     @property
     def path(self) -> Path:
         """The path of the log."""
-        return self._site.path
+        return self._files.path
 
     @property
     def head(self) -> ChainHead:
@@ -247,21 +247,21 @@ class AuditLog:
         self._sync(1)
 
     def rotate(self) -> Path:
-        """Set the file aside and go on in a new one; return where the finished file is.
+        """Rename the file and continue in a new one; return the path of the finished file.
 
         Neither `append` nor `sync` may overlap with it. Raises as `append`.
         """
         self._sync(1)
-        with self._failing_for_good():
-            site, head = self._site, self._head
-            finished = site.set_aside(head)
+        with self._poison_on_failure():
+            files, head = self._files, self._head
+            finished = files.finish_file(head)
             self._checkpoints.close()
             self._file.close()
             with ExitStack() as stack:
-                checkpoints = _open_locked(checkpoints_path(site.path), site.file_system, stack)
-                self._file = _create(site.path, site.file_system, stack)
+                checkpoints = _open_locked(checkpoints_path(files.path), files.file_system, stack)
+                self._file = _create(files.path, files.file_system, stack)
                 stack.pop_all()
-            self._checkpoints = site.writer(checkpoints)
+            self._checkpoints = files.writer(checkpoints)
             self._head = self._durable_head = ChainHead(head.sequence, head.event_hash, 0)
         return finished
 
@@ -300,7 +300,7 @@ class AuditLog:
         if not data:
             return
         head = ChainHead(sequence, event_hash, self._head.size_bytes + len(data))
-        with self._failing_for_good():
+        with self._poison_on_failure():
             self._check_length()
             write_whole(self._file, self._head.size_bytes, data)
         self._head = head
@@ -309,7 +309,7 @@ class AuditLog:
         self._check_usable()
         # The sync may not cover records that another thread appends meanwhile.
         head = self._head
-        with self._failing_for_good():
+        with self._poison_on_failure():
             if head != self._durable_head:
                 self._file.sync()
                 self._durable_head = head
@@ -325,12 +325,12 @@ class AuditLog:
 
     def _check_usable(self) -> None:
         if self._is_closed:
-            raise AuditLogClosedError("the audit log is closed", path=self._site.path)
+            raise AuditLogClosedError("the audit log is closed", path=self._files.path)
         if self._failure is not None:
             raise self._error() from self._failure
 
     @contextmanager
-    def _failing_for_good(self) -> Iterator[None]:
+    def _poison_on_failure(self) -> Iterator[None]:
         """Let the log refuse all later calls if the block fails. Interrupts are not wrapped."""
         try:
             yield
@@ -345,21 +345,21 @@ class AuditLog:
         what = str(self._failure) or type(self._failure).__name__
         return AuditLogFailedError(
             f"the audit log cannot be written any more: {what}",
-            path=self._site.path,
+            path=self._files.path,
             remedy="repair the disk or undo the change, then restart",
         )
 
 
 @dataclass(frozen=True, slots=True)
-class _Site:
-    """Where a log is, and what its files are made with."""
+class _LogFiles:
+    """The path of a log, and the file system, signer and clock that its files are written with."""
 
     path: Path
     file_system: FileSystem
     signer: Signer
     now_ms: Callable[[], int]
 
-    def set_aside(self, head: ChainHead) -> Path:
+    def finish_file(self, head: ChainHead) -> Path:
         """Carry out the steps of a rotation up to the new file of checkpoints; see `_rotation`."""
         finished = finished_path(self.path, head.sequence)
         self.file_system.rename(self.path, finished)
@@ -367,11 +367,11 @@ class _Site:
         self._replace_checkpoints(head)
         return finished
 
-    def mend_rotation(self) -> None:
+    def recover_rotation(self) -> None:
         """Undo or complete a rotation that a crash has stopped, if that is why the log is missing.
 
-        Names that are there need not be on the disk: after a failed sync, only a change that is
-        made again is certain.
+        Names that are there need not be on the disk: after a failed sync, only a repeated change is
+        certain to be durable.
         """
         newest = self._scan().newest
         if newest is None:
@@ -399,7 +399,7 @@ class _Site:
         path = checkpoints_path(self.path)
         file = self.file_system.open_to_read(path)
         try:
-            return scan_checkpoints(read_pieces(file), self.signer, path)
+            return scan_checkpoints(read_chunks(file), self.signer, path)
         finally:
             file.close()
 
@@ -407,13 +407,13 @@ class _Site:
 class _CheckpointWriter:
     """Appends to the file of checkpoints, once it has been repaired."""
 
-    __slots__ = ("_end", "_file", "_newest", "site")
+    __slots__ = ("_end", "_file", "_newest", "files")
 
-    def __init__(self, file: File, scan: CheckpointScan, site: _Site) -> None:
+    def __init__(self, file: File, scan: CheckpointScan, files: _LogFiles) -> None:
         self._file = file
         self._end = scan.end
         self._newest = scan.newest
-        self.site = site
+        self.files = files
 
     @property
     def last(self) -> Checkpoint:
@@ -428,7 +428,7 @@ class _CheckpointWriter:
         """
         if self._newest is not None and head.sequence - self._newest.head.sequence < every:
             return
-        checkpoint = sign_checkpoint(head, max(0, self.site.now_ms()), self.site.signer)
+        checkpoint = sign_checkpoint(head, max(0, self.files.now_ms()), self.files.signer)
         line = encode_checkpoint(checkpoint)
         write_whole(self._file, self._end, line)
         self._file.sync()

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_audit._chain import split_lines
 from vaylix_audit._event import decode_record
-from vaylix_audit._files import RealFileSystem, read_pieces
+from vaylix_audit._files import RealFileSystem, read_chunks
 from vaylix_audit._rotation import finished_logs, last_sequence
 from vaylix_audit.errors import FileSystemError
 
@@ -29,9 +29,9 @@ _NEAR_BYTES: Final = 64 * 1024
 
 
 def read_records(path: Path, *, after: int | None = None, count: int) -> list[AuditRecord]:
-    """Return `count` records of a log and of the files set aside from it, in order.
+    """Return `count` records of a log and of its rotated files, in order.
 
-    They are those behind record number `after`, else the newest. Raises FileSystemError,
+    They are those after record number `after`, else the newest. Raises FileSystemError,
     InvalidLineError.
     """
     finished = [(last_sequence(path, file), file) for file in finished_logs(path)]
@@ -85,7 +85,7 @@ def _newest(file: File) -> int:
 
 def _records(file: File, start: int, *, is_inside: bool) -> Iterator[AuditRecord]:
     """Decode whole lines from `start` on; the first is skipped if `start` is inside of it."""
-    for line in split_lines(read_pieces(file, start)):
+    for line in split_lines(read_chunks(file, start)):
         if is_inside:
             is_inside = False
         elif line.is_ended:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import hashlib
 from typing import TYPE_CHECKING
 
-from vaylix_audit._files import read_pieces, write_whole
+from vaylix_audit._files import read_chunks, write_whole
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -55,9 +55,9 @@ def repair_checkpoints(file: File, scan: CheckpointScan) -> None:
 
 def _write_again(file: File, start: int, end: int) -> None:
     offset = start
-    for piece in read_pieces(file, start, end):
-        write_whole(file, offset, piece)
-        offset += len(piece)
+    for chunk in read_chunks(file, start, end):
+        write_whole(file, offset, chunk)
+        offset += len(chunk)
 
 
 def _save_end(file: File, start: int, *, path: Path, file_system: FileSystem) -> Path:
@@ -66,17 +66,17 @@ def _save_end(file: File, start: int, *, path: Path, file_system: FileSystem) ->
     So a repetition leaves one copy, and no copy is replaced by a different one.
     """
     digest = hashlib.sha256()
-    for piece in read_pieces(file, start):
-        digest.update(piece)
+    for chunk in read_chunks(file, start):
+        digest.update(chunk)
     kept = path.with_name(f"{path.name}.torn-{start}-{digest.hexdigest()[:16]}")
     staging = kept.with_name(kept.name + ".tmp")
     copy = file_system.open_locked(staging)
     try:
         copy.truncate(0)
         offset = 0
-        for piece in read_pieces(file, start):
-            write_whole(copy, offset, piece)
-            offset += len(piece)
+        for chunk in read_chunks(file, start):
+            write_whole(copy, offset, chunk)
+            offset += len(chunk)
         copy.sync()
     finally:
         copy.close()

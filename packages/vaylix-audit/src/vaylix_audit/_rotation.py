@@ -1,4 +1,4 @@
-"""Rotation: a log that has grown enough is set aside, and the chain goes on in a new file.
+"""Rotation: the log is renamed, and the chain continues in a new file.
 
 The steps, each durable before the next:
 
@@ -7,8 +7,8 @@ The steps, each durable before the next:
 3. the file of checkpoints is replaced by one whose first checkpoint names that record, at byte 0;
 4. the new log is created, empty.
 
-A start that finds the log missing tells from the newest checkpoint how far a rotation came: it
-undoes step 2, or goes on with step 3.
+A start that finds the log missing infers from the newest checkpoint how far a rotation got: it
+undoes step 2, or continues with step 3.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ __all__ = ["finished_logs", "finished_path", "last_sequence", "replace_checkpoin
 
 
 def finished_path(path: Path, sequence: int) -> Path:
-    """Return where a log goes whose last record has that number: `audit-000000000123.log`."""
+    """Return the rotated name of a log that ends with that record: `audit-000000000123.log`."""
     return path.with_name(f"{path.stem}-{sequence:012}{path.suffix}")
 
 
 def finished_logs(path: Path) -> list[Path]:
-    """Return the files that were set aside from the log at `path`, oldest first."""
+    """Return the rotated files of the log at `path`, oldest first."""
     numbered = ((last_sequence(path, other), other) for other in path.parent.iterdir())
     return [other for sequence, other in sorted(numbered) if sequence]
 
@@ -51,7 +51,7 @@ def last_sequence(path: Path, finished: Path) -> int:
 def replace_checkpoints(
     path: Path, head: ChainHead, *, signer: Signer, now_ms: int, file_system: FileSystem
 ) -> None:
-    """Let the log at `path` begin behind the record `head`."""
+    """Let the log at `path` begin after the record `head`."""
     names = checkpoints_path(path)
     staging = names.with_name(names.name + ".tmp")
     base = ChainHead(head.sequence, head.event_hash, 0)

@@ -57,7 +57,7 @@ class AuditError(Exception):
 
 
 # For a full or broken disk, while the log is still intact.
-REPAIR_REMEDY: Final = "make room or repair the disk, then try again"
+REPAIR_REMEDY: Final = "free some space or repair the disk, then try again"
 
 
 class FileSystemError(AuditError):

@@ -1,6 +1,6 @@
 """The durable half of Vaylix: an embedded database, and the encrypted log and keyspace under it.
 
-Usable alone. Nothing here knows a network, an event loop or a plugin system; files are reached
+Usable without the server. It needs no network, event loop or plugin system; files are accessed
 through `Vfs` only, and clocks and randomness are passed in.
 """
 

@@ -23,7 +23,7 @@ IDENTITY_NAME: Final = "node.json"
 KEYRING_NAME: Final = "keyring.bin"
 # Where a storage key is kept unless the user says otherwise.
 KEY_NAME: Final = "storage.key"
-# The mark that there has been a log: one that is lost must not look like one that is new.
+# Marks that a log was created, so that a lost log is not mistaken for a new one.
 LOG_BEGUN_NAME: Final = "wal.begun"
 MANIFEST_NAME: Final = "manifest.bin"
 SNAPSHOTS_NAME: Final = "snapshots"
@@ -31,12 +31,12 @@ WAL_NAME: Final = "wal"
 
 SEGMENT_SUFFIX: Final = ".wal"
 SNAPSHOT_SUFFIX: Final = ".snapshot"
-# Of a file that is being written and does not count yet.
+# Suffix of a file that is being written and is not committed yet.
 STAGING_SUFFIX: Final = ".tmp"
 
 _AUDIT_NAME: Final = re.compile(r"audit(-\d{12,})?\.log|audit\.(checkpoints|key)")
 
 
 def is_audit_name(name: str) -> bool:
-    """Tell whether a server gives this name to a part of its audit log, or to the key of it."""
+    """Return whether the server uses this name for a file of its audit log, or for its key."""
     return _AUDIT_NAME.fullmatch(name) is not None

@@ -1,8 +1,8 @@
 """The file system of the machine (Linux), behind the interface of `_vfs`.
 
 Root works on data that belong to a service user: it rotates keys, copies a directory, or starts the
-server once by mistake. So what root makes belongs to the owner of the directory that it lies in,
-and what replaces a file belongs to the owner of that file.
+server once by mistake. So a file that root creates gets the owner of its directory, and a
+replacement gets the owner of the file that it replaces.
 """
 
 from __future__ import annotations
@@ -48,17 +48,17 @@ class RealVfs:
 
     def open(self, path: Path) -> File:
         """Open an existing file for reading only."""
-        # To open a pipe would wait for a writer.
+        # Opening a pipe would block until it has a writer.
         descriptor = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
         mode = os.fstat(descriptor).st_mode
-        # A directory tells what it is when it is read.
+        # For a directory, the first read raises the proper error.
         if not (stat.S_ISREG(mode) or stat.S_ISDIR(mode)):
             os.close(descriptor)
             raise NotRegularFileError(errno.EINVAL, "it is not a regular file", str(path))
         return _RealFile(descriptor)
 
     def exists(self, path: Path) -> bool:
-        """Tell whether something has this name."""
+        """Return whether this path exists."""
         return _stat(path) is not None
 
     def resolve(self, path: Path) -> Path:
@@ -66,18 +66,18 @@ class RealVfs:
         return Path(os.path.realpath(path))
 
     def is_directory(self, path: Path) -> bool:
-        """Tell whether a directory has this name."""
+        """Return whether this path is a directory."""
         status = _stat(path)
         return status is not None and stat.S_ISDIR(status.st_mode)
 
     def is_mount_point(self, path: Path) -> bool:
-        """Tell whether a file system, or a part of one, is mounted here."""
+        """Return whether a file system, or a part of one, is mounted here."""
         status, parent = _stat(path), _stat(path.parent)
         if status is None or parent is None or not stat.S_ISDIR(status.st_mode):
             return False
         if status.st_dev != parent.st_dev or status.st_ino == parent.st_ino:
             return True
-        # A directory of the same file system can be mounted here, too; only the kernel tells.
+        # A directory of the same file system can be mounted here, too; only the kernel knows.
         try:
             mounts = Path("/proc/self/mountinfo").read_bytes()
         except OSError:
@@ -97,7 +97,7 @@ class RealVfs:
             return sorted(entry.name for entry in entries if entry.is_dir(follow_symlinks=False))
 
     def make_directory(self, path: Path) -> None:
-        """Create a directory with its parents, unless it exists, and sync what names it."""
+        """Create a directory with its parents, unless it exists, and sync its directory entry."""
         missing = [parent for parent in (path, *path.parents) if not self.exists(parent)]
         for directory in reversed(missing):
             directory.mkdir(mode=DIRECTORY_MODE, exist_ok=True)
@@ -145,7 +145,7 @@ class RealVfs:
         path.chmod(mode)
 
     def is_own(self, path: Path) -> bool:
-        """Tell whether a file or directory belongs to the user of this process."""
+        """Return whether a file or directory belongs to the user of this process."""
         return path.stat().st_uid == os.geteuid()
 
     def adopt_owner(self, path: Path, like: Path) -> None:
@@ -163,8 +163,8 @@ class RealVfs:
         """Lock a file, creating it, and its directory."""
         lock = _RealLock()
         try:
-            lock.take(path.parent, os.O_RDONLY | os.O_DIRECTORY)
-            lock.take(path, os.O_RDWR | os.O_CREAT)
+            lock.acquire(path.parent, os.O_RDONLY | os.O_DIRECTORY)
+            lock.acquire(path, os.O_RDWR | os.O_CREAT)
         except OSError:
             lock.release()
             raise
@@ -174,7 +174,7 @@ class RealVfs:
         """Prevent that a file is locked; the lock of its directory is enough for that."""
         lock = _RealLock()
         try:
-            lock.take(path.parent, os.O_RDONLY | os.O_DIRECTORY, fcntl.LOCK_SH)
+            lock.acquire(path.parent, os.O_RDONLY | os.O_DIRECTORY, fcntl.LOCK_SH)
         except OSError:
             lock.release()
             raise
@@ -188,7 +188,7 @@ class _RealLock:
         self._descriptors: list[int] = []
         self._process_id = os.getpid()
 
-    def take(self, path: Path, flags: int, kind: int = fcntl.LOCK_EX) -> None:
+    def acquire(self, path: Path, flags: int, kind: int = fcntl.LOCK_EX) -> None:
         descriptor = os.open(path, flags | os.O_CLOEXEC, FILE_MODE)
         self._descriptors.append(descriptor)
         if flags & os.O_CREAT:
@@ -260,7 +260,7 @@ def _stat(path: Path) -> os.stat_result | None:
     """Return the status of what has this name, None when nothing has it.
 
     `Path.exists` answers False for every error from Python 3.14 on, and a file that cannot be
-    reached for a moment must not be taken for one that is gone.
+    reached for a moment must not be mistaken for a missing one.
     """
     try:
         return path.stat()
@@ -297,7 +297,7 @@ def _hand_over(descriptor: int, like: Path) -> None:
 def _fallocate() -> Callable[[int, int, int], int] | None:
     """Return fallocate(2), which returns its errno, or None where there is none.
 
-    `os.posix_fallocate` is no choice: on a file system that cannot reserve space glibc writes
+    `os.posix_fallocate` is unsuitable: on a file system that cannot reserve space glibc writes
     every block instead.
     """
     library = ctypes.CDLL(None, use_errno=True)

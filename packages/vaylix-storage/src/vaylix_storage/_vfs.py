@@ -1,7 +1,7 @@
-"""The few file system calls that storage makes, as a seam.
+"""The few file system calls that storage makes, behind an interface.
 
 Everything durable goes through `Vfs`, so that a test can make any write, sync or rename fail, or
-pull the plug between two of them (`vaylix_storage.testing`). Files are written at explicit offsets
+cut the power between two of them (`vaylix_storage.testing`). Files are written at explicit offsets
 and never rewritten; a file becomes visible under its name by a rename, after it has been synced.
 
 All methods raise OSError, as the operating system does.
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 __all__ = [
     "DIRECTORY_MODE",
     "FILE_MODE",
-    "NO_ROOM",
+    "NO_SPACE",
     "DiskSpace",
     "File",
     "Lock",
@@ -40,7 +40,7 @@ DIRECTORY_MODE: Final = 0o700
 _COMPARED_BYTES: Final = 1024 * 1024
 
 # The disk, or the quota of a user, is full.
-NO_ROOM: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
+NO_SPACE: Final = frozenset({errno.ENOSPC, errno.EDQUOT})
 
 
 class NotRegularFileError(OSError):
@@ -48,7 +48,7 @@ class NotRegularFileError(OSError):
 
 
 class DiskSpace(NamedTuple):
-    """The room on a file system, in bytes; all 0 where it is not known."""
+    """The capacity of a file system, in bytes; all 0 where it is not known."""
 
     total: int
     free: int
@@ -75,12 +75,12 @@ class File(Protocol):
     def allocate(self, offset: int, size: int) -> bool:
         """Reserve space that reads as zeros until written; False where that is not supported.
 
-        OSError with an errno of `NO_ROOM` when the disk is full; then nothing has been written.
+        OSError with an errno of `NO_SPACE` when the disk is full; then nothing has been written.
         """
         ...
 
     def give_back(self, size: int) -> None:
-        """Give back reserved space that was never written: all beyond `size` bytes."""
+        """Release reserved space that was never written: all beyond `size` bytes."""
         ...
 
     def sync(self) -> None:
@@ -96,7 +96,7 @@ class Lock(Protocol):
     """A lock that is held until released or until the process ends."""
 
     def release(self) -> None:
-        """Give the lock up; in a child made by a fork, only close its files."""
+        """Release the lock; in a child made by a fork, only close its files."""
         ...
 
 
@@ -111,11 +111,11 @@ class Vfs(Protocol):
         ...
 
     def open(self, path: Path) -> File:
-        """Open an existing file for reading only; at once, or NotRegularFileError."""
+        """Open an existing file for reading only; never blocks, raises NotRegularFileError."""
         ...
 
     def exists(self, path: Path) -> bool:
-        """Tell whether something has this name."""
+        """Return whether this path exists."""
         ...
 
     def resolve(self, path: Path) -> Path:
@@ -123,11 +123,11 @@ class Vfs(Protocol):
         ...
 
     def is_directory(self, path: Path) -> bool:
-        """Tell whether a directory has this name."""
+        """Return whether this path is a directory."""
         ...
 
     def is_mount_point(self, path: Path) -> bool:
-        """Tell whether a file system begins here: such a directory cannot be renamed."""
+        """Return whether a file system begins here: such a directory cannot be renamed."""
         ...
 
     def list_directory(self, path: Path) -> list[str]:
@@ -135,7 +135,7 @@ class Vfs(Protocol):
         ...
 
     def list_subdirectories(self, path: Path) -> list[str]:
-        """Return the names of the directories in a directory, sorted; symbolic links are none."""
+        """Return the sorted names of the subdirectories, without symbolic links."""
         ...
 
     def make_directory(self, path: Path) -> None:
@@ -170,11 +170,11 @@ class Vfs(Protocol):
         ...
 
     def is_own(self, path: Path) -> bool:
-        """Tell whether a file or directory belongs to the user of this process."""
+        """Return whether a file or directory belongs to the user of this process."""
         ...
 
     def lock(self, path: Path) -> Lock:
-        """Lock a file, creating it, and its directory; BlockingIOError when either is taken.
+        """Lock a file, creating it, and its directory; BlockingIOError when either is locked.
 
         The file is what people see; the directory stays locked if they delete it.
         """
@@ -183,13 +183,13 @@ class Vfs(Protocol):
     def lock_shared(self, path: Path) -> Lock:
         """Prevent that `path` is locked, without creating it; others may do the same.
 
-        For those who only read. BlockingIOError when it is locked.
+        For readers. BlockingIOError when it is locked.
         """
         ...
 
 
 def is_at(file: File, path: Path) -> bool:
-    """Tell whether a path still leads to an open file; yes where the file cannot tell."""
+    """Return whether a path still leads to an open file; True if the file cannot check."""
     ask: Callable[[Path], bool] | None = getattr(file, "is_at", None)
     return ask is None or ask(path)
 
@@ -231,21 +231,21 @@ def replace_file_durably(vfs: Vfs, path: Path, content: bytes) -> None:
 
 
 def files_are_equal(vfs: Vfs, one: Path, other: Path) -> bool:
-    """Tell whether two files have the same content."""
+    """Return whether two files have the same content."""
     with closing(vfs.open(one)) as first, closing(vfs.open(other)) as second:
         size = first.size()
         return size == second.size() and _begin_alike(first, second, size)
 
 
 def files_begin_alike(vfs: Vfs, one: Path, other: Path, size: int) -> bool:
-    """Tell whether two files have the same first `size` bytes; no if one has fewer."""
+    """Return whether two files have the same first `size` bytes; False if one has fewer."""
     with closing(vfs.open(one)) as first, closing(vfs.open(other)) as second:
         return min(first.size(), second.size()) >= size and _begin_alike(first, second, size)
 
 
 def _begin_alike(first: File, second: File, size: int) -> bool:
-    pieces = ((at, min(_COMPARED_BYTES, size - at)) for at in range(0, size, _COMPARED_BYTES))
-    return all(first.read_at(*piece) == second.read_at(*piece) for piece in pieces)
+    chunks = ((at, min(_COMPARED_BYTES, size - at)) for at in range(0, size, _COMPARED_BYTES))
+    return all(first.read_at(*chunk) == second.read_at(*chunk) for chunk in chunks)
 
 
 def _put_in_place(vfs: Vfs, path: Path, content: bytes) -> None:

@@ -83,7 +83,7 @@ class StorageError(Exception):
 
 
 # The remedy when the disk is full or broken, and no data are damaged.
-REPAIR_REMEDY: Final = "make room or repair the disk, then try again"
+REPAIR_REMEDY: Final = "free some space or repair the disk, then try again"
 # The remedy when files of a node are damaged or lost.
 RESTORE_REMEDY: Final = (
     "`vaylix storage repair` shows what it can bring back, and what not, before it changes "
@@ -92,7 +92,7 @@ RESTORE_REMEDY: Final = (
 )
 # Cause and remedy of a file of another history.
 FOREIGN_FILE_CAUSE: Final = "this file was copied from another node or from before a restore"
-FOREIGN_FILE_REMEDY: Final = f"{FOREIGN_FILE_CAUSE}; take it away"
+FOREIGN_FILE_REMEDY: Final = f"{FOREIGN_FILE_CAUSE}; move it away"
 
 
 class FileSystemError(StorageError):
@@ -177,14 +177,14 @@ class AccessDamageError(CorruptionError):
 
 
 class InvalidIntegerError(CorruptionError):
-    """The log of an older release counts with a value that is no number."""
+    """The log of an older release increments a value that is not a number."""
 
     code = "ENG-015"
     name = "Invalid Integer Value"
 
 
 class NumericOverflowError(CorruptionError):
-    """The log of an older release counts beyond 64 bits."""
+    """The log of an older release overflows a 64-bit counter."""
 
     code = "ENG-016"
     name = "Numeric Overflow"
@@ -205,7 +205,7 @@ class RestorePointError(StorageError):
 
 
 class RestoreTargetError(StorageError):
-    """A restore may not go there. Nothing was changed."""
+    """The target of a restore is not acceptable. Nothing was changed."""
 
     code = "ENG-011"
     name = "Invalid Storage Operation"
@@ -233,21 +233,21 @@ class LogOrderError(StorageError):
 
 
 class NotAnIntegerError(StorageError):
-    """A value that was to be counted is not a decimal number of 64 bits. Nothing was changed."""
+    """The value of a counter is not a decimal number of 64 bits. Nothing was changed."""
 
     code = "ENG-015"
     name = "Invalid Integer Value"
 
 
 class IntegerOverflowError(StorageError):
-    """A number would have left 64 bits. Nothing was changed."""
+    """A number would have overflowed 64 bits. Nothing was changed."""
 
     code = "ENG-016"
     name = "Numeric Overflow"
 
 
 class StorageBusyError(StorageError):
-    """Only one walk over the keyspace, or snapshot, can be open, and one is."""
+    """Another iteration over the keyspace, or another snapshot, is in progress."""
 
     code = "ENG-011"
     name = "Invalid Storage Operation"
@@ -313,7 +313,7 @@ class BackupVersionError(BackupError):
 
 
 class BackupVerificationError(BackupError):
-    """A document is not whole, or not the one that its sidecar describes."""
+    """A document is incomplete, or not the one that its sidecar describes."""
 
     code = "SRV-029"
     name = "Backup Verification Failure"
@@ -340,7 +340,7 @@ class BackupNameError(BackupError):
 
 
 class ForeignBackupError(BackupError):
-    """A backup of a store would replace what is no earlier one. No file was touched."""
+    """A backup would replace a file that is no backup of this store. No file was touched."""
 
     code = "ENG-011"
     name = "Invalid Storage Operation"

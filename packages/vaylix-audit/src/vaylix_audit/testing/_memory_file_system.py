@@ -53,12 +53,12 @@ class _Inode:
         self.pending.clear()
 
     def power_cut(self, survival: Survival) -> None:
-        pieces = [piece for change in self.pending for piece in _sectors(*change)]
-        for place, (offset, data) in enumerate(pieces):
+        parts = [part for change in self.pending for part in _sectors(*change)]
+        for index, (offset, data) in enumerate(parts):
             if survival is Survival.LENGTHS and data is not None:
                 end = offset + len(data)
                 self.durable.extend(bytes(max(0, end - len(self.durable))))
-            elif _survives(survival, place, len(pieces)):
+            elif _survives(survival, index, len(parts)):
                 _apply(self.durable, offset, data)
         self.cached = bytearray(self.durable)
         self.pending.clear()
@@ -102,9 +102,9 @@ class MemoryFileSystem:
     def power_cut(
         self, data: Survival = Survival.NOTHING, names: Survival = Survival.NOTHING
     ) -> None:
-        """Cut the power and boot again; what was not synced survives as told."""
-        for place, change in enumerate(self._pending_names):
-            if _survives(names, place, len(self._pending_names)):
+        """Cut the power and boot again; what was not synced survives as specified."""
+        for index, change in enumerate(self._pending_names):
+            if _survives(names, index, len(self._pending_names)):
                 _rename(self._durable_names, change)
         self._pending_names.clear()
         self._names = dict(self._durable_names)
@@ -137,7 +137,7 @@ class MemoryFileSystem:
     # The interface `FileSystem`
 
     def exists(self, path: Path) -> bool:
-        """Say whether there is something at this path."""
+        """Return whether there is something at this path."""
         self._check_up()
         return path in self._names or path in self._directories
 
@@ -207,7 +207,7 @@ class MemoryFileSystem:
             raise OSError(errno.EIO, f"call {self.call_count} failed")
 
     def is_cut_short(self) -> bool:
-        """Say whether the call that was just counted takes only half of its bytes."""
+        """Return whether the call that was just counted takes only half of its bytes."""
         return self.call_count == self._short_call
 
     def check_generation(self, generation: int) -> None:
@@ -308,24 +308,24 @@ def _sectors(offset: int, data: bytes | None) -> list[_Change]:
     """Split a write at the borders of sectors, which are written whole or not at all."""
     if data is None:
         return [(offset, None)]
-    pieces: list[_Change] = []
+    parts: list[_Change] = []
     start = 0
     while start < len(data):
         stop = start + _SECTOR_BYTES - (offset + start) % _SECTOR_BYTES
-        pieces.append((offset + start, data[start:stop]))
+        parts.append((offset + start, data[start:stop]))
         start = stop
-    return pieces
+    return parts
 
 
-def _survives(survival: Survival, place: int, count: int) -> bool:
+def _survives(survival: Survival, index: int, count: int) -> bool:
     match survival:
         case Survival.NOTHING:
             return False
         case Survival.EVERYTHING | Survival.LENGTHS:
             return True
         case Survival.FIRST_HALF:
-            return place < count // 2
+            return index < count // 2
         case Survival.EVEN_SECTORS:
-            return place % 2 == 0
+            return index % 2 == 0
         case Survival.ODD_SECTORS:
-            return place % 2 == 1
+            return index % 2 == 1

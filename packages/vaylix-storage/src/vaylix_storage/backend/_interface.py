@@ -1,7 +1,7 @@
 """The interface of a storage backend: a log, snapshots of what it builds, and the state itself.
 
-Life of the state: at the start, the newest snapshot that counts is loaded into the keyspace, then
-the log behind it is applied. From then on every change is appended to the log and synced before it
+Life cycle: at startup, the newest committed snapshot is loaded into the keyspace, then
+the log after it is applied. From then on every change is appended to the log and synced before it
 is applied. From time to time a snapshot is taken, so that the log before it can be removed.
 
 Errors are subclasses of StorageError; their text is shown to the operator.
@@ -53,7 +53,7 @@ class LogPort(Protocol):
 
     @property
     def size_bytes(self) -> int:
-        """How much room the log takes; it grows with every batch and shrinks by `prune`."""
+        """The size of the log; it grows with every batch and shrinks by `prune`."""
 
     @property
     def segment_count(self) -> int:
@@ -64,18 +64,18 @@ class LogPort(Protocol):
         """Whether the next `append` will not wait for a disk, so that an event loop may call it."""
 
     def append(self, batches: Sequence[Batch]) -> None:
-        """Write batches, in order, as one unit; they count once `sync` has returned.
+        """Write batches, in order, as one unit; they are durable once `sync` has returned.
 
         Raises LogOrderError for batches that do not continue the log, EntryTooLargeError for those
-        that are too large, CorruptionError for one that does not fit its checksum; then the log is
-        as before. LogClosedError after the storage was closed.
+        that are too large, CorruptionError for one that does not match its checksum; then the log
+        is as before. LogClosedError after the storage was closed.
         """
 
     def sync(self) -> None:
         """Make everything appended as durable as this storage promises."""
 
     def read(self, first_index: int) -> Iterator[Batch]:
-        """Stream the batches from the one that holds `first_index` to the last of now.
+        """Stream the batches from the one that holds `first_index` to the current last one.
 
         Holds little in memory. Raises LogOrderError when `first_index` is not in the log and not
         the one after its end. Not to be used across `SnapshotPort.prune`.
@@ -83,7 +83,7 @@ class LogPort(Protocol):
 
 
 class GroupLogPort(Protocol):
-    """Further methods of the log of a node in a group, by the rules of `LogPort`.
+    """Further methods that the log of a cluster member needs; see `LogPort`.
 
     A leader may replace what this node has appended, and the node must not forget its vote.
     """
@@ -123,7 +123,7 @@ class GroupLogPort(Protocol):
         """Remove all entries after `index`, the end of a batch, durably."""
 
     def reset(self, index: int, term: int) -> None:
-        """Forget all entries, durably; the log goes on behind `index`, which has this term."""
+        """Forget all entries, durably; the log continues after `index`, which has this term."""
 
 
 class SnapshotTransfer(Protocol):
@@ -135,64 +135,64 @@ class SnapshotTransfer(Protocol):
 
     @property
     def transfer_id(self) -> bytes:
-        """Tells it from every other snapshot."""
+        """A unique id of the snapshot."""
 
     @property
     def size_bytes(self) -> int:
-        """How much there is to send."""
+        """The number of bytes to send."""
 
     def read(self, offset_bytes: int, bytes_max: int) -> bytes:
-        """Return a piece; raises CorruptionError and FileSystemError."""
+        """Return a chunk; raises CorruptionError and FileSystemError."""
 
     def close(self) -> None:
-        """Close it; allowed any number of times."""
+        """Close it; idempotent."""
 
 
 class IncomingSnapshot(Protocol):
-    """Takes a snapshot that another node sends, piece by piece. One thread at a time."""
+    """Receives a snapshot from another node, in chunks. One thread at a time."""
 
     @property
     def info(self) -> object | None:
         """Not None once all of it is on the disk and has been checked."""
 
     def add(self, piece: bytes) -> None:
-        """Take the next piece; after any StorageError only `abandon` is left."""
+        """Write the next chunk; after any StorageError only `abandon` may be called."""
 
     def abandon(self) -> None:
         """Forget an unfinished snapshot; allowed at any time, any number of times."""
 
 
 class GroupSnapshotPort(Protocol):
-    """Further methods for the snapshots of a node in a group, by the rules of `SnapshotPort`."""
+    """Further methods that the snapshots of a cluster member need; see `SnapshotPort`."""
 
     @property
     def removes_before(self) -> int:
         """The first entry that the next `prune` will leave in the log."""
 
     def open_transfer(self) -> SnapshotTransfer | None:
-        """Open the newest snapshot that counts, to send it."""
+        """Open the newest committed snapshot, to send it."""
 
     def receive(self) -> IncomingSnapshot:
-        """Begin to take a snapshot that another node sends."""
+        """Begin to receive a snapshot from another node."""
 
     def install(self, incoming: IncomingSnapshot) -> None:
-        """Let a complete one count, durably, and the log go on behind it.
+        """Commit a received snapshot durably; the log continues after it.
 
         Called while nothing is appended. Raises LogOrderError when there is a newer one.
         """
 
 
 class SnapshotSink(Protocol):
-    """Takes one snapshot, piece by piece. One thread at a time, any thread."""
+    """Writes one snapshot, chunk by chunk. One thread at a time, any thread."""
 
     def begin_section(self, name: str) -> None:
         """End the section before, if any, and begin another; names differ."""
 
     def add(self, plain: bytes, item_count: int) -> None:
-        """Take a piece of the section, not empty, which holds `item_count` of its items."""
+        """Write a non-empty chunk of the section, which holds `item_count` of its items."""
 
     def finish(self) -> object:
-        """Put all of it on the disk. It counts once it is committed."""
+        """Make the snapshot durable. It takes effect once it is committed."""
 
     def abandon(self) -> None:
         """Forget an unfinished snapshot; allowed at any time, any number of times."""
@@ -206,9 +206,9 @@ class SnapshotSource(Protocol):
         """Index, term and times of the snapshot."""
 
     def chunks(self) -> Iterator[tuple[str, bytes]]:
-        """Return the pieces with the names of their sections, as they were added.
+        """Return the chunks with the names of their sections, as they were added.
 
-        Only when it has come to its end is it certain that this was all of it, undamaged.
+        The snapshot is verified to be complete and intact only when the iterator is exhausted.
         """
 
     def close(self) -> None:
@@ -219,15 +219,16 @@ class SnapshotPort(Protocol):
     """The snapshots of the state, which let the log before them be removed.
 
     One is taken at a time, in the order create, finish, commit, archive, prune. `commit` and
-    `prune` are called while nothing is appended to the log; all other methods while that may be so.
+    `prune` are called while nothing is appended to the log; all other methods may run concurrently
+    with appends.
     """
 
     @property
     def current(self) -> SnapshotMeta | None:
-        """The newest snapshot that counts."""
+        """The newest committed snapshot."""
 
     def open_current(self) -> SnapshotSource | None:
-        """Open the newest snapshot that counts; the log goes on behind it."""
+        """Open the newest committed snapshot; the log continues after it."""
 
     def create(self, meta: SnapshotMeta) -> SnapshotSink:
         """Begin a snapshot of the state after entry `meta.index`, which ends a batch.
@@ -237,7 +238,7 @@ class SnapshotPort(Protocol):
         """
 
     def commit(self, now_ms: int) -> None:
-        """Let the snapshot that was finished last count, and decide what is not needed any more.
+        """Commit the snapshot that was finished last, and decide what is not needed any more.
 
         Everything it builds on is on the disk when this returns. Raises LogOrderError when the log
         has not reached it or has another term there.
@@ -265,10 +266,10 @@ class DiskPort(Protocol):
 
     @property
     def snapshot_bytes(self) -> int:
-        """Size of the newest snapshot that counts, 0 without one."""
+        """Size of the newest committed snapshot, 0 without one."""
 
     def space(self) -> DiskSpace:
-        """Return how much room there is; OSError when the disk cannot be asked."""
+        """Return the capacity and the free space; OSError when they cannot be read."""
 
     def check_place(self) -> None:
         """Raise LogPoisonedError when the files of the log were removed or replaced.
@@ -287,8 +288,8 @@ class DiskPort(Protocol):
 class Storage:
     """An opened backend: the log, its snapshots, and the keyspace, empty at first, that both build.
 
-    `node_id` is the same at every opening of the same place. `close` marks the end of the log as
-    clean and releases the place; twice is allowed. `abandon` releases it as it is, after a
+    `node_id` is the same whenever the same storage is opened. `close` marks the end of the log as
+    clean and releases the storage; it is idempotent. `abandon` releases it as it is, after a
     failure, at any time.
     """
 
@@ -302,7 +303,7 @@ class Storage:
     abandon: Callable[[], None]
     # Lines for the log of the program, such as how recovery found the directory.
     notes: tuple[str, ...] = ()
-    # The same log and snapshots; None where a backend serves only nodes that stand alone.
+    # The same log and snapshots; None where a backend does not support clusters.
     group_log: GroupLogPort | None = None
     group_snapshots: GroupSnapshotPort | None = None
     # Keeps the log from this entry on, for other nodes that lack it. A disk that is full shortens

@@ -37,7 +37,7 @@ def memory_storage() -> Storage:
 
 
 class _Log:
-    """The batches behind the last snapshot, and some before it until they are pruned."""
+    """The batches after the last snapshot, and some before it until they are pruned."""
 
     def __init__(self) -> None:
         self._batches: list[Batch] = []
@@ -65,7 +65,7 @@ class _Log:
         if not self.first_index <= first_index <= self.last_index + 1:
             raise LogOrderError(f"entry {first_index} is not in the log")
         # Batches that are appended later are not part of it.
-        return iter(self._batches[self._place(first_index) :])
+        return iter(self._batches[self._position(first_index) :])
 
     def check_reached(self, meta: SnapshotMeta) -> None:
         """Check that this log has the entry that a snapshot ends with."""
@@ -79,17 +79,17 @@ class _Log:
     def remove_through(self, index: int) -> None:
         """Remove the batches up to `index`, which ends one of them."""
         self._check_open()
-        place = self._place(index + 1)
-        if place:
-            self.size_bytes -= sum(len(batch.payload) for batch in self._batches[:place])
-            del self._batches[:place]
+        position = self._position(index + 1)
+        if position:
+            self.size_bytes -= sum(len(batch.payload) for batch in self._batches[:position])
+            del self._batches[:position]
             self._terms.forget_before(index)
             self.first_index = index + 1
 
     def close(self) -> None:
         self._is_closed = True
 
-    def _place(self, index: int) -> int:
+    def _position(self, index: int) -> int:
         """Return the position of the batch that holds `index`."""
         return bisect_left(self._batches, index, key=lambda batch: batch.last_index)
 
@@ -175,7 +175,7 @@ class _Snapshots:
         self._current = self._newest
 
     def archive(self) -> None:
-        """There is nowhere to."""
+        """Do nothing: this backend has no archive."""
 
     def prune(self) -> None:
         if self._current is not None:

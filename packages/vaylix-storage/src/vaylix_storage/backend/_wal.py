@@ -42,11 +42,11 @@ def wal_storage(engine: Engine, notes: Sequence[str] = ()) -> Storage:
 
 
 class _Snapshots:
-    """The snapshots of an engine, and the room that they and the log take."""
+    """The snapshots of an engine, and the disk space that they and the log use."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
-        # An own snapshot may begin on one thread while another one is received on the next.
+        # A local snapshot may begin on one thread while another thread receives one from a peer.
         self._lock = Lock()
         self._writer: SnapshotWriter | None = None
         self._plan: RetentionPlan | None = None

@@ -49,7 +49,7 @@ __all__ = [
 ]
 
 _TIMELINE_NAME: Final = re.compile(r"[0-9a-f]{32}")
-_REMEDY: Final = "take this file away, and keep it until you know how it came here"
+_REMEDY: Final = "move this file away, and keep it until you know where it came from"
 
 
 class ArchivedSegment(msgspec.Struct, frozen=True):
@@ -86,7 +86,7 @@ class ArchivedTimeline(msgspec.Struct, frozen=True):
 class Archiver:
     """Copies what is about to be removed into the archive of a data directory, if there is one.
 
-    Any thread may use it: while one archives what retention lets go, another may need room.
+    Any thread may use it: one may archive for retention while another frees space on a full disk.
     """
 
     __slots__ = ("_directory", "_lock", "_timeline", "_vfs")
@@ -109,7 +109,7 @@ class Archiver:
         if self._directory is None:
             return
         with self._lock:
-            # One that is gone must not hold up all others for ever.
+            # A file that is gone must not block the archiving of the others.
             if path in files_in(path.parent, self._vfs):
                 archive(path, self._directory, vfs=self._vfs, timeline=self._timeline)
 
@@ -277,5 +277,5 @@ def _size(path: Path, vfs: Vfs) -> int:
 def _check_timeline(path: Path, found: bytes, timeline: bytes) -> None:
     if found != timeline:
         raise ForeignFormatError(
-            f"the file belongs to another history ({found.hex()})", path=path, remedy=_REMEDY
+            f"the file belongs to another timeline ({found.hex()})", path=path, remedy=_REMEDY
         )

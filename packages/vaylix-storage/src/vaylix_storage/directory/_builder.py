@@ -1,7 +1,7 @@
 """Building a whole new data directory from a state: for migrations and restores.
 
-The new directory begins a history of its own: fresh ids, a fresh timeline, fresh keys. Its first
-snapshot holds the state at an index and counts as installed, so that the log begins behind it.
+The new directory begins a new history: fresh ids, a fresh timeline, fresh keys. Its first
+snapshot holds the state at an index and is marked as installed, so that the log begins after it.
 Nothing can start in it before it is finished; see `_staging`.
 """
 
@@ -50,7 +50,7 @@ _FRAME_BYTES: Final = 1024 * 1024
 
 
 class Section(NamedTuple):
-    """A named part of a state: chunks, each with the number of its items, made as they are asked.
+    """A named part of a state: chunks, each with the number of its items, produced lazily.
 
     A chunk has at most 16 MiB. (`SnapshotWriter.add` says how much exactly.)
     """
@@ -60,7 +60,7 @@ class Section(NamedTuple):
 
 
 class NewHistory(NamedTuple):
-    """The content of a new directory: a state at an index, and the entries behind it.
+    """The content of a new directory: a state at an index, and the entries after it.
 
     Without a hard state, that of a node which has committed all of it is written.
     """
@@ -142,13 +142,13 @@ def read_back(
     *,
     vfs: Vfs,
     provider: KeyProvider,
-    take: Callable[[str, bytes], None],
-    take_batch: Callable[[Batch], None] | None = None,
+    on_chunk: Callable[[str, bytes], None],
+    on_batch: Callable[[Batch], None] | None = None,
 ) -> tuple[SnapshotMeta, int]:
     """Open a directory that was built as a node would, and read all of it back from the files.
 
-    `take` gets section and chunk, `take_batch` what follows the snapshot, in order. Returns what
-    the snapshot says of itself, and the last index of the log. Raises subclasses of StorageError.
+    `on_chunk` gets section and chunk, `on_batch` each batch after the snapshot, in order. Returns
+    the metadata of the snapshot, and the last index of the log. Raises subclasses of StorageError.
     """
     try:
         directory = DataDirectory.open(path, vfs=vfs, is_being_built=True)
@@ -168,16 +168,16 @@ def read_back(
             )
             try:
                 for name, plain in reader.chunks():
-                    take(name, plain)
+                    on_chunk(name, plain)
             finally:
                 reader.close()
             # Not as installed: a log that does not reach its base is a mistake here.
             base = LogBase(entry.meta.index, entry.meta.term, installed=False)
             log = _open_log(directory, keyring, vfs, base, os.urandom, must_exist=True)
             try:
-                if take_batch is not None:
+                if on_batch is not None:
                     for batch in log.read(entry.meta.index + 1):
-                        take_batch(batch)
+                        on_batch(batch)
                 log.close()
             finally:
                 log.abandon()

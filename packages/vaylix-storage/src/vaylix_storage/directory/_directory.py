@@ -1,7 +1,7 @@
 """The data directory: its lock, its identity, and what is kept where.
 
     LOCK          held with flock while a process uses the directory
-    node.json     who this is: format, cluster id, node id, timeline; made once, kept
+    node.json     identity: format, cluster id, node id, timeline; made once, kept
     keyring.bin   the storage keys, wrapped
     wal/          the segments of the log
     wal.begun     there has been a log: from then on, one that is missing is lost
@@ -225,15 +225,15 @@ class DataDirectory:
             raise FileSystemError(f"cannot write: {error}", path=path) from error
 
     def close(self) -> None:
-        """Give up the lock."""
+        """Release the lock."""
         self._lock.release()
 
 
 def has_log_begun(path: Path, vfs: Vfs) -> bool:
-    """Tell whether there has been a log in a finished directory; OSError.
+    """Return whether there has been a log in a finished directory; OSError.
 
-    Its mark says so, and so does what comes after it: a manifest, and any snapshot, whether it
-    counts or is a leftover of a crash.
+    Its mark says so, and so does what comes after it: a manifest, and any snapshot, whether it is
+    committed or a leftover of a crash.
     """
     if vfs.exists(path / LOG_BEGUN_NAME) or vfs.exists(path / MANIFEST_NAME):
         return True
@@ -297,7 +297,7 @@ def _is_below(path: Path, root: Path) -> bool:
 
 
 def _has_data_of_this_format(path: Path, vfs: Vfs) -> bool:
-    """Tell whether there is what is made only after the identity."""
+    """Return whether a file exists that is created only after the identity."""
     if _has_keyring_of_this_format(path / KEYRING_NAME, vfs):
         return True
     # A manifest was called so by the older formats, too.
@@ -336,7 +336,7 @@ def lock_directory(path: Path, vfs: Vfs) -> Lock:
 
 
 def read_identity(path: Path, vfs: Vfs) -> NodeIdentity:
-    """Return who owns a data directory, and change nothing.
+    """Return the identity of a data directory, and change nothing.
 
     Raises CorruptionError, ForeignFormatError for another format, and OSError.
     """
@@ -393,7 +393,7 @@ def _parse_identity(content: bytes, path: Path) -> NodeIdentity:
             remedy="start the release that wrote it",
         )
     if file.checksum not in (None, _checksum(identity)):
-        raise _damaged(path, "the checksum does not fit")
+        raise _damaged(path, "the checksum does not match")
     return identity
 
 

@@ -1,19 +1,19 @@
 """A data directory, opened whole: identity, keys, snapshots and log as one.
 
-The state of a node is its current snapshot and the entries of the log behind it. How a snapshot
+The state of a node is its current snapshot and the entries of the log after it. How a snapshot
 becomes current:
 
-1. It is written under a staging name while everything goes on (`create_snapshot`), synced, and
-   named `snapshots/<index>.snapshot`. It does not count yet.
+1. It is written under a staging name while appends continue (`create_snapshot`), synced, and
+   named `snapshots/<index>.snapshot`. It is not committed yet.
 2. The log ends its segment, so that all entries the snapshot holds are on the disk: a snapshot is
    never ahead of the log it was made from.
 3. The manifest is replaced, durably. **Now it is current.**
 4. What the manifest does not name is removed. An installed snapshot, which came from elsewhere,
-   puts an end to a log that does not reach and match it.
+   resets a log that does not reach and match it.
 
 A start writes the manifest it has found once more: what can be read need not be on the disk. A
-crash before 3 leaves the old snapshot and the log behind it; a crash after 3 leaves the new one.
-Files that the manifest does not name do not count; a start removes them.
+crash before 3 leaves the old snapshot and the log after it; a crash after 3 leaves the new one.
+Files that the manifest does not name are orphans; a start removes them.
 """
 
 from __future__ import annotations
@@ -91,7 +91,7 @@ class RetentionPlan(msgspec.Struct, frozen=True):
 class Engine:
     """An open data directory; `Engine.open` makes one. Close it last.
 
-    One thread at a time, but for what `Log` says of itself. A writer that `create_snapshot` has
+    One thread at a time, except as documented for `Log`. A writer that `create_snapshot` has
     returned may be used by another thread; `commit_snapshot` counts as a change of the log.
     """
 
@@ -190,7 +190,7 @@ class Engine:
     def open_snapshot(self, entry: ManifestEntry | None = None) -> SnapshotReader | None:
         """Open a snapshot of the manifest, without an argument the current one; None if none is.
 
-        It proves to be what the manifest names only when its last chunk has been read.
+        It is verified against the manifest only when its last chunk has been read.
         """
         entry = self.manifest.current if entry is None else entry
         if entry is None:
@@ -204,7 +204,7 @@ class Engine:
         )
 
     def read_behind_snapshot(self) -> Iterator[Batch]:
-        """Return an iterator over the batches behind the current snapshot; as `Log.read`."""
+        """Return an iterator over the batches after the current snapshot; as `Log.read`."""
         current = self.manifest.current
         index = 0 if current is None else current.meta.index
         return self.log.read(index + 1)
@@ -228,7 +228,7 @@ class Engine:
             )
         has_leftovers = bool(self._in_doubt)
         if self._in_doubt:
-            # Their names can be given again once no manifest names them, on the disk neither.
+            # Their names can be reused only once the manifest on the disk no longer lists them.
             self._store(self.manifest)
         for path in [path for path, writer in self._writers.items() if writer.is_abandoned]:
             has_leftovers = True
@@ -260,7 +260,7 @@ class Engine:
         meta, current = info.meta, self.manifest.current
         if current is not None and meta.index < current.meta.index:
             raise LogOrderError(
-                f"a snapshot of entry {current.meta.index} counts by now; take another one"
+                f"a snapshot of entry {current.meta.index} has been committed meanwhile; take another one"
             )
         if not installed:
             if meta.index > self.log.last_index:
@@ -344,7 +344,7 @@ class Engine:
     def archive(self, plan: RetentionPlan) -> None:
         """Copy the files of a plan to the archive, if there is one.
 
-        Takes its time, and touches nothing that changes: any thread, while entries are appended.
+        Slow, but touches only immutable files: any thread may call it while entries are appended.
         """
         for path in plan.segments:
             self._archiver.keep_segment(path)
@@ -361,7 +361,7 @@ class Engine:
         return [*paths, *self.log.remove_before(plan.before)]
 
     def close(self) -> None:
-        """Stop cleanly, and give up the lock. Closing twice is allowed."""
+        """Stop cleanly, and release the lock. Closing twice is allowed."""
         try:
             self.log.close()
         finally:
@@ -376,7 +376,7 @@ class Engine:
     # Inside
 
     def _contradicts_log(self, meta: SnapshotMeta) -> bool:
-        """Tell whether the log is known to have another term where a snapshot ends."""
+        """Return whether the log is known to have another term where a snapshot ends."""
         if not self.log.first_index <= meta.index <= self.log.last_index:
             return False
         return self.log.term_of(meta.index) != meta.term
@@ -404,7 +404,7 @@ class Engine:
         self._remove_unnamed()
 
     def _remove_unnamed(self) -> None:
-        """Remove snapshots that do not count; what fails is tried again the next time."""
+        """Remove snapshots that the manifest does not name; failures are retried next time."""
         kept = {self.snapshot_path(entry.meta.index).name for entry in self.manifest.snapshots}
         for path in self._writers:
             kept.update((path.name, path.name + STAGING_SUFFIX))

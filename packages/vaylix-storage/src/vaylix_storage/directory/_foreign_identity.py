@@ -35,7 +35,7 @@ def refuse_foreign_identity(path: Path, identity: NodeIdentity, vfs: Vfs) -> Non
     if len(found) != 1 or bytes.fromhex(identity.timeline) in found:
         return
     raise ForeignFormatError(
-        f"it belongs to another history ({identity.timeline}) than all files of this directory "
+        f"it belongs to another timeline ({identity.timeline}) than all files of this directory "
         f"({found.pop().hex()})",
         path=path / IDENTITY_NAME,
         remedy=f"{FOREIGN_FILE_CAUSE}; bring back the one of this directory from a copy, and leave "

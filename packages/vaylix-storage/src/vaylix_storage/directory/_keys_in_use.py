@@ -1,6 +1,6 @@
 """The storage keys that are named in a data directory or an archive.
 
-A retired key may be dropped only when no file names it. Every file that could hold data counts,
+A retired key may be dropped only when no file names it. Every file that could hold data is checked,
 also when the log or the manifest does not reach it. A file that cannot be read is an error, since
 it is unknown which key it needs. Only headers are read.
 """

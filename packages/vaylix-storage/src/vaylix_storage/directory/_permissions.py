@@ -49,7 +49,7 @@ _BACKUPS_NAME: Final = "backups"
 class ModeFinding(msgspec.Struct, frozen=True):
     """A file or directory that others may use. `mode` is as found, `wanted` is the widest good one.
 
-    `is_own` says whether it belongs to the user of this process, so that it can be closed.
+    `is_own` says whether it belongs to the user of this process, so that it can be restricted.
     """
 
     path: Path
@@ -59,25 +59,25 @@ class ModeFinding(msgspec.Struct, frozen=True):
 
     @property
     def remedy(self) -> str:
-        """The command that closes it."""
+        """The command that restricts the mode."""
         return f"chmod {self.mode & self.wanted:o} {shlex.quote(str(self.path))}"
 
     def __str__(self) -> str:
         whose = "" if self.is_own else ", and belongs to another user"
         return (
-            f"{self.path} has mode {self.mode:04o}, which lets other users in{whose}; "
-            f"close it: {self.remedy}"
+            f"{self.path} has mode {self.mode:04o}, which gives other users access{whose}; "
+            f"restrict it: {self.remedy}"
         )
 
 
 def find_loose_modes(
     directory: Path, *, vfs: Vfs, others: Iterable[Path] = ()
 ) -> list[ModeFinding]:
-    """Return what of ours in a directory, itself included, lets others in; changes nothing.
+    """Return the Vaylix files in a directory, and itself, that other users can access.
 
-    What else lies there is not looked at. `others` are further files, such as a key file that lies
-    elsewhere; symbolic links are followed there, but not in the directory. What does not exist is
-    passed over. Raises FileSystemError.
+    Changes nothing. Foreign files are ignored. `others` are further files, such as a key file that
+    lies elsewhere; symbolic links are followed there, but not in the directory. What does not exist
+    is passed over. Raises FileSystemError.
     """
     findings = []
     paths = dict.fromkeys((*_own_paths(directory, vfs), *others))
@@ -95,9 +95,9 @@ def find_loose_modes(
 
 
 def tighten_modes(findings: Iterable[ModeFinding], *, vfs: Vfs) -> list[ModeFinding]:
-    """Close what is ours; return what is still open, because it is not ours or cannot be changed.
+    """Restrict the modes; return the findings that belong to others or cannot be changed.
 
-    No right is given that was not there before.
+    No permission is ever added.
     """
     left = []
     for finding in findings:
@@ -109,7 +109,7 @@ def tighten_modes(findings: Iterable[ModeFinding], *, vfs: Vfs) -> list[ModeFind
         except FileNotFoundError:
             continue
         except OSError:
-            # A volume that is read only, or has no modes. The caller warns, and goes on.
+            # A volume that is read only, or has no modes. The caller warns, and continues.
             left.append(finding)
     return left
 
@@ -144,9 +144,9 @@ def _files(directory: Path, vfs: Vfs, is_own: Callable[[str], bool]) -> Iterator
             yield directory / name
 
 
-def _names(path: Path, look: Callable[[Path], list[str]]) -> list[str]:
+def _names(path: Path, list_names: Callable[[Path], list[str]]) -> list[str]:
     try:
-        return look(path)
+        return list_names(path)
     except FileNotFoundError:
         return []
     except OSError as error:

@@ -3,10 +3,10 @@
 Some files are kept under every policy: the active segment, segments with entries that the current
 snapshot does not hold, the current snapshot, and what a live follower still needs. The last has a
 bound, because a follower that never catches up must not fill the disk: one that needs more than the
-bound gets a snapshot instead, which is why it is then not regarded at all.
+bound gets a snapshot instead, so it is then ignored.
 
-Segments go from the oldest on, so a segment stays if an older one does. Each limit suffices to let
-a segment or snapshot go.
+Segments are removed oldest first, so a segment stays if an older one does. Exceeding any one limit
+suffices to remove a segment or snapshot.
 """
 
 from __future__ import annotations
@@ -28,11 +28,11 @@ _Limit = Annotated[int, msgspec.Meta(ge=0)] | None
 class RetentionPolicy(msgspec.Struct, frozen=True, kw_only=True):
     """Limits on what is kept beyond need; None means no such limit.
 
-    Segments that count are the sealed ones: at most `segments_max` of them, of at most
+    The limits apply to sealed segments: at most `segments_max` of them, of at most
     `segment_bytes_max` in all, the last entry of each not older than `segment_age_ms_max`. At most
     `snapshots_max` snapshots, the current one included, those before it not older than
-    `snapshot_age_ms_max`. A follower that needs more than `follower_bytes_max` of the log is not
-    regarded.
+    `snapshot_age_ms_max`. A follower that needs more than `follower_bytes_max` of the log is
+    ignored.
     """
 
     segments_max: _Limit = 128
@@ -52,9 +52,9 @@ class RetentionPolicy(msgspec.Struct, frozen=True, kw_only=True):
             self.follower_bytes_max,
         )
         if any(limit is not None and limit < 0 for limit in limits):
-            raise ValueError("a limit is not negative")
+            raise ValueError("a limit must not be negative")
         if self.snapshots_max < 1:
-            raise ValueError("at least one snapshot is kept")
+            raise ValueError("at least one snapshot must be kept")
 
 
 def removable_before(
@@ -65,7 +65,7 @@ def removable_before(
     now_ms: int,
     needed_from: int | None = None,
 ) -> int:
-    """Return the index before which segments may go; `Log.remove_before` takes it.
+    """Return the index before which segments may be removed; `Log.remove_before` takes it.
 
     `segments` are those of the log, oldest first. `snapshot_index` is where the current snapshot
     ends, 0 without one. `needed_from` is the first entry that a live follower still needs.
@@ -74,7 +74,7 @@ def removable_before(
     kept_count = len(sealed)
     kept_bytes = sum(segment.size_bytes for segment in sealed)
     bound = snapshot_index
-    if needed_from is not None and _is_affordable(segments, needed_from, policy):
+    if needed_from is not None and _is_within_follower_limit(segments, needed_from, policy):
         bound = min(bound, needed_from - 1)
     removable = 0
     for segment in sealed:
@@ -103,7 +103,7 @@ def kept_snapshots(created_at_ms: Sequence[int], *, policy: RetentionPolicy, now
     return kept
 
 
-def _is_affordable(
+def _is_within_follower_limit(
     segments: Sequence[SegmentStat], needed_from: int, policy: RetentionPolicy
 ) -> bool:
     needed = [segment for segment in segments if segment.last_index >= needed_from]

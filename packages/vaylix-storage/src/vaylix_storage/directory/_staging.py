@@ -44,7 +44,7 @@ _COPY_BYTES: Final = 1024 * 1024
 
 
 def migrate_command(path: Path) -> str:
-    """Return what to type to migrate a directory, or to go on with a migration."""
+    """Return the command that migrates a directory or resumes its migration."""
     return f"vaylix storage migrate --data-dir {path}"
 
 
@@ -74,7 +74,7 @@ def refuse_unfinished(path: Path, vfs: Vfs) -> None:
             raise MigrationRequiredError(
                 "a migration of this directory was interrupted",
                 path=path,
-                remedy=f"`{migrate_command(path)}` goes on with it",
+                remedy=f"`{migrate_command(path)}` resumes it",
             )
         return
     if not vfs.resolve(path).name:
@@ -85,7 +85,7 @@ def refuse_unfinished(path: Path, vfs: Vfs) -> None:
             raise MigrationRequiredError(
                 f"there are no data here, but {beside.name} beside it: a migration was interrupted",
                 path=path,
-                remedy=f"`{migrate_command(path)}` goes on with it; to start with no data, take "
+                remedy=f"`{migrate_command(path)}` resumes it; to start with no data, move "
                 f"{beside} away",
             )
     beside = sibling(path, RESTORING_SUFFIX, vfs)
@@ -94,23 +94,23 @@ def refuse_unfinished(path: Path, vfs: Vfs) -> None:
             f"there are no data here, but {beside.name} beside it: a restore was interrupted",
             path=path,
             remedy="start the restore again, or give a `.replaced` beside it its name back; to "
-            f"start with no data, take {beside} away",
+            f"start with no data, move {beside} away",
         )
 
 
 def is_empty(path: Path, vfs: Vfs) -> bool:
-    """Tell whether a directory holds nothing but, maybe, a lock."""
+    """Return whether a directory holds nothing but, maybe, a lock."""
     names = [*vfs.list_directory(path), *vfs.list_subdirectories(path)]
     return all(name == "LOCK" for name in names)
 
 
 def is_unfinished(path: Path, vfs: Vfs) -> bool:
-    """Tell whether a directory is being built, or was when that was interrupted."""
+    """Return whether a directory is being built, or was when that was interrupted."""
     return vfs.exists(path / UNFINISHED_NAME)
 
 
 def is_bare(path: Path, vfs: Vfs) -> bool:
-    """Tell whether a directory is as when it was just made, or about to be removed."""
+    """Return whether a directory is as when it was just made, or about to be removed."""
     names = vfs.list_directory(path)
     return not vfs.list_subdirectories(path) and set(names) <= {f"{UNFINISHED_NAME}.tmp"}
 
@@ -125,7 +125,7 @@ def begin_building(path: Path, vfs: Vfs) -> None:
 
 
 def finish_building(path: Path, vfs: Vfs) -> None:
-    """Say that a directory is whole; all in it must be on the disk already. Raises OSError."""
+    """Mark a directory as complete; all in it must be on the disk already. Raises OSError."""
     vfs.sync_directory(path)
     vfs.unlink(path / UNFINISHED_NAME)
     vfs.sync_directory(path)
@@ -144,7 +144,7 @@ def remove_built(path: Path, vfs: Vfs) -> None:
     """Remove a directory that was built, finished or not. Raises OSError.
 
     It is unfinished from the first step on, so that an interrupted removal leaves nothing that
-    looks whole.
+    looks complete.
     """
     begin_building(path, vfs)
     _remove_contents(path, vfs, kept=UNFINISHED_NAME)

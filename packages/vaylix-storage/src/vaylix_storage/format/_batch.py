@@ -16,7 +16,7 @@ import msgspec
 
 __all__ = ["ENTRY_BYTES_MAX", "IDENTITY", "Batch", "BatchKind", "HardState"]
 
-# The largest payload of one batch (architecture: "no entry exceeds 16 MiB").
+# The largest payload of one batch.
 ENTRY_BYTES_MAX: Final = 16 * 1024 * 1024
 VOTE_BYTES_MAX: Final = 255
 
@@ -71,7 +71,7 @@ class Batch(msgspec.Struct, frozen=True, array_like=True, gc=False):
         return cls(first_index, count, term, kind, timestamp_ms, payload, checksum)
 
     def verify(self) -> bool:
-        """Tell whether the checksum fits: CRC-32 over the other fields, then the payload.
+        """Return whether the checksum matches: CRC-32 over the other fields, then the payload.
 
         The fields are first_index u64, count u32, term u64, kind u8, timestamp_ms u64, big endian.
         """

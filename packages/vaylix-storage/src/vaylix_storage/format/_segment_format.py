@@ -15,8 +15,8 @@ Header:
     48  16  id of the storage key
     64  32  salt
     96   8  predecessor: its segment number, 0 for none
-    104  8  predecessor: its counted bytes; what lies behind them does not count
-    112 16  predecessor: tag of the last frame that counts, or of its header if none does
+    104  8  predecessor: its counted bytes; what follows them is superseded
+    112 16  predecessor: tag of the last valid frame, or of its header if none does
     128 108 zero
     236 16  tag over the bytes before
     252  4  CRC-32 of the bytes before
@@ -30,10 +30,10 @@ Frame, a multiple of 16 bytes:
     .. 1-16 padding, each byte 0x80 + number of padding bytes
 
 The key of a segment is HKDF-SHA-256 of the storage key with the salt, so each segment has a key of
-its own and nonces can count: the header is number 0, frames are 1, 2, 3 ... The additional data of
-a frame are its offset, the tag of the frame before it and its own first 16 bytes, so that a frame
-cannot be moved, dropped or swapped. A written sector is never all zeros: it holds ciphertext, a
-CRC'd header of a frame or its padding. So a sector of zeros is one that was never written.
+its own and nonces can be a counter: the header is number 0, frames are 1, 2, 3 ... The additional
+data of a frame are its offset, the tag of the frame before it and its own first 16 bytes, so that a
+frame cannot be moved, dropped or swapped. A written sector is never all zeros: it holds ciphertext,
+a CRC'd header of a frame or its padding. So a sector of zeros is one that was never written.
 
 Body:
 
@@ -100,7 +100,7 @@ FRAME_ALIGNMENT: Final = 16
 TAG_BYTES: Final = 16
 KEY_BYTES: Final = 32
 SECTOR_BYTES: Final = 512
-# Room for a few full batches in one append; checked before anything is allocated or written.
+# Enough for a few full batches in one append; checked before anything is allocated or written.
 FRAME_BODY_BYTES_MAX: Final = 4 * ENTRY_BYTES_MAX
 
 SEALED_BYTES_MAX: Final = FRAME_BODY_BYTES_MAX + TAG_BYTES
@@ -118,7 +118,7 @@ _BATCH: Final = struct.Struct("<QIQBQII")
 BATCH_OVERHEAD_BYTES: Final = _BATCH.size
 _PADDINGS: Final = tuple(bytes([0x80 + count]) * count for count in range(FRAME_ALIGNMENT + 1))
 _HKDF_CONTEXT: Final = b"vaylix storage format 4 segment"
-# Several times faster to ask than the enumeration itself.
+# Several times faster to look up in than the enumeration itself.
 _BODY_KINDS: Final = {kind.value: kind for kind in BodyKind}
 
 
@@ -153,7 +153,7 @@ class SegmentCipher:
         return header + sealed + padding_of(sealed_bytes)
 
     def parse_frame_header(self, data: bytes, offset: int) -> FrameHeader | None:
-        """Return the header of a frame at `offset`, or None when its CRC does not fit."""
+        """Return the header of a frame at `offset`, or None when its CRC does not match."""
         if len(data) != FRAME_HEADER_BYTES:
             return None
         sealed_bytes, synced_bytes, crc = _CHECKED_FRAME.unpack(data)
@@ -173,8 +173,8 @@ class SegmentCipher:
         header = data[start:body_start]
         if len(header) != FRAME_HEADER_BYTES:
             return None
-        # Nothing is believed of the header that the tag does not prove, so its CRC, which the tag
-        # covers too, need not be compared here. It is for those who find that the tag is wrong.
+        # The tag authenticates the header and its CRC, so the CRC need not be checked here. It
+        # serves to diagnose a frame whose tag is wrong.
         sealed_bytes, synced_bytes = _FRAME.unpack_from(header)
         body_end = body_start + sealed_bytes
         padding = _PADDINGS[FRAME_ALIGNMENT - sealed_bytes % FRAME_ALIGNMENT]
@@ -190,8 +190,8 @@ class SegmentCipher:
         except InvalidTag:
             return None
         tag = data[body_end - TAG_BYTES : body_end]
-        behind = FramePosition(offset + end - start, number + 1, tag)
-        return Frame(position, behind, synced_bytes, body)
+        following = FramePosition(offset + end - start, number + 1, tag)
+        return Frame(position, following, synced_bytes, body)
 
 
 def encode_header(header: SegmentHeader, cipher: SegmentCipher) -> tuple[bytes, bytes]:
@@ -280,7 +280,7 @@ def parse_body(data: bytes) -> Body:
         raise FormatError("the content of a frame is malformed")
     for batch in batches:
         if not fits_checksum(batch):
-            raise FormatError(f"the checksum of batch {batch.first_index} does not fit")
+            raise FormatError(f"the checksum of batch {batch.first_index} does not match")
     return body
 
 

@@ -55,7 +55,7 @@ class FrameHeader(msgspec.Struct, frozen=True, gc=False):
 
 
 class FramePosition(msgspec.Struct, frozen=True, gc=False):
-    """A place between two frames, with what is needed to read or write on from there."""
+    """A position between two frames, with the state to continue reading or writing there."""
 
     offset: int
     number: int

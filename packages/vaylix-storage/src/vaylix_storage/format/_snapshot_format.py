@@ -26,10 +26,10 @@ Chunk:
     4    4  CRC-32 of the salt, the offset of the chunk (8 bytes), and the 4 bytes before
     8    n  body, sealed with AES-256-GCM; the tag is its last 16 bytes
 
-The key of a snapshot is HKDF-SHA-256 of the storage key with the salt. Nonces count: the header is
-number 0, chunks are 1, 2, 3 ... The additional data of a chunk are its offset, the tag of the chunk
-before it (of the header, for the first) and its own first 8 bytes, so that no chunk can be moved,
-dropped or swapped.
+The key of a snapshot is HKDF-SHA-256 of the storage key with the salt. Nonces are a counter: the
+header is number 0, chunks are 1, 2, 3 ... The additional data of a chunk are its offset, the tag of
+the chunk before it (of the header, for the first) and its own first 8 bytes, so that no chunk can
+be moved, dropped or swapped.
 
 Body, by its first byte:
 
@@ -157,24 +157,24 @@ class SnapshotCipher:
         self._salt_crc = zlib.crc32(salt)
 
     def header_tag(self, header: bytes) -> bytes:
-        """Return the tag of a header, of which only the bytes before the tag count."""
+        """Return the tag of a header, which covers the bytes before the tag."""
         return self._aead.encrypt(bytes(12), b"", header[: _HEADER.size])
 
     def seal(self, body: bytes, *, number: int, offset: int, previous_tag: bytes) -> bytes:
         """Return the whole chunk for a body."""
         size = _U32.pack(len(body) + _TAG_BYTES)
-        place = _OFFSET.pack(offset)
-        header = size + _U32.pack(zlib.crc32(place + size, self._salt_crc))
+        offset_bytes = _OFFSET.pack(offset)
+        header = size + _U32.pack(zlib.crc32(offset_bytes + size, self._salt_crc))
         return header + self._aead.encrypt(
-            number.to_bytes(12, "big"), body, place + previous_tag + header
+            number.to_bytes(12, "big"), body, offset_bytes + previous_tag + header
         )
 
     def sealed_bytes(self, header: bytes, offset: int) -> int:
         """Return the size that the header of a chunk at `offset` gives; FormatError if bad."""
         if len(header) < CHUNK_HEADER_BYTES:
             raise FormatError("the snapshot ends without its end chunk")
-        place = _OFFSET.pack(offset)
-        if zlib.crc32(place + header[:4], self._salt_crc) != _U32.unpack_from(header, 4)[0]:
+        offset_bytes = _OFFSET.pack(offset)
+        if zlib.crc32(offset_bytes + header[:4], self._salt_crc) != _U32.unpack_from(header, 4)[0]:
             raise FormatError("the header of a chunk is damaged")
         size: int = _U32.unpack_from(header)[0]
         if not _TAG_BYTES < size <= SEALED_BYTES_MAX:
@@ -189,7 +189,7 @@ class SnapshotCipher:
         try:
             return self._aead.decrypt(number.to_bytes(12, "big"), sealed, additional)
         except InvalidTag:
-            raise FormatError("the tag of a chunk does not fit") from None
+            raise FormatError("the tag of a chunk does not match") from None
 
 
 class DataPacker:

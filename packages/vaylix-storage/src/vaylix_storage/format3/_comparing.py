@@ -53,8 +53,8 @@ class ReadBack:
         """How many keys have come back so far."""
         return self._loader.key_count
 
-    def take(self, name: str, plain: bytes, *, is_keyspace: bool) -> None:
-        """Take a chunk of a section; raises CorruptionError for one that holds no entries."""
+    def on_chunk(self, name: str, plain: bytes, *, is_keyspace: bool) -> None:
+        """Process a chunk of a section; raises CorruptionError for one that holds no entries."""
         self._digests.setdefault(name, hashlib.sha256()).update(plain)
         if is_keyspace:
             self._loader.add(plain)
@@ -65,7 +65,7 @@ class ReadBack:
         return {name: self._digests.get(name, empty).digest() for name in {*names, *self._digests}}
 
     def holds(self, contents: Format3Contents) -> bool:
-        """Tell whether exactly these entries have come back."""
+        """Return whether exactly these entries have come back."""
         self._loader.finish()
         return self._keyspace.table.entries() == {
             key: _as_new(entry) for key, entry in contents.entries.items()

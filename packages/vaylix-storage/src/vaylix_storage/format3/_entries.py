@@ -42,7 +42,7 @@ _Signed = Annotated[int, msgspec.Meta(ge=-(2**63), le=2**63 - 1)]
 
 
 class SetOperation(msgspec.Struct, frozen=True, kw_only=True, gc=False):
-    """Replace a value; the version is that of the record, the time to live goes."""
+    """Replace a value; the version is that of the record, the time to live is cleared."""
 
     key: str
     value: bytes
@@ -106,7 +106,7 @@ def encode_entry(entry: Entry) -> bytes:
 
 
 def entry_identity(entry: Entry) -> tuple[int, int]:
-    """Return what 0.9 tells entries apart by: the term, and a CRC-32."""
+    """Return the identity of an entry in 0.9: the term, and a CRC-32."""
     return entry.term, zlib.crc32(encode_entry(entry))
 
 

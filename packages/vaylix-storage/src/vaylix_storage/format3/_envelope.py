@@ -10,8 +10,8 @@
    54   4  CRC-32 of the ciphertext, little endian
    58   n  ciphertext and tag
 
-The header is not authenticated, and nothing binds an envelope to its place: only the names of the
-files and the sequence numbers inside do.
+The header is not authenticated, and nothing binds an envelope to its position: only the names of
+the files and the sequence numbers inside do.
 """
 
 from __future__ import annotations
@@ -65,15 +65,15 @@ class Envelopes:
     def __init__(self, secrets: Mapping[bytes, str]) -> None:
         self._secrets = dict(secrets)
         self._ciphers: dict[tuple[bytes, bytes], ChaCha20Poly1305] = {}
-        # Keys that have opened something. If one of these fails, the data are to blame.
-        self._proven: set[bytes] = set()
+        # Keys that have decrypted something. If one of these fails, the data are corrupt.
+        self._verified_key_ids: set[bytes] = set()
 
     def open(self, data: bytes, resource: str, *, path: Path, offset: int) -> bytes:
         """Return the plaintext of an envelope that is all of `data`.
 
         `resource` is "snapshot", "wal entry" or "auth metadata"; `path` and `offset` say where
         the envelope is. Raises ForeignFormatError (ENG-009), CorruptionError (ENG-007), and for a
-        seal that does not fit SealDamageError, or KeyringError before the key has opened anything
+        seal that does not match SealDamageError, or KeyringError before the key has opened anything
         (both ENG-008).
         """
         key_id, salt, nonce, ciphertext = _split(data, resource, path, offset)
@@ -97,7 +97,7 @@ class Envelopes:
                 offset=offset,
                 remedy="move the data by a logical backup",
             ) from error
-        self._proven.add(key_id)
+        self._verified_key_ids.add(key_id)
         return plain
 
     def _cipher(self, key_id: bytes, secret: str, salt: bytes) -> ChaCha20Poly1305:
@@ -116,9 +116,9 @@ class Envelopes:
         return cipher
 
     def _refusal(self, key_id: bytes, resource: str, path: Path, offset: int) -> StorageError:
-        if key_id in self._proven:
+        if key_id in self._verified_key_ids:
             return SealDamageError(
-                f"the {resource} was altered: its seal does not fit, though its key is right",
+                f"the {resource} was altered: its authentication tag does not match, though its key is right",
                 path=path,
                 offset=offset,
                 remedy=_RESTORE,
@@ -155,7 +155,7 @@ def _split(
     ciphertext = data[ENVELOPE_HEADER_BYTES:]
     if zlib.crc32(ciphertext) != crc:
         raise CorruptionError(
-            f"the ciphertext of the {resource} does not fit its checksum",
+            f"the ciphertext of the {resource} does not match its checksum",
             path=path,
             offset=offset + ENVELOPE_HEADER_BYTES,
             remedy=_RESTORE,

@@ -32,7 +32,7 @@ def load_secrets(path: Path, vfs: Vfs) -> dict[bytes, str]:
     try:
         fields = as_fields(decode_value(content), ("active", "previous"))
         keys = [fields["active"], *as_list(fields["previous"])]
-        # The active key comes last, so that it counts if an id is there twice.
+        # The active key comes last, so that it wins if an id is there twice.
         return dict(_key(key) for key in reversed(keys))
     except (MalformedError, KeyError) as error:
         raise ManifestDamageError(

@@ -3,11 +3,11 @@
 A record is its size (4 bytes, little endian), a CRC-32 of its body (4), and the body: an envelope
 around an entry, or the bare entry in a directory without a keyring.
 
-What 0.9 leaves behind when it is killed is told apart from damage. It wrote size, checksum and body
-with three calls, so the last record of the file that was being appended to may be cut off, and a
-power cut may leave zeros behind it. Both are reported and left out: no such record was ever
-acknowledged under the policy that promises to survive it. Everything else that does not fit is
-damage, also a size field that points behind the end although a whole envelope stands there.
+What 0.9 leaves behind when it is killed is distinguished from damage. It wrote size, checksum and
+body with three calls, so the last record of the file that was being appended to may be cut off, and
+a power cut may leave zeros after it. Both are reported and left out: no such record was ever
+acknowledged under the policy that promises to survive it. Every other inconsistency is damage, also
+a size field that points past the end although a whole envelope stands there.
 """
 
 from __future__ import annotations
@@ -119,8 +119,8 @@ def read_segments(
     Raises LogDamageError (ENG-014), CorruptionError (ENG-007) and what `Envelopes.open` raises.
     """
     previous: int | None = None
-    for place, segment in enumerate(segments):
-        is_last = place == len(segments) - 1
+    for position, segment in enumerate(segments):
+        is_last = position == len(segments) - 1
         reader = _SegmentReader(segment.path, vfs, envelopes, warn)
         is_empty = True
         for record in reader.records(may_be_torn=is_last and segment.last is None):
@@ -189,13 +189,13 @@ class _SegmentReader:
             return None
         if size == 0:
             if may_be_torn and self._is_zero_from_here(file, left):
-                self._warn_of_tail(left, "of zeros behind the last record")
+                self._warn_of_tail(left, "of zeros after the last record")
                 return None
             raise self._error("a record has no size")
         body = file.read_at(self.offset + _PREFIX_BYTES, size)
         if zlib.crc32(body) != int.from_bytes(prefix[4:], "little"):
             raise CorruptionError(
-                "a record does not fit its checksum",
+                "a record does not match its checksum",
                 path=self._path,
                 offset=self.offset,
                 remedy=_RESTORE,

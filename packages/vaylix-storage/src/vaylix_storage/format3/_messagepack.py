@@ -1,8 +1,8 @@
-"""A tolerant MessagePack reader, for what the strict and fast one does not take.
+"""A tolerant MessagePack reader, for what the strict and fast one rejects.
 
 Format 3 was written by a library that reads more than it writes: structures also as positional
 arrays, byte values also as text or as arrays of numbers, and bytes after the value. `msgspec`
-decodes the usual form; where it refuses, `decode_value` has the last word.
+decodes the usual form; where it refuses, `decode_value` decides.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class _Reader:
         self._data = data
         self._offset = 0
 
-    def take(self, size: int) -> bytes:
+    def read(self, size: int) -> bytes:
         """Return the next `size` bytes."""
         end = self._offset + size
         if end > len(self._data):
@@ -59,16 +59,16 @@ class _Reader:
 
     def unsigned(self, size: int) -> int:
         """Return the next number, big endian."""
-        return int.from_bytes(self.take(size), "big")
+        return int.from_bytes(self.read(size), "big")
 
     def signed(self, size: int) -> int:
         """Return the next number in two's complement, big endian."""
-        return int.from_bytes(self.take(size), "big", signed=True)
+        return int.from_bytes(self.read(size), "big", signed=True)
 
     def text(self, size: int) -> str:
         """Return the next `size` bytes as text."""
         try:
-            return self.take(size).decode()
+            return self.read(size).decode()
         except UnicodeDecodeError as error:
             raise MalformedError(f"a text is not UTF-8: {error}") from error
 
@@ -98,7 +98,7 @@ class _Reader:
         return [self.value(depth + 1) for _ in range(count)]
 
     def map(self, count: int, depth: int) -> dict[str, Value]:
-        """Return `count` pairs with names; of one name, the last counts."""
+        """Return `count` pairs with names; of duplicate names, the last wins."""
         pairs: dict[str, Value] = {}
         for _ in range(count):
             name = self.value(depth + 1)
@@ -112,11 +112,11 @@ _READERS: Final[dict[int, Callable[[_Reader, int], Value]]] = {
     0xC0: lambda _r, _d: None,
     0xC2: lambda _r, _d: False,
     0xC3: lambda _r, _d: True,
-    0xC4: lambda r, _d: r.take(r.unsigned(1)),
-    0xC5: lambda r, _d: r.take(r.unsigned(2)),
-    0xC6: lambda r, _d: r.take(r.unsigned(4)),
-    0xCA: lambda r, _d: float(struct.unpack(">f", r.take(4))[0]),
-    0xCB: lambda r, _d: float(struct.unpack(">d", r.take(8))[0]),
+    0xC4: lambda r, _d: r.read(r.unsigned(1)),
+    0xC5: lambda r, _d: r.read(r.unsigned(2)),
+    0xC6: lambda r, _d: r.read(r.unsigned(4)),
+    0xCA: lambda r, _d: float(struct.unpack(">f", r.read(4))[0]),
+    0xCB: lambda r, _d: float(struct.unpack(">d", r.read(8))[0]),
     0xCC: lambda r, _d: r.unsigned(1),
     0xCD: lambda r, _d: r.unsigned(2),
     0xCE: lambda r, _d: r.unsigned(4),

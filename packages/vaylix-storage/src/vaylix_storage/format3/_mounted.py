@@ -6,7 +6,7 @@ It cannot be renamed, so the old and the new directory lie in it instead of besi
     <path>/.migrating   is built from it. When it is whole, all of it moves to
     <path>              with the identity last, without which no node starts.
 
-An interruption at any moment leaves what tells the next call where to go on.
+An interruption at any moment leaves a state from which the next call resumes.
 """
 
 from __future__ import annotations

@@ -61,7 +61,7 @@ class Format3Contents(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def is_format3(path: Path, vfs: Vfs) -> bool:
-    """Tell whether this looks like a directory of format 3 or older.
+    """Return whether this looks like a directory of format 3 or older.
 
     Raises CorruptionError for one of the current format without its identity, and OSError.
     """
@@ -77,9 +77,9 @@ def read_directory(
 ) -> Format3Contents:
     """Read a directory of format 3: state, users and roles. Nothing is created or changed.
 
-    `warn` is told at once what is also in `warnings`. `progress` is told bytes of the log that
-    are done and to be done, now and then. Raises subclasses of StorageError, each with the file,
-    the offset and the remedy.
+    `warn` is called with each of the `warnings` as it arises. `progress` is called periodically
+    with the bytes of the log that are done, and their total. Raises subclasses of StorageError,
+    each with the file, the offset and the remedy.
     """
     warnings: list[str] = []
 
@@ -144,7 +144,7 @@ def _segments(path: Path, vfs: Vfs, warn: Callable[[str], None]) -> list[Segment
                 f"there are two logs: {LEGACY_LOG_NAME}, and segments in wal/",
                 path=segment.path,
                 offset=0,
-                remedy=f"move away {LEGACY_LOG_NAME} or wal/, whichever does not count",
+                remedy=f"move away {LEGACY_LOG_NAME} or wal/, whichever is obsolete",
             )
     return [Segment(0, None, legacy_path)]
 
@@ -179,15 +179,15 @@ class _Log:
         """Return the records that the snapshot does not hold; the first must follow on it."""
         sizes = self._sizes()
         total = sum(sizes.values())
-        done = told = 0
+        done = warnings = 0
         progress(0, total)
         for record in records:
             if record.path != self._last_path:
                 done += sizes.get(self._last_path, 0)
                 self._last_path = record.path
-            if done + record.offset - told >= _PROGRESS_BYTES:
-                told = done + record.offset
-                progress(told, total)
+            if done + record.offset - warnings >= _PROGRESS_BYTES:
+                warnings = done + record.offset
+                progress(warnings, total)
             entry = record.entry
             is_first = self._read_sequence == 0
             if is_first and entry.sequence > self._snapshot_sequence + 1:
@@ -201,7 +201,7 @@ class _Log:
                 self._late.append(entry.sequence)
 
     def check_end(self, warn: Callable[[str], None]) -> None:
-        """Check what the names say about the end of the log, and that the snapshot is no liar."""
+        """Check the end of the log against the segment names and the snapshot."""
         if self._late:
             warn(
                 f"entries {self._late[0]} to {self._late[-1]} were made after the snapshot of "
@@ -224,7 +224,7 @@ class _Log:
 
     def _missing(self, path: Path, offset: int, found: int) -> StorageError:
         return LogDamageError(
-            f"entries {self.last_sequence + 1} to {found - 1} are missing: the log goes on with "
+            f"entries {self.last_sequence + 1} to {found - 1} are missing: the log continues with "
             f"{found}",
             path=path,
             offset=offset,

@@ -3,7 +3,7 @@
 0.9 dropped keys whose time was up before each command and never wrote that down, and on a restart
 it applied all entries without it, also those that the snapshot holds already. So its restarts
 disagreed with what it had answered. Here the clock is that of the entries:
-before one is applied, the keys go that were dead when it was made.
+before one is applied, the keys are dropped that had expired when it was made.
 """
 
 from __future__ import annotations
@@ -92,7 +92,7 @@ class Replay:
         number = None if match is None else int(match[1] + match[2])
         if number is None or not _I64_MIN <= number <= _I64_MAX:
             raise InvalidIntegerError(
-                f"entry {record.entry.sequence} counts with {key!r}, which holds "
+                f"entry {record.entry.sequence} increments {key!r}, which holds "
                 f"{entry.value[:_QUOTED_BYTES_MAX]!r}",
                 path=record.path,
                 offset=record.offset,
@@ -101,7 +101,7 @@ class Replay:
         number += operation.delta
         if not _I64_MIN <= number <= _I64_MAX:
             raise NumericOverflowError(
-                f"entry {record.entry.sequence} counts {key!r} beyond 64 bits",
+                f"entry {record.entry.sequence} increments {key!r} beyond 64 bits",
                 path=record.path,
                 offset=record.offset,
                 remedy=_REMEDY,

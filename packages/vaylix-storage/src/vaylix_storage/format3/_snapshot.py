@@ -1,8 +1,8 @@
 """The snapshot of format 3 and its manifest.
 
 Each file was replaced atomically, but the pair was not: after a crash between the two renames the
-manifest describes the snapshot before. The seal of the snapshot tells that it is whole, so such a
-pair is read, with a warning. Without a seal only the manifest could tell.
+manifest describes the snapshot before. The seal of the snapshot proves that it is intact, so such a
+pair is read, with a warning. Without a seal only the manifest could prove that.
 """
 
 from __future__ import annotations
@@ -108,7 +108,7 @@ def stored_expiry(expires_at_ms: int | None) -> int:
 def load_snapshot(
     directory: Path, vfs: Vfs, envelopes: Envelopes | None, warn: Callable[[str], None]
 ) -> tuple[Snapshot, Manifest | None]:
-    """Return the snapshot, an empty one if there is none, and the manifest if it counts.
+    """Return the snapshot, an empty one if there is none, and the manifest if it is valid.
 
     Raises SnapshotDamageError (ENG-004), ManifestDamageError (ENG-006), CorruptionError (ENG-007),
     and what `Envelopes.open` raises.
@@ -164,7 +164,7 @@ def _compare(
         )
     warn(
         f"{path} describes the snapshot of entry {manifest.last_sequence}, but snapshot.bin is "
-        f"that of entry {snapshot.last_sequence}; it is whole, so it counts"
+        f"that of entry {snapshot.last_sequence}; it is intact, so it is used"
     )
 
 
@@ -181,7 +181,7 @@ def _load_manifest(path: Path, vfs: Vfs, warn: Callable[[str], None]) -> Manifes
                 remedy="start the release that wrote it",
             )
         if version < _FORMAT_VERSION:
-            warn(f"{path} is of storage format {version} and is not looked at")
+            warn(f"{path} is of storage format {version} and is ignored")
             return None
         return Manifest(
             as_unsigned(fields["last_snapshot_sequence"]),

@@ -75,7 +75,7 @@ __all__ = ["MigrationHooks", "MigrationOutcome", "MigrationReport", "migrate"]
 
 _IDENTITY_NAME: Final = "node.json"
 _REPORT_NAME: Final = "migration.json"
-# Bytes of a new directory beside its contents, and more: a segment of the log has room to grow.
+# Bytes of a new directory beside its contents, and more: a segment of the log must be able to grow.
 _SPARE_BYTES: Final = 16 * 1024 * 1024
 _ENTRY_OVERHEAD_BYTES: Final = 64
 
@@ -112,9 +112,9 @@ class MigrationReport(msgspec.Struct, frozen=True, kw_only=True):
 class MigrationHooks(NamedTuple):
     """Callbacks of a migration.
 
-    `warn` is told at once what is also in the report. `progress` is told a phase, how many bytes
-    or keys are done, and how many there are; now and then. `free_bytes` returns how much space
-    there is where a path is.
+    `warn` is called with each warning of the report as it arises. `progress` is called periodically
+    with a phase, the bytes or keys that are done, and their total. `free_bytes` returns how much
+    space there is where a path is.
     """
 
     warn: Callable[[str], None] = lambda _text: None
@@ -132,9 +132,9 @@ def migrate(
     random_bytes: Callable[[int], bytes] = os.urandom,
     hooks: MigrationHooks | None = None,
 ) -> MigrationReport:
-    """Convert a directory of Vaylix 0.9, and keep the original; or go on with that.
+    """Convert a directory of Vaylix 0.9, and keep the original; or resume that.
 
-    The old server must have been stopped; nothing but a change of its files could tell.
+    The old server must have been stopped; a running one is noticed only if it changes its files.
     `provider_factory` gets the directory that is being built and returns what wraps its keys.
     `sections` returns what else the first snapshot shall hold, such as the users and roles of the
     contents.
@@ -159,7 +159,7 @@ def migrate(
             migration.unlock(lock)
     except OSError as error:
         raise FileSystemError(
-            f"cannot migrate: {error}", path=path, remedy="when that is remedied, start it again"
+            f"cannot migrate: {error}", path=path, remedy="fix the cause, then start it again"
         ) from error
 
 
@@ -170,7 +170,7 @@ class _State(Enum):
 
 
 class _Migration:
-    """One migration: the three names, and what is told to the caller."""
+    """One migration: the three names, and the callbacks."""
 
     def __init__(self, path: Path, vfs: Vfs, hooks: MigrationHooks) -> None:
         self._given_path = path
@@ -191,7 +191,7 @@ class _Migration:
         self._lock_was_there = False
 
     def find_state(self) -> _State:
-        """Tell what there is; raise when that is not for a migration. Changes nothing."""
+        """Classify the directory; raise when it cannot be migrated. Changes nothing."""
         vfs, path = self._vfs, self._path
         if is_unfinished(path, vfs):
             raise FileSystemError(
@@ -223,7 +223,7 @@ class _Migration:
         )
 
     def _find_state_within(self) -> _State | None:
-        """Tell what an interrupted migration of a mount point has left, if there was one."""
+        """Return what an interrupted migration of a mount point has left, if there was one."""
         vfs = self._vfs
         if vfs.exists(self._new / _IDENTITY_NAME) and not is_unfinished(self._new, vfs):
             return _State.SWAPPING
@@ -234,7 +234,7 @@ class _Migration:
         return _State.OLD
 
     def _has_moved(self) -> bool:
-        """Tell whether all old files of a mount point are in `.format3`."""
+        """Return whether all old files of a mount point are in `.format3`."""
         vfs, original = self._vfs, self._original
         return (
             vfs.exists(original) and not is_unfinished(original, vfs) and not is_bare(original, vfs)
@@ -251,11 +251,11 @@ class _Migration:
             raise FileSystemError(
                 "the name that the migration needs is taken",
                 path=taken,
-                remedy="take it away, or give it another name",
+                remedy="remove or rename it",
             )
 
     def _is_ours(self, path: Path) -> bool:
-        """Tell whether a directory is what an earlier attempt left."""
+        """Return whether a directory is what an earlier attempt left."""
         vfs = self._vfs
         return vfs.is_directory(path) and (
             is_unfinished(path, vfs) or vfs.exists(path / _REPORT_NAME) or _is_new(path, vfs)
@@ -267,12 +267,12 @@ class _Migration:
         return not is_unfinished(path, vfs) and all(vfs.exists(path / name) for name in names)
 
     def lock(self) -> Lock:
-        """Keep others out of the old directory."""
+        """Lock the old directory."""
         self._lock_was_there = self._vfs.exists(self._path / "LOCK")
         return lock_directory(self._path / "LOCK", self._vfs)
 
     def unlock(self, lock: Lock) -> None:
-        """Let others in, and leave the old directory as it was, wherever it is now."""
+        """Release the lock, and leave the old directory as it was, wherever it is now."""
         with suppress(OSError):
             for path in (self._path, self._original):
                 lock_path = path / "LOCK"
@@ -282,7 +282,7 @@ class _Migration:
         lock.release()
 
     def note(self, text: str) -> None:
-        """Tell a warning, and keep it for the report."""
+        """Report a warning, and keep it for the report."""
         self._warnings.append(text)
         self._hooks.warn(text)
 
@@ -364,7 +364,7 @@ class _Migration:
                 f"the migration needs up to {needed} bytes beside the directory, but only {free} "
                 "are free",
                 path=self._path.parent,
-                remedy="make room, or move the directory to a larger volume first",
+                remedy="free some space, or move the directory to a larger volume first",
             )
 
     def _verify(
@@ -374,11 +374,11 @@ class _Migration:
         key_count = len(contents.entries)
         back = ReadBack()
 
-        def take(name: str, plain: bytes) -> None:
-            back.take(name, plain, is_keyspace=name == KEYSPACE_SECTION)
+        def on_chunk(name: str, plain: bytes) -> None:
+            back.on_chunk(name, plain, is_keyspace=name == KEYSPACE_SECTION)
             self._hooks.progress("verifying", back.key_count, key_count)
 
-        meta, last_index = read_back(self._new, vfs=self._vfs, provider=provider, take=take)
+        meta, last_index = read_back(self._new, vfs=self._vfs, provider=provider, on_chunk=on_chunk)
         if (
             meta != built.snapshot.meta
             or last_index != contents.last_sequence
@@ -416,7 +416,7 @@ class _Migration:
 
     def _swap(self) -> None:
         if self._is_mounted:
-            self._take_place()
+            self._install()
             return
         vfs, parent = self._vfs, self._path.parent
         try:
@@ -425,7 +425,7 @@ class _Migration:
             raise FileSystemError(
                 f"the directory cannot be renamed ({error}); the new one is whole, in {self._new}",
                 path=self._path,
-                remedy="when that is remedied, start it again",
+                remedy="fix the cause, then start it again",
             ) from error
         try:
             vfs.sync_directory(parent)
@@ -435,9 +435,9 @@ class _Migration:
                 vfs.rename(self._original, self._path)
                 vfs.sync_directory(parent)
             raise
-        self._take_place()
+        self._install()
 
-    def _take_place(self) -> None:
+    def _install(self) -> None:
         hand_over(self._new, self._original, self._vfs)
         if self._is_mounted:
             move_up(self._new, self._path, self._vfs)
@@ -472,13 +472,13 @@ class _Migration:
             if vfs.exists(self._path / "LOCK"):
                 vfs.unlink(self._path / "LOCK")
             vfs.sync_directory(self._path.parent)
-            self._take_place()
+            self._install()
         finally:
             lock.release()
         return msgspec.structs.replace(report, outcome=MigrationOutcome.COMPLETED)
 
 
 def _is_new(path: Path, vfs: Vfs) -> bool:
-    """Tell whether nothing has been written into a directory but, maybe, the first mark."""
+    """Return whether nothing has been written into a directory but, maybe, the first mark."""
     names = [*vfs.list_directory(path), *vfs.list_subdirectories(path)]
     return all(name == "UNFINISHED.tmp" for name in names)

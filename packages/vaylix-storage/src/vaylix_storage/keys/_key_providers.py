@@ -72,9 +72,9 @@ class FileKeyProvider:
         return self._path
 
     def prepare(self) -> None:
-        """Create the key file unless it exists; FileSystemError for an impossible place."""
+        """Create the key file unless it exists; FileSystemError for an invalid location."""
         try:
-            self._check_place()
+            self._check_location()
             if self._vfs.exists(self._path):
                 self._key()
                 # A start that was killed may have left the name without syncing it.
@@ -111,10 +111,10 @@ class FileKeyProvider:
         except OSError as error:
             raise FileSystemError(f"cannot write the key file: {error}", path=self._path) from error
 
-    def _check_place(self) -> None:
-        """Refuse a place where the next start would take the file for a segment or a snapshot."""
-        place = self._vfs.resolve(self._path)
-        for around in place.parents:
+    def _check_location(self) -> None:
+        """Refuse a path where the next start would mistake the file for a segment or a snapshot."""
+        resolved = self._vfs.resolve(self._path)
+        for around in resolved.parents:
             if around.name in {WAL_NAME, SNAPSHOTS_NAME} and any(
                 self._vfs.exists(around.parent / name) for name in (IDENTITY_NAME, KEYRING_NAME)
             ):
@@ -129,7 +129,7 @@ class FileKeyProvider:
 
 
 class NextFileKeyProvider(FileKeyProvider):
-    """A new wrapping key beside a key file, under its name with `.new`, until it takes its place.
+    """A new wrapping key beside a key file, under its name with `.new`, until it is renamed.
 
     For `rewrap_keyring`; a key that an interrupted rewrap has left there is used again.
     """
@@ -156,7 +156,7 @@ class NextFileKeyProvider(FileKeyProvider):
     def prepare(self) -> None:
         """Create the new key unless an interrupted rewrap has left one."""
         if not self.exists and self._vfs.exists(self._path):
-            # Another name of the current key: a rename of before that a power cut half undid.
+            # Another name of the current key: an earlier rename that a power cut half undid.
             try:
                 self._vfs.unlink(self._path)
             except OSError as error:

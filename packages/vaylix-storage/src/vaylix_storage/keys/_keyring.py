@@ -6,9 +6,10 @@
     ..  32 HMAC-SHA-256 of everything before, by a key derived from the active storage key
     ..  4  CRC-32 of everything before, little endian
 
-The CRC tells damage from a wrong key. The HMAC keeps an attacker without the keys from choosing
-which of them is active. While a rewrap is under way, the body lists each key twice, wrapped in the
-old way and then in the new one; a reader takes the first entry that its provider can open.
+The CRC distinguishes damage from a wrong key. The HMAC keeps an attacker without the keys from
+choosing which of them is active. While a rewrap is under way, the body lists each key twice,
+wrapped in the old way and then in the new one; a reader takes the first entry that its provider can
+open.
 """
 
 from __future__ import annotations

@@ -79,7 +79,7 @@ def settle_keyring(path: Path, *, vfs: Vfs) -> None:
     """Write a keyring again as it is, so that what can be read is also on the disk.
 
     After a failed sync of a directory a replaced file can be read, but may be the old one again
-    after a power cut. Data must not be sealed by a key that could go with it.
+    after a power cut. Data must not be sealed by a key that could be lost that way.
     """
     _KeyringFile(path, vfs).write_again()
 
@@ -139,7 +139,7 @@ def rewrap_keyring(
     else:
         rewrapped = list(by_new[1].values())
     if by_old is not None:
-        # Also when it can be read already: it has to be on the disk before the old key goes.
+        # Also when it can be read already: it has to be on the disk before the old key is removed.
         both = [*by_old[1].values(), *rewrapped]
         file.write(keyring.active_key_id, both, keyring.key(keyring.active_key_id))
         Keyring.load(path, vfs=vfs, provider=new_provider)
@@ -179,7 +179,7 @@ def _try_open(
 
 
 def _is_rewrapped(body: KeyringBody, opened: dict[bytes, WrappedKey]) -> bool:
-    """Tell whether what was opened is the new of two wrappings by the same provider."""
+    """Return whether what was opened is the new of two wrappings by the same provider."""
     return any(
         entry.key_id == key_id and entry.provider == opened[key_id].provider
         for key_id in opened

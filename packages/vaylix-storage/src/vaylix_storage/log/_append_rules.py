@@ -42,7 +42,7 @@ def check_append(batches: Sequence[Batch], last_index: int, last_term: int) -> N
                 f"{last_index} of term {last_term}"
             )
         if not fits_checksum(batch):
-            raise CorruptionError(f"batch {batch.first_index} does not fit its checksum")
+            raise CorruptionError(f"batch {batch.first_index} does not match its checksum")
         last_index += batch.count
         last_term = batch.term
     if body_bytes > FRAME_BODY_BYTES_MAX:

@@ -35,7 +35,7 @@ _ACTIVE_NAME: Final = re.compile(r"active-([1-9][0-9]{0,19})\.wal")
 _CLOSED_NAME: Final = re.compile(r"closed-([1-9][0-9]{0,19})-(0|[1-9][0-9]{0,19})\.wal")
 _SEALED_NAME: Final = re.compile(r"([1-9][0-9]{0,19})-(0|[1-9][0-9]{0,19})\.wal")
 
-# One remembered place per this many bytes of a segment.
+# One entry of the sparse index per this many bytes of a segment.
 _MARK_SPACING_BYTES: Final = 1024 * 1024
 
 
@@ -79,7 +79,7 @@ def parse_segment_name(name: str) -> tuple[int, NameKind] | None:
 
 
 class SegmentInfo:
-    """A segment: its file, its key, and where its part that counts ends."""
+    """A segment: its file, its key, and where its valid part ends."""
 
     __slots__ = (
         "_marks",
@@ -114,7 +114,7 @@ class SegmentInfo:
 
     @property
     def has_entries(self) -> bool:
-        """Tell whether any entry of this segment counts."""
+        """Return whether this segment has a valid entry."""
         return self.last_index >= self.header.first_index
 
     def extend(self, start: FramePosition, end: FramePosition, batches: Sequence[Batch]) -> None:
@@ -131,17 +131,17 @@ class SegmentInfo:
         self.last_timestamp_ms = last.timestamp_ms
 
     def mark_before(self, index: int) -> Mark:
-        """Return a place from which reading on comes to the frame that holds `index`."""
-        place = bisect_left(self._marks, index, key=_last_index_of) - 1
-        return self._marks[max(place, 0)]
+        """Return a position from which a sequential read reaches the frame that holds `index`."""
+        position = bisect_left(self._marks, index, key=_last_index_of) - 1
+        return self._marks[max(position, 0)]
 
     def mark_before_offset(self, offset: int) -> Mark:
-        """Return a place at or before `offset`, or the first there is."""
-        place = bisect_right(self._marks, offset, key=_offset_of) - 1
-        return self._marks[max(place, 0)]
+        """Return a position at or before `offset`, or the first there is."""
+        position = bisect_right(self._marks, offset, key=_offset_of) - 1
+        return self._marks[max(position, 0)]
 
     def shortened(self, end: Mark) -> SegmentInfo:
-        """Return a copy in which nothing counts beyond `end`; see `cut`."""
+        """Return a copy that is logically truncated at `end`; see `cut`."""
         copy = SegmentInfo(self.path, self.header, self.cipher, self.start)
         copy.first_timestamp_ms = self.first_timestamp_ms
         copy._marks = self._marks.copy()
@@ -149,7 +149,7 @@ class SegmentInfo:
         return copy
 
     def cut(self, end: Mark) -> None:
-        """Let nothing count beyond `end`."""
+        """Truncate the segment logically at `end`."""
         while len(self._marks) > 1 and self._marks[-1].position.offset >= end.position.offset:
             self._marks.pop()
         self.end = end.position
@@ -157,7 +157,7 @@ class SegmentInfo:
         self.last_timestamp_ms = end.last_timestamp_ms
 
     def stat(self, *, is_sealed: bool) -> SegmentStat:
-        """Return what can be said about this segment now."""
+        """Return the current statistics of this segment."""
         return SegmentStat(
             path=self.path,
             number=self.header.number,
@@ -211,13 +211,13 @@ class TermRuns:
         return self._terms[bisect_right(self._starts, index) - 1]
 
     def knows(self, index: int) -> bool:
-        """Tell whether the term of an index that is not beyond the log is known."""
+        """Return whether the term of an index that is not beyond the log is known."""
         return bool(self._starts) and index >= self._starts[0]
 
     def forget_before(self, index: int) -> None:
         """Forget everything before `index`, which is known."""
-        place = bisect_right(self._starts, index) - 1
-        del self._starts[:place], self._terms[:place]
+        position = bisect_right(self._starts, index) - 1
+        del self._starts[:position], self._terms[:position]
         self._starts[0] = max(self._starts[0], index)
 
     def cut_after(self, index: int) -> None:

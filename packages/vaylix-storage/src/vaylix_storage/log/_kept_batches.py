@@ -1,7 +1,7 @@
 """The batches that recovery has read and checked, kept in memory for the replay of the log.
 
 A start goes through the log twice: recovery checks every frame, and then the state is built from
-the batches behind the snapshot. To open a small frame costs more than to apply what is in it. So
+the batches after the snapshot. To open a small frame costs more than to apply what is in it. So
 recovery keeps those batches, encoded as they were in the frames, and the first read takes them from
 here. There is a bound; what is beyond it is read from the segments, as by any later read.
 """
@@ -21,15 +21,15 @@ if TYPE_CHECKING:
 
 __all__ = ["KEPT_BYTES_MAX", "KeptBatches"]
 
-# As much as the body of the largest frame, for which there has to be room anyway.
+# As much as the body of the largest frame, which must fit into memory anyway.
 KEPT_BYTES_MAX: Final = 64 * 1024 * 1024
-# Small pieces are joined to blocks of this size or more: then they take no more memory than they
+# Small frames are joined to blocks of this size or more: then they take no more memory than they
 # have bytes. A read decodes one block at a time.
 _BLOCK_BYTES: Final = 64 * 1024
 
 
 class KeptBatches:
-    """The batches behind entry `after_index`, as far as their bytes are within `bytes_max`.
+    """The batches after entry `after_index`, as far as their bytes are within `bytes_max`.
 
     Once filled it does not change, so any thread may read it.
     """
@@ -40,7 +40,7 @@ class KeptBatches:
         self._after_index = after_index
         self._bytes_left = bytes_max
         self._blocks: list[bytes] = []
-        # The pieces of the block that is being filled.
+        # The parts of the block that is being filled.
         self._block: list[bytes] = []
         self._block_bytes = 0
         # Of the last entry that is held; `after_index` if none is.
@@ -49,7 +49,7 @@ class KeptBatches:
     def add(self, data: bytes, body: Body, last_index: int) -> None:
         """Keep what continues the log up to `last_index`; `data` is what `body` was parsed from.
 
-        What has no room ends the run: nothing behind it is kept either.
+        The first frame that exceeds the bound ends the run: nothing after it is kept either.
         """
         if last_index <= self.last_index:
             return
@@ -66,7 +66,7 @@ class KeptBatches:
             self._block_bytes = 0
 
     def holds(self, index: int) -> bool:
-        """Tell whether an entry is held."""
+        """Return whether an entry is held."""
         return self._after_index < index <= self.last_index
 
     def read(self, first_index: int, last_index: int) -> Iterator[Batch]:

@@ -1,16 +1,16 @@
 """The log: an encrypted, append-only sequence of batches, with the hard state of its node.
 
-Life of a segment: it is written under a staging name (header, frames that have to be carried over,
-hard state), synced, renamed to `active-<first>.wal`, and the directory is synced: only then does it
-exist. It takes appends until it is large enough, until the log is cut, or until the end of the
-process; then its last frame is synced, a successor is started in the same way, and it gets its
-sealed name. No process ever appends to a segment that it did not start, and no byte that was
+Life cycle of a segment: it is written under a staging name (header, frames that have to be carried
+over, hard state), synced, renamed to `active-<first>.wal`, and the directory is synced: only then
+does it exist. It accepts appends until it is large enough, until the log is cut, or until the end
+of the process; then its last frame is synced, a successor is started in the same way, and it gets
+its sealed name. No process ever appends to a segment that it did not start, and no byte that was
 written is ever changed: a cut only means that the header of the successor says how much of the
-predecessor counts.
+predecessor is valid.
 
-When a segment cannot be started for want of file descriptors or space, no file that counts has
-changed. So the one before it takes further appends, and each of them tries again. On a full disk
-history is removed first (`_space_reclaimer`).
+When a segment cannot be started for lack of file descriptors or space, no live file has changed. So
+the one before it accepts further appends, and each of them tries again. On a full disk history is
+removed first (`_space_reclaimer`).
 
 Any other failed write or sync says nothing about what is on the disk, and trying again proves
 nothing: the kernel may have marked the pages clean. So the first failure poisons the log
@@ -27,7 +27,7 @@ from typing import TYPE_CHECKING, Final, Self
 import msgspec
 
 from vaylix_storage._subclasses import construct
-from vaylix_storage._vfs import NO_ROOM
+from vaylix_storage._vfs import NO_SPACE
 from vaylix_storage.errors import (
     CorruptionError,
     FileSystemError,
@@ -43,7 +43,7 @@ from vaylix_storage.log._options import LogOptions, RecoveryReport, SyncPolicy, 
 from vaylix_storage.log._recovery import RecoveredLog, recover, terms_after
 from vaylix_storage.log._segment_chain import SegmentChain
 from vaylix_storage.log._segment_files import SegmentFiles, SegmentNotStartedError
-from vaylix_storage.log._space_reclaimer import RoomMaker
+from vaylix_storage.log._space_reclaimer import SpaceReclaimer
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -60,10 +60,11 @@ if TYPE_CHECKING:
 __all__ = ["Log"]
 
 _TIMELINE_BYTES: Final = 16
-# Space that is reserved for an append that only writes; more than an event loop appends itself.
-_AT_ONCE_BYTES: Final = 512 * 1024
+# Space that is reserved for the fast path, an append that only writes; more than an event loop
+# appends itself.
+_FAST_PATH_BYTES: Final = 512 * 1024
 # Errors of a process or a disk that may end by themselves.
-_SHORTAGES: Final = NO_ROOM | {errno.EMFILE, errno.ENFILE, errno.ENOMEM}
+_SHORTAGES: Final = NO_SPACE | {errno.EMFILE, errno.ENFILE, errno.ENOMEM}
 
 
 class Log:
@@ -84,12 +85,12 @@ class Log:
         "_durable_index",
         "_failure",
         "_hard_state",
-        "_has_let_go",
         "_is_closed",
+        "_is_file_closed",
         "_kept",
         "_must_sync",
         "_options",
-        "_room",
+        "_reclaimer",
         "_terms",
         "recovery",
     )
@@ -102,13 +103,13 @@ class Log:
         hard_state: HardState,
         recovery: RecoveryReport,
         kept: KeptBatches,
-        room: RoomMaker | None = None,
+        room: SpaceReclaimer | None = None,
     ) -> None:
         self.recovery = recovery
         # For the first read; None once there was one, or once the log has changed.
         self._kept: KeptBatches | None = kept
         self._chain = chain
-        self._room = RoomMaker(chain.files, lambda _: None) if room is None else room
+        self._reclaimer = SpaceReclaimer(chain.files, lambda _: None) if room is None else room
         self._options = options
         self._base_index = 0 if options.base is None else options.base.index
         self._terms = terms
@@ -116,7 +117,7 @@ class Log:
         self._durable_index = chain.active.last_index
         self._must_sync = False
         self._is_closed = False
-        self._has_let_go = False
+        self._is_file_closed = False
         self._failure: BaseException | None = None
 
     @classmethod
@@ -133,14 +134,14 @@ class Log:
     ) -> Self:
         """Recover the log in `directory` (usually `<data>/wal`), creating it if it is new.
 
-        Every byte that counts is read and checked before anything is changed; between the two
+        Every valid byte is read and checked before anything is changed; between the two
         `before_change` is called. `archive` is called with each segment that is going to be removed
-        for want of room. Then a new segment
-        is started, which also takes what was not known to be on the disk; when this returns, all
-        entries are. With an installed base that the log does not reach or contradicts, all entries
-        are forgotten, as by `reset`.
+        because the disk is full. Then a new segment
+        is started, which also gets a copy of what was not known to be on the disk; when this
+        returns, all entries are. With an installed base that the log does not reach or contradicts,
+        all entries are forgotten, as by `reset`.
 
-        For a replay, up to 64 MiB of the batches behind the base stay in memory until the first
+        For a replay, up to 64 MiB of the batches after the base stay in memory until the first
         `read` is through with them, or until something changes the log.
 
         Raises CorruptionError, KeyringError, ForeignFormatError, FileSystemError.
@@ -162,11 +163,11 @@ class Log:
                 random_bytes=random_bytes,
                 next_number=recovered.next_number,
             )
-            room = RoomMaker(files, archive)
+            reclaimer = SpaceReclaimer(files, archive)
             if options.base is not None and not options.keeps_history:
-                room.snapshot_index = options.base.index
+                reclaimer.snapshot_index = options.base.index
             return cls._resume(
-                files, options, recovered, keyring.active_key_id, room, before_change
+                files, options, recovered, keyring.active_key_id, reclaimer, before_change
             )
         except OSError as error:
             raise FileSystemError(f"cannot open the log: {error}", path=directory) from error
@@ -178,7 +179,7 @@ class Log:
         options: LogOptions,
         recovered: RecoveredLog,
         key_id: bytes,
-        room: RoomMaker,
+        reclaimer: SpaceReclaimer,
         before_change: Callable[[], None],
     ) -> Self:
         """Start the segment that this process will append to."""
@@ -191,8 +192,8 @@ class Log:
             return files.start(predecessor, first_index, recovered.hard_state, carried)
 
         report = report_of(recovered, key_id)
-        room.retry(history, before_change)
-        info, writer = room.retry(history, start)
+        reclaimer.retry(history, before_change)
+        info, writer = reclaimer.retry(history, start)
         sealed = [*history, *sealed[-1:]]
         # The next frame has the number of carried frames, plus the one with the hard state, plus 1.
         report = msgspec.structs.replace(
@@ -205,9 +206,9 @@ class Log:
         chain = SegmentChain(files, sealed, info, writer)
         terms, hard_state = recovered.terms, recovered.hard_state
         log = construct(
-            cls, chain, options, terms, hard_state, report, recovered.kept, optional=room
+            cls, chain, options, terms, hard_state, report, recovered.kept, optional=reclaimer
         )
-        log._room = room  # noqa: SLF001
+        log._reclaimer = reclaimer  # noqa: SLF001
         return log
 
     # Properties
@@ -234,13 +235,13 @@ class Log:
 
     @property
     def size_bytes(self) -> int:
-        """Bytes of all segments that count."""
+        """Bytes of all live segments."""
         return self._chain.size_bytes
 
     @property
     def freed_bytes(self) -> int:
-        """By how much appends have shortened the log for want of room."""
-        return self._room.freed_bytes
+        """By how much appends have shortened the log because the disk is full."""
+        return self._reclaimer.freed_bytes
 
     @property
     def segment_count(self) -> int:
@@ -250,10 +251,10 @@ class Log:
     @property
     def appends_at_once(self) -> bool:
         """Whether the next `append` only writes: it need not end a segment, nor reserve space."""
-        return self._chain.writer.has_reserved(_AT_ONCE_BYTES) and not self._is_full()
+        return self._chain.writer.has_reserved(_FAST_PATH_BYTES) and not self._is_full()
 
     def segments(self) -> tuple[SegmentStat, ...]:
-        """Return what can be said about each segment without reading it; the last is active."""
+        """Return the statistics of each segment without reading it; the last is active."""
         return self._chain.stats()
 
     def term_of(self, index: int) -> int:
@@ -272,7 +273,7 @@ class Log:
 
         Nothing is durable before `sync`. The batches must continue the log. Raises
         EntryTooLargeError for a payload over 16 MiB, or more than 64 MiB in all; LogOrderError for
-        a gap or a falling term; CorruptionError for a batch that does not fit its checksum. After
+        a gap or a falling term; CorruptionError for a batch that does not match its checksum. After
         any of these the log is as before. With neither batches nor hard state nothing is done.
 
         On a full disk it removes segments that the current snapshot holds, as `remove_before`.
@@ -288,10 +289,12 @@ class Log:
             if self._is_full():
                 self._rotate()
             writer = self._chain.writer
-            while not writer.reserve(len(body)) and self._room.remove_oldest(self._chain.sealed):
+            while not writer.reserve(len(body)) and self._reclaimer.remove_oldest(
+                self._chain.sealed
+            ):
                 pass
             # Else `appends_at_once` would stay false until the rest is used up.
-            writer.reserve_ahead(_AT_ONCE_BYTES)
+            writer.reserve_ahead(_FAST_PATH_BYTES)
             start = writer.position
             writer.append(body)
         except BaseException as error:
@@ -319,7 +322,7 @@ class Log:
             self._durable_index = self._chain.active.last_index
 
     def rotate(self) -> None:
-        """End the active segment if it has entries, unless there is no room for another.
+        """End the active segment if it has entries, unless there is no space for another.
 
         All entries are on the disk when this returns, under every policy.
         """
@@ -392,10 +395,10 @@ class Log:
     def note_snapshot(self, index: int) -> None:
         """Note that a snapshot on the disk holds the entries up to `index`.
 
-        Segments that lie wholly within it are removed when there is no room for an append.
+        Segments that lie wholly within it are removed when there is no space for an append.
         """
         if not self._options.keeps_history:
-            self._room.snapshot_index = index
+            self._reclaimer.snapshot_index = index
 
     def check_place(self) -> None:
         """Check that the path of the log still leads to its files.
@@ -413,7 +416,7 @@ class Log:
         if not is_in_place:
             self._failure = LogPoisonedError(
                 f"{path} was removed or replaced while it was in use",
-                remedy="save the data that are still in memory with a backup to another place, "
+                remedy="save the data that are still in memory with a backup to another directory, "
                 "then stop this node and bring its directory back",
             )
             raise self._failure
@@ -432,7 +435,7 @@ class Log:
                 writer.sync()
                 writer.append(encode_body((), None, BodyKind.CLOSING))
                 self._chain.close_cleanly()
-            self._let_go()
+            self._close_file()
         except OSError as error:
             self._poison(error)
             raise
@@ -443,7 +446,7 @@ class Log:
         For after a failure, also one of `close`. Allowed at any time, any number of times.
         """
         self._is_closed = True
-        self._let_go()
+        self._close_file()
 
     # Reading
 
@@ -452,7 +455,7 @@ class Log:
     ) -> Iterator[Batch]:
         """Return an iterator over the batches from the one that holds `first_index` on.
 
-        It ends with the batch that holds `last_index` (None: the last entry of now), or once the
+        It ends with the batch that holds `last_index` (None: the current last entry), or once the
         payloads have reached `bytes_max` (None: no bound), whichever is first. It holds one frame
         and one read buffer in memory, never the log, but for what `open` has left there for the
         first read. It must not be used across `truncate_after`, `reset` and `remove_before`, nor
@@ -488,10 +491,10 @@ class Log:
         self._check_usable()
         self._kept = None
 
-    def _let_go(self) -> None:
+    def _close_file(self) -> None:
         # Once only: the descriptor may by now belong to another file.
-        if not self._has_let_go:
-            self._has_let_go = True
+        if not self._is_file_closed:
+            self._is_file_closed = True
             self._chain.writer.close()
 
     def _poison(self, error: BaseException) -> None:
@@ -513,7 +516,7 @@ class Log:
 
     def _rotate(self) -> None:
         try:
-            self._room.retry(self._chain.sealed, lambda: self._chain.rotate(self._hard_state))
+            self._reclaimer.retry(self._chain.sealed, lambda: self._chain.rotate(self._hard_state))
         except SegmentNotStartedError as error:
             if error.errno not in _SHORTAGES:
                 raise

@@ -19,7 +19,7 @@ class SyncPolicy(Enum):
     """The effect of `Log.sync`. A changed term or vote is put on the disk under every policy.
 
     BUFFERED and FLUSH are the same: written frames are with the operating system, so they survive
-    the end of the process but not a power cut. The two names are those of the published server.
+    the end of the process but not a power cut. The two names are those of Vaylix 0.9.
     SYNC puts them on the disk.
     """
 
@@ -67,7 +67,7 @@ class RecoveryReport(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def report_of(recovered: RecoveredLog, key_id: bytes) -> RecoveryReport:
-    """Say what was found, before anything is changed."""
+    """Report what was found, before anything is changed."""
     report = RecoveryReport(
         outcome=recovered.outcome,
         segment_count=len(recovered.segments),

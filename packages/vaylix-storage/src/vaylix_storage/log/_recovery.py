@@ -1,31 +1,31 @@
-"""Reading a log directory back: which bytes count, and how it came to its end.
+"""Recovery of a log directory: which bytes are valid, and how the log ended.
 
 Nothing here changes a file. The segments form a chain: each header names its predecessor and says
-how much of it counts. The segment with the highest number is the newest; what its chain does not
+how much of it is valid. The segment with the highest number is the newest; what its chain does not
 reach has been superseded. Names are for people, with two exceptions: a *newest* segment under the
 name of a clean stop must end in its closing frame, and one under a sealed name had a successor,
 which is missing.
 
-Outcomes, and no fourth:
+There are three outcomes:
 
 - `CLEAN_END`: the closing frame of a clean stop is the last thing in the log.
 - `UNCLEAN_END`: whole frames to the end, but no clean stop.
-- `TORN_TAIL`: as before, and behind the last whole frame something that was never fully written.
+- `TORN_TAIL`: as before, and after the last whole frame something that was never fully written.
 
-Everything else is a CorruptionError (`_tail` has the theory).
+Everything else is a CorruptionError (`_tail` explains why).
 
-The log may begin behind a snapshot, its *base*: then segments that lie wholly within the base may
+The log may begin after a snapshot, its *base*: then segments that lie wholly within the base may
 have been removed, the oldest first. So the predecessor of the oldest segment may be missing, if the
 base reaches to its first entry and nothing older is there. The log must reach the end of the base,
 and agree with it about the term there; if not, something is lost. Only an *installed* base, which
 came from elsewhere, may be ahead of the log or at odds with it: then the log was about to be reset,
-and none of it counts but its hard state.
+and only its hard state is kept.
 
-Frames behind the last point that is known to be synced were read from the page cache, which proves
-nothing: after a failed fsync it shows what the disk never got. They count, but they are `unsynced`:
-the caller must write them to a new segment, and sync that, before it relies on them. Names are no
-different: only frames that were appended after a segment was begun prove that its name has been
-synced, so until there are any, all of it is unsynced.
+Frames after the last point that is known to be synced were read from the page cache, which proves
+nothing: after a failed fsync it shows what the disk never got. They are valid, but they are
+`unsynced`: the caller must write them to a new segment, and sync that, before it relies on them.
+Names are no different: only frames that were appended after a segment was begun prove that its name
+has been synced, so until there are any, all of it is unsynced.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ __all__ = [
     "LogBase",
     "RecoveredLog",
     "RecoveryOutcome",
-    "judge_end",
+    "classify_end",
     "read_segment_header",
     "recover",
     "terms_after",
@@ -76,7 +76,7 @@ _NAME_ORDER: Final = (NameKind.ACTIVE, NameKind.CLOSED, NameKind.SEALED)
 
 
 class RecoveryOutcome(Enum):
-    """How the log came to its end."""
+    """How the log ended."""
 
     CLEAN_END = "clean end"
     UNCLEAN_END = "unclean end"
@@ -86,7 +86,7 @@ class RecoveryOutcome(Enum):
 class LogBase(msgspec.Struct, frozen=True, gc=False):
     """The end of a snapshot: entries up to `index`, the last of which is of `term`, are in it.
 
-    `installed` says that the snapshot came from a peer or a restore, so that the log of before is
+    `installed` says that the snapshot came from a peer or a restore, so that the earlier log is
     of no use unless it reaches and matches it.
     """
 
@@ -98,7 +98,7 @@ class LogBase(msgspec.Struct, frozen=True, gc=False):
 class RecoveredLog(msgspec.Struct):
     """The result of reading a log. `segments` are the chain in order; the last may have no entries.
 
-    `is_reset` says that an installed base has put an end to all entries that were found.
+    `is_reset` says that an installed base has superseded all entries that were found.
     """
 
     segments: list[SegmentInfo]
@@ -108,13 +108,13 @@ class RecoveredLog(msgspec.Struct):
     outcome: RecoveryOutcome
     batch_count: int
     entry_count: int
-    # Of the newest segment: where its whole frames end, and the bytes behind that were left out.
+    # Of the newest segment: where its whole frames end, and the bytes after that were left out.
     whole_end: FramePosition | None
     left_out_bytes: int
     # What the next entry and the next segment will have.
     next_index: int
     next_number: int
-    # The batches behind the base, as far as there is room, for the replay.
+    # The batches after the base, up to the memory bound, for the replay.
     kept: KeptBatches
     is_reset: bool = False
 
@@ -125,7 +125,7 @@ class RecoveredLog(msgspec.Struct):
 
 
 def terms_after(index: int, term: int) -> TermRuns:
-    """Return what is known of terms when the log begins behind entry `index`."""
+    """Return what is known of terms when the log begins after entry `index`."""
     terms = TermRuns()
     if index > 0:
         terms.note(index, term)
@@ -174,7 +174,7 @@ class _Replay:
 def recover(
     directory: Path, vfs: Vfs, keyring: Keyring, timeline: bytes, base: LogBase | None = None
 ) -> RecoveredLog:
-    """Read and check every byte that counts. Raises CorruptionError, KeyringError, OSError."""
+    """Read and check every valid byte. Raises CorruptionError, KeyringError, OSError."""
     infos = [
         read_segment_header(directory / name, first_index, vfs, keyring, timeline)
         for name in vfs.list_directory(directory)
@@ -294,7 +294,7 @@ def read_segment_header(
         raise _corrupt(path, 0, "the header of the segment was altered")
     if header.timeline != timeline:
         raise ForeignFormatError(
-            f"the segment belongs to another history ({header.timeline.hex()})",
+            f"the segment belongs to another timeline ({header.timeline.hex()})",
             path=path,
             remedy=FOREIGN_FILE_REMEDY,
         )
@@ -346,7 +346,7 @@ def _link(infos: list[SegmentInfo], base: LogBase | None) -> list[SegmentInfo]:
 def _may_be_the_oldest(
     info: SegmentInfo, by_number: dict[int, SegmentInfo], base: LogBase | None
 ) -> bool:
-    """Tell whether what came before a segment can have been removed because the base holds it."""
+    """Return whether what came before a segment can have been removed because the base holds it."""
     is_within_base = base is not None and 1 < info.first_index <= base.index + 1
     return is_within_base and min(by_number) == info.header.number
 
@@ -389,7 +389,7 @@ def _follow_newest(info: SegmentInfo, vfs: Vfs, replay: _Replay, recovered: Reco
             is_begun |= body.hard_state is not None
             is_closed = body.kind is BodyKind.CLOSING
         recovered.whole_end = reader.position
-        recovered.outcome, recovered.left_out_bytes = judge_end(
+        recovered.outcome, recovered.left_out_bytes = classify_end(
             file, info, reader, size, is_closed=is_closed
         )
         _cut_unsynced(info, file, synced_bytes)
@@ -402,7 +402,7 @@ def _follow_newest(info: SegmentInfo, vfs: Vfs, replay: _Replay, recovered: Reco
 
 
 def _cut_unsynced(info: SegmentInfo, file: File, synced_bytes: int) -> None:
-    """Let the segment count only as far as it is known to be synced."""
+    """Truncate the segment logically to what is known to be synced."""
     mark = info.mark_before_offset(synced_bytes)
     reader = FrameReader(file, info.cipher, mark.position, info.end.offset)
     while reader.position.offset < synced_bytes and (frame := reader.next_frame()) is not None:
@@ -412,7 +412,7 @@ def _cut_unsynced(info: SegmentInfo, file: File, synced_bytes: int) -> None:
     info.cut(msgspec.structs.replace(mark, position=reader.position))
 
 
-def judge_end(
+def classify_end(
     file: File, info: SegmentInfo, reader: FrameReader, size: int, *, is_closed: bool
 ) -> tuple[RecoveryOutcome, int]:
     """Return the outcome and the number of bytes left out, or raise CorruptionError."""

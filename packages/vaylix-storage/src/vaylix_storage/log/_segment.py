@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from vaylix_storage._vfs import NO_ROOM, is_at
+from vaylix_storage._vfs import NO_SPACE, is_at
 from vaylix_storage.format._segment_format import (
     FRAME_ALIGNMENT,
     FRAME_BODY_BYTES_MAX,
@@ -32,11 +32,11 @@ __all__ = ["Frame", "FramePosition", "FrameReader", "SegmentWriter"]
 # Space reserved ahead: a sync that need not grow the file is a third cheaper.
 # Not Final: tests lower it.
 PREALLOCATE_BYTES = 4 * 1024 * 1024
-# Space that is only reserved is marked as used by the first write into it, and the sync behind that
+# Space that is only reserved is marked as used by the first write into it, and the sync after that
 # write waits for the journal of the file system, with whatever others have put there. Zeros written
 # ahead leave nothing but data to a sync. More at a time would make a single sync long.
 ZEROED_BYTES_MAX: Final = 256 * 1024
-# Behind a frame as large as this the next one would soon be beyond the zeros: they would double
+# After a frame as large as this the next one would soon be beyond the zeros: they would double
 # what is written, and spare little.
 _LARGE_FRAME_BYTES: Final = ZEROED_BYTES_MAX // 4
 _READ_BYTES: Final = 1024 * 1024
@@ -81,22 +81,22 @@ class SegmentWriter:
             synced_bytes=self.synced_bytes,
         )
         end = offset + len(frame)
-        self._file.write_at(offset, frame + self._zeros_behind(end, len(frame)))
+        self._file.write_at(offset, frame + self._zeros_after(end, len(frame)))
         tag_end = FRAME_HEADER_BYTES + len(body) + TAG_BYTES
         self.position = FramePosition(end, number + 1, frame[tag_end - TAG_BYTES : tag_end])
 
     def has_reserved(self, size: int) -> bool:
-        """Tell whether frames of this size in all need no further space to be reserved."""
+        """Return whether frames of this size in all need no further space to be reserved."""
         return not self._can_allocate or self.position.offset + size <= self._allocated_bytes
 
     def is_at(self, path: Path) -> bool:
-        """Tell whether the path of this segment still leads to its file."""
+        """Return whether the path of this segment still leads to its file."""
         return is_at(self._file, path)
 
     def reserve(self, body_bytes: int) -> bool:
         """Reserve space for the next frame and some more; False when the disk is nearly full.
 
-        Nothing is written, so it can be called again once there is more room.
+        Nothing is written, so it can be called again once there is more free space.
         """
         offset = self.position.offset
         frame_bytes = body_bytes + _FRAME_OVERHEAD_BYTES_MAX
@@ -117,7 +117,7 @@ class SegmentWriter:
         try:
             self._can_allocate = self._file.allocate(offset, size)
         except OSError as error:
-            if error.errno not in NO_ROOM:
+            if error.errno not in NO_SPACE:
                 raise
             return False
         self._allocated_bytes = offset + size
@@ -129,7 +129,7 @@ class SegmentWriter:
         self.synced_bytes = self.position.offset
 
     def finish(self) -> None:
-        """Give back unused space and sync, since nothing more is meant to be appended."""
+        """Release unused space and sync, since nothing more is meant to be appended."""
         self._file.give_back(self.position.offset)
         self._allocated_bytes = self._zeroed_bytes = self.position.offset
         self.sync()
@@ -138,8 +138,8 @@ class SegmentWriter:
         """Close the file as it is."""
         self._file.close()
 
-    def _zeros_behind(self, end: int, frame_bytes: int) -> bytes:
-        """Return the zeros to write behind a frame: none, or as much as the segment holds."""
+    def _zeros_after(self, end: int, frame_bytes: int) -> bytes:
+        """Return the zeros to write after a frame: none, or as much as the segment holds."""
         is_worth_it = self._can_allocate and frame_bytes < _LARGE_FRAME_BYTES
         if end <= self._zeroed_bytes or not is_worth_it:
             return b""
@@ -170,7 +170,7 @@ class FrameReader:
         self.damage: str | None = None
 
     def next_frame(self) -> Frame | None:
-        """Return the frame at `position` and move behind it."""
+        """Return the frame at `position` and advance past it."""
         position = self.position
         start = position.offset - self._buffer_offset
         frame = self._cipher.open_frame(self._buffer, start, position)
@@ -207,7 +207,7 @@ class FrameReader:
             if padding != padding_of(header.sealed_bytes):
                 self.damage = "the padding of a frame is damaged"
             else:
-                self.damage = "the tag of a fully written frame does not fit"
+                self.damage = "the tag of a fully written frame does not match"
         return frame
 
     def _load(self, offset: int, size: int) -> None:

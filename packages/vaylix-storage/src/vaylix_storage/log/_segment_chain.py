@@ -1,13 +1,13 @@
-"""Which segments count, and every way in which that changes.
+"""The chain of live segments, and every operation that changes it.
 
-The segments before the active one are sealed: nothing is appended to them, and they are on the
-disk as far as they count. Four changes are possible, and each is one file operation that a crash
-sees as done or not done:
+The segments before the active one are sealed: nothing is appended to them, and their valid part is
+on the disk. Four changes are possible, and each is one file operation that a crash sees as done or
+not done:
 
-- `rotate` starts a segment behind the active one, which is complete;
-- `cut` starts a segment whose header says that less of an older one counts;
-- `reset` starts a segment that names no predecessor, so that nothing before it counts;
-- `remove_before` takes the oldest segment away, and then the next.
+- `rotate` starts a segment after the active one, which is complete;
+- `cut` starts a segment whose header says that less of an older one is valid;
+- `reset` starts a segment that names no predecessor, which supersedes everything before it;
+- `remove_before` removes the oldest segment, and then the next.
 
 The first three are `SegmentFiles.start`. In the last, the directory is synced after each removal,
 so that what is left has no hole whatever the disk does.
@@ -58,11 +58,11 @@ class SegmentChain:
 
     @property
     def size_bytes(self) -> int:
-        """Bytes of all segments that count."""
+        """Bytes of all live segments."""
         return sum(info.end.offset for info in self.sealed) + self.writer.position.offset
 
     def stats(self) -> tuple[SegmentStat, ...]:
-        """Return what can be said about each segment without reading it."""
+        """Return the statistics of each segment without reading it."""
         sealed = [info.stat(is_sealed=True) for info in self.sealed]
         return (*sealed, self.active.stat(is_sealed=False))
 
@@ -88,7 +88,7 @@ class SegmentChain:
         if sealed:
             end, carried = self._find_cut(sealed[-1], index)
             if sealed[-1] is self.active:
-                # What will count of it has to be on the disk before the new segment says so.
+                # The part that stays valid has to be on the disk before the new segment says so.
                 self.writer.finish()
             # A copy: if what follows fails, what has been appended stays readable.
             sealed[-1] = sealed[-1].shortened(end)
@@ -108,7 +108,7 @@ class SegmentChain:
         hard_state: HardState,
         carried: list[Batch],
     ) -> None:
-        """Start a segment behind `sealed`, and remove all others."""
+        """Start a segment after `sealed`, and remove all others."""
         old_writer = self.writer
         infos = [*self.sealed, self.active]
         predecessor = sealed[-1] if sealed else None
@@ -136,7 +136,7 @@ class SegmentChain:
         self.files.name_closed(self.active)
 
     def read(self, first_index: int, last_index: int) -> Iterator[Batch]:
-        """Yield the batches that hold entries between two indexes of the log, of now."""
+        """Yield the batches that hold entries between two indexes of the log as it is now."""
         infos = [
             info
             for info in (*self.sealed, self.active)
@@ -145,7 +145,7 @@ class SegmentChain:
         return _read(self.files, infos, first_index, last_index)
 
     def _find_cut(self, info: SegmentInfo, index: int) -> tuple[Mark, list[Batch]]:
-        """Return where a segment stops to count, and which batches of the next frame still do."""
+        """Return the new end of a segment, and the batches of the next frame that stay."""
         before = info.mark_before(index)
         for start, end, batches in self.files.read_frames(info, before.position, info.end):
             if not batches:

@@ -1,4 +1,4 @@
-"""The values of the catalogue. They stand apart because mypyc cannot compile structs."""
+"""The values of the catalogue. They are separate because mypyc cannot compile structs."""
 
 from pathlib import Path
 
@@ -10,7 +10,7 @@ __all__ = ["Mark", "SegmentStat"]
 
 
 class SegmentStat(msgspec.Struct, frozen=True, kw_only=True):
-    """Facts about a segment without reading it; the numbers are those of the part that counts.
+    """Facts about a segment without reading it; the numbers are those of the valid part.
 
     Without entries, `last_index` is `first_index` - 1 and the times are 0. The times are those of
     the first and the last batch.
@@ -28,7 +28,7 @@ class SegmentStat(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Mark(msgspec.Struct, frozen=True, gc=False):
-    """A place in a segment from which one can read on, and what the entry before it is."""
+    """A position in a segment where a read can start, and the entry before it."""
 
     position: FramePosition
     last_index: int

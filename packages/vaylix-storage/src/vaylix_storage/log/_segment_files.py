@@ -42,7 +42,7 @@ _SALT_BYTES: Final = 32
 
 
 class SegmentNotStartedError(OSError):
-    """A segment could not be prepared. None of the files that count has changed."""
+    """A segment could not be prepared. No live file has changed."""
 
 
 class SegmentFiles:
@@ -76,8 +76,8 @@ class SegmentFiles:
     ) -> tuple[SegmentInfo, SegmentWriter]:
         """Start a segment that holds the frames to be carried over and the hard state.
 
-        When this returns, the segment is on the disk and its predecessor counts as far as its
-        `end` says. Raises SegmentNotStartedError as long as that may be tried again.
+        When this returns, the segment is on the disk and its predecessor is valid up to its `end`.
+        Raises SegmentNotStartedError as long as that may be tried again.
         """
         header = SegmentHeader(
             self._next_number,
@@ -132,7 +132,7 @@ class SegmentFiles:
         info.extend(start, writer.position, ())
 
     def tidy(self, sealed: Iterable[SegmentInfo], superseded: Iterable[Path], newest: Path) -> None:
-        """Remove files that no longer count, and give older segments their sealed names."""
+        """Remove superseded files, and give older segments their sealed names."""
         for path in superseded:
             if path != newest and self._vfs.exists(path):
                 self._vfs.unlink(path)

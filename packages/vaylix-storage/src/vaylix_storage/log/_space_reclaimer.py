@@ -1,15 +1,15 @@
-"""Making room on a full disk: history goes before a write fails.
+"""Reclaiming space on a full disk: old segments are removed before a write fails.
 
 Segments that lie wholly within the current snapshot serve a restore to an earlier moment, not the
 recovery. When the disk is full they are removed, the oldest first and no more than necessary. One
-that the archive lacks is archived before. A node of a group keeps them: followers may need them.
+that the archive lacks is archived before. A cluster member keeps them: followers may need them.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, TypeVar
 
-from vaylix_storage._vfs import NO_ROOM
+from vaylix_storage._vfs import NO_SPACE
 from vaylix_storage.errors import StorageError
 from vaylix_storage.log._segment_files import SegmentNotStartedError
 
@@ -20,13 +20,13 @@ if TYPE_CHECKING:
     from vaylix_storage.log._catalog import SegmentInfo
     from vaylix_storage.log._segment_files import SegmentFiles
 
-__all__ = ["RoomMaker"]
+__all__ = ["SpaceReclaimer"]
 
 _T = TypeVar("_T")
 
 
-class RoomMaker:
-    """Removes history from a log. `archive` is called with each segment before it goes.
+class SpaceReclaimer:
+    """Removes history from a log. `archive` is called with each segment before its removal.
 
     `snapshot_index` is the last entry of the current snapshot, 0 without one. `freed_bytes` is how
     much has been removed so far.
@@ -63,11 +63,11 @@ class RoomMaker:
             try:
                 return work()
             except (SegmentNotStartedError, StorageError) as error:
-                if not _is_for_want_of_room(error) or not self.remove_oldest(sealed):
+                if not _is_disk_full(error) or not self.remove_oldest(sealed):
                     raise
 
 
-def _is_for_want_of_room(error: BaseException) -> bool:
-    """Tell whether something failed because the disk is full."""
+def _is_disk_full(error: BaseException) -> bool:
+    """Return whether something failed because the disk is full."""
     cause = error.__cause__ if isinstance(error, StorageError) else error
-    return isinstance(cause, OSError) and cause.errno in NO_ROOM
+    return isinstance(cause, OSError) and cause.errno in NO_SPACE

@@ -1,19 +1,19 @@
 """The end of the newest segment: a torn write, or corruption.
 
 A crash can leave the bytes written since the last sync in any state, sector by sector: written or
-not. A write that fails can stop anywhere. Neither can change what was there before. So behind the
+not. A write that fails can stop anywhere. Neither can change what was there before. So after the
 last good frame there are exactly these cases:
 
 1. Nothing but zeros, or nothing at all: the log ends here.
 2. A frame that runs past the end of the file, has a sector that is still zeros, or ends in 16 bytes
    of zeros, where padding should be: *torn*. It was never synced, hence never acknowledged, and is
-   left out with everything behind it. So is a bad header without any body behind it.
+   left out with everything after it. So is a bad header without any body after it.
 3. Anything else, such as a whole frame with a wrong tag, or bytes that are no frame header:
    *corruption*. No crash leaves that.
 
 One more rule guards case 2. Frame headers say how far the segment had been synced when they were
-written, and headers have a checksum of their own. When a header behind the torn frame says that the
-frame was synced, it was on the disk once, and zeros in it are corruption. Other frames behind it
+written, and headers have a checksum of their own. When a header after the torn frame says that the
+frame was synced, it was on the disk once, and zeros in it are corruption. Other frames after it
 are no evidence: without a sync between them, a disk may write the later first.
 """
 
@@ -39,7 +39,7 @@ _CHUNK_BYTES: Final = 256 * 1024
 
 
 def is_blank(file: File, offset: int, end: int) -> bool:
-    """Tell whether there is nothing but zeros between two offsets."""
+    """Return whether there is nothing but zeros between two offsets."""
     while offset < end:
         data = file.read_at(offset, min(_CHUNK_BYTES, end - offset))
         if data.strip(b"\0"):
@@ -49,7 +49,7 @@ def is_blank(file: File, offset: int, end: int) -> bool:
 
 
 def is_torn(file: File, cipher: SegmentCipher, offset: int, size: int) -> bool:
-    """Tell whether the bad frame at `offset`, in a file of `size` bytes, was not wholly written."""
+    """Return whether the bad frame at `offset`, in a file of `size` bytes, is a torn write."""
     body_offset = offset + FRAME_HEADER_BYTES
     if size - offset < FRAME_HEADER_BYTES:
         return True
@@ -82,21 +82,21 @@ def written_end(file: File, offset: int, size: int) -> int:
 
 def find_evidence(file: File, cipher: SegmentCipher, offset: int, size: int) -> int | None:
     """Return where a frame header says that the frame at `offset` had been synced, if any does."""
-    place = offset + FRAME_ALIGNMENT
-    while place + FRAME_HEADER_BYTES <= size:
-        data = file.read_at(place, min(_CHUNK_BYTES, size - place))
+    position = offset + FRAME_ALIGNMENT
+    while position + FRAME_HEADER_BYTES <= size:
+        data = file.read_at(position, min(_CHUNK_BYTES, size - position))
         if data.strip(b"\0"):
             for start in range(0, len(data) - FRAME_HEADER_BYTES + 1, FRAME_ALIGNMENT):
                 candidate = data[start : start + FRAME_HEADER_BYTES]
-                header = cipher.parse_frame_header(candidate, place + start)
-                if header is not None and _says_synced(header, offset, place + start):
-                    return place + start
-        place += _CHUNK_BYTES
+                header = cipher.parse_frame_header(candidate, position + start)
+                if header is not None and _says_synced(header, offset, position + start):
+                    return position + start
+        position += _CHUNK_BYTES
     return None
 
 
 def _has_blank_sector(file: File, offset: int, end: int) -> bool:
-    """Tell whether the part of some sector that lies between two offsets is zeros."""
+    """Return whether the part of some sector that lies between two offsets is zeros."""
     data = file.read_at(offset, end - offset)
     start = 0
     while start < len(data):
@@ -111,10 +111,10 @@ def _next_sector(offset: int) -> int:
     return (offset // SECTOR_BYTES + 1) * SECTOR_BYTES
 
 
-def _says_synced(header: FrameHeader, offset: int, place: int) -> bool:
-    """Tell whether a header at `place` says that the frame at `offset` had been synced.
+def _says_synced(header: FrameHeader, offset: int, position: int) -> bool:
+    """Return whether a header at `position` says that the frame at `offset` had been synced.
 
-    One look-alike in 2^32 has a fitting CRC; one that also makes sense is far rarer.
+    One look-alike in 2^32 has a matching CRC; one that also makes sense is far rarer.
     """
-    makes_sense = header.sealed_bytes <= SEALED_BYTES_MAX and header.synced_bytes <= place
+    makes_sense = header.sealed_bytes <= SEALED_BYTES_MAX and header.synced_bytes <= position
     return makes_sense and header.synced_bytes > offset

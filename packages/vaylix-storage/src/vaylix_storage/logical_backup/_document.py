@@ -1,6 +1,6 @@
 """The documents of logical backups, and writing them.
 
-A document of version 2 is compact JSON with the entries in key order. It is made piece by piece, so
+A document of version 2 is compact JSON with the entries in key order. It is made chunk by chunk, so
 that it need not be in memory as a whole.
 """
 
@@ -31,7 +31,7 @@ __all__ = [
 ]
 
 VERSION_WRITTEN: Final = 2
-# The version of the rules of the keyspace, as the published server counts them. Not the storage
+# The version of the rules of the keyspace, as Vaylix 0.9 numbers them. Not the storage
 # format: a document does not depend on that.
 SOURCE_ENGINE_VERSION: Final = 3
 # The beginning of each document that is written here.
@@ -49,12 +49,12 @@ class BackupEntry(msgspec.Struct, frozen=True, gc=False):
     version: int
 
     def is_live(self, now_ms: int) -> bool:
-        """Tell whether a restore at `now_ms` would write this entry."""
+        """Return whether a restore at `now_ms` would write this entry."""
         return self.expires_at_ms is None or self.expires_at_ms > now_ms
 
 
 class EntryLimits(msgspec.Struct, frozen=True):
-    """The longest key and value in bytes, where readers do not take any length."""
+    """The longest key and value in bytes, for readers that limit them."""
 
     key_bytes_max: int
     value_bytes_max: int
@@ -110,7 +110,7 @@ _ENCODER: Final = msgspec.json.Encoder()
 class DocumentWriter:
     """Writes one document: `begin`, `feed` in key order any number of times, `end`.
 
-    With `source_node_id` the sidecar says whose it is, and it replaces no dump of anybody else.
+    With `source_node_id` the sidecar says whose it is, and it replaces no dump of another node.
     """
 
     __slots__ = ("_digest", "_last_key", "byte_count", "entry_count", "header", "source_node_id")
@@ -146,11 +146,11 @@ class DocumentWriter:
                 f"the key {error.object!r} is not UTF-8",
                 remedy="a logical backup holds text keys only; take a snapshot instead",
             ) from error
-        piece = _ENCODER.encode(wire)[1:-1]
+        chunk = _ENCODER.encode(wire)[1:-1]
         if self.entry_count:
-            piece = b"," + piece
+            chunk = b"," + chunk
         self.entry_count += len(entries)
-        return self._count(piece)
+        return self._count(chunk)
 
     def end(self) -> bytes:
         """Return the last bytes of the document."""
@@ -169,7 +169,7 @@ class DocumentWriter:
             source_node_id=self.source_node_id or UNSET,
         )
 
-    def _count(self, piece: bytes) -> bytes:
-        self.byte_count += len(piece)
-        self._digest.update(piece)
-        return piece
+    def _count(self, chunk: bytes) -> bytes:
+        self.byte_count += len(chunk)
+        self._digest.update(chunk)
+        return chunk

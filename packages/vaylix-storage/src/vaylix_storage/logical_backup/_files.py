@@ -1,9 +1,9 @@
-"""Backup files: where they may lie, and how they come to the disk.
+"""Backup files: where they may be, and how they are made durable.
 
-Paths are judged before anything is touched. A dump is written beside its place, synced and renamed,
-so a file with its name is always whole. Its sidecar follows it; the old one goes first. So a crash
-leaves the old dump or the new one, with the sidecar that belongs to it or with none, never with one
-of the other.
+Paths are validated before anything is touched. A dump is written under a temporary name, synced and
+renamed, so a file with its name is always whole. Its sidecar follows it; the old one is removed
+first. So a crash leaves the old dump or the new one, with the sidecar that belongs to it or with
+none, never with one of the other.
 """
 
 from __future__ import annotations
@@ -41,11 +41,11 @@ __all__ = ["BackupDirectory", "BackupFile"]
 _TOKEN_BYTES: Final = 8
 # The end of the name of a file until it is whole; no other file has such a name.
 _STAGING: Final = re.compile(r"\.[0-9a-f]{16}\.tmp\Z")
-# PATH_MAX of Linux. To look into a path costs memory for each of its parts.
+# PATH_MAX of Linux. Resolving a path costs memory for each of its parts.
 _PATH_LENGTH_MAX: Final = 4095
 _SIDECAR_BYTES_MAX: Final = 64 * 1024
 _DECODED_BYTES: Final = 1024 * 1024
-# Synced piece by piece: a sync of a log meanwhile would have to wait for all that has piled up.
+# Synced chunk by chunk: a sync of a log meanwhile would have to wait for all that has piled up.
 _SYNC_BYTES: Final = 1024 * 1024
 
 
@@ -85,7 +85,7 @@ class BackupDirectory:
     def resolve_for_writing(self, text: str) -> Path:
         """Return where a file would be written. Changes nothing, not even for a good path.
 
-        Raises BackupPathError for a place outside, and for a symbolic link in the place of the dump
+        Raises BackupPathError for a path outside, and for a symbolic link in the place of the dump
         or of its sidecar; BackupNameError for the name of a sidecar or of an unfinished dump.
         """
         path = self._locate(text)
@@ -128,7 +128,7 @@ class BackupDirectory:
     # Reading
 
     def measure(self, text: str) -> tuple[int, int]:
-        """Return the bytes of a dump, and its entries if a sidecar tells them, else 0.
+        """Return the bytes of a dump, and its entries if a sidecar has the count, else 0.
 
         Raises what `resolve_for_reading` raises, and BackupFileError.
         """
@@ -246,7 +246,7 @@ class BackupDirectory:
         return file.path
 
     def _claim(self, path: Path) -> Callable[[], None]:
-        """Keep everybody else from writing this dump until what is returned is called."""
+        """Reserve the path of a dump for one writer; return the function that releases it."""
         with self._lock:
             if path in self._claimed:
                 raise BackupFileError("another backup to this file is under way", path=path)
@@ -261,7 +261,7 @@ class BackupDirectory:
     def _require_own(self, path: Path, owner: str | None) -> None:
         """Refuse to replace what is not known to be a dump of `owner`, if any, and its sidecar.
 
-        A crash can have left a dump without a sidecar, which tells nothing about its owner.
+        A crash can have left a dump without a sidecar, whose owner is then unknown.
         """
         if owner is None:
             return
@@ -292,7 +292,7 @@ class BackupDirectory:
 
 
 class BackupFile:
-    """A dump on its way to the disk; end it with `commit` or `abandon`. One thread at a time."""
+    """A dump that is being written; end it with `commit` or `abandon`. One thread at a time."""
 
     __slots__ = (
         "_file",
@@ -393,7 +393,7 @@ def _sidecar_path(path: Path) -> Path:
 
 @contextmanager
 def _naming(path: Path) -> Iterator[None]:
-    """Say in which file it was that something is wrong with a document."""
+    """Add the path of the file to an error about its document."""
     try:
         yield
     except BackupError as error:

@@ -24,7 +24,7 @@ _SIDECAR_BYTES_MAX: Final = 64 * 1024
 class StoredBackup(msgspec.Struct, frozen=True, kw_only=True):
     """A dump on the disk. `sidecar` is None where there is none, or none that can be read.
 
-    Only lengths are compared: whether the content is right, BACKUP VERIFY FROM tells.
+    Only lengths are compared: BACKUP VERIFY FROM checks the content.
     """
 
     name: str

@@ -1,11 +1,11 @@
-"""Reading and judging documents.
+"""Parsing and validating documents.
 
-Two ways lead to the same answer. What the writer of this package, or that of the published server,
-has written is read by msgspec, some hundred entries at a time, and must come out byte for byte the
-same when it is encoded again: then it breaks no rule. Everything else (other layout, other order,
-version 1, any mistake) takes the strict reader, which is ten times slower and knows every rule.
+Two parsers give the same result. The fast path: what this package or Vaylix 0.9 has written is read
+by msgspec, some hundred entries at a time, and must come out byte for byte the same when it is
+encoded again: then it breaks no rule. Everything else (other layout, other order, version 1, any
+mistake) takes the strict reader, which is ten times slower and knows every rule.
 
-The order of checks is part of the contract, since it decides which error a client sees. RESTORE and
+The order of checks is fixed, since it decides which error a client sees. RESTORE and
 CHECK: JSON, version given, version known, the rest. VERIFY: JSON and header, version known, the
 sidecar, the entries.
 """
@@ -66,7 +66,7 @@ _WRITTEN_TAIL: Final = b"]}"
 # Inside a string the second quote would be escaped, so in JSON this is always between two objects.
 _BORDER: Final = b'},{"key":"'
 # Bytes that are decoded in one call, during which no other thread runs.
-_PIECE_BYTES: Final = 64 * 1024
+_CHUNK_BYTES: Final = 64 * 1024
 
 _Unsigned = Annotated[int, msgspec.Meta(ge=0)]
 
@@ -103,7 +103,7 @@ def parse_document(data: bytes) -> BackupDocument:
     """Read a document of version 1 or 2.
 
     Raises BackupFormatError or BackupVersionError. Values that are not base64 are the one thing
-    that `check_document` judges, since it depends on the time.
+    that `check_document` validates, since it depends on the time.
     """
     written = _read_written(data)
     if written is not None:
@@ -122,17 +122,17 @@ def parse_document(data: bytes) -> BackupDocument:
 def check_document(document: BackupDocument, now_ms: int, limits: EntryLimits | None = None) -> int:
     """Return how many entries a restore at `now_ms` would write.
 
-    An entry counts even if a later one has the same key. Raises BackupFormatError when the value of
-    one of them is not base64, or when one exceeds the `limits`.
+    An entry is counted even if a later one has the same key. Raises BackupFormatError when the
+    value of one of them is not base64, or when one exceeds the `limits`.
     """
-    for place, reason in document.bad_values.items():
-        if document.entries[place].is_live(now_ms):
+    for index, reason in document.bad_values.items():
+        if document.entries[index].is_live(now_ms):
             raise BackupFormatError(reason)
     if limits is not None:
-        for place, entry in enumerate(document.entries):
+        for index, entry in enumerate(document.entries):
             fault = limits.fault_of(entry)
             if fault is not None and entry.is_live(now_ms):
-                raise BackupFormatError(f"entry {place}: {fault}")
+                raise BackupFormatError(f"entry {index}: {fault}")
     return sum(entry.is_live(now_ms) for entry in document.entries)
 
 
@@ -175,7 +175,7 @@ def describe(data: bytes, header: BackupHeader, entry_count: int) -> Sidecar:
     )
 
 
-# What a writer has written
+# Fast path: canonical documents
 
 
 def _read_written(data: bytes) -> BackupDocument | None:
@@ -196,9 +196,9 @@ def _read_written(data: bytes) -> BackupDocument | None:
     entries: list[BackupEntry] = []
     start, end = head.end(), len(data) - len(_WRITTEN_TAIL)
     while start < end:
-        border = data.find(_BORDER, start + _PIECE_BYTES, end)
+        border = data.find(_BORDER, start + _CHUNK_BYTES, end)
         stop = end if border < 0 else border + 1
-        found = _read_written_piece(b"[" + data[start:stop] + b"]")
+        found = _read_written_chunk(b"[" + data[start:stop] + b"]")
         if found is None:
             return None
         entries += found
@@ -206,12 +206,12 @@ def _read_written(data: bytes) -> BackupDocument | None:
     return BackupDocument(header, entries, {})
 
 
-def _read_written_piece(piece: bytes) -> list[BackupEntry] | None:
+def _read_written_chunk(chunk: bytes) -> list[BackupEntry] | None:
     try:
-        read = _DECODER.decode(piece)
+        read = _DECODER.decode(chunk)
     except (msgspec.MsgspecError, UnicodeDecodeError):
         return None
-    if not read or _ENCODER.encode(read) != piece:
+    if not read or _ENCODER.encode(read) != chunk:
         return None
     entries = [
         BackupEntry(entry.key.encode(), entry.value_base64, entry.expires_at_ms, entry.version)
@@ -261,8 +261,8 @@ def _read_header_to_verify(data: bytes) -> tuple[BackupHeader, list[JsonValue]]:
 
 def _read_entries(header: BackupHeader, values: list[JsonValue]) -> BackupDocument:
     document = BackupDocument(header, [], {})
-    for place, value in enumerate(values):
-        what = f"entry {place}"
+    for index, value in enumerate(values):
+        what = f"entry {index}"
         try:
             fields = Fields(value, what)
             fields.require_once(_ENTRY_NAMES[header.version])

@@ -19,7 +19,7 @@ __all__ = ["restore_batches"]
 # Applying a chunk takes about two milliseconds, and no batch comes near the largest one.
 CHUNK_ENTRIES_MAX: Final = 2048
 CHUNK_BYTES: Final = 1024 * 1024
-# Bytes of a payload beside the only entry of its chunk, with room for the additions of servers.
+# Bytes of a payload beside the only entry of its chunk, with a margin for what servers add.
 _OVERHEAD_BYTES: Final = 64 * 1024
 
 _Item: TypeAlias = tuple[bytes, bytes, int, int]
@@ -36,7 +36,7 @@ def restore_batches(
 
     The result of the last command is the number of entries that were written. A small document is
     one batch. `now_ms` must not be later than the time of the first batch; `restore_id` is random
-    and tells restores that meet in a log apart. Raises, before anything is logged,
+    and distinguishes restores that interleave in a log. Raises, before anything is logged,
     BackupFormatError as `check_document` does and EntryTooLargeError. That passes over all entries,
     so call it in a thread when a document is large; a batch is then made in a millisecond.
     """

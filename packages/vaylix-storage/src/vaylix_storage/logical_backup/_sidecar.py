@@ -64,7 +64,7 @@ class Sidecar(msgspec.Struct, frozen=True, kw_only=True):
     def verify(self, actual: Sidecar) -> None:
         """Refuse a dump that is not the one described; `actual` was made from its bytes.
 
-        Raises BackupVerificationError. Digests are compared as text, as the published server does.
+        Raises BackupVerificationError. Digests are compared as text, as Vaylix 0.9 does.
         """
         if self.manifest_version != MANIFEST_VERSION:
             raise BackupVerificationError(f"unsupported manifest version {self.manifest_version}")

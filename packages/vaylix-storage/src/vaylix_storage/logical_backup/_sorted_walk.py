@@ -1,6 +1,6 @@
 """All live keys in key order, a millisecond at a time.
 
-A walk over the shards gives keys in the order of their hash. They are sorted in runs of some
+An iteration over the shards gives keys in the order of their hash. They are sorted in runs of some
 thousand, and the runs are merged. Runs hold references to keys and entries that exist already, so a
 million keys cost 16 MB; what is overwritten meanwhile stays in memory until it has been passed.
 """
@@ -75,7 +75,7 @@ class SortedWalk:
         return entries or None
 
     def close(self) -> None:
-        """Give up. Allowed at any time, any number of times."""
+        """Stop early. Allowed at any time, any number of times."""
         if self._walk is not None:
             self._walk.close()
             self._walk = None
@@ -114,9 +114,9 @@ def _drain(keys: list[bytes], entries: list[Held]) -> Iterator[tuple[bytes, Held
 
 
 def backup_pieces(writer: DocumentWriter, walk: SortedWalk) -> Generator[bytes, None, None]:
-    """Make a whole document in pieces, each about a millisecond of work; many are empty.
+    """Make a whole document in chunks, each about a millisecond of work; many are empty.
 
-    Raises what `DocumentWriter.feed` raises. Closing the iterator closes the walk.
+    Raises what `DocumentWriter.feed` raises. Closing the iterator closes `walk`.
     """
     try:
         yield writer.begin()

@@ -1,4 +1,4 @@
-"""JSON as the published server reads it: stricter than the standard library on every count.
+"""JSON as Vaylix 0.9 reads it: stricter than the standard library in every respect.
 
 The standard decoder is exact but for what this module adds: no NaN or Infinity, no lone surrogate
 escapes, known fields given once, and numbers that are whole, unsigned and in range (`1.0`, `5e0`

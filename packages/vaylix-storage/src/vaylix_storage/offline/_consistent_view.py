@@ -1,12 +1,12 @@
-"""A directory that another process uses, as it was at one moment.
+"""A consistent point-in-time view of a directory that another process uses.
 
 Segments are never changed, only the newest grows, and snapshots never change at all. So what is
 seen is consistent if the set of files is: names of segments, manifest, keyring and identity are
 read, all files are opened, and if names and small files are the same after that as before, what was
-opened belongs together. From then on it may be renamed or removed: what is open stays readable. Of
-the newest segment those bytes count that were there when it was opened. A write fills a file from
+opened belongs together. From then on it may be renamed or removed: what is open stays readable. The
+newest segment is limited to the bytes that were there when it was opened. A write fills a file from
 its beginning to its end, so all of them have been written, and a frame that was under way is a torn
-tail at worst: it is never seen half at one look and whole at the next.
+tail at worst: it is never seen partial in one read and complete in the next.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ from vaylix_storage.snapshot._manifest import parse_snapshot_name
 if TYPE_CHECKING:
     from vaylix_storage._vfs import File, Vfs
 
-__all__ = ["SMALL_NAMES", "MomentVfs", "Part"]
+__all__ = ["SMALL_NAMES", "ConsistentViewVfs", "Part"]
 
 SMALL_NAMES: Final = (
     IDENTITY_NAME,
@@ -47,12 +47,12 @@ SMALL_NAMES: Final = (
     LOG_BEGUN_NAME,
     "migration.json",
 )
-# A look takes milliseconds, and so does what can disturb it.
-_LOOKS_MAX: Final = 50
+# An attempt takes milliseconds, and so does what can disturb it.
+_ATTEMPTS_MAX: Final = 50
 
 
 class Part(NamedTuple):
-    """An open file: its path within the directory, and how much of it counts."""
+    """An open file: its path within the directory, and how much of it is in the view."""
 
     path: Path
     file: File
@@ -74,7 +74,7 @@ def _snapshot_names(path: Path, vfs: Vfs) -> list[str]:
 
 def _open_parts(path: Path, vfs: Vfs, opened: ExitStack) -> _Parts:
     """Open what belongs together; `opened` closes it. Raises FileSystemError, OSError."""
-    for _ in range(_LOOKS_MAX):
+    for _ in range(_ATTEMPTS_MAX):
         with ExitStack() as files:
             before = _small_files(path, vfs), _segment_names(path, vfs)
             try:
@@ -89,7 +89,7 @@ def _open_parts(path: Path, vfs: Vfs, opened: ExitStack) -> _Parts:
                 opened.enter_context(files.pop_all())
                 return _Parts(before[0], tuple(parts))
     raise FileSystemError(
-        "the directory changes too fast to be looked at",
+        "the directory changes too fast to be read consistently",
         path=path,
         remedy="try again; a server that ends a segment every few milliseconds needs larger ones",
     )
@@ -129,11 +129,11 @@ def _open_segment(path: Path, name: str, vfs: Vfs, files: ExitStack) -> Part:
         return part
 
 
-class MomentVfs(ReadOnlyVfs):
+class ConsistentViewVfs(ReadOnlyVfs):
     """Shows a directory as it was when this was made, and everything else as it is.
 
-    `small` are the small files by name, `parts` the open ones: segments, and all snapshots, whether
-    they count or not. They stay open until `close`, or until this object is freed. Raises
+    `small` are the small files by name, `parts` the open ones: segments, and all snapshots,
+    committed or not. They stay open until `close`, or until this object is freed. Raises
     FileSystemError, when the directory changes too fast, and OSError.
     """
 
@@ -166,7 +166,7 @@ class MomentVfs(ReadOnlyVfs):
         return super().open(path)
 
     def exists(self, path: Path) -> bool:
-        """Tell whether something has, or had, this name."""
+        """Return whether something has, or had, this name."""
         if self._is_held(path):
             return path in self._small or path in self._parts
         return super().exists(path)
@@ -180,7 +180,7 @@ class MomentVfs(ReadOnlyVfs):
         return sorted(held.union(name for name in names if not self._is_held(path / name)))
 
     def _is_held(self, path: Path) -> bool:
-        """Tell whether a file is one of those that count as they were."""
+        """Return whether a file is part of the view."""
         if path.parent == self._path:
             return path.name in SMALL_NAMES and path.name not in self._links
         is_inside = path.parent.parent == self._path

@@ -1,7 +1,7 @@
-"""One look at a data directory from its identity to its last frame; the work behind `verify`.
+"""One pass over a data directory from its identity to its last frame; implements `verify`.
 
-The order is that of a start: who this is, the keys, the manifest, the snapshots, the log. What is
-damaged is noted, and what does not depend on it is looked at all the same.
+The order is that of a start: the identity, the keys, the manifest, the snapshots, the log. What is
+damaged is noted, and what does not depend on it is still checked.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ from vaylix_storage.offline._layout import (
     load_keyring,
     segment_names,
 )
-from vaylix_storage.offline._segments import SegmentWalk, is_unreadable, read_segments
+from vaylix_storage.offline._segments import SegmentScanner, is_unreadable, read_segments
 from vaylix_storage.offline.report import SegmentFacts, SnapshotFacts, StorageReport
 from vaylix_storage.snapshot._manifest import (
     Manifest,
@@ -173,7 +173,7 @@ def check_snapshot(
 
 
 class Examination:
-    """Looks at a directory once; `run` does it, the rest is what was found.
+    """Examines a directory once; `run` does it, the rest is what was found.
 
     Raises KeyringError for a wrong wrapping key, ForeignFormatError for another format, OSError.
     """
@@ -199,7 +199,7 @@ class Examination:
         return StorageReport(snapshots=tuple(self._snapshots), segments=tuple(self._segments))
 
     def run(self) -> None:
-        """Look at everything."""
+        """Check everything."""
         self.identity = self._attempt(
             self._path / IDENTITY_NAME, lambda: load_identity(self._path, self._vfs)
         )
@@ -237,7 +237,7 @@ class Examination:
         return load_keyring(path, vfs=self._vfs, provider=self._provider)
 
     def _guess_timeline(self) -> bytes:
-        """Return the timeline that a segment names, to look at the rest without node.json."""
+        """Return the timeline that a segment names, to check the rest without node.json."""
         wal = self._path / WAL_NAME
         for name in segment_names(self._path, self._vfs) if self._vfs.exists(wal) else ():
             with closing(self._vfs.open(wal / name)) as file:
@@ -285,27 +285,27 @@ class Examination:
             return
         if self.manifest is None:
             # The base is unknown, so whether the log begins where it should is, too.
-            self._read_alone(keyring)
+            self._read_each_segment(keyring)
             return
         recovered = self._attempt(
             wal,
             lambda: recover(wal, self._vfs, keyring, self._timeline, base_of(self.manifest)),
         )
         if recovered is None:
-            self._read_alone(keyring)
+            self._read_each_segment(keyring)
         elif has_begun and recovered.next_number == 1:
             self._note_problem(wal, missing_log(wal))
         else:
-            self._take(recovered)
+            self._accept(recovered)
 
-    def _take(self, recovered: RecoveredLog) -> None:
+    def _accept(self, recovered: RecoveredLog) -> None:
         """Note a log that a start would accept."""
         self.ending = recovered.outcome
         self.commit_index = recovered.hard_state.commit
         if recovered.is_reset:
             self.notes.append("the log is behind an installed snapshot; a start begins it anew")
         self.notes.extend(
-            f"{path}: it does not count any more; a start removes it"
+            f"{path}: it is superseded; a start removes it"
             for path in recovered.superseded
         )
         newest, end = recovered.newest, recovered.whole_end
@@ -313,7 +313,7 @@ class Examination:
             if info is not newest or end is None:
                 self._segments.append(self._facts(info, is_sealed=True))
                 continue
-            # Recovery lets it count only as far as it was synced, to write the rest again.
+            # Recovery truncates it logically to what was synced, to write the rest again.
             self._segments.append(self._facts(self._whole(info, end), is_sealed=False))
         if newest is None or end is None:
             return
@@ -328,25 +328,25 @@ class Examination:
         """Return a segment with all of its good frames, up to `end`."""
         fresh = SegmentInfo(info.path, info.header, info.cipher, info.start)
         counted = Predecessor(info.header.number, end.offset, end.previous_tag)
-        self._walk(SegmentWalk(fresh, counted))
+        self._scan(SegmentScanner(fresh, counted))
         return fresh
 
-    def _walk(self, walk: SegmentWalk) -> None:
+    def _scan(self, scanner: SegmentScanner) -> None:
         """Read a segment to its end."""
-        deque(walk.frames(self._vfs), maxlen=0)
+        deque(scanner.frames(self._vfs), maxlen=0)
 
-    def _read_alone(self, keyring: Keyring) -> None:
-        """Read every segment for itself, and note what is wrong with each."""
+    def _read_each_segment(self, keyring: Keyring) -> None:
+        """Read every segment independently, and note what is wrong with each."""
         wal = self._path / WAL_NAME
         found = read_segments(wal, vfs=self._vfs, keyring=keyring, timeline=self._timeline)
         for error in found.errors:
             self._note_problem(error.path or wal, error)
         for info in found.chain:
-            walk = SegmentWalk(info, found.counted.get(info.header.number))
-            self._attempt(info.path, partial(self._walk, walk))
+            scanner = SegmentScanner(info, found.counted.get(info.header.number))
+            self._attempt(info.path, partial(self._scan, scanner))
             self._segments.append(self._facts(info, is_sealed=info is not found.chain[-1]))
-            if walk.hard_state is not None:
-                self.commit_index = walk.hard_state.commit
+            if scanner.hard_state is not None:
+                self.commit_index = scanner.hard_state.commit
 
     def _facts(self, info: SegmentInfo, *, is_sealed: bool) -> SegmentFacts:
         stat = info.stat(is_sealed=is_sealed)
@@ -374,7 +374,7 @@ class Examination:
                 self._note_stray(path / name)
         for name in vfs.list_subdirectories(path):
             if name not in _KNOWN_DIRECTORIES:
-                self.notes.append(f"{path / name}: no directory of Vaylix; it was not looked at")
+                self.notes.append(f"{path / name}: no directory of Vaylix; it was not checked")
         for directory in (path / WAL_NAME, path / SNAPSHOTS_NAME):
             for name in vfs.list_directory(directory) if vfs.exists(directory) else ():
                 if parse_segment_name(name) is None and parse_snapshot_name(name) is None:
@@ -389,15 +389,15 @@ class Examination:
             index = parse_snapshot_name(name)
             if index is not None and index not in named:
                 self.notes.append(
-                    f"{directory / name}: the manifest does not name it, so it does not count; a "
+                    f"{directory / name}: the manifest does not name it, so it is an orphan; a "
                     "start removes it"
                 )
 
     def _note_stray(self, path: Path) -> None:
         if path.name == STAGING_NAME or path.name.endswith(STAGING_SUFFIX):
-            self.notes.append(f"{path}: left by a crash, means nothing")
+            self.notes.append(f"{path}: left by a crash, harmless")
         else:
-            self.notes.append(f"{path}: no file of Vaylix; it was not looked at")
+            self.notes.append(f"{path}: no file of Vaylix; it was not checked")
 
     # Errors
 
@@ -406,7 +406,8 @@ class Examination:
         try:
             return work()
         except KeyringError as error:
-            # Which key opens the keyring is the caller's affair; what the rest names is not.
+            # Which key opens the keyring is the caller's choice; a key that other files name and
+            # that is missing is damage.
             if self.keyring is None:
                 raise
             self._note_problem(error.path or path, error)

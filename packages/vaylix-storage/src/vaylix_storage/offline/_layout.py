@@ -50,7 +50,7 @@ def read_small(path: Path, vfs: Vfs) -> bytes | None:
 
 
 def load_identity(path: Path, vfs: Vfs) -> NodeIdentity:
-    """Return who owns a data directory; OSError.
+    """Return the identity of a data directory; OSError.
 
     CorruptionError if that is lost or damaged, ForeignFormatError if it is that of another one.
     """
@@ -88,7 +88,7 @@ def check_keyring_exists(path: Path, vfs: Vfs) -> None:
 
 
 def has_data(path: Path, vfs: Vfs) -> bool:
-    """Tell whether anything in a directory is, or has been, sealed by a key; OSError."""
+    """Return whether anything in a directory is, or has been, sealed by a key; OSError."""
     if has_log_begun(path, vfs):
         return True
     return vfs.exists(path / WAL_NAME) and bool(segment_names(path, vfs))

@@ -1,4 +1,4 @@
-"""A file system that can only be read: what the offline tools look at a directory through.
+"""A file system that can only be read: the offline tools access directories through it.
 
 A tool that must not change anything gets one of these and cannot. `MeteredVfs` also counts what is
 read, `RenamedVfs` shows a directory under another name, and `PlannedVfs` what would be after a
@@ -33,7 +33,7 @@ class ReadOnlyVfs:
         return self._vfs.open(path)
 
     def exists(self, path: Path) -> bool:
-        """Tell whether something has this name."""
+        """Return whether this path exists."""
         return self._vfs.exists(path)
 
     def resolve(self, path: Path) -> Path:
@@ -41,11 +41,11 @@ class ReadOnlyVfs:
         return self._vfs.resolve(path)
 
     def is_directory(self, path: Path) -> bool:
-        """Tell whether a directory has this name."""
+        """Return whether this path is a directory."""
         return self._vfs.is_directory(path)
 
     def is_mount_point(self, path: Path) -> bool:
-        """Tell whether a file system begins here."""
+        """Return whether a file system begins here."""
         return self._vfs.is_mount_point(path)
 
     def list_directory(self, path: Path) -> list[str]:
@@ -61,7 +61,7 @@ class ReadOnlyVfs:
         return self._vfs.mode(path)
 
     def is_own(self, path: Path) -> bool:
-        """Tell whether a file or directory belongs to the user of this process."""
+        """Return whether a file or directory belongs to the user of this process."""
         return self._vfs.is_own(path)
 
     def lock_shared(self, path: Path) -> Lock:
@@ -104,11 +104,11 @@ class ReadOnlyVfs:
 
 
 def _refuse(path: Path) -> NoReturn:
-    raise OSError(errno.EROFS, "this work changes nothing", str(path))
+    raise OSError(errno.EROFS, "the file system is read-only", str(path))
 
 
 def _refusal() -> OSError:
-    return OSError(errno.EROFS, "this work changes nothing")
+    return OSError(errno.EROFS, "the file system is read-only")
 
 
 class _Unwritable:
@@ -133,7 +133,7 @@ class _Unwritable:
 
 
 class _ReadFile(_Unwritable):
-    """An open file that tells how much of it is read."""
+    """An open file that reports how much of it is read."""
 
     __slots__ = ("_file", "_note")
 
@@ -226,11 +226,11 @@ class RenamedVfs(ReadOnlyVfs):
         return super().open(self._to_real(path))
 
     def exists(self, path: Path) -> bool:
-        """Tell whether something will have this name."""
+        """Return whether something will have this name."""
         return super().exists(self._to_real(path))
 
     def is_directory(self, path: Path) -> bool:
-        """Tell whether a directory will have this name."""
+        """Return whether a directory will have this name."""
         return super().is_directory(self._to_real(path))
 
     def list_directory(self, path: Path) -> list[str]:
@@ -246,7 +246,7 @@ class RenamedVfs(ReadOnlyVfs):
         return super().mode(self._to_real(path))
 
     def is_own(self, path: Path) -> bool:
-        """Tell whether a file or directory belongs to the user of this process."""
+        """Return whether a file or directory belongs to the user of this process."""
         return super().is_own(self._to_real(path))
 
     def _to_real(self, path: Path) -> Path:
@@ -287,7 +287,7 @@ class PlannedVfs(ReadOnlyVfs):
         return super().open(path)
 
     def exists(self, path: Path) -> bool:
-        """Tell whether something would have this name."""
+        """Return whether something would have this name."""
         if path in self._put or path in self._cut:
             return True
         return path not in self._removed and super().exists(path)
@@ -305,6 +305,6 @@ class PlannedVfs(ReadOnlyVfs):
         return super().mode(self._cut[path][0] if path in self._cut else path)
 
     def is_own(self, path: Path) -> bool:
-        """Tell whether a file would belong to the user of this process."""
+        """Return whether a file would belong to the user of this process."""
         is_planned = path in self._put or path in self._cut
         return is_planned or super().is_own(path)

@@ -1,9 +1,9 @@
 """Reading the segments of a damaged log one by one, each as far as it can be read.
 
-`recover` says whether a log is good, and stops at the first thing that is not. Here each segment
-stands alone: its header says who it is, its successor how much of it counts, and every frame is
-checked against the one before. What remains is what was lost between the segments, which is
-`recover`'s to find.
+`recover` says whether a log is good, and stops at the first thing that is not. Here each segment is
+read independently: its header identifies it, its successor says how much of it is valid, and every
+frame is checked against the one before. What remains is what was lost between the segments, which
+is `recover`'s to find.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from vaylix_storage.errors import (
 from vaylix_storage.format._segment_format import parse_body
 from vaylix_storage.format._segment_parts import BodyKind, FormatError, Predecessor
 from vaylix_storage.log._catalog import NameKind, SegmentInfo, parse_segment_name
-from vaylix_storage.log._recovery import RecoveryOutcome, judge_end, read_segment_header
+from vaylix_storage.log._recovery import RecoveryOutcome, classify_end, read_segment_header
 from vaylix_storage.log._segment import FramePosition, FrameReader
 
 if TYPE_CHECKING:
@@ -37,13 +37,13 @@ if TYPE_CHECKING:
     from vaylix_storage.keys._keyring import Keyring
     from vaylix_storage.log._segment import Frame
 
-__all__ = ["SegmentWalk", "Segments", "is_unreadable", "read_segments"]
+__all__ = ["SegmentScanner", "Segments", "is_unreadable", "read_segments"]
 
 _NAME_ORDER = (NameKind.ACTIVE, NameKind.CLOSED, NameKind.SEALED)
 
 
 def is_unreadable(error: OSError) -> bool:
-    """Tell whether the disk has lost what it was asked for: damage, like any other."""
+    """Return whether the disk has lost what it was asked for: damage, like any other."""
     return error.errno == errno.EIO
 
 
@@ -51,7 +51,8 @@ class Segments(msgspec.Struct):
     """The segments of a directory whose headers are good, by number and as a chain.
 
     `chain` is what can be followed from the newest one backwards, oldest first; it is whole only
-    if `recover` says so. `counted` says, by number, how much of a segment counts for its successor.
+    if `recover` says so. `counted` says, by number, how much of a segment its successor declares
+    valid.
     """
 
     chain: list[SegmentInfo]
@@ -69,7 +70,7 @@ def read_segments(directory: Path, *, vfs: Vfs, keyring: Keyring, timeline: byte
         for name in vfs.list_directory(directory)
         if (parsed := parse_segment_name(name)) is not None
     ]
-    # Of two names of one segment, the one that it gets later counts; see `recover`.
+    # Of two names of one segment, the later one wins; see `recover`.
     for name, (first_index, _) in sorted(found, key=lambda item: _NAME_ORDER.index(item[1][1])):
         path = directory / name
         try:
@@ -101,13 +102,13 @@ def read_segments(directory: Path, *, vfs: Vfs, keyring: Keyring, timeline: byte
     return Segments(chain, counted, others, errors)
 
 
-class SegmentWalk:
+class SegmentScanner:
     """The frames of one segment, in order, as far as they are good.
 
     While `frames` is iterated, `good_end` is where the last good frame ends, `next_index` what the
-    entry behind it would have, and `hard_state` the last one seen. When it has ended without an
+    entry after it would have, and `hard_state` the last one seen. When it has ended without an
     error, `outcome` says how the newest segment ends, and `left_out_bytes` what recovery would
-    leave out behind `good_end`.
+    leave out after `good_end`.
     """
 
     def __init__(self, info: SegmentInfo, counted: Predecessor | None) -> None:
@@ -173,7 +174,7 @@ class SegmentWalk:
     def _check_end(self, file: File, reader: FrameReader) -> None:
         info, position = self.info, reader.position
         if self._counted is None:
-            self.outcome, self.left_out_bytes = judge_end(
+            self.outcome, self.left_out_bytes = classify_end(
                 file, info, reader, self.file_bytes, is_closed=self.is_closed
             )
             if not self.is_begun:

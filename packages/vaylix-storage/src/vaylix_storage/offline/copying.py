@@ -1,11 +1,11 @@
 """Copying a data directory, also one that a server is using.
 
-What is copied are the files of one moment (`_consistent_view`); a write that was under way is a torn tail at
-worst.
+What is copied are the files of one moment (`_consistent_view`); a write that was under way is a
+torn tail at worst.
 
-The copy is built aside, marked as unfinished, verified from its files like any directory, and only
-then gets its name and loses the mark. It is the same node of the same history: a backup, not a
-second node.
+The copy is built under a staging name, marked as unfinished, verified from its files like any
+directory, and only then gets its name and loses the mark. It is the same node of the same history:
+a backup, not a second node.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from vaylix_storage.directory._staging import (
     sibling,
 )
 from vaylix_storage.errors import CorruptionError, FileSystemError, StorageError
-from vaylix_storage.offline._consistent_view import SMALL_NAMES, MomentVfs, Part
+from vaylix_storage.offline._consistent_view import SMALL_NAMES, ConsistentViewVfs, Part
 from vaylix_storage.offline._examination import missing_snapshot
 from vaylix_storage.offline._layout import load_identity, load_keyring
 from vaylix_storage.offline._read_only import ReadOnlyVfs, RenamedVfs
@@ -108,14 +108,14 @@ def copy_directory(
 
 @contextmanager
 def _writing(target: Path) -> Iterator[None]:
-    """Blame the target, and not the source, for what fails: a full disk, missing rights."""
+    """Attribute errors to the target, not the source: a full disk, missing rights."""
     try:
         yield
     except OSError as error:
         raise FileSystemError(
             f"the copy cannot be written: {error}",
             path=target,
-            remedy="make room there, or name another place with --target-dir",
+            remedy="free some space there, or name another directory with --target-dir",
         ) from error
 
 
@@ -148,7 +148,7 @@ def _clear(staging: Path, vfs: Vfs) -> None:
         raise FileSystemError(
             "the name that the copy needs while it is built is taken",
             path=staging,
-            remedy="take it away, or give it another name",
+            remedy="remove or rename it",
         )
     remove_built(staging, vfs)
 
@@ -161,11 +161,11 @@ def _copy_and_verify(
     provider_for: Callable[[Path], KeyProvider],
     progress: Progress,
 ) -> CopyResult:
-    """Copy until a copy is whole; a write that is seen half may need a second one."""
+    """Copy until a copy verifies; a partly seen write may need a second attempt."""
     copy_number = 0
     while True:
         copy_number += 1
-        with closing(MomentVfs(source, ReadOnlyVfs(vfs))) as moment:
+        with closing(ConsistentViewVfs(source, ReadOnlyVfs(vfs))) as moment:
             parts = _parts_of(source, moment, provider_for(source))
             with _writing(target):
                 _write(moment.small, parts, source, staging, vfs, progress)
@@ -192,8 +192,8 @@ def _copy_and_verify(
     )
 
 
-def _parts_of(source: Path, moment: MomentVfs, provider: KeyProvider) -> list[Part]:
-    """Return the files to copy: segments, and the snapshots that count.
+def _parts_of(source: Path, moment: ConsistentViewVfs, provider: KeyProvider) -> list[Part]:
+    """Return the files to copy: segments, and the committed snapshots.
 
     Raises CorruptionError, ForeignFormatError, KeyringError, OSError.
     """
@@ -266,5 +266,5 @@ def _damaged(verification: Verification, target: Path, source: Path) -> Corrupti
         f"it is damaged, so its copy would be: {problem.reason}",
         path=path,
         offset=problem.offset,
-        remedy="verify the directory itself; what is whole can be had by a repair",
+        remedy="verify the directory itself; a repair can recover what is intact",
     )

@@ -1,7 +1,7 @@
 """Showing every entry of a log, of a damaged one as far as it can be read.
 
-Nothing is judged here but what cannot be read: entries that a cut has superseded are not shown,
-those behind the known commit are. What a payload means is up to the application that wrote it, so
+Only unreadable parts are reported as damage: entries that a cut has superseded are not shown,
+those after the known commit are. What a payload means is up to the application that wrote it, so
 the caller passes a decoder; that of a plain `Store` is the default.
 """
 
@@ -17,11 +17,11 @@ from vaylix_storage.commands import decode_commands
 from vaylix_storage.directory._directory import has_log_begun
 from vaylix_storage.errors import FileSystemError, StorageError
 from vaylix_storage.format._batch import Batch, BatchKind
-from vaylix_storage.offline._consistent_view import MomentVfs
+from vaylix_storage.offline._consistent_view import ConsistentViewVfs
 from vaylix_storage.offline._examination import missing_log
 from vaylix_storage.offline._layout import load_identity, load_keyring, segment_names
 from vaylix_storage.offline._read_only import ReadOnlyVfs
-from vaylix_storage.offline._segments import SegmentWalk, read_segments
+from vaylix_storage.offline._segments import SegmentScanner, read_segments
 from vaylix_storage.offline.verify import LIVE_REMEDY, check_is_directory, lock_for_reading
 
 if TYPE_CHECKING:
@@ -62,7 +62,7 @@ class DumpSegment(msgspec.Struct, frozen=True, tag_field="record", tag="segment"
 
 
 class DumpHardState(msgspec.Struct, frozen=True, tag_field="record", tag="hard_state"):
-    """The hard state of the node at this place of the log."""
+    """The hard state of the node at this position of the log."""
 
     offset: int
     term: int
@@ -158,7 +158,7 @@ def dump_log(
         check_is_directory(path, read_only)
         lock = None if live else lock_for_reading(path, read_only, remedy=LIVE_REMEDY)
         try:
-            view = MomentVfs(path, read_only) if live else read_only
+            view = ConsistentViewVfs(path, read_only) if live else read_only
             yield from _dump(path, view, provider, decode)
         finally:
             if lock is not None:
@@ -196,7 +196,7 @@ def _dump_segment(
         str(info.path), info.header.number, info.first_index, info.header.key_id.hex()
     )
     try:
-        for frame, body in SegmentWalk(info, counted).frames(vfs):
+        for frame, body in SegmentScanner(info, counted).frames(vfs):
             yield from _dump_frame(frame.position.offset, body, decode)
     except StorageError as error:
         yield _damage(error, info.path)
@@ -216,17 +216,17 @@ def _dump_frame(
         kind = str(batch.kind)
         with suppress(ValueError):
             kind = BatchKind(batch.kind).name.lower()
-        for place in range(batch.count):
+        for position in range(batch.count):
             is_shared = len(values) != batch.count
             yield DumpEntry(
-                batch.first_index + place,
+                batch.first_index + position,
                 batch.term,
                 batch.timestamp_ms,
                 kind,
                 len(batch.payload),
                 batch.first_index,
                 batch.count,
-                (values[0] if values and not place else None) if is_shared else values[place],
+                (values[0] if values and not position else None) if is_shared else values[position],
             )
 
 

@@ -65,9 +65,9 @@ def key_status(
     archive: Path | None = None,
     key_file: Path | None = None,
 ) -> KeyStatus:
-    """Tell what there is; changes nothing. Raises subclasses of StorageError.
+    """Report the keys; changes nothing. Raises subclasses of StorageError.
 
-    `key_file` is one that lies elsewhere, to be told who may read it.
+    `key_file` is one that lies elsewhere, whose permissions are checked, too.
     """
     try:
         check_is_directory(path, vfs)
@@ -95,7 +95,7 @@ def rotate_keys(
 ) -> KeyStatus:
     """Make a new key the active one and, with `drop`, drop those that nothing names any more.
 
-    An archive that is not named here is not looked at, and could not be read any more; where one is
+    An archive that is not named here is not checked, and could not be read any more; where one is
     named that does not exist, nothing is dropped. Raises subclasses of StorageError; a
     retired key that is needed is never dropped.
     """
@@ -154,7 +154,7 @@ def _locked(
         raise FileSystemError(
             f"cannot change the keys: {error}",
             path=path,
-            remedy="when that is remedied, start it again",
+            remedy="fix the cause, then start it again",
         ) from error
 
 

@@ -66,7 +66,7 @@ def open_engine(
 
 
 class PastWriter:
-    """Writes a history and remembers the state behind each of its entries."""
+    """Writes a history and remembers the state after each of its entries."""
 
     def __init__(self, vfs: MemoryVfs, *, keep: int = 1, snapshots: int = 1) -> None:
         self.vfs = vfs

@@ -1,6 +1,6 @@
 """Progress of long work: what is being done, and how many of how many bytes.
 
-The work reports each step; how often that reaches the eye is up to the caller's clock. Nothing here
+The work reports each step; how often it is displayed is up to the caller's clock. Nothing here
 knows a terminal.
 """
 
@@ -17,7 +17,7 @@ _INTERVAL_S: Final = 0.1
 
 
 class Progress(Protocol):
-    """Is told now and then what is being done, and how many bytes of it are."""
+    """A callback that gets the current phase, and how many of its bytes are done."""
 
     def __call__(self, what: str, done: int, total: int) -> None:
         """Show it; `done` is at most `total`, and equal to it when the work is done."""

@@ -1,13 +1,13 @@
-"""Making a corrupt directory usable again, at a price that is shown before.
+"""Making a corrupt directory usable again, after showing what will be lost.
 
-Two things can be given up: the tail of the newest segment from the first damaged byte on, and
+Two things can be discarded: the tail of the newest segment from the first damaged byte on, and
 snapshots that are damaged while older ones, or none, and the log lead to the same state. Everything
 else is refused with its remedy: a hole in the middle of the log, a lost keyring or manifest.
 
 A plan is tried before it is made: the directory as it would be afterwards is examined, and only
 what would then be clean or torn is offered. The steps, each on the disk before the next:
 
-1. every file that will change or go is copied to `<path>.repair-<time>`;
+1. every file that will be changed or removed is copied to `<path>.repair-<time>`;
 2. what stays of the newest segment is written under a staging name;
 3. a segment with the name of a clean stop gets that of an active one, since its end is cut;
 4. the staged file takes its place;
@@ -33,7 +33,7 @@ from vaylix_storage.errors import CorruptionError, FileSystemError
 from vaylix_storage.log._catalog import STAGING_NAME, NameKind, active_name, parse_segment_name
 from vaylix_storage.offline._examination import Examination, Problem
 from vaylix_storage.offline._read_only import PlannedVfs, ReadOnlyVfs
-from vaylix_storage.offline._segments import SegmentWalk, read_segments
+from vaylix_storage.offline._segments import SegmentScanner, read_segments
 from vaylix_storage.offline.progress import Progress, no_progress
 from vaylix_storage.offline.verify import State, Verification, check_is_directory, examine
 from vaylix_storage.snapshot._manifest import Manifest, encode_manifest
@@ -68,14 +68,14 @@ class LostTail(msgspec.Struct, frozen=True, kw_only=True):
 
     def __str__(self) -> str:
         if self.last_index is None:
-            what = f"all entries behind {self.first_index - 1}, if there were any"
+            what = f"all entries after {self.first_index - 1}, if there were any"
         elif self.last_index < self.first_index:
             what = "no entry that is known"
         else:
             what = f"entries {self.first_index} to {self.last_index}, and what followed, if any did"
         return (
             f"{self.path}: cut {self.bytes} bytes from byte {self.offset} on; this loses {what}; "
-            f"committed as far as the rest tells: {self.commit_index}"
+            f"committed according to the remaining log: {self.commit_index}"
         )
 
 
@@ -93,7 +93,7 @@ class DroppedSnapshot(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RepairPlan(msgspec.Struct, frozen=True, kw_only=True):
-    """The problems, the entries and snapshots that a repair gives up, and its result."""
+    """The problems, the entries and snapshots that a repair discards, and its result."""
 
     path: Path
     problems: tuple[Problem, ...]
@@ -130,7 +130,7 @@ def repair_directory(
     now_ms: int,
     progress: Progress = no_progress,
 ) -> RepairResult:
-    """Repair a corrupt directory if that is possible, and if `confirm` agrees to the price.
+    """Repair a corrupt directory if that is possible, and if `confirm` accepts the loss.
 
     Raises CorruptionError with a remedy for what cannot be repaired, and what `verify_directory`
     raises; then nothing was changed. After a crash the same call does the rest.
@@ -151,7 +151,7 @@ def repair_directory(
         raise FileSystemError(
             f"cannot be repaired: {error}",
             path=path,
-            remedy="when that is remedied, repair it again; copies of what was changed are beside",
+            remedy="fix the cause, then repair it again; copies of what was changed are beside",
         ) from error
 
 
@@ -220,26 +220,26 @@ class _Repair:
         if not segments.chain:
             return None
         info = segments.chain[-1]
-        walk = SegmentWalk(info, None)
+        scanner = SegmentScanner(info, None)
         try:
-            for _ in walk.frames(self._vfs):
+            for _ in scanner.frames(self._vfs):
                 pass
         except CorruptionError:
             parsed = parse_segment_name(info.path.name)
             assert parsed is not None
-            if not walk.is_begun or parsed[1] is NameKind.SEALED:
+            if not scanner.is_begun or parsed[1] is NameKind.SEALED:
                 return None
         else:
             return None
-        assert walk.hard_state is not None
-        new_path = info.path if walk.is_closed else wal / active_name(info.first_index)
+        assert scanner.hard_state is not None
+        new_path = info.path if scanner.is_closed else wal / active_name(info.first_index)
         return LostTail(
             path=info.path,
-            offset=walk.good_end.offset,
-            bytes=max(walk.file_bytes - walk.good_end.offset, 0),
-            first_index=walk.next_index,
+            offset=scanner.good_end.offset,
+            bytes=max(scanner.file_bytes - scanner.good_end.offset, 0),
+            first_index=scanner.next_index,
             last_index=_last_index_in(info.path),
-            commit_index=walk.hard_state.commit,
+            commit_index=scanner.hard_state.commit,
             new_path=new_path,
         )
 
@@ -260,7 +260,7 @@ class _Repair:
 
     def _refusal(self, problem: Problem) -> CorruptionError:
         return CorruptionError(
-            f"this cannot be repaired without losing the data behind it: {problem.reason}",
+            f"this cannot be repaired without losing the data after it: {problem.reason}",
             path=problem.path,
             offset=problem.offset,
             remedy=problem.remedy,
@@ -282,10 +282,10 @@ class _Repair:
             self._vfs.sync_directory(self._path / SNAPSHOTS_NAME)
 
     def _copy(self, plan: RepairPlan) -> None:
-        """Keep every file that will change or go, and the plan."""
+        """Keep every file that will be changed or removed, and the plan."""
         vfs = self._vfs
         if vfs.exists(plan.copies):
-            raise FileSystemError("this name is taken", path=plan.copies, remedy="take it away")
+            raise FileSystemError("this name is taken", path=plan.copies, remedy="move it away")
         paths = [snapshot.path for snapshot in plan.snapshots if vfs.exists(snapshot.path)]
         if plan.tail is not None:
             paths.append(plan.tail.path)

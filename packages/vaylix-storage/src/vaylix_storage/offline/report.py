@@ -1,7 +1,8 @@
 """Facts about a data directory: twelve lines for people, and the details as JSON.
 
-All numbers are of what counts, read from the records themselves: segments that a cut has superseded
-and snapshots that the manifest does not name do not, and neither does space that is only reserved.
+All numbers cover live data only, read from the records themselves: segments that a cut has
+superseded and snapshots that the manifest does not name are excluded, as is space that is only
+reserved.
 """
 
 from __future__ import annotations
@@ -31,10 +32,10 @@ class SnapshotFacts(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SegmentFacts(msgspec.Struct, frozen=True, kw_only=True):
-    """A segment that counts, as far as it is good.
+    """A live segment, as far as it is good.
 
-    Without entries, `last_index` is `first_index` - 1 and the times are 0. `size_bytes` is what
-    counts of the `file_bytes`.
+    Without entries, `last_index` is `first_index` - 1 and the times are 0. `size_bytes` is the
+    valid part of the `file_bytes`.
     """
 
     path: str

@@ -33,7 +33,7 @@ def _read(vfs: Vfs, path: Path) -> bytes:
 
 
 def keyspace_of(engine: Engine) -> Keyspace:
-    """Return the state that a node would have: the current snapshot and the log behind it."""
+    """Return the state that a node would have: the current snapshot and the log after it."""
     keyspace = Keyspace()
     reader = engine.open_snapshot()
     if reader is not None:

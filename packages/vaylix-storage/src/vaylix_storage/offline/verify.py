@@ -2,7 +2,7 @@
 
 The verdict on the log is that of `recover`, which a start uses, too: what this calls clean or torn
 opens, and what this calls corrupt does not, or holds something that a later need would miss, such
-as an older snapshot. When `recover` refuses, every segment is read alone to find the rest.
+as an older snapshot. When `recover` refuses, every segment is read independently to find the rest.
 
 The directory is locked against writers meanwhile, without creating anything. With `live` it is not:
 then another process may use it. So what is examined is the directory as it was at one moment
@@ -29,7 +29,7 @@ from vaylix_storage.errors import (
     MigrationRequiredError,
 )
 from vaylix_storage.log._catalog import parse_segment_name
-from vaylix_storage.offline._consistent_view import MomentVfs
+from vaylix_storage.offline._consistent_view import ConsistentViewVfs
 from vaylix_storage.offline._examination import Examination, LeftOut, Problem
 from vaylix_storage.offline._read_only import MeteredVfs, ReadOnlyVfs
 from vaylix_storage.offline.progress import Progress, no_progress
@@ -50,8 +50,8 @@ __all__ = [
     "verify_directory",
 ]
 
-LIVE_REMEDY: Final = "stop or close what uses it; or look at it as it is, with --live"
-_LOOKS_MAX: Final = 5
+LIVE_REMEDY: Final = "stop or close what uses it; or read it while in use, with --live"
+_ATTEMPTS_MAX: Final = 5
 _LIVE_NOTE: Final = (
     "the directory is in use: what was written after this began was not read, and an unfinished "
     "write at the end of the log is no damage; stop the server for a final verdict"
@@ -130,7 +130,7 @@ def check_is_directory(path: Path, vfs: Vfs) -> None:
     try:
         is_older = bool(older_format_names(path, vfs))
     except CorruptionError:
-        # node.json is missing, but the rest is of this format: damage, which is not for here.
+        # node.json is missing, but the rest is of this format: damage, which the caller reports.
         return
     if is_older:
         raise MigrationRequiredError(
@@ -149,7 +149,7 @@ def check_is_directory(path: Path, vfs: Vfs) -> None:
 def lock_for_reading(
     path: Path, vfs: Vfs, *, remedy: str = "stop or close what uses it, then try again"
 ) -> Lock:
-    """Keep writers out of a directory. Raises DirectoryLockedError with `remedy`, and OSError."""
+    """Lock a directory against writers. Raises DirectoryLockedError with `remedy`, and OSError."""
     try:
         return vfs.lock_shared(path / "LOCK")
     except BlockingIOError as error:
@@ -190,26 +190,26 @@ def examine(
 
 
 def _examine_live(path: Path, vfs: Vfs, provider: KeyProvider, progress: Progress) -> Verification:
-    """Look again at damage; it is reported once it is seen in the same place again."""
+    """Verify again; damage is reported once it is seen twice at the same location."""
     seen: set[tuple[Path, int | None]] = set()
-    look = 0
+    attempt = 0
     while True:
-        look += 1
-        moment = MomentVfs(path, vfs)
+        attempt += 1
+        moment = ConsistentViewVfs(path, vfs)
         try:
             found = examine(path, moment, provider, progress)
         finally:
             moment.close()
-        places = {_place(problem) for problem in found.problems}
-        if not places or places & seen or look == _LOOKS_MAX:
+        locations = {_location(problem) for problem in found.problems}
+        if not locations or locations & seen or attempt == _ATTEMPTS_MAX:
             break
-        seen = places
+        seen = locations
     if found.state is State.TORN:
         found = msgspec.structs.replace(found, state=State.CLEAN, left_out=None)
     return msgspec.structs.replace(found, notes=(*found.notes, _LIVE_NOTE))
 
 
-def _place(problem: Problem) -> tuple[Path, int | None]:
+def _location(problem: Problem) -> tuple[Path, int | None]:
     """Return where a problem is, also if its segment gets another name."""
     parsed = parse_segment_name(problem.path.name)
     path = problem.path if parsed is None else problem.path.with_name(str(parsed[0]))

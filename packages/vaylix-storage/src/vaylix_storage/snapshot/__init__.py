@@ -1,1 +1,1 @@
-"""Snapshot files, and the manifest that says which of them count."""
+"""Snapshot files, and the manifest that says which of them are committed."""

@@ -1,4 +1,4 @@
-"""The manifest: which snapshots count, in `manifest.bin`. It is the commit point of a snapshot.
+"""The manifest: the committed snapshots, in `manifest.bin`. It is the commit point of a snapshot.
 
     0   8  magic "VAYLIXM4"
     8   4  body bytes, little endian
@@ -8,7 +8,7 @@
     ..  4  CRC-32 of everything before, little endian
 
 A snapshot is written, synced and renamed before the manifest names it. So all that the manifest
-names is on the disk, and a file in `snapshots/` that it does not name does not count.
+names is on the disk, and a file in `snapshots/` that it does not name is an orphan.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ def parse_snapshot_name(name: str) -> int | None:
 
 
 class ManifestEntry(msgspec.Struct, frozen=True):
-    """A snapshot that counts. `end_tag` is that of its last chunk, and no other file has it.
+    """A committed snapshot. `end_tag` is that of its last chunk, and no other file has it.
 
     `installed` says that it came from a peer or a restore, so the log need not reach back to it.
     """
@@ -136,7 +136,7 @@ def load_manifest(path: Path, *, vfs: Vfs, keyring: Keyring, timeline: bytes) ->
         raise _corrupt(path, end, "the manifest was altered, or its key is another one")
     if body.timeline != timeline:
         raise ForeignFormatError(
-            f"the manifest belongs to another history ({body.timeline.hex()})",
+            f"the manifest belongs to another timeline ({body.timeline.hex()})",
             path=path,
             remedy=FOREIGN_FILE_REMEDY,
         )

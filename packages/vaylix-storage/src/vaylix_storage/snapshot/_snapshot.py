@@ -1,8 +1,8 @@
 """Writing and reading snapshots: one file, chunk by chunk, never more than a chunk in memory.
 
-A snapshot is written under a staging name and renamed when it is whole and on the disk; it counts
-once the manifest names it. The reader checks each chunk before it returns it, and the end chunk
-before it ends. So only a caller that has read to the end has the state that was written.
+A snapshot is written under a staging name and renamed when it is whole and on the disk; it is
+committed once the manifest names it. The reader checks each chunk before it returns it, and the end
+chunk before it ends. So only a caller that has read to the end has the state that was written.
 """
 
 from __future__ import annotations
@@ -54,12 +54,12 @@ __all__ = ["ChunkCounts", "SnapshotInfo", "SnapshotReader", "SnapshotWriter"]
 
 _SALT_BYTES: Final = 32
 _TAG_BYTES: Final = 16
-# Synced piece by piece: a sync of the log meanwhile would have to wait for all that has piled up.
+# Synced chunk by chunk: a sync of the log meanwhile would have to wait for all that has piled up.
 _SYNC_BYTES: Final = 1024 * 1024
 
 
 class SnapshotInfo(msgspec.Struct, frozen=True):
-    """A finished snapshot. `end_tag` tells it from every other one."""
+    """A finished snapshot. `end_tag` identifies it uniquely."""
 
     meta: SnapshotMeta
     path: Path
@@ -211,7 +211,7 @@ class SnapshotWriter:
     def abandon(self) -> None:
         """Close and remove what was written so far; allowed at any time, any number of times.
 
-        The file of a finished snapshot that does not count goes when the next one begins.
+        The file of a finished snapshot that was not committed is removed when the next one begins.
         """
         if self.is_done:
             self._is_abandoned = True
@@ -368,7 +368,7 @@ class SnapshotReader:
             raise FileSystemError(f"cannot read the snapshot: {error}", path=path) from error
         if timeline is not None and reader.timeline != timeline:
             raise ForeignFormatError(
-                f"the snapshot belongs to another history ({reader.timeline.hex()})",
+                f"the snapshot belongs to another timeline ({reader.timeline.hex()})",
                 path=path,
                 remedy=FOREIGN_FILE_REMEDY,
             )
@@ -401,7 +401,7 @@ class SnapshotReader:
         )
 
     def close(self) -> None:
-        """Close the file; allowed any number of times."""
+        """Close the file; idempotent."""
         if self._is_open:
             self._is_open = False
             self._file.close()
@@ -412,7 +412,7 @@ class SnapshotReader:
         return self._offset, self._number, self._tag
 
     def go_to(self, place: tuple[int, int, bytes]) -> None:
-        """Go on at a place where this reader has been."""
+        """Seek to a position that `place` of this reader has returned."""
         self._offset, self._number, self._tag = place
 
     def _next_data(self, counts: ChunkCounts, packer: DataPacker) -> tuple[str, bytes] | None:
@@ -471,7 +471,7 @@ class ChunkCounts:
     def begin(self, section: int, name: str) -> None:
         """Note the beginning of a section."""
         if section != len(self._names) or name in self._names:
-            raise FormatError(f"section '{name}' begins at the wrong place")
+            raise FormatError(f"section '{name}' begins out of order")
         self._names.append(name)
         self._chunk_counts.append(0)
 
@@ -490,5 +490,5 @@ class ChunkCounts:
         if [(part.name, part.chunk_count) for part in end.sections] != counted:
             raise FormatError("the end chunk lists other sections than there are")
         if end.plain_bytes != self._plain_bytes or end.sha256 != self._digest.digest():
-            raise FormatError("the end chunk does not fit to what comes before")
+            raise FormatError("the end chunk does not match the chunks before it")
         return end.sections

@@ -1,13 +1,13 @@
 """A snapshot on its way to another node: opened by the sender, sealed anew by the receiver.
 
-What travels is the file with each chunk opened, still compressed. Everything stands where it does
+What is sent is the file with each chunk opened, still compressed. Everything stands where it does
 in the file, so the size is known at once, and a transfer can resume at any byte:
 
     header   the 256 bytes of the file, of which the receiver uses what they say of the state
     chunk    length of the body 4, little endian | 20 bytes zero | body
 
 The receiver checks every chunk as a reader of the file does, and writes it with keys and timeline
-of its own. What protects the way between the nodes is up to the caller.
+of its own. The caller must secure the transport.
 """
 
 from __future__ import annotations
@@ -39,14 +39,14 @@ __all__ = ["SnapshotReceiver", "SnapshotSender"]
 
 # As long as what a sealed chunk has beside its body.
 _PREFIX: Final = Struct("<I20x")
-# How far apart the places are that a sender remembers, to go back to.
+# Distance between the positions that a sender remembers for seeking back.
 _MARK_BYTES: Final = 1024 * 1024
 
 
 class SnapshotSender:
-    """Reads a snapshot in the form that travels. One thread at a time; close it last.
+    """Reads a snapshot in its wire format. One thread at a time; close it last.
 
-    The file stays readable when it is removed meanwhile. `transfer_id` tells it from every other.
+    The file stays readable when it is removed meanwhile. `transfer_id` identifies it uniquely.
     """
 
     __slots__ = ("_marks", "_part", "_part_offset", "_reader", "index", "size_bytes", "transfer_id")
@@ -61,9 +61,9 @@ class SnapshotSender:
         self._marks = [reader.place]
 
     def read(self, offset_bytes: int, bytes_max: int) -> bytes:
-        """Return a piece; a long way ahead takes time. Raises CorruptionError, FileSystemError."""
+        """Return a byte range; a long seek is slow. Raises CorruptionError, FileSystemError."""
         if offset_bytes < self._part_offset:
-            self._go_back(offset_bytes)
+            self._seek_back(offset_bytes)
         pieces: list[bytes] = []
         end = min(offset_bytes + bytes_max, self.size_bytes)
         while offset_bytes < end:
@@ -77,10 +77,10 @@ class SnapshotSender:
         return b"".join(pieces)
 
     def close(self) -> None:
-        """Close the file; allowed any number of times."""
+        """Close the file; idempotent."""
         self._reader.close()
 
-    def _go_back(self, offset_bytes: int) -> None:
+    def _seek_back(self, offset_bytes: int) -> None:
         position = bisect_right(self._marks, offset_bytes, key=lambda mark: mark[0])
         mark = self._marks[max(position - 1, 0)]
         self._reader.go_to(mark)
@@ -102,9 +102,9 @@ class SnapshotSender:
 
 
 class SnapshotReceiver:
-    """Writes a snapshot from the pieces that a `SnapshotSender` has read. One thread at a time.
+    """Writes a snapshot from the bytes that a `SnapshotSender` has read. One thread at a time.
 
-    `create` begins the file for the state that the first piece describes.
+    `create` begins the file for the state that the header describes.
     """
 
     __slots__ = ("_buffer", "_counts", "_create", "_packer", "_writer", "info")
@@ -119,14 +119,14 @@ class SnapshotReceiver:
         self.info: SnapshotInfo | None = None
 
     def add(self, piece: bytes) -> None:
-        """Take the next piece.
+        """Accept the next bytes.
 
-        Raises CorruptionError when the pieces are not those of a snapshot, and subclasses of
+        Raises CorruptionError when the bytes are not those of a snapshot, and subclasses of
         StorageError when it cannot be written; then only `abandon` is left.
         """
         self._buffer += piece
         try:
-            self._take_chunks()
+            self._parse_chunks()
         except FormatError as error:
             raise CorruptionError(f"what another node sends is no snapshot: {error}") from error
 
@@ -135,7 +135,7 @@ class SnapshotReceiver:
         if self._writer is not None:
             self._writer.abandon()
 
-    def _take_chunks(self) -> None:
+    def _parse_chunks(self) -> None:
         buffer, position = self._buffer, 0
         if self._writer is None:
             if len(buffer) < SNAPSHOT_HEADER_BYTES:
@@ -151,10 +151,10 @@ class SnapshotReceiver:
             if len(buffer) < start + length:
                 break
             position = start + length
-            self._take(self._writer, bytes(buffer[start:position]))
+            self._write_chunk(self._writer, bytes(buffer[start:position]))
         del buffer[:position]
 
-    def _take(self, writer: SnapshotWriter, body: bytes) -> None:
+    def _write_chunk(self, writer: SnapshotWriter, body: bytes) -> None:
         if self.info is not None:
             raise FormatError("bytes follow the end chunk")
         if body[0] == ChunkKind.END:

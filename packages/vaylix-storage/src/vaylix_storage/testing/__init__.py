@@ -4,7 +4,7 @@
 "disk" only after a sync of the file; a name only after a sync of its directory. `power_cut` throws
 away what was not synced, or lets a chosen part of it survive, as real disks do. A sync that fails
 drops what it should have written: it stays readable until the power cut and is gone after it, and
-no later sync brings it back, as on Linux. It also holds storage to its word that no byte that was
+no later sync brings it back, as on Linux. It also asserts that no byte that was
 written is ever changed or cut off.
 
 All calls that change something are counted. `crash_at` stops the process before the n-th of them;

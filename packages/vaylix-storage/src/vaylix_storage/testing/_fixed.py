@@ -1,4 +1,4 @@
-"""Chance and keys that are the same in every run."""
+"""Random bytes and keys that are the same in every run."""
 
 from __future__ import annotations
 

@@ -44,7 +44,7 @@ class MemoryVfs:
         self._generation = 0
         self._disk = Names()
         self._locked: set[Directory] = set()
-        # Those that keep others out of a directory, each once for every one of them.
+        # Paths with shared locks, once for each holder.
         self._shared: list[Directory] = []
 
     # What a test does to it
@@ -65,7 +65,7 @@ class MemoryVfs:
     def power_cut(
         self, data: Survival = Survival.NOTHING, names: Survival = Survival.NOTHING
     ) -> None:
-        """Cut the power and boot again; what was not synced survives as told."""
+        """Cut the power and boot again; what was not synced survives as specified."""
         self._disk.power_cut(data, names)
         self._restart()
 
@@ -74,14 +74,14 @@ class MemoryVfs:
         return bytes(self._disk.file(path).cached)
 
     def overwrite(self, path: Path, content: bytes) -> None:
-        """Put other bytes on the disk behind everybody's back: rot, or an attacker."""
+        """Put other bytes on the disk without the program noticing: bit rot, or an attacker."""
         inode = self._disk.file(path)
         inode.cached = bytearray(content)
         inode.durable = bytearray(content)
         inode.pending.clear()
 
     def remove(self, path: Path) -> None:
-        """Lose a file behind everybody's back."""
+        """Lose a file without the program noticing."""
         self._disk.lose(path)
 
     # What storage does to it
@@ -101,7 +101,7 @@ class MemoryVfs:
         return _MemoryFile(self, self._disk.file(path))
 
     def exists(self, path: Path) -> bool:
-        """Tell whether something has this name."""
+        """Return whether this path exists."""
         self._check_up()
         return self._disk.find(path) is not None
 
@@ -111,12 +111,12 @@ class MemoryVfs:
         return Path(os.path.normpath(Path("/") / path))
 
     def is_directory(self, path: Path) -> bool:
-        """Tell whether a directory has this name."""
+        """Return whether this path is a directory."""
         self._check_up()
         return isinstance(self._disk.find(path), Directory)
 
     def is_mount_point(self, path: Path) -> bool:
-        """Tell whether a test has put this path into `mount_points`."""
+        """Return whether a test has put this path into `mount_points`."""
         self._check_up()
         return path in self.mount_points
 
@@ -170,7 +170,7 @@ class MemoryVfs:
         self._node(path).mode = mode
 
     def is_own(self, path: Path) -> bool:
-        """Tell whether the file or directory belongs to the user of this process: all do."""
+        """Return whether the file or directory belongs to the user of this process: all do."""
         self._check_up()
         self._node(path)
         return True
@@ -219,7 +219,7 @@ class MemoryVfs:
             raise OSError(errno.ENOSPC, "no space left")
 
     def leads_to(self, path: Path, inode: Inode) -> bool:
-        """Tell whether a path has this file."""
+        """Return whether a path has this file."""
         self._check_up()
         return self._disk.find(path) is inode
 
@@ -239,7 +239,7 @@ class MemoryVfs:
         self._crash_call = self._fail_call = 0
         self._generation += 1
         self._locked.clear()
-        # A new list: locks of before belong to a process that has ended.
+        # A new list: earlier locks belong to a process that has ended.
         self._shared = []
 
     def _check_up(self) -> None:

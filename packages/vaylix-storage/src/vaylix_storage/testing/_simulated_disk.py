@@ -72,9 +72,9 @@ class Inode:
 
     def power_cut(self, survival: Survival) -> None:
         """Lose what was not synced, but for what survives."""
-        sectors = [piece for change in self.pending for piece in _sectors(*change)]
-        for place, (offset, data) in enumerate(sectors):
-            if _survives(survival, place, len(sectors)):
+        sectors = [part for change in self.pending for part in _sectors(*change)]
+        for index, (offset, data) in enumerate(sectors):
+            if _survives(survival, index, len(sectors)):
                 _apply(self.durable, offset, data)
         self.pending.clear()
         self.cached = bytearray(self.durable)
@@ -177,12 +177,12 @@ class Names:
         )
 
     def unlink(self, path: Path) -> None:
-        """Take the name of a file away."""
+        """Unlink a file."""
         self.file(path)
         self._change([(self.directory(path.parent), path.name, None)])
 
     def remove_directory(self, path: Path) -> None:
-        """Take the name of an empty directory away."""
+        """Remove an empty directory."""
         if self.directory(path).cached:
             raise OSError(errno.ENOTEMPTY, "directory not empty", str(path))
         self._change([(self.directory(path.parent), path.name, None)])
@@ -204,7 +204,7 @@ class Names:
         ]
 
     def lose(self, path: Path) -> None:
-        """Lose a file behind everybody's back."""
+        """Lose a file without the program noticing."""
         self.file(path)
         directory = self.directory(path.parent)
         del directory.cached[path.name]
@@ -223,8 +223,8 @@ class Names:
 
     def power_cut(self, data: Survival, names: Survival) -> None:
         """Lose what was not synced, but for what survives."""
-        for place, change in enumerate(self._pending):
-            if _survives(names, place, len(self._pending)):
+        for index, change in enumerate(self._pending):
+            if _survives(names, index, len(self._pending)):
                 change.make_durable()
         self._pending.clear()
         for node in _durable_nodes(self._root):
@@ -253,22 +253,22 @@ def _sectors(offset: int, data: bytes | None) -> list[_Change]:
     """Cut a write at sector borders: each part is written or not, but never half."""
     if data is None:
         return [(offset, None)]
-    pieces: list[_Change] = []
+    parts: list[_Change] = []
     start = 0
     while start < len(data):
         stop = start + _SECTOR_BYTES - (offset + start) % _SECTOR_BYTES
-        pieces.append((offset + start, data[start:stop]))
+        parts.append((offset + start, data[start:stop]))
         start = stop
-    return pieces
+    return parts
 
 
-def _survives(survival: Survival, place: int, count: int) -> bool:
+def _survives(survival: Survival, index: int, count: int) -> bool:
     if survival is Survival.FIRST_HALF:
-        return place < (count + 1) // 2
+        return index < (count + 1) // 2
     if survival is Survival.EVEN_SECTORS:
-        return place % 2 == 0
+        return index % 2 == 0
     if survival is Survival.ODD_SECTORS:
-        return place % 2 == 1
+        return index % 2 == 1
     return survival is Survival.EVERYTHING
 
 

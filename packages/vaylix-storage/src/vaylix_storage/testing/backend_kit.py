@@ -4,7 +4,7 @@
     def test_my_backend(check: Callable[[BackendUnderTest], None], tmp_path: Path) -> None:
         check(BackendUnderTest(open=lambda: my_storage(tmp_path), is_durable=True))
 
-Each check wants a place that nothing was written to, and raises AssertionError with the rule that
+Each check needs an empty storage, and raises AssertionError with the rule that
 is broken.
 """
 
@@ -41,7 +41,7 @@ _RANDOM_STEPS: Final = 200
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BackendUnderTest:
-    """A backend and its promise. `open` opens the same place at every call, once at a time."""
+    """A backend and its promise. `open` opens the same storage at every call, once at a time."""
 
     open: Callable[[], Storage]
     # Whether what was synced is there after `close` and after `abandon`.
@@ -49,7 +49,7 @@ class BackendUnderTest:
 
 
 def make_batch(first_index: int, count: int = 1, term: int = 1, payload: bytes = b"p") -> Batch:
-    """Return a batch that can be told from others by its payload."""
+    """Return a batch that differs from others by its payload."""
     return Batch.create(
         first_index=first_index,
         count=count,
@@ -61,12 +61,12 @@ def make_batch(first_index: int, count: int = 1, term: int = 1, payload: bytes =
 
 
 def check_begins_empty(backend: BackendUnderTest) -> None:
-    """Find no entries, no snapshot and no keys in a new place."""
+    """Find no entries, no snapshot and no keys in a new storage."""
     storage = backend.open()
     assert (storage.log.first_index, storage.log.last_index) == (1, 0)
     assert list(storage.log.read(1)) == []
     assert storage.log.segment_count >= 1, "a log has one segment at least"
-    assert storage.snapshots.current is None, "a new place has a snapshot"
+    assert storage.snapshots.current is None, "a new storage has a snapshot"
     assert storage.snapshots.open_current() is None
     assert storage.keyspace.key_count(_NOW_MS) == 0
     assert storage.node_id, "a node has an id"
@@ -98,15 +98,16 @@ def check_reads_what_was_appended(backend: BackendUnderTest) -> None:
 def check_may_be_synced_by_another_thread(backend: BackendUnderTest) -> None:
     """Append on this thread where that waits for nothing, and sync on another, as the server does.
 
-    A log that appends at once never blocks the event loop; one that does not is called by a thread.
+    A log with `appends_at_once` never blocks the event loop; one that does not is called by a
+    thread.
     """
     storage = backend.open()
     batches = [make_batch(index) for index in range(1, 6)]
     with ThreadPoolExecutor(1) as thread:
         for batch in batches:
-            at_once = storage.log.appends_at_once
-            assert at_once in (True, False), "a log says whether it appends at once"
-            if at_once:
+            is_fast_path = storage.log.appends_at_once
+            assert is_fast_path in (True, False), "a log says whether it appends at once"
+            if is_fast_path:
                 storage.log.append((batch,))
             else:
                 thread.submit(storage.log.append, (batch,)).result()
@@ -148,29 +149,29 @@ def check_refuses_what_does_not_continue(backend: BackendUnderTest) -> None:
 
 
 def check_snapshot_counts_when_committed(backend: BackendUnderTest) -> None:
-    """Get sections and pieces back in order, and the old snapshot until the commit."""
+    """Get sections and chunks back in order, and the old snapshot until the commit."""
     storage = backend.open()
     batches = [make_batch(index) for index in range(1, 7)]
     storage.log.append(batches[:2])
     storage.log.sync()
-    for end, pieces in ((2, [b"a", b"b" * 70_000]), (5, [b"c"])):
+    for end, chunks in ((2, [b"a", b"b" * 70_000]), (5, [b"c"])):
         before = storage.snapshots.current
         sink = storage.snapshots.create(_meta(batches[end - 1]))
         sink.begin_section("first")
-        sink.add(pieces[0], 1)
+        sink.add(chunks[0], 1)
         # Entries that come meanwhile are not a part of it.
         storage.log.append(batches[storage.log.last_index : end + 1])
         storage.log.sync()
         sink.begin_section("second")
-        for piece in pieces:
-            sink.add(piece, 1)
-        assert storage.snapshots.current == before, "counts before it is finished"
+        for chunk in chunks:
+            sink.add(chunk, 1)
+        assert storage.snapshots.current == before, "is current before it is finished"
         sink.finish()
-        assert storage.snapshots.current == before, "counts before it is committed"
+        assert storage.snapshots.current == before, "is current before it is committed"
         storage.snapshots.commit(_NOW_MS)
         assert storage.snapshots.current == _meta(batches[end - 1])
-        expected = [("first", pieces[0]), *(("second", piece) for piece in pieces)]
-        assert _pieces(storage) == expected
+        expected = [("first", chunks[0]), *(("second", chunk) for chunk in chunks)]
+        assert _chunks(storage) == expected
         storage.snapshots.archive()
         storage.snapshots.prune()
         assert storage.log.first_index <= end + 1, "what the snapshot does not hold is gone"
@@ -185,7 +186,7 @@ def check_refuses_wrong_snapshots(backend: BackendUnderTest) -> None:
     storage.log.append(batches)
     storage.log.sync()
     snapshots = storage.snapshots
-    _take(storage, _meta(batches[1]), b"two")
+    _take_snapshot(storage, _meta(batches[1]), b"two")
     with _refused(LogOrderError):
         snapshots.create(_meta(batches[0]))
     with _refused(StorageBusyError):
@@ -195,17 +196,17 @@ def check_refuses_wrong_snapshots(backend: BackendUnderTest) -> None:
         sink.finish()
         with _refused(LogOrderError):
             snapshots.commit(_NOW_MS)
-        assert snapshots.current == _meta(batches[1]), "counts although it was refused"
-    assert _pieces(storage) == [(_SECTION, b"two")]
+        assert snapshots.current == _meta(batches[1]), "is current although it was refused"
+    assert _chunks(storage) == [(_SECTION, b"two")]
     storage.log.append((make_batch(4, term=2), make_batch(5, term=2)))
     storage.log.sync()
-    _take(storage, _meta(make_batch(5, term=2)), b"five")
-    assert _pieces(storage) == [(_SECTION, b"five")]
+    _take_snapshot(storage, _meta(make_batch(5, term=2)), b"five")
+    assert _chunks(storage) == [(_SECTION, b"five")]
     storage.close()
 
 
 def check_abandoned_snapshot_leaves_nothing(backend: BackendUnderTest) -> None:
-    """Give up a snapshot and begin the same again."""
+    """Abandon a snapshot and begin the same again."""
     storage = backend.open()
     storage.log.append((make_batch(1),))
     storage.log.sync()
@@ -216,8 +217,8 @@ def check_abandoned_snapshot_leaves_nothing(backend: BackendUnderTest) -> None:
     sink.abandon()
     sink.abandon()
     assert storage.snapshots.current is None
-    _take(storage, meta, b"whole")
-    assert _pieces(storage) == [(_SECTION, b"whole")]
+    _take_snapshot(storage, meta, b"whole")
+    assert _chunks(storage) == [(_SECTION, b"whole")]
     storage.close()
 
 
@@ -254,13 +255,13 @@ def check_keeps_what_it_promises(backend: BackendUnderTest) -> None:
 
 def check_random_histories(backend: BackendUnderTest) -> None:
     """Append, take snapshots, prune and restart in any order; compare with a model."""
-    chance = random.Random(20_261_124)  # noqa: S311 - it shall be the same in every run.
+    rng = random.Random(20_261_124)  # noqa: S311 - it shall be the same in every run.
     model = _Model()
     storage = backend.open()
     for _ in range(_RANDOM_STEPS):
-        step = chance.randrange(10)
+        step = rng.randrange(10)
         if step < 6:
-            model.append(storage, count=chance.randint(1, 4), size=chance.choice((1, 100, 5000)))
+            model.append(storage, count=rng.randint(1, 4), size=rng.choice((1, 100, 5000)))
         elif step < 8 and model.can_snapshot:
             model.snapshot(storage)
         else:
@@ -312,7 +313,7 @@ class _Model:
 
     def snapshot(self, storage: Storage) -> None:
         meta = _meta(self.batches[-1])
-        _take(storage, meta, b"state after %d" % meta.index)
+        _take_snapshot(storage, meta, b"state after %d" % meta.index)
         self.current = meta
 
     def reopen(self, *, is_durable: bool) -> None:
@@ -324,36 +325,36 @@ class _Model:
         assert storage.snapshots.current == self.current, "another snapshot is the current one"
         index = 0 if self.current is None else self.current.index
         if self.current is not None:
-            assert _pieces(storage) == [(_SECTION, b"state after %d" % index)]
-        behind = [batch for batch in self.batches if batch.first_index > index]
-        assert list(storage.log.read(index + 1)) == behind, "the log behind the snapshot differs"
+            assert _chunks(storage) == [(_SECTION, b"state after %d" % index)]
+        following = [batch for batch in self.batches if batch.first_index > index]
+        assert list(storage.log.read(index + 1)) == following, "the log after the snapshot differs"
 
 
 def _meta(batch: Batch) -> SnapshotMeta:
     return SnapshotMeta(batch.last_index, batch.term, batch.timestamp_ms, _NOW_MS)
 
 
-def _begin(storage: Storage, meta: SnapshotMeta, piece: bytes) -> SnapshotSink:
+def _begin(storage: Storage, meta: SnapshotMeta, chunk: bytes) -> SnapshotSink:
     sink = storage.snapshots.create(meta)
     sink.begin_section(_SECTION)
-    sink.add(piece, 1)
+    sink.add(chunk, 1)
     return sink
 
 
-def _take(storage: Storage, meta: SnapshotMeta, piece: bytes) -> None:
-    _begin(storage, meta, piece).finish()
+def _take_snapshot(storage: Storage, meta: SnapshotMeta, chunk: bytes) -> None:
+    _begin(storage, meta, chunk).finish()
     storage.snapshots.commit(_NOW_MS)
     storage.snapshots.archive()
     storage.snapshots.prune()
 
 
-def _pieces(storage: Storage) -> list[tuple[str, bytes]]:
+def _chunks(storage: Storage) -> list[tuple[str, bytes]]:
     source = storage.snapshots.open_current()
     assert source is not None, "there is no snapshot"
     assert source.meta == storage.snapshots.current
-    pieces = list(source.chunks())
+    chunks = list(source.chunks())
     source.close()
-    return pieces
+    return chunks
 
 
 @contextmanager

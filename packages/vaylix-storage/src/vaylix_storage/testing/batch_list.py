@@ -1,7 +1,7 @@
 """The simplest state there is over a data directory: the list of all its batches.
 
 A snapshot holds it as one chunk for each batch, so what a start finds, a snapshot and the log
-behind it, can be compared batch by batch with what was appended.
+after it, can be compared batch by batch with what was appended.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ _SECTION: Final = "state"
 
 
 def open_engine(vfs: MemoryVfs, options: EngineOptions = OPTIONS) -> Engine:
-    """Open the directory at `PATH`, with bytes by chance that differ after each power cut only."""
+    """Open the directory at `PATH`, with random bytes that differ only after a restart."""
     return Engine.open(
         PATH,
         vfs=vfs,
@@ -60,7 +60,7 @@ def open_engine(vfs: MemoryVfs, options: EngineOptions = OPTIONS) -> Engine:
 
 
 def make_batch(first_index: int, term: int = 1, payload_bytes: int = 600) -> Batch:
-    """Return a batch of two entries that no other index has the like of."""
+    """Return a batch of two entries whose payload is derived from its index."""
     return Batch.create(
         first_index=first_index,
         count=2,
@@ -72,13 +72,13 @@ def make_batch(first_index: int, term: int = 1, payload_bytes: int = 600) -> Bat
 
 
 def meta_of(batches: Sequence[Batch]) -> SnapshotMeta:
-    """Return what a snapshot of these batches says of itself."""
+    """Return the metadata of a snapshot of these batches."""
     last = batches[-1]
     return SnapshotMeta(last.last_index, last.term, last.timestamp_ms, NOW_MS)
 
 
 def write_snapshot(engine: Engine, batches: Sequence[Batch]) -> SnapshotInfo:
-    """Write a snapshot of these batches and finish it; nobody believes in it yet."""
+    """Write a snapshot of these batches and finish it; it is not committed yet."""
     writer = engine.create_snapshot(meta_of(batches))
     writer.begin_section(_SECTION)
     for batch in batches:

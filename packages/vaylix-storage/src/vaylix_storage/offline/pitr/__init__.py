@@ -1,12 +1,12 @@
 """Restoring a directory as it was at a point in time, as the beginning of a new history.
 
-The target gets the newest snapshot at or below the point and the entries behind it, up to the point
+The target gets the newest snapshot at or below the point and the entries after it, up to the point
 and no further. Nothing is applied: the state that a node builds from these is the state of that
 time, users and roles included. Ids, timeline and keys are fresh, so that no peer and no archive of
-the old history can be taken for part of the new one.
+the old history can be mistaken for part of the new one.
 
-The target is built aside, opened and read back, and only then gets its name (`_restored_target`).
-The source is not changed, and is locked against writers all the while.
+The target is built under a staging name, opened and read back, and only then gets its name
+(`_restored_target`). The source is not changed, and is locked against writers all the while.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ from vaylix_storage.errors import (
 )
 from vaylix_storage.format._batch import IDENTITY, Batch, BatchKind
 from vaylix_storage.format._snapshot_format import SnapshotMeta
-from vaylix_storage.offline._consistent_view import MomentVfs
+from vaylix_storage.offline._consistent_view import ConsistentViewVfs
 from vaylix_storage.offline._read_only import MeteredVfs, ReadOnlyVfs
 from vaylix_storage.offline.pitr._restored_target import REPORT_NAME, RestoreTarget
 from vaylix_storage.offline.pitr.history import History, Interval, PastSnapshot, read_history
@@ -66,12 +66,12 @@ __all__ = [
     "window_of",
 ]
 
-_LOOKS_MAX: Final = 5
+_ATTEMPTS_MAX: Final = 5
 _COPY_REMEDY: Final = (
-    "take a consistent copy with `vaylix storage copy`, and use that; only inspect can look at it "
+    "take a consistent copy with `vaylix storage copy`, and use that; only inspect can read it "
     "as it is, with --live"
 )
-# Bytes of a new directory beside its contents, and more: a segment of the log has room to grow.
+# Bytes of a new directory beside its contents, and more: a segment of the log must be able to grow.
 _SPARE_BYTES: Final = 16 * 1024 * 1024
 
 
@@ -84,14 +84,14 @@ class Point(msgspec.Struct, frozen=True):
     def __post_init__(self) -> None:
         """Refuse a point that is none or two."""
         if (self.sequence is None) == (self.timestamp_ms is None):
-            raise ValueError("a point is a sequence or a time")
+            raise ValueError("a point must be either a sequence or a time")
 
 
 class Window(msgspec.Struct, frozen=True, kw_only=True):
     """The entries that can be restored: from `earliest` to `latest`, and all of `earlier`.
 
     Between the intervals something is missing. Times are those of the entries, 0 before the first.
-    `unconfirmed` durable entries lie behind `latest`, which is the last one known to be committed.
+    `unconfirmed` durable entries lie after `latest`, which is the last one known to be committed.
     """
 
     earliest: int
@@ -110,7 +110,7 @@ class Window(msgspec.Struct, frozen=True, kw_only=True):
 class RestoreResult(msgspec.Struct, frozen=True, kw_only=True):
     """The result of a restore, or of a dry run. `replaced` is the new path of an old target.
 
-    `problems` are damages that stood in the way, and what was done without.
+    `problems` describe the damage that was met, and what was skipped.
     """
 
     source: Path
@@ -153,7 +153,7 @@ class RestoreOptions:
 
 
 def window_of(history: History) -> Window | None:
-    """Say what can be restored of a history, None if nothing can."""
+    """Return what can be restored of a history, None if nothing can."""
     limit = history.committed_index
     intervals = history.intervals(limit)
     if not intervals:
@@ -181,24 +181,24 @@ def inspect(
     """Read what can be restored of a directory; changes nothing. Raises subclasses of StorageError.
 
     With `live` another process may use it, and the newest entries may be missing. Snapshots that
-    are damaged are among the problems, and do not count.
+    are damaged are among the problems, and are not used.
     """
-    looks = _LOOKS_MAX if live else 1
+    attempts = _ATTEMPTS_MAX if live else 1
     while True:
-        looks -= 1
+        attempts -= 1
         try:
             with _reading(path, vfs, live=live):
-                view = MomentVfs(path, ReadOnlyVfs(vfs)) if live else vfs
+                view = ConsistentViewVfs(path, ReadOnlyVfs(vfs)) if live else vfs
                 return _read(path, view, provider, archive, progress, check_snapshots=True)
         except (CorruptionError, FileSystemError):
             # In use, a file may be renamed or removed between two calls.
-            if not looks:
+            if not attempts:
                 raise
 
 
 @contextmanager
 def _reading(path: Path, vfs: Vfs, *, live: bool = False) -> Iterator[None]:
-    """Keep writers out of a data directory; OSError becomes FileSystemError."""
+    """Lock a data directory against writers; OSError becomes FileSystemError."""
     read_only = ReadOnlyVfs(vfs)
     try:
         check_is_directory(path, read_only)
@@ -262,7 +262,7 @@ class _Restore:
         if point.timestamp_ms is not None:
             index = history.index_at(point.timestamp_ms, limit)
         if index is None or not 0 <= index <= limit or not list(history.bases_for(index)):
-            # What is out of reach is told truly only when it is known what is whole.
+            # The window in the error is accurate only once the snapshots have been checked.
             history.check_snapshots()
             raise self._out_of_reach(point, index, limit)
         return index
@@ -288,7 +288,7 @@ class _Restore:
         raise failure
 
     def new_history(self) -> NewHistory:
-        """Return what the target shall hold, made as it is asked."""
+        """Return what the target shall hold, produced lazily."""
         meta = SnapshotMeta(index=0, term=0, timestamp_ms=0, created_at_ms=self._options.now_ms)
         if self.base is None:
             return NewHistory(meta, (), self._batches())
@@ -307,26 +307,28 @@ class _Restore:
             raise FileSystemError(
                 f"the restore needs up to {needed} bytes, but only {free} are free",
                 path=path,
-                remedy="make room, or choose a target on another volume",
+                remedy="free some space, or choose a target on another volume",
             )
 
     def verify(self, built: BuiltDirectory, vfs: Vfs, provider: KeyProvider) -> None:
         """Open what was built as a node would, and read all of it back."""
         seen: dict[str, hashlib._Hash] = {}
         digest = hashlib.sha256()
-        tell = self._teller("verifying", self._chunk_count + self.index - self._base_index)
-        tell(0)
+        advance = self._progress_reporter(
+            "verifying", self._chunk_count + self.index - self._base_index
+        )
+        advance(0)
 
-        def take(name: str, plain: bytes) -> None:
+        def on_chunk(name: str, plain: bytes) -> None:
             seen.setdefault(name, hashlib.sha256()).update(plain)
-            tell(1)
+            advance(1)
 
-        def take_batch(batch: Batch) -> None:
+        def on_batch(batch: Batch) -> None:
             _note(digest, batch)
-            tell(batch.count)
+            advance(batch.count)
 
         meta, last_index = read_back(
-            built.path, vfs=vfs, provider=provider, take=take, take_batch=take_batch
+            built.path, vfs=vfs, provider=provider, on_chunk=on_chunk, on_batch=on_batch
         )
         # A section without chunks is not read back, and has nothing to compare.
         wanted = {
@@ -350,24 +352,24 @@ class _Restore:
     def _chunk_count(self) -> int:
         return sum(part.chunk_count for part in self._sections)
 
-    def _teller(self, what: str, total: int) -> Callable[[int], None]:
-        """Return what tells of progress when it is given how much more has been done."""
+    def _progress_reporter(self, what: str, total: int) -> Callable[[int], None]:
+        """Return a callback that adds an increment to the progress and reports it."""
         done = 0
 
-        def tell(more: int) -> None:
+        def advance(more: int) -> None:
             nonlocal done
             done = min(done + more, total)
             self._options.progress(what, done, total)
 
-        return tell
+        return advance
 
     def _batches(self) -> Iterator[Batch]:
-        tell = self._teller("restoring entries", self.index - self._base_index)
+        advance = self._progress_reporter("restoring entries", self.index - self._base_index)
         for found in self._history.batches(self._base_index, self.index):
             batch = self._restored(found)
             _note(self.digest, batch)
             yield batch
-            tell(batch.count)
+            advance(batch.count)
 
     def _restored(self, batch: Batch) -> Batch:
         """Return a batch as the new history has it: cut at the point, and without old members."""
@@ -391,16 +393,16 @@ class _Restore:
 
     def _copied_sections(self, base: PastSnapshot) -> Iterator[Section]:
         """Yield the sections of a snapshot that has been read through and found whole."""
-        tell = self._teller("restoring a snapshot", self._chunk_count)
+        advance = self._progress_reporter("restoring a snapshot", self._chunk_count)
         with closing(self._history.open(base)) as reader:
-            pieces = groupby(_told(reader.chunks(), tell), key=itemgetter(0))
+            by_section = groupby(_with_progress(reader.chunks(), advance), key=itemgetter(0))
             for part in self._sections:
                 chunks: Iterable[tuple[str, bytes]] = ()
                 if part.chunk_count:
-                    _, chunks = next(pieces)
+                    _, chunks = next(by_section)
                 yield Section(part.name, _counted(chunks, part.item_count))
             # The end of the reader is the proof that all of it was right.
-            assert next(pieces, None) is None
+            assert next(by_section, None) is None
 
     def _out_of_reach(self, point: Point, index: int | None, limit: int) -> StorageError:
         window = window_of(self._history)
@@ -443,9 +445,9 @@ def restore(
     be done again.
     """
     with _reading(source, vfs):
-        place = RestoreTarget(target, vfs)
+        destination = RestoreTarget(target, vfs)
         sources = [source] if options.archive is None else [source, options.archive]
-        place.check(sources, force=options.force)
+        destination.check(sources, force=options.force)
         history = _read(
             source, vfs, provider, options.archive, options.progress, check_snapshots=False
         )
@@ -459,12 +461,12 @@ def restore(
             is_done=False,
             problems=tuple(history.problems),
         )
-        work.check_space(place.staging.parent)
+        work.check_space(destination.staging.parent)
         if options.dry_run:
             return result
         try:
-            place.clear_staging()
-            built = _build(work, place.staging, vfs, target_provider, options)
+            destination.clear_staging()
+            built = _build(work, destination.staging, vfs, target_provider, options)
             report = msgspec.structs.replace(
                 result,
                 is_done=True,
@@ -473,13 +475,13 @@ def restore(
                 timeline=built.identity.timeline,
             )
             content = msgspec.json.format(msgspec.json.encode(report, enc_hook=str)) + b"\n"
-            create_file_durably(vfs, place.staging / REPORT_NAME, content)
-            finish_building(place.staging, vfs)
-            replaced = place.take_place(source, options.now_ms, force=options.force)
+            create_file_durably(vfs, destination.staging / REPORT_NAME, content)
+            finish_building(destination.staging, vfs)
+            replaced = destination.install(source, options.now_ms, force=options.force)
         except (StorageError, OSError) as error:
             # The space may be what was missing. If this fails, too, the next attempt does it.
             with suppress(StorageError, OSError):
-                place.clear_staging()
+                destination.clear_staging()
             if isinstance(error, StorageError):
                 raise
             raise FileSystemError(f"cannot be restored: {error}", path=target) from error
@@ -513,17 +515,17 @@ def _note(digest: hashlib._Hash, batch: Batch) -> None:
     digest.update(batch.payload)
 
 
-def _told(
-    chunks: Iterable[tuple[str, bytes]], tell: Callable[[int], None]
+def _with_progress(
+    chunks: Iterable[tuple[str, bytes]], advance: Callable[[int], None]
 ) -> Iterator[tuple[str, bytes]]:
-    """Pass chunks on, and tell of each once it has been dealt with."""
+    """Pass chunks on, and report progress once each has been consumed."""
     for chunk in chunks:
         yield chunk
-        tell(1)
+        advance(1)
 
 
 def _counted(chunks: Iterable[tuple[str, bytes]], count: int) -> Iterator[tuple[bytes, int]]:
-    """Yield chunks with numbers of items. Only the sum is known, and it is the sum that counts."""
+    """Yield chunks with numbers of items. Only their sum is known, and only it matters."""
     for _, plain in chunks:
         yield plain, count
         count = 0

@@ -1,7 +1,7 @@
-"""The segments of a directory and of its archive as pieces of one log, with their gaps.
+"""The segments of a directory and of its archive as parts of one log, with their gaps.
 
 The log of the directory itself has to be good: `recover` is asked, as at a start. What the archive
-adds may have holes, and may be damaged: a piece ends where it cannot be read on, and the next one
+adds may have holes, and may be damaged: a part ends where it becomes unreadable, and the next one
 does not continue it.
 """
 
@@ -22,7 +22,7 @@ from vaylix_storage.format._segment_parts import Predecessor
 from vaylix_storage.log._catalog import SegmentInfo
 from vaylix_storage.log._recovery import LogBase, read_segment_header, recover
 from vaylix_storage.offline._examination import missing_log
-from vaylix_storage.offline._segments import SegmentWalk
+from vaylix_storage.offline._segments import SegmentScanner
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -53,28 +53,28 @@ class PastSegment(msgspec.Struct, frozen=True, kw_only=True):
     continues: bool
 
 
-class _Piece(msgspec.Struct):
-    """A segment and how much of it counts: to where its successor says, else as its name says."""
+class _SegmentSource(msgspec.Struct):
+    """A segment and its valid extent: up to where its successor says, else as its name says."""
 
     info: SegmentInfo
     counted: Predecessor | None
-    # Only of an archived one whose successor is not there: the last entry that counts.
+    # Only of an archived one whose successor is not there: the last valid entry.
     last_index: int | None
 
-    def walk(self) -> SegmentWalk:
-        """Return a walk that begins at the beginning."""
+    def scanner(self) -> SegmentScanner:
+        """Return a scanner at the beginning of the segment."""
         info = self.info
         fresh = SegmentInfo(info.path, info.header, info.cipher, info.start)
-        return SegmentWalk(fresh, self.counted)
+        return SegmentScanner(fresh, self.counted)
 
-    def bodies(self, walk: SegmentWalk, vfs: Vfs) -> Iterator[Body]:
+    def bodies(self, scanner: SegmentScanner, vfs: Vfs) -> Iterator[Body]:
         """Yield what its frames hold. Raises CorruptionError."""
         limit = self.last_index
-        if limit is not None and walk.next_index > limit:
+        if limit is not None and scanner.next_index > limit:
             return
-        for _, body in walk.frames(vfs):
+        for _, body in scanner.frames(vfs):
             yield body
-            if limit is not None and walk.next_index > limit:
+            if limit is not None and scanner.next_index > limit:
                 return
 
 
@@ -90,7 +90,7 @@ class PastLog:
         self.problems: list[str] = []
         self.configuration = False
         self.commit = 0
-        self._pieces: list[_Piece] = []
+        self._sources: list[_SegmentSource] = []
         self._vfs = vfs
 
     def runs(self) -> list[tuple[int, int]]:
@@ -105,35 +105,35 @@ class PastLog:
 
     def batches(self, run: tuple[int, int], first_index: int, last_index: int) -> Iterator[Batch]:
         """Yield the batches that hold entries of a range within a run. Raises CorruptionError."""
-        for part, piece in self._of(run):
+        for part, source in self._of(run):
             if part.last_index < first_index or part.first_index > last_index:
                 continue
-            for body in piece.bodies(piece.walk(), self._vfs):
+            for body in source.bodies(source.scanner(), self._vfs):
                 for batch in body.batches:
                     if batch.last_index >= first_index:
                         yield batch
                     if batch.last_index >= last_index:
-                        # The records behind it may be damaged.
+                        # The records after it may be damaged.
                         return
 
     def parts(self, run: tuple[int, int]) -> Iterator[PastSegment]:
         """Yield the segments of a run."""
         return (part for part, _ in self._of(run))
 
-    def _of(self, run: tuple[int, int]) -> Iterator[tuple[PastSegment, _Piece]]:
-        place = -1
+    def _of(self, run: tuple[int, int]) -> Iterator[tuple[PastSegment, _SegmentSource]]:
+        run_index = -1
         runs = self.runs()
-        for part, piece in zip(self.segments, self._pieces, strict=True):
-            place += not part.continues
-            if runs[place] == run:
-                yield part, piece
+        for part, source in zip(self.segments, self._sources, strict=True):
+            run_index += not part.continues
+            if runs[run_index] == run:
+                yield part, source
 
-    def add(self, piece: _Piece, *, is_archived: bool) -> None:
-        """Read a piece to its end and note what is in it. Raises CorruptionError for the log."""
-        walk = piece.walk()
+    def add(self, source: _SegmentSource, *, is_archived: bool) -> None:
+        """Read a segment to its end and note what is in it. Raises CorruptionError for the log."""
+        scanner = source.scanner()
         first_ms = last_ms = 0
         try:
-            for body in piece.bodies(walk, self._vfs):
+            for body in source.bodies(scanner, self._vfs):
                 for batch in body.batches:
                     first_ms = first_ms or batch.timestamp_ms
                     last_ms = batch.timestamp_ms
@@ -144,24 +144,24 @@ class PastLog:
             if not is_archived:
                 raise
             self.problems.append(str(error))
-        if piece.last_index is not None and walk.next_index <= piece.last_index:
+        if source.last_index is not None and scanner.next_index <= source.last_index:
             self.problems.append(
-                f"{piece.info.path}: it ends with entry {walk.next_index - 1}, not as its name says"
+                f"{source.info.path}: it ends with entry {scanner.next_index - 1}, not as its name says"
             )
-        before = self._pieces[-1].info.header.number if self._pieces else None
-        predecessor = piece.info.header.predecessor
+        before = self._sources[-1].info.header.number if self._sources else None
+        predecessor = source.info.header.predecessor
         is_linked = predecessor is not None and predecessor.number == before
-        first_index = piece.info.first_index
-        self._pieces.append(piece)
+        first_index = source.info.first_index
+        self._sources.append(source)
         self.segments.append(
             PastSegment(
-                path=piece.info.path,
-                number=piece.info.header.number,
+                path=source.info.path,
+                number=source.info.header.number,
                 first_index=first_index,
-                last_index=walk.next_index - 1,
+                last_index=scanner.next_index - 1,
                 first_timestamp_ms=first_ms,
                 last_timestamp_ms=last_ms,
-                size_bytes=walk.good_end.offset,
+                size_bytes=scanner.good_end.offset,
                 is_archived=is_archived,
                 continues=is_linked and self.segments[-1].last_index == first_index - 1,
             )
@@ -211,12 +211,12 @@ def read_past_log(
         counted = successors.get(number)
         named = known.get(number)
         last_index = named[1] if named is not None and counted is None else None
-        log.add(_Piece(info, counted, last_index), is_archived=named is not None)
+        log.add(_SegmentSource(info, counted, last_index), is_archived=named is not None)
     return log
 
 
 def _goes_on(archived: Path, own: SegmentInfo, vfs: Vfs, *, is_newest: bool) -> bool:
-    """Tell whether an archived segment is the same as in the directory, and goes on behind it.
+    """Return whether an archived segment is the same as in the directory, and continues after it.
 
     So it is when the directory is a copy of a node that went on writing. Raises CorruptionError
     when the two are not the same.
@@ -240,7 +240,7 @@ def _number_of(info: SegmentInfo) -> int:
 def _own_segments(
     path: Path, vfs: Vfs, keyring: Keyring, timeline: bytes, base: LogBase | None
 ) -> list[SegmentInfo]:
-    """Return the segments that a start would let count, oldest first."""
+    """Return the segments that recovery would accept, oldest first."""
     wal = path / WAL_NAME
     segments: list[SegmentInfo] = []
     next_number = 1

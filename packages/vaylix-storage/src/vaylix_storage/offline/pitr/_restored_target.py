@@ -4,7 +4,7 @@
     <target>.replaced-<time>  then an old target gets this one, and stays,
     <target>                  and the new directory takes its place.
 
-Only a data directory is put aside like that, whole or damaged: what else has the name of the target
+Only a data directory is replaced like that, intact or damaged: what else has the name of the target
 may be named by mistake.
 
 So at any moment the target is missing, the old directory or the whole new one. Where it is missing
@@ -67,7 +67,7 @@ class RestoreTarget:
         self.staging = sibling(path, RESTORING_SUFFIX, vfs)
 
     def check(self, sources: Iterable[Path], *, force: bool) -> None:
-        """Raise unless a restore may go here; changes nothing."""
+        """Raise unless this is an acceptable target; changes nothing."""
         vfs = self._vfs
         for source in sources:
             real = vfs.resolve(source)
@@ -82,7 +82,7 @@ class RestoreTarget:
             raise RestoreTargetError(
                 "the name that the restore needs while it is built is taken",
                 path=self.staging,
-                remedy="take it away, or give it another name",
+                remedy="remove or rename it",
             )
         if vfs.is_mount_point(self._path):
             raise RestoreTargetError(
@@ -98,7 +98,7 @@ class RestoreTarget:
             raise RestoreTargetError(
                 "the target is not empty",
                 path=self._given,
-                remedy="choose one that does not exist, or say --force to put it aside",
+                remedy="choose one that does not exist, or say --force to replace it",
             )
         self._lock().release()
 
@@ -107,7 +107,7 @@ class RestoreTarget:
         if self._vfs.exists(self.staging):
             remove_built(self.staging, self._vfs)
 
-    def take_place(self, source: Path, now_ms: int, *, force: bool) -> Path | None:
+    def install(self, source: Path, now_ms: int, *, force: bool) -> Path | None:
         """Give the finished directory its name; return where an old one is kept.
 
         It belongs to the owner of the old one, or else to that of the source.
@@ -178,9 +178,9 @@ class RestoreTarget:
     def _refuse_foreign(self, found: _Found) -> None:
         if found is _Found.FOREIGN:
             raise RestoreTargetError(
-                "the target is no data directory of Vaylix, so it is not put aside",
+                "the target is no data directory of Vaylix, so it is not replaced",
                 path=self._given,
-                remedy="choose a target that does not exist, or take this one away yourself",
+                remedy="choose a target that does not exist, or move this one away yourself",
             )
 
     def _is_ours(self) -> bool:
@@ -190,7 +190,7 @@ class RestoreTarget:
         )
 
     def _lock(self) -> Lock:
-        """Keep others out of what is there, without creating anything in it."""
+        """Lock an existing target, without creating anything in it."""
         try:
             return self._vfs.lock_shared(self._path / "LOCK")
         except BlockingIOError as error:
@@ -202,7 +202,7 @@ class RestoreTarget:
 
 
 def _is_data_directory(path: Path, vfs: Vfs) -> bool:
-    """Tell whether a directory is one of Vaylix, of any format and in any state."""
+    """Return whether a directory is one of Vaylix, of any format and in any state."""
     if is_unfinished(path, vfs) or vfs.exists(path / IDENTITY_NAME):
         return True
     try:

@@ -4,7 +4,7 @@ A point can be restored from the newest snapshot at or below it if no entry is m
 two. What belongs to another timeline is another history: it is listed, and never mixed with this
 one.
 
-A durable entry need not be committed. In a group of one voter it is: there a sync is the commit. A
+A durable entry need not be committed. With a single voter it is: there a sync is the commit. A
 history that has held a change of the membership is that of a cluster, where the commit index that
 was written last decides.
 """
@@ -100,7 +100,7 @@ class History:
 
     @property
     def _last_in_snapshots(self) -> int:
-        """The last entry of any snapshot: that one is lost does not undo what it has proven."""
+        """The last entry of any snapshot: even a lost one proves that it was committed."""
         known = (*self.snapshots, *self.lost_snapshots)
         return max((part.meta.index for part in known), default=0)
 
@@ -158,7 +158,7 @@ class History:
             yield None
 
     def batches(self, base_index: int, last_index: int) -> Iterator[Batch]:
-        """Yield the batches with entries behind a base, up to `last_index`. CorruptionError."""
+        """Yield the batches with entries after a base, up to `last_index`. CorruptionError."""
         run = self._run_for(base_index, last_index)
         if run is not None and last_index > base_index:
             yield from self._log.batches(run, base_index + 1, last_index)
@@ -180,13 +180,13 @@ class History:
         """
         found = None
         intervals = self.intervals(limit)
-        for place, part in enumerate(intervals):
+        for position, part in enumerate(intervals):
             if part.earliest_timestamp_ms > timestamp_ms:
                 break
             found = part.latest
             if part.latest_timestamp_ms > timestamp_ms:
                 found = self._last_until(timestamp_ms, part)
-            elif place + 1 < len(intervals) or part.latest < limit:
+            elif position + 1 < len(intervals) or part.latest < limit:
                 # What follows is missing, unless the next interval is at or before this time, too.
                 found = None
         return found
@@ -210,7 +210,7 @@ class History:
         )
 
     def check_snapshots(self) -> None:
-        """Read each snapshot to its end, and do without those that are not whole."""
+        """Read each snapshot to its end, and leave out the damaged ones."""
         for snapshot in list(self.snapshots):
             try:
                 self.read_whole(snapshot)
@@ -226,14 +226,14 @@ class History:
         )
 
     def drop(self, snapshot: PastSnapshot, error: StorageError) -> None:
-        """Do without a snapshot, because it cannot be read."""
+        """Leave out a snapshot, because it cannot be read."""
         self.snapshots.remove(snapshot)
         self.lost_snapshots.append(snapshot)
         text = str(error)
         self.problems.append(text if str(snapshot.path) in text else f"{snapshot.path}: {text}")
 
     def _run_for(self, base_index: int, last_index: int) -> tuple[int, int] | None:
-        """Return a part of the log without a gap from behind a base to an entry."""
+        """Return a part of the log without a gap from after a base to an entry."""
         for run in self._log.runs():
             if run[0] <= base_index + 1 and last_index <= run[1]:
                 return run
