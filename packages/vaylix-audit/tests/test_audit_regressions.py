@@ -63,14 +63,12 @@ def written_log(count: int = 9) -> MemoryFileSystem:
     ("name", "records"),
     [("no_final_newline.log", 6), ("torn_last_line.log", 5), ("torn_by_sigterm.log", 22)],
 )
-def test_weakness_38_a_log_without_a_final_newline_survives_two_starts(
-    name: str, records: int
-) -> None:
+def test_a_log_without_a_final_newline_survives_two_starts(name: str, records: int) -> None:
     assert start_twice((DATA / name).read_bytes()) == records + 1
 
 
 @pytest.mark.parametrize("name", ["no_final_newline.log", "torn_last_line.log"])
-def test_weakness_38_a_start_that_repairs_nothing_is_found_out(
+def test_a_start_that_repairs_nothing_is_detected(
     name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def skip_repair(file: File, check: object, **_: object) -> None:
@@ -81,7 +79,7 @@ def test_weakness_38_a_start_that_repairs_nothing_is_found_out(
         start_twice((DATA / name).read_bytes())
 
 
-def test_weakness_38_a_record_glued_to_an_unfinished_line_is_found_out(
+def test_a_record_glued_to_an_unfinished_line_is_detected(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     # As 0.9: no repair, and the next record goes to wherever the file ends.
@@ -98,7 +96,7 @@ def test_weakness_38_a_record_glued_to_an_unfinished_line_is_found_out(
         start_twice((DATA / "no_final_newline.log").read_bytes())
 
 
-def test_weakness_38_a_torn_end_is_kept_aside_and_said() -> None:
+def test_a_torn_end_is_kept_in_a_file_and_reported() -> None:
     content = (DATA / "torn_last_line.log").read_bytes()
     system = MemoryFileSystem()
     system.overwrite(PATH, content)
@@ -140,7 +138,7 @@ WORDS = {
 
 
 @pytest.mark.parametrize("loss", Loss, ids=lambda loss: loss.value)
-def test_weakness_38_a_log_that_lost_records_is_reported(loss: Loss) -> None:
+def test_a_log_that_lost_records_is_reported(loss: Loss) -> None:
     system = written_log()
     remove(system, loss)
     before = {path: system.content(path) for path in system.paths()}
@@ -157,7 +155,7 @@ def test_weakness_38_a_log_that_lost_records_is_reported(loss: Loss) -> None:
 
 
 @pytest.mark.parametrize("loss", Loss, ids=lambda loss: loss.value)
-def test_weakness_38_a_start_that_does_not_compare_is_found_out(
+def test_a_start_that_does_not_compare_is_detected(
     loss: Loss, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def ignore_checkpoints(
@@ -173,10 +171,10 @@ def test_weakness_38_a_start_that_does_not_compare_is_found_out(
 
     monkeypatch.setattr("vaylix_audit._log.inspect", ignore_checkpoints)
     with pytest.raises(pytest.fail.Exception, match="DID NOT RAISE"):
-        test_weakness_38_a_log_that_lost_records_is_reported(loss)
+        test_a_log_that_lost_records_is_reported(loss)
 
 
-def test_weakness_38_a_cut_inside_the_last_checkpointed_record_is_reported() -> None:
+def test_a_cut_inside_the_last_checkpointed_record_is_reported() -> None:
     system = written_log()
     content = system.content(PATH)
     start = content[:-1].rindex(b"\n") + 1
@@ -190,7 +188,7 @@ def test_weakness_38_a_cut_inside_the_last_checkpointed_record_is_reported() -> 
     assert system.content(PATH) == content
 
 
-def test_weakness_38_what_the_caller_remembers_replaces_lost_checkpoints() -> None:
+def test_what_the_caller_remembers_replaces_lost_checkpoints() -> None:
     system = written_log()
     log = open_log(system)
     head = log.head
@@ -216,7 +214,7 @@ def test_weakness_38_what_the_caller_remembers_replaces_lost_checkpoints() -> No
         open_log(older, head)
 
 
-def test_weakness_38_both_files_put_back_to_an_older_state_is_noticed_by_memory_only() -> None:
+def test_both_files_put_back_to_an_older_state_is_noticed_by_memory_only() -> None:
     system = written_log()
     older = {path: system.content(path) for path in system.paths()}
     with open_log(system) as log:
@@ -229,7 +227,7 @@ def test_weakness_38_both_files_put_back_to_an_older_state_is_noticed_by_memory_
     assert open_log(system).head.sequence == 9
 
 
-def test_weakness_38_what_was_appended_behind_the_last_checkpoint_can_go_unnoticed() -> None:
+def test_what_was_appended_after_the_last_checkpoint_can_go_unnoticed() -> None:
     system = written_log()
     whole = system.content(PATH)
     log = open_log(system)
@@ -241,7 +239,7 @@ def test_weakness_38_what_was_appended_behind_the_last_checkpoint_can_go_unnotic
     assert open_log(system).head.sequence == 9
 
 
-def test_weakness_38_a_failed_sync_is_made_good_by_the_next_start(
+def test_a_failed_sync_is_made_good_by_the_next_start(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def start_after_a_failed_sync() -> int:

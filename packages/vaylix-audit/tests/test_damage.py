@@ -134,7 +134,7 @@ def check_damage(damaged: bytes, original: list[AuditRecord], position: int) -> 
         assert log.report.kept_path is not None
 
 
-def test_every_cut_before_the_checkpoint_is_refused_and_every_one_behind_it_is_a_torn_end() -> None:
+def test_every_cut_before_the_checkpoint_is_refused_and_every_one_after_it_is_a_torn_end() -> None:
     original = records_of(LOG)
     silent: list[int] = []
     for size in range(len(LOG)):

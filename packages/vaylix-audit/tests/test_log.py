@@ -76,7 +76,7 @@ def test_a_batch_is_one_write_and_a_sync_is_one_sync() -> None:
     assert system.call_count == before + 2
 
 
-def test_what_was_synced_survives_a_power_cut_and_the_chain_goes_on() -> None:
+def test_what_was_synced_survives_a_power_cut_and_the_chain_continues() -> None:
     system = MemoryFileSystem()
     log = open_log(system)
     log.append([event(1), event(2)])
@@ -157,7 +157,7 @@ def test_an_interrupt_ends_the_log_and_goes_its_way(
         log.sync()
 
 
-def test_closing_tells_of_a_sync_that_fails_and_closes_all_the_same() -> None:
+def test_closing_reports_a_sync_that_fails_and_closes_all_the_same() -> None:
     system = MemoryFileSystem()
     log = open_log(system)
     log.append([event(1)])
@@ -190,7 +190,7 @@ def test_an_event_that_cannot_be_written_takes_its_batch_along_and_no_more() -> 
 
 
 @pytest.mark.parametrize("change", [b"", b"more than there was"])
-def test_a_file_whose_length_somebody_has_changed_ends_the_log(change: bytes) -> None:
+def test_a_file_whose_length_another_program_has_changed_poisons_the_log(change: bytes) -> None:
     system = MemoryFileSystem()
     log = open_log(system)
     log.append([event(1)])
@@ -288,7 +288,7 @@ def test_files_and_directories_are_for_their_owner_only(tmp_path: Path) -> None:
     assert stat.S_IMODE((tmp_path / "some").stat().st_mode) == 0o700
 
 
-def test_a_log_on_the_disk_is_locked_and_goes_on_after_closing(tmp_path: Path) -> None:
+def test_a_log_on_the_disk_is_locked_and_continues_after_closing(tmp_path: Path) -> None:
     path = tmp_path / "audit.log"
     log = AuditLog.open(path, signer=SIGNER)
     log.append([event(1)])
@@ -358,7 +358,7 @@ def test_a_log_that_cannot_be_looked_up_is_not_missing(tmp_path: Path) -> None:
         check_log(path, signer=SIGNER)
 
 
-def test_a_directory_that_somebody_made_is_synced_if_that_is_allowed(
+def test_a_directory_that_another_user_made_is_synced_if_that_is_allowed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     synced: list[Path] = []
@@ -413,7 +413,7 @@ def test_a_process_that_is_killed_leaves_what_it_has_synced(tmp_path: Path) -> N
     assert verify_file(path).record_count == synced >= 120
 
 
-def test_reading_stops_where_it_is_told_to(tmp_path: Path) -> None:
+def test_reading_stops_at_the_given_end(tmp_path: Path) -> None:
     path = tmp_path / "file"
     path.write_bytes(bytes(range(256)) * 4096)
     file: File = RealFileSystem().open_to_read(path)
@@ -422,7 +422,7 @@ def test_reading_stops_where_it_is_told_to(tmp_path: Path) -> None:
     file.close()
 
 
-def test_every_error_tells_what_where_and_what_to_do() -> None:
+def test_every_error_says_what_where_and_what_to_do() -> None:
     error = AuditError("disk on fire", path=PATH, remedy="put it out")
     assert str(error) == "/data/audit.log: filesystem I/O failed: disk on fire (put it out)"
     assert str(BrokenChainError("line 3: x")) == (

@@ -80,7 +80,7 @@ def reason_of(line: bytes) -> tuple[str, bool]:
     return caught.value.what, caught.value.is_cut
 
 
-def test_the_first_record_of_the_contract_has_its_bytes_and_hash() -> None:
+def test_the_first_golden_record_has_its_bytes_and_hash() -> None:
     record, line = chain_event(MAINTENANCE, 1, GENESIS_HASH)
     expected = (
         '{"audit_version":1,"sequence":1,"previous_hash":"' + "0" * 64 + '","event_hash":"'
@@ -97,7 +97,7 @@ def test_the_first_record_of_the_contract_has_its_bytes_and_hash() -> None:
     assert hash_record(record) == record.event_hash
 
 
-def test_the_second_record_of_the_contract_has_its_length_and_hash() -> None:
+def test_the_second_golden_record_has_its_length_and_hash() -> None:
     first, _ = chain_event(MAINTENANCE, 1, GENESIS_HASH)
     second, line = chain_event(FAILED_LOGIN, 2, first.event_hash)
     assert second.event_hash == "3c704952fa8d8a7b18ddbb9b1f8d0d06c7c089931256b6a8be94a638b0648e55"
@@ -277,7 +277,7 @@ def test_a_template_fits_a_line_with_the_largest_numbers():
             EventTemplate(event)
 
 
-def test_a_verification_without_records_judges_every_line_alike():
+def test_a_verification_without_records_validates_every_line_alike():
     """It hashes the bytes as they are; each line here has the hash that those would give."""
     event = replace(FAILED_LOGIN, details={}, username="ann", latency_ms=10**19 - 1)
     record, line = chain_event(event, 1, GENESIS_HASH)

@@ -46,7 +46,7 @@ def test_the_chain_runs_on_across_files(tmp_path):
         assert log.head.sequence == 6
 
 
-def test_an_earlier_head_is_vouched_for_by_the_new_file(tmp_path):
+def test_an_earlier_head_is_covered_by_the_new_file(tmp_path):
     path = tmp_path / "audit.log"
     with AuditLog.open(path, signer=SIGNER) as log:
         append(log, 2)
@@ -62,7 +62,7 @@ def test_an_earlier_head_is_vouched_for_by_the_new_file(tmp_path):
         AuditLog.open(path, signer=SIGNER, expected=forged)
 
 
-def test_a_lost_file_behind_a_rotation_is_noticed(tmp_path):
+def test_a_lost_file_after_a_rotation_is_noticed(tmp_path):
     path = tmp_path / "audit.log"
     with AuditLog.open(path, signer=SIGNER) as log:
         append(log, 2)

@@ -46,7 +46,7 @@ def test_all_golden_logs_are_in_the_list_of_cases() -> None:
 
 
 @pytest.mark.parametrize("case", CASES, ids=lambda case: case["file"])
-def test_a_log_is_judged_in_the_words_of_the_reference(case: dict[str, object]) -> None:
+def test_a_log_is_verified_with_the_messages_of_0_9(case: dict[str, object]) -> None:
     path = DATA / str(case["file"])
     content = path.read_bytes()
     assert content.count(b"\n") == case["lines"]
@@ -89,7 +89,7 @@ def test_a_log_is_opened_where_the_reference_starts_or_a_crash_has_torn_it(
 
 
 @pytest.mark.parametrize("size", [1, 7, 512, 4096, 100_000])
-def test_a_log_may_come_in_pieces_of_any_size(size: int) -> None:
+def test_a_log_may_come_in_chunks_of_any_size(size: int) -> None:
     content = (DATA / "audit.log").read_bytes()
     chunks = [content[at : at + size] for at in range(0, len(content), size)]
     records: list[tuple[AuditRecord, ChainHead]] = []
@@ -119,7 +119,7 @@ def test_appending_the_events_of_the_golden_log_makes_the_same_file() -> None:
     assert log.durable_head == GENESIS
 
 
-def test_a_start_goes_on_where_the_reference_stopped() -> None:
+def test_a_start_continues_where_the_reference_stopped() -> None:
     content = (DATA / "no_final_newline.log").read_bytes()
     system, log = open_copy(content)
     log.append([decode_record(content.splitlines()[0]).event])

@@ -223,7 +223,7 @@ def test_recorded_sidecars(case: ManifestCase) -> None:
     assert (message is None) == (case.result.code is None)
 
 
-def test_weakness_25_check_and_verify_decode_the_values_that_a_restore_would_write() -> None:
+def test_check_and_verify_decode_the_values_that_a_restore_would_write() -> None:
     text = HEAD + '{"key":"a","value_base64":"!!","expires_at_ms":50,"version":1}]}'
     document = parse_document(text.encode())
     with pytest.raises(BackupFormatError, match="entry 0: field `value_base64`"):
@@ -380,7 +380,7 @@ def test_the_quick_reader_never_accepts_what_the_strict_one_refuses(
     assert quick is None or quick == strict
 
 
-def test_long_documents_are_read_in_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_long_documents_are_read_in_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
     entries = [BackupEntry(b"k%03d" % n, b"v" * n, n or None, n) for n in range(300)]
     data, _ = write(BackupHeader(created_at_ms=1, source_sequence=2), entries, 50)
     for chunk_bytes in (1, 64, 700):
@@ -390,7 +390,7 @@ def test_long_documents_are_read_in_pieces(monkeypatch: pytest.MonkeyPatch) -> N
         assert found.entries == entries
 
 
-def test_the_report_says_what_the_published_server_says() -> None:
+def test_the_report_says_what_vaylix_0_9_says() -> None:
     assert VerifyReport(1, 2, "ab").pairs() == [
         ("status", "ok"),
         ("entries", "1"),

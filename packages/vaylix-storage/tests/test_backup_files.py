@@ -74,7 +74,7 @@ def test_a_dump_and_its_sidecar_are_written_and_read_back(
 @pytest.mark.parametrize(
     "text", ["", ".", "./", "..", "../x.json", "a/../x.json", "a/..", "/..", "x\0y"]
 )
-def test_weakness_26_bad_paths_are_refused_before_the_file_system_is_touched(
+def test_bad_paths_are_refused_before_the_file_system_is_touched(
     directory: BackupDirectory, tmp_path: Path, text: str
 ) -> None:
     refused: list[Callable[[str], object]] = [
@@ -106,9 +106,7 @@ def test_no_dump_gets_the_name_of_a_sidecar(
     directory.write("c.manifest.json.gz", *document())
 
 
-def test_weakness_26_no_directory_is_made_outside(
-    directory: BackupDirectory, tmp_path: Path
-) -> None:
+def test_no_directory_is_made_outside(directory: BackupDirectory, tmp_path: Path) -> None:
     for outside in (tmp_path / "else/where/x.json", tmp_path / "data/backups-2/x.json", Path("/")):
         with pytest.raises(BackupPathError):
             directory.create(str(outside))
@@ -204,9 +202,7 @@ def test_a_dump_that_is_not_utf8_is_a_file_error(directory: BackupDirectory, bas
         directory.read_checked("x.json")
 
 
-def test_weakness_25_a_sidecar_that_is_there_must_fit(
-    directory: BackupDirectory, base: Path
-) -> None:
+def test_a_sidecar_that_is_there_must_match(directory: BackupDirectory, base: Path) -> None:
     writer, chunks = document()
     directory.write("x.json", writer, chunks)
     (base / "x.json").write_bytes(b"".join(chunks).replace(b"k1", b"k9"))
@@ -317,7 +313,7 @@ def crash_everywhere(disk_type: type[MemoryVfs], *, with_old: bool) -> set[Conte
 
 
 @pytest.mark.parametrize("with_old", [False, True])
-def test_weakness_26_a_crash_leaves_the_old_dump_or_the_new_one_and_no_foreign_sidecar(
+def test_a_crash_leaves_the_old_dump_or_the_new_one_and_no_foreign_sidecar(
     *, with_old: bool
 ) -> None:
     seen = crash_everywhere(MemoryVfs, with_old=with_old)
@@ -348,7 +344,7 @@ class SkipsFileSync(MemoryVfs):
 
 
 @pytest.mark.parametrize("planted", [SkipsDirectorySync, SkipsFileSync])
-def test_weakness_26_a_missing_sync_would_be_found(planted: type[MemoryVfs]) -> None:
+def test_a_missing_sync_would_be_found(planted: type[MemoryVfs]) -> None:
     with pytest.raises(AssertionError):
         crash_everywhere(planted, with_old=True)
 

@@ -102,7 +102,7 @@ def test_large_values_end_a_step_early() -> None:
     assert [size for size in sizes if size] == [2, 2, 1]
 
 
-def test_a_document_is_made_in_pieces_and_gives_the_walk_back() -> None:
+def test_a_document_is_made_in_chunks_and_closes_its_iterator() -> None:
     keyspace = keyspace_of({b"b": 0, b"a": 5})
     writer = DocumentWriter(BackupHeader(created_at_ms=NOW, source_sequence=2))
     data = b"".join(backup_pieces(writer, SortedWalk(keyspace.begin_walk(), NOW)))
@@ -114,7 +114,7 @@ def test_a_document_is_made_in_pieces_and_gives_the_walk_back() -> None:
     keyspace.begin_walk().close()
 
 
-def test_a_backup_that_is_given_up_or_fails_ends_its_walk() -> None:
+def test_a_backup_that_is_abandoned_or_fails_closes_its_iterator() -> None:
     keyspace = keyspace_of({b"a": 0, b"\xff": 0})
     header = BackupHeader(created_at_ms=NOW, source_sequence=2)
     chunks = backup_pieces(DocumentWriter(header), SortedWalk(keyspace.begin_walk(), NOW))

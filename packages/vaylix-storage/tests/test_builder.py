@@ -110,7 +110,7 @@ def read_sections(vfs: MemoryVfs) -> dict[str, list[bytes]]:
     return found
 
 
-def test_a_directory_holds_its_state_and_the_log_begins_behind_it() -> None:
+def test_a_directory_holds_its_state_and_the_log_begins_after_it() -> None:
     vfs = MemoryVfs()
     built = build(vfs)
     vfs.power_cut()

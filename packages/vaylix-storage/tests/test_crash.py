@@ -343,7 +343,7 @@ def test_a_log_that_was_interrupted_says_by_what(monkeypatch: pytest.MonkeyPatch
         log.append([make_batch(1)])
 
 
-def test_outcomes_are_told_apart() -> None:
+def test_outcomes_are_distinguished() -> None:
     vfs = MemoryVfs()
     log = open_log(vfs)
     log.append([make_batch(1)])

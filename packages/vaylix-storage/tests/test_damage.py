@@ -202,7 +202,7 @@ def test_swapped_frames_are_detected() -> None:
     assert open_damaged({path: dropped}) is None
 
 
-def test_bytes_behind_the_closing_frame_are_detected() -> None:
+def test_bytes_after_the_closing_frame_are_detected() -> None:
     files = written_files(clean=True)
     newest = DIRECTORY / "closed-5-6.wal"
     assert open_damaged({**files, newest: files[newest] + b"x"}) is None
@@ -233,7 +233,7 @@ def large_frames() -> tuple[Path, bytes, list[int]]:
 
 @pytest.mark.parametrize("frame", [0, 1, 2])
 @pytest.mark.parametrize("sector", [0, 1, 2])
-def test_a_blank_sector_that_a_later_frame_vouches_for_is_corruption(
+def test_a_blank_sector_that_a_later_frame_says_was_synced_is_corruption(
     frame: int, sector: int
 ) -> None:
     path, content, starts = large_frames()

@@ -151,7 +151,7 @@ def test_a_foreign_directory_is_refused_unchanged(name: str, tmp_path: Path) -> 
     assert tree(tmp_path) == before
 
 
-def test_of_many_foreign_names_a_few_are_told(tmp_path: Path) -> None:
+def test_of_many_foreign_names_a_few_are_reported(tmp_path: Path) -> None:
     for name in "edcba":
         (tmp_path / name).mkdir()
     with pytest.raises(ForeignFormatError, match=r"it holds a, b, c and 2 more, but no node\.json"):

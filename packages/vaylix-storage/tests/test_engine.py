@@ -90,7 +90,7 @@ def test_a_new_directory_has_no_snapshot_and_everything_it_needs() -> None:
     assert open_engine(vfs).log.recovery.outcome is RecoveryOutcome.CLEAN_END
 
 
-def test_the_log_behind_the_snapshot_is_all_that_is_read_again() -> None:
+def test_the_log_after_the_snapshot_is_all_that_is_read_again() -> None:
     vfs = MemoryVfs()
     engine, history = filled(vfs)
     take_snapshot(engine, history.appended)

@@ -222,7 +222,7 @@ def test_reading_changes_nothing(name: str, tmp_path: Path) -> None:
     assert after == before
 
 
-def test_progress_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_progress_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(_reading, "_PROGRESS_BYTES", 400)
     reported: list[tuple[int, int]] = []
     path = FIXTURES / "f0_base_for_damage"

@@ -395,7 +395,7 @@ def test_an_unsealed_snapshot_needs_a_manifest_that_agrees() -> None:
     assert "describes the snapshot of entry 8" in read(vfs).warnings[0]
 
 
-def test_a_manifest_of_format_2_is_not_looked_at() -> None:
+def test_a_manifest_of_format_2_is_not_checked() -> None:
     vfs = MemoryVfs()
     state = pack({"data": {"k": "v"}, "expirations": {}, "metadata": METADATA})
     put(vfs, "snapshot.bin", state)
@@ -473,7 +473,7 @@ def test_counting_takes_the_decimals_that_0_9_took(text: bytes, number: bytes) -
     assert read(vfs).entries == {b"k": StoredEntry(number, 2, 0)}
 
 
-def test_a_wrong_key_is_told_from_altered_data() -> None:
+def test_a_wrong_key_is_distinguished_from_altered_data() -> None:
     vfs = load("a2_no_auth_single_segment")
     content = vfs.content(OLD / "keyring.bin")
     at = content.find(b"\xd9\x40") + 2

@@ -1,7 +1,4 @@
-"""Defects of Vaylix 0.9 that show when a directory is read: none may return.
-
-The number in a name is that of the weakness.
-"""
+"""Defects of Vaylix 0.9 that show when a directory is read: none may return."""
 
 from __future__ import annotations
 
@@ -82,22 +79,22 @@ def numbered(*sequences: int) -> bytes:
     return log_of(*(entry(n, set_key(f"k{n}", b"%d" % n)) for n in sequences))
 
 
-def test_1_entries_that_the_snapshot_holds_are_not_applied_again() -> None:
+def test_entries_that_the_snapshot_holds_are_not_applied_again() -> None:
     # INCR five times, SAVE, INCR: 0.9 restarts with 11.
     assert read_fixture("e2_counter_before_snapshot").entries == {b"hits": StoredEntry(b"6", 6, 0)}
 
 
-def test_2_a_text_over_a_counter_does_not_make_the_directory_unreadable() -> None:
+def test_a_text_over_a_counter_does_not_make_the_directory_unreadable() -> None:
     contents = read_fixture("e5_incr_then_text_then_save")
     assert any(entry.value == b"abc" for entry in contents.entries.values())
 
 
-def test_3_keys_are_dead_when_an_entry_is_applied_that_was_made_after_their_time() -> None:
+def test_keys_are_dead_when_an_entry_is_applied_that_was_made_after_their_time() -> None:
     assert read_fixture("e3_incr_after_expiry").entries == {b"n": StoredEntry(b"1", 1, 0)}
     assert read_fixture("e4_incr_after_expired_text").entries == {b"n": StoredEntry(b"1", 1, 0)}
 
 
-def test_3_the_time_of_an_entry_is_that_of_its_making_not_of_the_reading() -> None:
+def test_the_time_of_an_entry_is_that_of_its_making_not_of_the_reading() -> None:
     add = {"CheckInteger": {"key": "k", "delta": 1}}
     files = {
         "wal/active-1.wal": log_of(
@@ -112,7 +109,7 @@ def test_3_the_time_of_an_entry_is_that_of_its_making_not_of_the_reading() -> No
     assert read(files).entries[b"k"] == StoredEntry(b"1", 1, 0)
 
 
-def test_4_a_snapshot_beside_the_manifest_of_the_one_before_is_good() -> None:
+def test_a_snapshot_beside_the_manifest_of_the_one_before_is_good() -> None:
     contents = read_fixture("i_stale_manifest")
     assert len(contents.entries) == 3
     assert len(contents.warnings) == 1
@@ -128,11 +125,11 @@ def test_4_a_snapshot_beside_the_manifest_of_the_one_before_is_good() -> None:
         "f5_zero_filled_tail",
     ],
 )
-def test_5_a_torn_tail_of_the_active_segment_is_left_out(name: str) -> None:
+def test_a_torn_tail_of_the_active_segment_is_left_out(name: str) -> None:
     assert len(read_fixture(name).entries) == (15 if name.startswith("f5") else 14)
 
 
-def test_5_a_torn_tail_of_a_sealed_segment_is_damage() -> None:
+def test_a_torn_tail_of_a_sealed_segment_is_damage() -> None:
     with pytest.raises(LogDamageError, match="ends inside a record"):
         read({"wal/1-2.wal": numbered(1, 2)[:-1], "wal/active-3.wal": b""})
     # Also of the one that is last because the active one is gone.
@@ -140,19 +137,19 @@ def test_5_a_torn_tail_of_a_sealed_segment_is_damage() -> None:
         read({"wal/1-2.wal": numbered(1, 2)[:-1]})
 
 
-def test_6_a_record_of_more_than_4_mib_is_read() -> None:
+def test_a_record_of_more_than_4_mib_is_read() -> None:
     value = bytes(5 * 1024 * 1024)
     files = {"wal/active-1.wal": log_of(entry(1, set_key("k", value)), entry(2))}
     assert read(files).entries == {b"k": StoredEntry(value, 1, 0)}
 
 
-def test_10_a_sequence_that_was_used_twice_is_damage() -> None:
+def test_a_sequence_that_was_used_twice_is_damage() -> None:
     with pytest.raises(LogDamageError, match="entry 3 was expected, but 2 found") as caught:
         read({"wal/active-1.wal": numbered(1, 2, 2, 3)})
     assert caught.value.offset == len(numbered(1, 2))
 
 
-def test_14_a_mistyped_path_is_reported_and_not_created() -> None:
+def test_a_mistyped_path_is_reported_and_not_created() -> None:
     vfs = MemoryVfs()
     vfs.make_directory(OLD.parent)
     with pytest.raises(Exception, match="no such directory"):
@@ -161,11 +158,11 @@ def test_14_a_mistyped_path_is_reported_and_not_created() -> None:
     assert not vfs.exists(OLD)
 
 
-def test_17_the_newest_entry_is_read_from_the_records() -> None:
+def test_the_newest_entry_is_read_from_the_records() -> None:
     assert read({"wal/active-1.wal": numbered(1, 2, 3)}).last_sequence == 3
 
 
-def test_18_a_clock_that_stepped_back_loses_no_entry() -> None:
+def test_a_clock_that_stepped_back_loses_no_entry() -> None:
     contents = read(
         {
             "wal/active-1.wal": log_of(
@@ -196,14 +193,14 @@ def test_18_a_clock_that_stepped_back_loses_no_entry() -> None:
         {"wal/1-2.wal": numbered(1, 2), "wal/4-5.wal": numbered(4, 5), "wal/active-6.wal": b""},
     ],
 )
-def test_19_missing_segments_are_noticed(files: dict[str, bytes]) -> None:
+def test_missing_segments_are_noticed(files: dict[str, bytes]) -> None:
     with pytest.raises(LogDamageError) as caught:
         read(files)
     assert caught.value.path is not None
     assert caught.value.remedy
 
 
-def test_19_entries_that_were_numbered_anew_after_the_sequence_went_back_are_reported() -> None:
+def test_entries_that_were_numbered_anew_after_the_sequence_went_back_are_reported() -> None:
     contents = read(
         {
             "snapshot.bin": snapshot_of(3, updated_at_ms=1000, k=b"snapshot"),
@@ -219,7 +216,7 @@ def test_19_entries_that_were_numbered_anew_after_the_sequence_went_back_are_rep
     assert "entries 2 to 3 were made after the snapshot of entry 3" in warning
 
 
-def test_20_an_empty_active_segment_with_a_wrong_number_is_looked_at() -> None:
+def test_an_empty_active_segment_with_a_wrong_number_is_checked() -> None:
     # A number that proves a loss is refused (19). One that is too low does no harm.
     files = {"wal/1-2.wal": numbered(1, 2), "wal/active-2.wal": b""}
     contents = read(files)
@@ -231,7 +228,7 @@ def test_20_an_empty_active_segment_with_a_wrong_number_is_looked_at() -> None:
         read(files)
 
 
-def test_20_segments_that_the_snapshot_makes_needless_may_be_missing_before_an_empty_one() -> None:
+def test_segments_that_the_snapshot_makes_needless_may_be_missing_before_an_empty_one() -> None:
     contents = read(
         {
             "snapshot.bin": snapshot_of(9, k=b"v"),
@@ -244,7 +241,7 @@ def test_20_segments_that_the_snapshot_makes_needless_may_be_missing_before_an_e
     assert len(contents.warnings) == 1
 
 
-def test_21_an_older_snapshot_than_the_manifest_knows_is_noticed() -> None:
+def test_an_older_snapshot_than_the_manifest_knows_is_noticed() -> None:
     snapshot = snapshot_of(3)
     manifest = {
         "storage_format_version": 3,
@@ -256,7 +253,7 @@ def test_21_an_older_snapshot_than_the_manifest_knows_is_noticed() -> None:
         read({"snapshot.bin": snapshot, "manifest.bin": msgspec.msgpack.encode(manifest)})
 
 
-def test_24_two_layouts_in_one_directory_are_refused_and_none_is_deleted() -> None:
+def test_two_layouts_in_one_directory_are_refused_and_none_is_deleted() -> None:
     vfs = make({"wal.log": numbered(1), "wal/active-1.wal": numbered(1)})
     with pytest.raises(LogDamageError, match="two logs"):
         read_directory(OLD, vfs=vfs)
@@ -267,12 +264,12 @@ def test_24_two_layouts_in_one_directory_are_refused_and_none_is_deleted() -> No
 
 
 @pytest.mark.parametrize("name", ["active-01.wal", "active-+1.wal", "01-2.wal", "1-+2.wal"])
-def test_34_a_segment_with_a_second_name_for_its_number_is_refused(name: str) -> None:
+def test_a_segment_with_a_second_name_for_its_number_is_refused(name: str) -> None:
     with pytest.raises(LogDamageError, match="unusual way"):
         read({f"wal/{name}": numbered(1, 2)})
 
 
-def test_34_other_names_are_no_segments() -> None:
+def test_other_names_are_no_segments() -> None:
     contents = read(
         {
             "wal/active-1.wal": numbered(1),
@@ -284,13 +281,13 @@ def test_34_other_names_are_no_segments() -> None:
     assert "is no segment" in contents.warnings[0]
 
 
-def test_35_a_directory_without_active_segment_is_read_with_a_warning() -> None:
+def test_a_directory_without_active_segment_is_read_with_a_warning() -> None:
     contents = read({"wal/1-2.wal": numbered(1, 2)})
     assert contents.last_sequence == 2
     assert "no active segment" in contents.warnings[0]
 
 
-def test_37_a_log_that_went_on_behind_a_broken_record_is_reported() -> None:
+def test_a_log_that_continued_after_a_broken_record_is_reported() -> None:
     broken = numbered(1)[:-5]
     with pytest.raises(CorruptionError) as caught:
         read({"wal/active-1.wal": broken + numbered(1, 2)})

@@ -101,7 +101,7 @@ def test_the_first_read_opens_no_segment_and_the_second_does() -> None:
 
 @pytest.mark.parametrize("kept_count", range(len(BATCHES) + 1))
 @pytest.mark.parametrize("missing", [0, 1])
-def test_with_room_for_a_part_the_rest_comes_from_the_segments(
+def test_with_capacity_for_a_part_the_rest_comes_from_the_segments(
     monkeypatch: pytest.MonkeyPatch, kept_count: int, missing: int
 ) -> None:
     bytes_max = kept_count * KEPT_BATCH_BYTES - missing
@@ -116,7 +116,7 @@ def test_with_room_for_a_part_the_rest_comes_from_the_segments(
             log.close()
 
 
-def test_what_has_just_room_is_kept_and_a_byte_more_is_not() -> None:
+def test_what_just_fits_is_kept_and_a_byte_more_is_not() -> None:
     bodies = [body_of(*BATCHES[:2]), body_of(BATCHES[2]), body_of(BATCHES[3])]
     for bytes_max, kept_index in (
         (4 * KEPT_BATCH_BYTES, 8),
@@ -136,7 +136,7 @@ def test_what_has_just_room_is_kept_and_a_byte_more_is_not() -> None:
         ]
 
 
-def test_nothing_is_kept_behind_what_had_no_room() -> None:
+def test_nothing_is_kept_after_what_did_not_fit() -> None:
     """Or there would be a gap: the second body is too large, the third would fit."""
     kept = KeptBatches(0, 3 * KEPT_BATCH_BYTES)
     for batches in (BATCHES[:1], BATCHES[1:4], BATCHES[4:5]):
@@ -145,7 +145,7 @@ def test_nothing_is_kept_behind_what_had_no_room() -> None:
     assert list(kept.read(1, LAST_INDEX)) == BATCHES[:1]
 
 
-def test_small_pieces_take_no_more_memory_than_their_bound() -> None:
+def test_small_frames_take_no_more_memory_than_their_bound() -> None:
     assert KEPT_BYTES_MAX == 64 * 1024 * 1024
     bytes_max = 2 * 1024 * 1024
     tracemalloc.start()
@@ -168,7 +168,7 @@ def test_small_pieces_take_no_more_memory_than_their_bound() -> None:
 
 
 @pytest.mark.parametrize("base_index", range(0, LAST_INDEX + 1, 2))
-def test_what_is_behind_the_snapshot_is_kept(base_index: int) -> None:
+def test_what_is_after_the_snapshot_is_kept(base_index: int) -> None:
     vfs = MemoryVfs()
     write_log(vfs).close()
     log = open_log(vfs, LogBase(base_index, 1, installed=False) if base_index else None)

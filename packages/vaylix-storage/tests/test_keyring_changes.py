@@ -78,7 +78,7 @@ def secrets(keyring: Keyring) -> dict[bytes, bytes]:
     return {info.key_id: keyring.key(info.key_id) for info in keyring.keys}
 
 
-def test_keys_are_described_without_being_told() -> None:
+def test_keys_are_described_without_being_revealed() -> None:
     vfs = Disk()
     keyring = create(vfs, file_provider(vfs))
     (info,) = keyring.keys
@@ -271,7 +271,7 @@ def check_that_it_opens(vfs: Disk, ways: Ways, before: Keyring) -> None:
 
 
 @pytest.mark.parametrize("ways", WAYS)
-def test_a_rewrap_survives_a_crash_at_every_call_and_goes_on(ways: Ways) -> None:
+def test_a_rewrap_survives_a_crash_at_every_call_and_continues(ways: Ways) -> None:
     for data, names in itertools.product(Survival, Survival):
         for attempt in stops(MemoryVfs.crash_at):
             vfs, before = prepare(ways)
@@ -287,7 +287,7 @@ def test_a_rewrap_survives_a_crash_at_every_call_and_goes_on(ways: Ways) -> None
 
 
 @pytest.mark.parametrize("ways", WAYS)
-def test_a_rewrap_survives_a_failure_at_every_call_and_goes_on(ways: Ways) -> None:
+def test_a_rewrap_survives_a_failure_at_every_call_and_continues(ways: Ways) -> None:
     """Whether the power is cut before it continues, after, or never."""
     for cut_before, cut_after in itertools.product([False, True], repeat=2):
         for attempt in stops(MemoryVfs.fail_at):
@@ -308,7 +308,7 @@ def test_a_rewrap_survives_a_failure_at_every_call_and_goes_on(ways: Ways) -> No
 
 
 @pytest.mark.parametrize("ways", [same_file, same_file_elsewhere])
-def test_a_rewrap_that_goes_on_survives_a_crash_at_every_call(ways: Ways) -> None:
+def test_a_rewrap_that_continues_survives_a_crash_at_every_call(ways: Ways) -> None:
     """Two crashes, or a failure and a crash, at any two calls."""
     for arm in (MemoryVfs.crash_at, MemoryVfs.fail_at):
         for first, second in itertools.product(range(1, 18), range(1, 22)):

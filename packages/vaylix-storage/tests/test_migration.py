@@ -262,7 +262,7 @@ def test_an_empty_directory_of_0_9_migrates() -> None:
     assert contents_of(DATA, vfs) == ({}, 0, b"")
 
 
-def test_8_what_is_new_is_private(tmp_path: Path) -> None:
+def test_what_is_new_is_private(tmp_path: Path) -> None:
     data = tmp_path / "data"
     shutil.copytree(FIXTURES / "c_users_roles", data)
     (data / "backups").mkdir(mode=0o755, exist_ok=True)
@@ -284,7 +284,7 @@ def test_a_link_is_migrated_where_it_leads(tmp_path: Path) -> None:
     assert any("backups is a link" in warning for warning in report.warnings)
 
 
-def test_progress_is_told_phase_by_phase() -> None:
+def test_progress_is_reported_phase_by_phase() -> None:
     reported: list[tuple[str, int, int]] = []
     vfs = load("f0_base_for_damage")
     run(DATA, vfs, hooks=MigrationHooks(progress=lambda *args: reported.append(args)))
@@ -407,7 +407,7 @@ def test_too_little_space_is_noticed_before_anything_is_written() -> None:
     run(DATA, vfs, hooks=MigrationHooks(free_bytes=lambda _: 1 << 30))
 
 
-def test_an_old_server_that_goes_on_writing_is_noticed() -> None:
+def test_an_old_server_that_continues_writing_is_noticed() -> None:
     vfs = load(SMALL)
 
     def write(_contents: Format3Contents) -> Iterable[Section]:

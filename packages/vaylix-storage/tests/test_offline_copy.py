@@ -230,7 +230,7 @@ def test_a_failing_disk_leaves_no_target(sample: Sample, call: int) -> None:
 
 
 @pytest.mark.parametrize("call", [1, 8, 20, 30])
-def test_a_full_disk_is_told_of_the_target(sample: Sample, call: int) -> None:
+def test_a_full_disk_is_attributed_to_the_target(sample: Sample, call: int) -> None:
     sample.fill(clean=True)
     sample.memory.fail_at(sample.memory.call_count + call, errno.ENOSPC)
     with pytest.raises(FileSystemError, match="the copy cannot be written") as caught:
@@ -240,7 +240,7 @@ def test_a_full_disk_is_told_of_the_target(sample: Sample, call: int) -> None:
     assert "--target-dir" in caught.value.remedy
 
 
-def test_what_cannot_be_read_is_told_of_the_source(
+def test_what_cannot_be_read_is_attributed_to_the_source(
     sample: Sample, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sample.fill(clean=True)

@@ -156,7 +156,7 @@ def test_a_crash_at_any_call_loses_no_key_and_the_same_call_does_the_rest(change
     assert call > 4
 
 
-def test_the_keys_of_a_directory_in_use_are_not_looked_at() -> None:
+def test_the_keys_of_a_directory_in_use_are_not_checked() -> None:
     vfs = MemoryVfs()
     small_history(vfs)
     engine = open_engine(vfs)

@@ -124,7 +124,7 @@ def test_a_frame_that_is_being_written_is_no_damage(sample: Sample, shown: int) 
     assert found.report.newest_sequence in {20, 22}
 
 
-def test_damage_is_found_although_the_log_grows_behind_it(sample: Sample) -> None:
+def test_damage_is_found_although_the_log_grows_after_it(sample: Sample) -> None:
     engine = sample.open(segment_bytes_max=1 << 20)
     sample.append(engine, 3)
     path = next(path for path in sample.files() if path.name.startswith("active-"))

@@ -105,7 +105,7 @@ def test_a_lost_closing_frame_costs_nothing(sample: Sample) -> None:
     assert sample.contents().keys() == keys_until(16)
 
 
-def test_bytes_behind_a_clean_stop_are_cut_and_it_stays_a_clean_stop(sample: Sample) -> None:
+def test_bytes_after_a_clean_stop_are_cut_and_it_stays_a_clean_stop(sample: Sample) -> None:
     sample.fill(clean=True)
     path = sample.wal / "closed-13-16.wal"
     sample.memory.overwrite(path, sample.memory.content(path) + b"garbage")

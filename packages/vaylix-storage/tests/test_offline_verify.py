@@ -88,9 +88,7 @@ def test_the_audit_log_of_a_server_is_no_stray_file(sample: Sample) -> None:
     sample.fill(clean=True)
     for name in ("audit.log", "audit-000000000123.log", "audit.checkpoints", "audit.key", "x.key"):
         sample.vfs.create(sample.path / name).close()
-    assert verify(sample).notes == (
-        f"{sample.path}/x.key: no file of Vaylix; it was not checked",
-    )
+    assert verify(sample).notes == (f"{sample.path}/x.key: no file of Vaylix; it was not checked",)
 
 
 def test_the_report_of_nothing() -> None:
@@ -224,7 +222,7 @@ def test_a_directory_in_use_is_refused_unless_live(sample: Sample) -> None:
     assert verify(sample).state is State.CLEAN
 
 
-def test_a_live_directory_may_change_while_it_is_looked_at(sample: Sample) -> None:
+def test_a_live_directory_may_change_while_it_is_read(sample: Sample) -> None:
     """Retention, rotation and a snapshot come in the middle."""
     sample.fill(clean=True)
     engine = sample.open()

@@ -68,7 +68,7 @@ def test_the_audit_log_of_a_server_and_its_key_are_closed_too(tmp_path: Path) ->
     assert modes(find_loose_modes(path, vfs=vfs)) == dict.fromkeys(names, 0o644)
 
 
-def test_only_what_is_ours_is_looked_at(tmp_path: Path) -> None:
+def test_only_what_is_ours_is_checked(tmp_path: Path) -> None:
     path = tmp_path / "data"
     vfs = data_directory(path)
     (path / "a" / "b").mkdir(parents=True)
@@ -88,7 +88,7 @@ def test_only_what_is_ours_is_looked_at(tmp_path: Path) -> None:
     assert {vfs.mode(file) for file in theirs} == {0o755}
 
 
-def test_a_key_file_elsewhere_is_looked_at_through_links(tmp_path: Path) -> None:
+def test_a_key_file_elsewhere_is_checked_through_links(tmp_path: Path) -> None:
     vfs = RealVfs()
     for name in ("data", "keys"):
         vfs.make_directory(tmp_path / name)

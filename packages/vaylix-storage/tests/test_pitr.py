@@ -412,7 +412,7 @@ def test_the_source_is_locked_all_the_while() -> None:
     open_engine(vfs).close()
 
 
-def test_progress_is_told_step_by_step_in_every_phase() -> None:
+def test_progress_is_reported_step_by_step_in_every_phase() -> None:
     vfs = MemoryVfs()
     long_history(vfs)
     seen: dict[str, list[tuple[int, int]]] = {}

@@ -37,7 +37,7 @@ def replaced_targets(vfs: MemoryVfs) -> list[Path]:
     return [TARGET.parent / name for name in names if ".replaced" in name]
 
 
-def test_a_target_with_data_is_refused_or_put_aside_and_a_dry_run_does_nothing() -> None:
+def test_a_target_with_data_is_refused_or_replaced_and_a_dry_run_does_nothing() -> None:
     vfs = MemoryVfs()
     writer = small_history(vfs)
     calls = vfs.call_count
@@ -66,7 +66,7 @@ def test_an_empty_target_is_used_and_nothing_is_left_beside_it() -> None:
 
 @pytest.mark.parametrize("force", [False, True])
 @pytest.mark.parametrize("name", [".", "notes.txt", "deep/notes.txt", "storage.key"])
-def test_only_a_data_directory_is_put_aside(name: str, force: bool) -> None:
+def test_only_a_data_directory_is_replaced(name: str, force: bool) -> None:
     vfs = MemoryVfs()
     small_history(vfs)
     vfs.make_directory((TARGET / name).parent)
@@ -80,7 +80,7 @@ def test_only_a_data_directory_is_put_aside(name: str, force: bool) -> None:
 
 
 @pytest.mark.parametrize("lost", ["node.json", "keyring.bin", "wal.begun"])
-def test_a_damaged_directory_is_put_aside_like_a_whole_one(lost: str) -> None:
+def test_a_damaged_directory_is_replaced_like_a_whole_one(lost: str) -> None:
     vfs = MemoryVfs()
     writer = small_history(vfs)
     restore_to(vfs, Point(sequence=5))
@@ -92,7 +92,7 @@ def test_a_damaged_directory_is_put_aside_like_a_whole_one(lost: str) -> None:
     assert len(replaced_targets(vfs)) == 1
 
 
-def test_a_directory_of_an_older_format_is_put_aside() -> None:
+def test_a_directory_of_an_older_format_is_replaced() -> None:
     vfs = MemoryVfs()
     small_history(vfs)
     vfs.make_directory(TARGET)

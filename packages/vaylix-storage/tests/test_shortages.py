@@ -98,7 +98,7 @@ def filled(vfs: MemoryVfs, options: EngineOptions = OPTIONS) -> tuple[Engine, Ba
 
 
 @pytest.mark.parametrize("is_clean", [True, False])
-def test_a_start_on_a_full_disk_makes_room_in_the_same_way(is_clean: bool) -> None:
+def test_a_start_on_a_full_disk_reclaims_space_in_the_same_way(is_clean: bool) -> None:
     vfs = MemoryVfs(reserves_space=True)
     engine, _ = filled(vfs)
     last = write_with_snapshots(engine, 20)
@@ -148,7 +148,7 @@ def find_no_space(vfs: MemoryVfs, engine: Engine) -> None:
 
 
 @pytest.mark.parametrize("is_archived", [True, False])
-def test_what_goes_for_want_of_room_is_archived_before_or_stays(is_archived: bool) -> None:
+def test_what_is_removed_from_a_full_disk_is_archived_before_or_stays(is_archived: bool) -> None:
     vfs = MemoryVfs(reserves_space=True)
     engine, _ = filled(vfs, with_archive(MIB))
     engine.close()

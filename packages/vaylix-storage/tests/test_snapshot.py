@@ -224,14 +224,14 @@ def test_every_cut_is_found() -> None:
         assert (caught.value.path, caught.value.offset is None) == (PATH, False)
 
 
-def test_bytes_behind_the_end_are_found() -> None:
+def test_bytes_after_the_end_are_found() -> None:
     content = write_golden()
     with pytest.raises(CorruptionError, match="bytes follow") as caught:
         read_all(content + b"\0")
     assert caught.value.offset == len(content)
 
 
-def test_chunks_cannot_change_places_nor_come_from_another_snapshot() -> None:
+def test_chunks_cannot_be_swapped_nor_come_from_another_snapshot() -> None:
     content = write_golden()
     (size,) = struct.unpack_from("<I", content, 256)
     second = 256 + 8 + size
@@ -256,7 +256,7 @@ def test_another_history_is_refused_unless_all_are_welcome() -> None:
     assert reader.timeline == TIMELINE
 
 
-def test_a_missing_key_and_a_wrong_key_are_told_apart() -> None:
+def test_a_missing_key_and_a_wrong_key_are_distinguished() -> None:
     vfs = vfs_with(write_golden())
     for keyring, error in [
         (Keyring(b"x" * 16, {b"x" * 16: STORAGE_KEY}), KeyringError),

@@ -81,7 +81,7 @@ def test_the_next_node_has_the_same_state_behind_other_keys(sender: Storage) -> 
     assert again.log.last_index == 6
 
 
-def test_any_piece_can_be_asked_for_at_any_time(sender: Storage) -> None:
+def test_any_range_can_be_read_at_any_time(sender: Storage) -> None:
     transfer = sender.group_snapshots.open_transfer()
     whole, rng = transfer.read(0, transfer.size_bytes), random.Random(7)
     assert len(whole) == transfer.size_bytes

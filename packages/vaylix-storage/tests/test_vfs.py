@@ -313,7 +313,7 @@ def test_a_file_system_that_cannot_reserve_space_is_not_made_to_write_it(
     file.close()
 
 
-def test_a_full_disk_is_told_from_one_that_cannot_reserve_space(
+def test_a_full_disk_is_distinguished_from_one_that_cannot_reserve_space(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(_real_vfs, "_fallocate", lambda: lambda *_: errno.ENOSPC)

@@ -1,8 +1,8 @@
 """Checkpoints: signed positions of the log, in a file of their own.
 
 Each is one line, in exactly the form of `encode_checkpoint`. The signature covers a prefix, which
-no other message has, and the line without the signature. Only the newest checkpoint counts: through
-the hash chain it covers all records before it.
+no other message has, and the line without the signature. Only the newest checkpoint matters:
+through the hash chain it covers all records before it.
 """
 
 from __future__ import annotations

@@ -355,6 +355,6 @@ class _Fields:
         for name, given in value.pairs:
             if not isinstance(given, str):
                 raise JsonError("field `details` is not an object of strings")
-            # The last of two equal names counts, as in Vaylix 0.9.
+            # The last of two equal names wins, as in Vaylix 0.9.
             details[name] = given
         return details

@@ -155,7 +155,7 @@ class RealVfs:
                 _hand_over(descriptor, like)
 
     def disk_space(self, path: Path) -> DiskSpace:
-        """Return how large the file system is, and how much it can still take from this user."""
+        """Return the capacity of the file system, and the space that is free for this user."""
         status = os.statvfs(path)
         return DiskSpace(status.f_blocks * status.f_frsize, status.f_bavail * status.f_frsize)
 

@@ -202,7 +202,7 @@ def adopt_owner(vfs: Vfs, path: Path, like: Path) -> None:
 
 
 def disk_space(vfs: Vfs, path: Path) -> DiskSpace:
-    """Return how large the file system of a directory is, and how much it can still take."""
+    """Return the capacity and the free space of the file system of a directory."""
     ask: Callable[[Path], DiskSpace] | None = getattr(vfs, "disk_space", None)
     return DiskSpace(0, 0) if ask is None else ask(path)
 

@@ -76,7 +76,7 @@ class MemoryFileSystem:
         self._directories = {Path("/")}
         self._names: dict[Path, _Inode] = {}
         self._durable_names: dict[Path, _Inode] = {}
-        # Changes of names that are not on the disk yet: a name goes, or comes with its file.
+        # Changes of names that are not on the disk yet: a name is removed, or added with its file.
         self._pending_names: list[dict[Path, _Inode | None]] = []
 
     # For tests

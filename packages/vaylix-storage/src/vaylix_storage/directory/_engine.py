@@ -130,7 +130,7 @@ class Engine:
         self._options = options
         self._random_bytes = random_bytes
         # Snapshots that are being written, or are written and not committed yet, by their path;
-        # one that was abandoned goes when the next begins.
+        # one that was abandoned is dropped when the next begins.
         self._writers: dict[Path, SnapshotWriter] = {}
         # Snapshots whose commit has failed: the manifest on the disk may name them or not.
         self._in_doubt: set[Path] = set()
@@ -260,7 +260,7 @@ class Engine:
         meta, current = info.meta, self.manifest.current
         if current is not None and meta.index < current.meta.index:
             raise LogOrderError(
-                f"a snapshot of entry {current.meta.index} has been committed meanwhile; take another one"
+                f"a snapshot of entry {current.meta.index} is current by now; take another one"
             )
         if not installed:
             if meta.index > self.log.last_index:
@@ -286,7 +286,7 @@ class Engine:
     ) -> list[Path]:
         """Archive, then remove, the files that a policy does not keep; return their paths.
 
-        Without a policy, that of the options counts. `needed_from` is the first entry that a live
+        Without a policy, that of the options applies. `needed_from` is the first entry that a live
         follower still needs. It changes the log. Raises subclasses of StorageError; what was not
         archived is not removed then, and it may be tried again unless the log is poisoned.
         """
@@ -338,7 +338,7 @@ class Engine:
         return self.plan_retention(policy, now_ms=0, needed_from=needed_from)
 
     def disk_space(self) -> DiskSpace:
-        """Return how large the file system of this directory is, and how much it can still take."""
+        """Return the capacity and the free space of the file system of this directory."""
         return disk_space(self._vfs, self.directory.path)
 
     def archive(self, plan: RetentionPlan) -> None:

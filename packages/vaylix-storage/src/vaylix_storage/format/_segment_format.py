@@ -118,7 +118,7 @@ _BATCH: Final = struct.Struct("<QIQBQII")
 BATCH_OVERHEAD_BYTES: Final = _BATCH.size
 _PADDINGS: Final = tuple(bytes([0x80 + count]) * count for count in range(FRAME_ALIGNMENT + 1))
 _HKDF_CONTEXT: Final = b"vaylix storage format 4 segment"
-# Several times faster to look up in than the enumeration itself.
+# A lookup here is several times faster than a call of the enumeration.
 _BODY_KINDS: Final = {kind.value: kind for kind in BodyKind}
 
 

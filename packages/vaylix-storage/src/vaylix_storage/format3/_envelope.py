@@ -118,7 +118,7 @@ class Envelopes:
     def _refusal(self, key_id: bytes, resource: str, path: Path, offset: int) -> StorageError:
         if key_id in self._verified_key_ids:
             return SealDamageError(
-                f"the {resource} was altered: its authentication tag does not match, though its key is right",
+                f"the {resource} was altered: its tag does not match, though its key is right",
                 path=path,
                 offset=offset,
                 remedy=_RESTORE,

@@ -101,7 +101,7 @@ class Fields:
     __slots__ = ("_object",)
 
     def __init__(self, value: JsonValue, what: str) -> None:
-        """Take a value that has to be an object; `what` it is appears in errors."""
+        """Wrap a value that has to be an object; `what` it is appears in errors."""
         if not isinstance(value, JsonObject):
             raise JsonError(f"{what} is not an object")
         self._object = value

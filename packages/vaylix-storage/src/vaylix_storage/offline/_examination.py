@@ -305,8 +305,7 @@ class Examination:
         if recovered.is_reset:
             self.notes.append("the log is behind an installed snapshot; a start begins it anew")
         self.notes.extend(
-            f"{path}: it is superseded; a start removes it"
-            for path in recovered.superseded
+            f"{path}: it is superseded; a start removes it" for path in recovered.superseded
         )
         newest, end = recovered.newest, recovered.whole_end
         for info in recovered.segments:

@@ -77,7 +77,7 @@ class PastWriter:
         self.times: list[int] = [0]
 
     def append(self, keys: list[bytes], timestamp_ms: int) -> None:
-        """Append one batch that counts some keys up."""
+        """Append one batch that increments some keys."""
         commands: list[Command] = [Incr(key) for key in keys]
         batch = Batch.create(
             first_index=self.engine.log.last_index + 1,

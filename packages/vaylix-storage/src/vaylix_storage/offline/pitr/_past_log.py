@@ -145,8 +145,9 @@ class PastLog:
                 raise
             self.problems.append(str(error))
         if source.last_index is not None and scanner.next_index <= source.last_index:
+            last_index = scanner.next_index - 1
             self.problems.append(
-                f"{source.info.path}: it ends with entry {scanner.next_index - 1}, not as its name says"
+                f"{source.info.path}: it ends with entry {last_index}, not as its name says"
             )
         before = self._sources[-1].info.header.number if self._sources else None
         predecessor = source.info.header.predecessor
