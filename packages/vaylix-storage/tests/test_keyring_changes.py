@@ -159,16 +159,16 @@ def test_the_keys_in_use_are_those_that_anything_names() -> None:
 
 
 @pytest.mark.parametrize("marker", ["node.json", "keyring.bin"])
-@pytest.mark.parametrize("place", ["wal/key", "snapshots/key", "wal/deeper/key", "link/key"])
+@pytest.mark.parametrize("name", ["wal/key", "snapshots/key", "wal/deeper/key", "link/key"])
 def test_no_key_file_is_made_among_segments_or_snapshots(
-    tmp_path: Path, position: str, marker: str
+    tmp_path: Path, name: str, marker: str
 ) -> None:
     """A start would take it for one of them, or for damage."""
     (tmp_path / "wal" / "deeper").mkdir(parents=True)
     (tmp_path / "snapshots").mkdir()
     (tmp_path / "link").symlink_to("snapshots")
     (tmp_path / marker).touch()
-    provider = FileKeyProvider(tmp_path / position, vfs=RealVfs())
+    provider = FileKeyProvider(tmp_path / name, vfs=RealVfs())
     with pytest.raises(FileSystemError, match="among the segments and snapshots") as caught:
         provider.prepare()
     assert caught.value.remedy

@@ -120,7 +120,7 @@ def test_a_finding_says_what_to_do() -> None:
     finding = ModeFinding(Path("/data/it's"), 0o644, 0o600, is_own=True)
     assert str(finding) == (
         "/data/it's has mode 0644, which gives other users access; "
-        """close it: chmod 600 '/data/it'"'"'s'"""
+        """restrict it: chmod 600 '/data/it'"'"'s'"""
     )
     other = ModeFinding(Path("/data"), 0o750, 0o700, is_own=False)
     assert "belongs to another user" in str(other)

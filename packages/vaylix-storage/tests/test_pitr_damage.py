@@ -143,7 +143,7 @@ def test_what_is_shown_can_be_restored_and_nothing_else(
                 raise
 
 
-@pytest.mark.parametrize("place", POSITIONS)
+@pytest.mark.parametrize("position", POSITIONS)
 def test_without_its_only_snapshot_a_directory_has_no_window(position: float | None) -> None:
     writer = history(snapshots=1, segments=0, has_archive=False)
     vfs, path = writer.vfs, SOURCE / "snapshots" / "8.snapshot"

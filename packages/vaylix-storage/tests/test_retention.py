@@ -100,7 +100,7 @@ def test_limits_that_make_no_sense_are_refused() -> None:
     with pytest.raises(ValueError, match="at least one snapshot"):
         RetentionPolicy(snapshots_max=0)
     for field in ("segments_max", "segment_bytes_max", "segment_age_ms_max"):
-        with pytest.raises(ValueError, match="not negative"):
+        with pytest.raises(ValueError, match="must not be negative"):
             RetentionPolicy(**{field: -1})
 
 

@@ -93,7 +93,7 @@ def test_any_range_can_be_read_at_any_time(sender: Storage) -> None:
     transfer.close()
 
 
-@pytest.mark.parametrize("place", [3, 256, 283, 400, 2_000_000, -1])
+@pytest.mark.parametrize("position", [3, 256, 283, 400, 2_000_000, -1])
 def test_damage_on_the_way_is_found(sender: Storage, position: int) -> None:
     transfer = sender.group_snapshots.open_transfer()
     damaged = bytearray(transfer.read(0, transfer.size_bytes))
