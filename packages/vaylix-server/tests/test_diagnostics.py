@@ -89,7 +89,7 @@ async def test_a_problem_degrades_health_until_it_is_over(tmp_path: Path) -> Non
         lines = [line for line in server.output.getvalue().splitlines() if "archive_failed" in line]
         assert lines == [
             "[WARN] [server.health] archive_failed: no space left, attempt 1",
-            "[INFO] [server.health] archive_failed: this problem is over",
+            "[INFO] [server.health] archive_failed: resolved",
         ]
 
 
