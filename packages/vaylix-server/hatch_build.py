@@ -1,7 +1,9 @@
-"""Builds the native modules into a wheel, where there is a C compiler; they are optional."""
+"""Builds the native modules where there is a C compiler; they are optional."""
 
 from __future__ import annotations
 
+import shutil
+import sysconfig
 import tempfile
 from pathlib import Path
 from typing import Any
@@ -12,16 +14,19 @@ MODULES = ("vaylix_server.plain_requests._native", "vaylix_server.audit._native"
 
 
 class NativeModules(BuildHookInterface):
-    """Does nothing for an editable installation, which runs what is in the checkout."""
+    """Puts them into a wheel or, for an editable installation, beside their sources."""
 
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
-        """Add the modules to the files of the wheel."""
-        if version == "editable":
-            return
-        work = Path(tempfile.mkdtemp())
+        """Build the modules, or warn that the server will run without them."""
+        sources = Path(self.root, "src")
+        self._work = work = Path(tempfile.mkdtemp())
         try:
-            modules = [_build(name, Path(self.root), work) for name in MODULES]
-        except Exception as error:  # noqa: BLE001 - whatever it is, the wheel works without.
+            if version == "editable":
+                for name in MODULES:
+                    _build_in_place(name, sources, work)
+                return
+            modules = [_build(name, sources, work) for name in MODULES]
+        except Exception as error:  # noqa: BLE001 - whatever it is, the server works without.
             self.app.display_warning(f"without the native modules, which are optional: {error}")
             return
         for module in modules:
@@ -29,13 +34,28 @@ class NativeModules(BuildHookInterface):
         build_data["pure_python"] = False
         build_data["infer_tag"] = True
 
+    def finalize(self, *_: object) -> None:
+        """Remove the intermediate files."""
+        shutil.rmtree(self._work)
 
-def _build(name: str, root: Path, work: Path) -> Path:
+
+def _build_in_place(name: str, sources: Path, work: Path) -> None:
+    """Compile a module unless it is newer than its sources. An outdated one is never left."""
+    target = sources / (name.replace(".", "/") + sysconfig.get_config_var("EXT_SUFFIX"))
+    inputs = [Path(__file__), *target.parent.glob("*.pyx"), *target.parent.glob("*.pxi")]
+    if target.exists() and all(path.stat().st_mtime < target.stat().st_mtime for path in inputs):
+        return
+    # Removed, not overwritten: a running server may have the old file mapped.
+    target.unlink(missing_ok=True)
+    shutil.move(_build(name, sources, work), target)
+
+
+def _build(name: str, sources: Path, work: Path) -> Path:
     """Compile a module in `work`, and return the path of the result."""
     from Cython.Build import cythonize
     from setuptools import Distribution, Extension
 
-    source = root / "src" / (name.replace(".", "/") + ".pyx")
+    source = sources / (name.replace(".", "/") + ".pyx")
     extension = Extension(name, [str(source)], extra_compile_args=["-O3"])
     (extension,) = cythonize([extension], build_dir=str(work), quiet=True)
     command = Distribution({"ext_modules": [extension]}).get_command_obj("build_ext")
