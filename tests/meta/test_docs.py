@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ast
 import dataclasses
 import re
 import shlex
@@ -91,6 +92,13 @@ def test_no_row_stands_twice_and_each_has_as_many_cells_as_its_head(path: Path) 
         assert len({len(row) for row in table}) == 1, table
     flags = [row[0] for table in tables for row in table if row[0].startswith("`--")]
     assert len(flags) == len(set(flags))
+
+
+def test_every_module_has_a_docstring() -> None:
+    # Ruff does not check modules whose names begin with an underscore.
+    sources = {path: ast.parse(path.read_bytes()) for path in ROOT.glob("packages/*/src/**/_*.py")}
+    assert sources
+    assert [path for path, tree in sources.items() if not ast.get_docstring(tree)] == []
 
 
 def test_every_hook_is_in_the_manual_and_has_an_example() -> None:
