@@ -1,0 +1,43 @@
+"""With VAYLIX_STRICT_SKIPS=1, as in CI, a test fails if it skips for a reason not listed here.
+
+Tests skip where a program or a privilege is missing, so that anybody can run the rest. In CI that
+would hide a failed installation.
+"""
+
+import os
+
+import pytest
+
+EXPECTED = [
+    # They run on the build that mypyc has not compiled.
+    "compiled classes cannot be replaced",
+    # Tests of file permissions need either root or another user.
+    "root may write anywhere" if os.geteuid() == 0 else "only root can give files away",
+    "this machine has no IPv6",
+    # A shallow clone, or an unpacked archive.
+    "the history of this checkout lacks the release",
+]
+if os.environ.get("VAYLIX_PURE") == "1":
+    EXPECTED.append("VAYLIX_PURE is set")
+
+
+def fail_unexpected_skip(report):
+    if os.environ.get("VAYLIX_STRICT_SKIPS") != "1" or not report.skipped:
+        return report
+    if hasattr(report, "wasxfail"):
+        return report
+    _, _, reason = report.longrepr
+    if not reason.endswith(tuple(EXPECTED)):
+        report.outcome = "failed"
+        report.longrepr = f"{reason}\nThis skip is not in tests/support/expected_skips.py."
+    return report
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_makereport():
+    return fail_unexpected_skip((yield))
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_make_collect_report():
+    return fail_unexpected_skip((yield))
