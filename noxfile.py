@@ -70,10 +70,23 @@ _NEEDS = {
 PACKAGES = tuple(TopologicalSorter(_NEEDS).static_order())
 # Those with hot modules, which run quicker when mypyc has compiled them.
 COMPILED = ("vaylix-protocol", "vaylix-storage", "vaylix-server")
-# Tests that run no server and nothing compiled, and the longest ones of the storage alone.
+# Tests that run nothing compiled, or only on their way to something else.
 NEVER_COMPILED = (
-    "vaylix-replication or vaylix-audit or test_tidy or (vaylix-storage and "
-    "(long or format3 or migration or offline or pitr) and not keyspace_model and not engine_crash)"
+    "vaylix-replication or vaylix-audit or vaylix-tui or "
+    "(vaylix-storage and (format3 or migration or offline or pitr))"
+)
+NEWER_PYTHONS = ("3.14", "3.13", "3.12")
+# What applications import, and so run with a Python of their choice.
+LIBRARY_TESTS = (
+    "packages/vaylix-client/tests",
+    *map(str, sorted(ROOT.glob("packages/vaylix-storage/tests/test_store*.py"))),
+)
+NATIVE_TESTS = (
+    "packages/vaylix-server/tests/test_plain_requests.py",
+    "packages/vaylix-server/tests/test_pipelines.py",
+    "packages/vaylix-server/tests/test_failing_log.py",
+    "packages/vaylix-server/tests/test_audit.py",
+    "tests/conformance/test_quotas.py",
 )
 _HAS_NATIVE = (
     "import vaylix_server.audit._native; "
@@ -130,7 +143,7 @@ def _digest(*packages: str, lock: bytes = b"") -> str:
 
 
 @contextmanager
-def _moving(text: str) -> Iterator[None]:
+def _progress(text: str) -> Iterator[None]:
     """Print a text, and a dot each second until the work below it is done."""
     done = threading.Event()
 
@@ -162,7 +175,7 @@ def _compile(session: nox.Session, python: str) -> None:
     if not all(home.exists() for home in homes.values()):
         order = TopologicalSorter(_NEEDS)
         order.prepare()
-        with ThreadPoolExecutor() as pool, _moving("compiling, once: a minute or two"):
+        with ThreadPoolExecutor() as pool, _progress("compiling, once: a minute or two"):
             while order.is_active():
                 ready = order.get_ready()
                 list(pool.map(lambda package: _build_compiled(session, package, homes), ready))
@@ -184,7 +197,7 @@ def _build_compiled(session: nox.Session, package: str, homes: dict[str, Path]) 
     # Elsewhere at first: an interrupted build, or that of another session, is not to be used.
     with tempfile.TemporaryDirectory(dir=session.cache_dir) as work:
         source, wheels = Path(work, package).resolve(), Path(work, "wheels")
-        unwanted = shutil.ignore_patterns("tests", "__pycache__")
+        unwanted = shutil.ignore_patterns("tests", "__pycache__", "*.so")
         shutil.copytree(ROOT / "packages" / package, source, ignore=unwanted)
         session.run_install(
             *("uv", "build", "--wheel", "--no-sources", f"--out-dir={wheels}", str(source)),
@@ -222,15 +235,15 @@ def _installation(session: nox.Session) -> Iterator[Path]:
     kind = "compiled" if _can_compile() else "plain"
     home = homes / f"{kind}-{_digest(*PACKAGES, lock=(ROOT / 'uv.lock').read_bytes())}"
     ready = home / "ready"
-    with (homes / "lock").open("w") as turn:
+    with (homes / "lock").open("w") as lock:
         try:
-            fcntl.flock(turn, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
-            with _moving("waiting for another session that installs"):
-                fcntl.flock(turn, fcntl.LOCK_EX)
+            with _progress("waiting for another session that installs"):
+                fcntl.flock(lock, fcntl.LOCK_EX)
         if not ready.exists():
             names = [f"--reinstall-package={name}" for name in ("vaylix", *PACKAGES)]
-            with _moving("installing, once"):
+            with _progress("installing, once"):
                 options = ("--quiet", "--no-editable", *names)
                 _sync(session, home=str(home), options=options, log=False)
             _compile_if_possible(session, f"{home}/bin/python")
@@ -303,63 +316,101 @@ def cluster(session: nox.Session) -> None:
             server.wait(30)
 
 
-def _test(session: nox.Session, *selection: str) -> None:
-    """Run pytest on all cores, with the arguments of the session or else the given ones."""
-    arguments = session.posargs or selection
+def _test(session: nox.Session, *selection: str, pure: bool = False) -> None:
+    """Run pytest in parallel, with the arguments of the session or else the given ones."""
+    # Many tests wait for timers, disks and processes, so there are more workers than cores.
+    workers = f"--numprocesses={(os.cpu_count() or 1) + 2}"
     # Tests start a thousand programs; without cached bytecode each would compile its imports.
-    cached = {"PYTHONDONTWRITEBYTECODE": None}
-    session.run("pytest", "--numprocesses=auto", "--dist=worksteal", *arguments, env=cached)
+    env = {"PYTHONDONTWRITEBYTECODE": None} | ({"VAYLIX_PURE": "1"} if pure else {})
+    session.run("pytest", workers, "--dist=worksteal", *(session.posargs or selection), env=env)
+
+
+def _sync_native(session: nox.Session, python: str = sys.executable) -> None:
+    """Install for tests, with the native modules where there is a compiler: what pip installs."""
+    # Its build hook compiles the modules beside their sources, unless they are up to date.
+    _sync(session, "test", python=python, options=("--reinstall-package=vaylix-server",))
+    if _can_compile():
+        session.run("python", "-c", _HAS_NATIVE, env={"VAYLIX_PURE": None})
+
+
+def _sync_compiled(session: nox.Session) -> None:
+    """Install for tests, with the hot modules compiled, too: what `serve` and the image run."""
+    _sync(session, "test")
+    _compile(session, f"{session.bin}/python")
+    modules = [package.replace("-", "_") for package in COMPILED]
+    checks = [f"import {module}; assert {module}.IS_COMPILED" for module in modules]
+    session.run("python", "-c", "; ".join([*checks, _HAS_NATIVE]), env={"VAYLIX_PURE": None})
+
+
+def _require_compiler(session: nox.Session) -> None:
+    if not _can_compile():
+        session.error("there is no C compiler, or no header of this Python: apt-get install -y gcc")
+
+
+def _find_python(version: str) -> str:
+    """Return the path of an installed interpreter, or an empty string."""
+    find = (uv.find_uv_bin(), "python", "find", "--no-python-downloads", "--system", version)
+    return subprocess.run(find, capture_output=True, text=True, check=False).stdout.strip()
 
 
 @nox.session
 def tests(session: nox.Session) -> None:
     """Run the tests, but for those that are marked as long; with arguments, all that they name."""
-    _sync(session, "test")
+    _sync_native(session)
     _test(session, "-m", "not long")
 
 
 @nox.session(default=False)
 def long(session: nox.Session) -> None:
-    """Run the tests that are marked as long."""
-    _sync(session, "test")
+    """Run the long tests, on the compiled build where there is a compiler."""
+    if _can_compile():
+        _sync_compiled(session)
+    else:
+        _sync(session, "test")
     _test(session, "-m", "long")
 
 
 @nox.session(default=False)
-def newest(session: nox.Session) -> None:
-    """Test client and store with each newer Python here, and the server with the newest."""
-    stores = map(str, sorted(ROOT.glob("packages/vaylix-storage/tests/test_store*.py")))
-    libraries, server = ["packages/vaylix-client/tests", *stores], ["packages/vaylix-server/tests"]
-    for version in ("3.14", "3.13", "3.12"):
-        find = ("uv", "python", "find", "--no-python-downloads", version)
-        found = session.run(*find, external=True, silent=True, log=False, success_codes=[0, 2])
-        if not found or not Path(found.strip()).is_file():
-            session.warn(f"there is no Python {version}")
-            continue
-        _sync(session, "test", python=found.strip())
-        _test(session, "-m", "not long", *libraries, *server)
-        server = []
+def compiled(session: nox.Session) -> None:
+    """Run the quick tests of the hot modules on the compiled build."""
+    _require_compiler(session)
+    _sync_compiled(session)
+    _test(session, "-m", "not long", "-k", f"not ({NEVER_COMPILED})")
 
 
 @nox.session(default=False)
-def compiled(session: nox.Session) -> None:
-    """Run the tests, also the long ones, with the native module and the hot modules compiled."""
-    if not _can_compile():
-        session.skip("there is no C compiler, or no header of this Python: apt-get install -y gcc")
+def pure(session: nox.Session) -> None:
+    """Run the long tests without native code, as on a machine without a compiler."""
     _sync(session, "test")
-    _compile(session, f"{session.bin}/python")
-    for package in COMPILED:
-        module = package.replace("-", "_")
-        session.run("python", "-c", f"import {module}; assert {module}.IS_COMPILED")
-    session.run("python", "-c", _HAS_NATIVE)
-    _test(session, "-k", f"not ({NEVER_COMPILED})")
+    _test(session, "-m", "long", "-k", "not (vaylix-replication or vaylix-audit)", pure=True)
+
+
+@nox.session(default=False)
+def newest(session: nox.Session) -> None:
+    """Test client, store and server with the newest Python here, without native code."""
+    python = next(filter(None, map(_find_python, NEWER_PYTHONS)), None)
+    if python is None:
+        session.error(f"install one of these versions of Python: {', '.join(NEWER_PYTHONS)}")
+    _sync(session, "test", python=python)
+    session.run("python", "--version")
+    _test(session, "-m", "not long", *LIBRARY_TESTS, "packages/vaylix-server/tests", pure=True)
+
+
+@nox.session(default=False)
+@nox.parametrize("version", NEWER_PYTHONS, ids=NEWER_PYTHONS)
+def pythons(session: nox.Session, version: str) -> None:
+    """Test client, store and the native modules with each newer Python."""
+    python = _find_python(version)
+    if not python:
+        session.error(f"install Python {version}")
+    _sync_native(session, python)
+    _test(session, "-m", "not long", *LIBRARY_TESTS, *NATIVE_TESTS)
 
 
 @nox.session(default=False)
 def sanitized(session: nox.Session) -> None:
     """Run tests with the native module of the server under sanitizers of memory and arithmetic."""
-    if not _can_compile():
-        session.skip("there is no C compiler, or no header of this Python: apt-get install -y gcc")
+    _require_compiler(session)
     _sync(session, "test")
     flags = "-fsanitize=address,undefined -fno-sanitize-recover -fno-omit-frame-pointer -g"
     wheels = Path(session.create_tmp())
@@ -385,10 +436,8 @@ def sanitized(session: nox.Session) -> None:
         "ASAN_OPTIONS": "detect_leaks=0",
     }
     session.run("python", "-c", _HAS_NATIVE, env=watched)
-    names = ("plain_requests", "pipelines", "failing_log", "audit")
-    places = [f"packages/vaylix-server/tests/test_{name}.py" for name in names]
-    places.append("tests/conformance/test_quotas.py")
-    session.run("pytest", *(session.posargs or places), env=watched)
+    # Not in workers: the report of a sanitizer would be lost with the process that it ends.
+    session.run("pytest", "--capture=sys", *(session.posargs or NATIVE_TESTS), env=watched)
 
 
 @nox.session
@@ -436,7 +485,7 @@ def simulate(session: nox.Session) -> None:
 
 @nox.session(default=False)
 def soak(session: nox.Session) -> None:
-    """Keep a server busy and judge it: `-- --minutes N`."""
+    """Keep a server under load and check its contents, memory and latency: `-- --minutes N`."""
     _sync(session)
     session.run("python", "scripts/soak.py", *session.posargs)
 
@@ -452,7 +501,7 @@ def minimums(session: nox.Session) -> None:
 
 @nox.session(default=False, venv_backend="none")
 def build(session: nox.Session) -> None:
-    """Build a wheel and an sdist of each package; install them, and the repository, as users do."""
+    """Build a wheel and an sdist of each package; install them, and the repository, in all ways."""
     dist = ROOT / "dist"
     shutil.rmtree(dist, ignore_errors=True)
     for package in PACKAGES:
@@ -460,6 +509,12 @@ def build(session: nox.Session) -> None:
             "uv", "build", "--quiet", f"--package={package}", "--out-dir=dist", external=True
         )
     session.run(sys.executable, "scripts/try_installs.py", str(dist), external=True)
+
+
+@nox.session(default=False, venv_backend="none")
+def install(session: nox.Session) -> None:
+    """Install the last commit with `pip install git+URL`, and run the example of the README."""
+    session.run(sys.executable, "scripts/try_installs.py", external=True)
 
 
 @nox.session(default=False)

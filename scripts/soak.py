@@ -1,4 +1,4 @@
-"""Keep a server busy for some minutes, and judge it.
+"""Keep a server busy for some minutes, and check its contents, memory and latency.
 
     python scripts/soak.py --minutes N
 
@@ -35,7 +35,7 @@ FLAGS = ("--snapshot-interval-seconds=5", "--wal-retain-segments=2", "--http-bin
 
 
 class Watch:
-    """What the kernel and the server tell about the process."""
+    """What the kernel and the server report about the process."""
 
     def __init__(self, server: ServerProcess) -> None:
         self._home = Path(f"/proc/{server.pid}")

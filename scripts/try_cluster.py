@@ -21,7 +21,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 # What installing and compiling may take on a slow machine, in seconds.
-PATIENCE_SECONDS = 900
+TIMEOUT_SECONDS = 900
 START_SECONDS = 120
 
 
@@ -37,7 +37,7 @@ def main() -> None:
             text=True,
             start_new_session=True,
         )
-        watchdog = threading.Timer(PATIENCE_SECONDS, os.killpg, (session.pid, signal.SIGKILL))
+        watchdog = threading.Timer(TIMEOUT_SECONDS, os.killpg, (session.pid, signal.SIGKILL))
         watchdog.start()
         try:
             client, processes = read_start(session)

@@ -1,9 +1,10 @@
 """Install this checkout in the ways that users may choose, and do the main job with each.
 
-    python scripts/try_installs.py DIST
+    python scripts/try_installs.py [DIST]
 
-DIST holds a wheel and an sdist of each package. All environments are temporary, lie outside the
-checkout, and are spread over the versions of Python that are found.
+Without DIST it tries `pip install git+URL` only. DIST holds a wheel and an sdist of each package,
+for all other ways. All environments are temporary, lie outside the checkout, and are spread over
+the versions of Python that are found.
 """
 
 from __future__ import annotations
@@ -84,6 +85,17 @@ def try_packages(work: Path, dist: Path) -> None:
         print(f"{package} works alone", flush=True)
 
 
+def try_git(work: Path) -> None:
+    """Install the repository with pip, as most users do."""
+    home = work / "git"
+    run(sys.executable, "-m", "venv", home)
+    run(home / "bin" / "pip", "install", f"git+{ROOT.as_uri()}")
+    version = run(home / "bin" / "vaylix", "--version")
+    assert "native module: on" in version, version
+    do_main_job(home, ROOT / "README.md")
+    print("pip install git+URL works", flush=True)
+
+
 def try_everything(work: Path, dist: Path) -> None:
     """Install everything at once: from sdists, and from the repository."""
     url = f"git+{ROOT.as_uri()}"
@@ -97,8 +109,8 @@ def try_everything(work: Path, dist: Path) -> None:
     interpreters = pythons()
     for number, (way, (installer, *what)) in enumerate(ways.items()):
         # An old pip knows no new Python.
-        turn = 0 if installer == OLD_PIP else number % len(interpreters)
-        python = interpreters[turn]
+        index = 0 if installer == OLD_PIP else number % len(interpreters)
+        python = interpreters[index]
         home = work / f"way-{number}"
         run(python, "-m", "venv", home)
         if installer == "uv":
@@ -145,10 +157,13 @@ def try_tool(work: Path) -> None:
 
 
 def main() -> None:
-    """Try all ways, two at a time."""
-    dist = Path(sys.argv[1]).resolve()
+    """Try one way, or all others, two at a time."""
     with tempfile.TemporaryDirectory() as directory, ThreadPoolExecutor(2) as pool:
         work = Path(directory).resolve()
+        if len(sys.argv) == 1:
+            try_git(work)
+            return
+        dist = Path(sys.argv[1]).resolve()
         trials = [
             *(pool.submit(way, work, dist) for way in (try_everything, try_packages, try_plugins)),
             *(pool.submit(way, work) for way in (try_option, try_tool)),

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 
 ROOT = Path(__file__).resolve().parent.parent
 # What installing and compiling may take on a slow machine, in seconds.
-PATIENCE_SECONDS = 900
+TIMEOUT_SECONDS = 900
 # A few seconds on a quiet machine.
 SECOND_START_SECONDS = 20
 SESSION = """set greeting "hello world"
@@ -63,7 +63,7 @@ def serving() -> Iterator[tuple[str, str]]:
             text=True,
             start_new_session=True,
         )
-        watchdog = threading.Timer(PATIENCE_SECONDS, server.kill)
+        watchdog = threading.Timer(TIMEOUT_SECONDS, server.kill)
         watchdog.start()
         try:
             yield wait_until_it_listens(server)
