@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-import inspect
 import os
 import shutil
 import subprocess
@@ -15,7 +13,6 @@ from pathlib import Path
 import psycopg
 import pytest
 
-TEST_SECONDS_MAX = 120
 BINARIES = sorted(Path("/usr/lib/postgresql").glob("*/bin"))
 
 
@@ -75,20 +72,3 @@ def postgres() -> Iterator[Postgres]:
         server.stop("immediate")
     finally:
         shutil.rmtree(home)
-
-
-@pytest.hookimpl(tryfirst=True)
-def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
-    """Run a test that is a coroutine function."""
-    function = pyfuncitem.obj
-    if not inspect.iscoroutinefunction(function):
-        return None
-    names = inspect.signature(function).parameters
-    arguments = {name: pyfuncitem.funcargs[name] for name in names}
-
-    async def limited() -> None:
-        async with asyncio.timeout(TEST_SECONDS_MAX):
-            await function(**arguments)
-
-    asyncio.run(limited())
-    return True
