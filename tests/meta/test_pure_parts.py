@@ -23,14 +23,11 @@ LINTER = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["t
     for contract in LINTER["contracts"]
     if contract["name"].startswith("Pure parts")
 )
-# The front door of a package stands for the pure modules whose names it passes on, and the rules
-# take plain numbers out of settings that somebody else has read.
+# The `__init__` of a package stands for the pure modules whose names it exports.
 EXCEPTIONS = {
-    ("vaylix_server.commands.spec", "vaylix_server.access"),
     ("vaylix_server.state.machine", "vaylix_server.access"),
     ("vaylix_server.state.machine", "vaylix_storage"),
     ("vaylix_server.commands.translate", "vaylix_storage"),
-    ("vaylix_server.commands.spec", "vaylix_server.settings"),
 }
 
 

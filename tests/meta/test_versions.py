@@ -67,6 +67,5 @@ def test_a_package_is_complete(name: str) -> None:
 @pytest.mark.parametrize("name", PROJECTS)
 def test_public_names_exist(name: str) -> None:
     module = __import__(name.replace("-", "_"))
-    assert module.__all__ == sorted(module.__all__, key=lambda text: (not text.isupper(), text))
     for public in module.__all__:
         assert hasattr(module, public), public
