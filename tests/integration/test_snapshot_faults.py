@@ -24,7 +24,7 @@ from vaylix_server.testing import ServerProcess, SocketClient
 DEADLINE_SECONDS = 60
 KEYS = 20
 DUMP = "nightly/all.json"
-REMEDY = "make room or repair the disk, then try again"
+REMEDY = "free some space or repair the disk, then try again"
 
 
 pytestmark = [pytest.mark.long, needs_strace]

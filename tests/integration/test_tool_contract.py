@@ -199,7 +199,7 @@ def test_corrupt_data_exit_with_8_and_the_location(
     # If a keyring of 0.9 is lost, the error names the file that needs it.
     assert (damaged.name if is_old and kind == "keyring" else str(damaged)) in said
     assert "byte" in said
-    assert any(remedy in said for remedy in ("restore", "bring", "take this file away", "repair"))
+    assert any(remedy in said for remedy in ("restore", "bring", "move this file away", "repair"))
     assert not list(tmp_path.glob("target*")), "nothing was made of it"
 
 

@@ -11,7 +11,6 @@ from hypothesis import strategies as st
 from vaylix_client.contexts import reads_only
 from vaylix_protocol.grammar import COMMANDS, command_phrase, parse_command
 from vaylix_server.access import Permission
-from vaylix_server.commands.spec import RULES
 from vaylix_tui.facts.danger import consent_for
 from vaylix_tui.facts.history import SAMPLES_MAX, History, increase
 from vaylix_tui.facts.journal import LINES_MAX, Journal
@@ -88,7 +87,7 @@ def test_commands_are_offered_to_those_whom_the_server_lets_run_them():
         command, name = parse_command(line), names[command_phrase(line)]
         assert Rights(is_read_only=True).allow_command(name) is reads_only(command), name
         for held in Permission:
-            is_allowed = held == "admin" or RULES[type(command)].permission in {None, held}
+            is_allowed = held == "admin" or command.spec.permission in {None, held}
             assert Rights(frozenset([held])).allow_command(name) is is_allowed, name
 
 
