@@ -378,7 +378,7 @@ def copy(recipe: Recipe) -> None:
     assert keys_of(target) == {b"k1", b"k2"}
 
 
-def bring_back(recipe: Recipe) -> None:
+def restore_copy(recipe: Recipe) -> None:
     data = written(recipe)
     assert recipe.borrow("Copy").returncode == 0
     with ServerProcess(data) as server:
@@ -561,7 +561,7 @@ SCENARIOS: dict[str, Callable[[Recipe], None]] = {
     "Verify": verify,
     "Repair": repair,
     "Copy": copy,
-    "Bring back a copy": bring_back,
+    "Restore a copy": restore_copy,
     "Dump": dump,
     "Point-in-time recovery": go_back,
     "Keys": keep_keys,

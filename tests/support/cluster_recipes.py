@@ -230,8 +230,8 @@ CLUSTER_SCENARIOS: Mapping[str, Callable[[Recipe], None]] = {
     "Cluster": bootstrap,
     "Grow a server into a cluster": grow,
     "Replace a node that is lost": replace_node,
-    "When most nodes are lost": recover,
-    "Back to a single server": return_to_standalone,
+    "Recover from quorum loss": recover,
+    "Back to standalone": return_to_standalone,
     "A cluster from a copy": begin_from_copy,
-    "A node for reading": add_read_replica,
+    "Read replica": add_read_replica,
 }
