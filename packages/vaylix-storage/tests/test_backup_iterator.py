@@ -17,7 +17,7 @@ from vaylix_storage.logical_backup import (
     backup_pieces,
     parse_document,
 )
-from vaylix_storage.logical_backup import _sorted_walk as module
+from vaylix_storage.logical_backup import _sorted_iterator as module
 
 NOW = 10_000
 

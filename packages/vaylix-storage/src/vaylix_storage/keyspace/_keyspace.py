@@ -30,7 +30,7 @@ from vaylix_storage.keyspace._scan import VISITS_MAX, postponed, scan_page
 from vaylix_storage.keyspace._semantics import KeyspaceState, too_large
 
 if TYPE_CHECKING:
-    from vaylix_storage.keyspace._shard_walk import ShardIterator
+    from vaylix_storage.keyspace._shard_iterator import ShardIterator
 
 __all__ = ["LIST_BYTES_MAX_DEFAULT", "Keyspace"]
 

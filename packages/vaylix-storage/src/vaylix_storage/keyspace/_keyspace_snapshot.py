@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from vaylix_storage.keyspace._keyspace import Keyspace
-    from vaylix_storage.keyspace._shard_walk import ShardIterator
+    from vaylix_storage.keyspace._shard_iterator import ShardIterator
     from vaylix_storage.keyspace._table import Table
 
 __all__ = ["CHUNK_BYTES", "KeyspaceDump", "KeyspaceLoader", "load_keyspace_chunk"]

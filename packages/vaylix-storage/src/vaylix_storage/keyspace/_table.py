@@ -42,7 +42,7 @@ from vaylix_storage.keyspace._packing import (
     version_of,
 )
 from vaylix_storage.keyspace._position import position_of
-from vaylix_storage.keyspace._shard_walk import ShardIterator
+from vaylix_storage.keyspace._shard_iterator import ShardIterator
 
 if TYPE_CHECKING:
     from collections.abc import Callable

@@ -23,7 +23,7 @@ from vaylix_storage.logical_backup._parser import (
 )
 from vaylix_storage.logical_backup._restore_batches import restore_batches
 from vaylix_storage.logical_backup._sidecar import SIDECAR_SUFFIX, Sidecar
-from vaylix_storage.logical_backup._sorted_walk import SortedWalk, backup_pieces
+from vaylix_storage.logical_backup._sorted_iterator import SortedWalk, backup_pieces
 
 __all__ = [
     "SIDECAR_SUFFIX",
