@@ -21,7 +21,7 @@ CLIENT = [sys.executable, "-c", "from vaylix_client._entry import main; main()"]
 CLI_003 = "[CLI-003] Filesystem I/O Failure: filesystem I/O failed: "
 FULL = (
     f"{CLI_003}standard output cannot be written: No space left on device (os error 28); "
-    "make room, or send it somewhere else\n"
+    "free some space, or send it somewhere else\n"
 )
 
 

@@ -22,8 +22,8 @@ from vaylix_storage.logical_backup import (
     BackupDirectory,
     BackupHeader,
     DocumentWriter,
-    SortedWalk,
-    backup_pieces,
+    SortedIterator,
+    backup_chunks,
     restore_batches,
 )
 
@@ -99,7 +99,7 @@ def measure_backup(keyspace: Keyspace, directory: BackupDirectory, peak: Peak) -
     before = peak.reset()
     steps = Steps()
     writer = DocumentWriter(BackupHeader(created_at_ms=NOW, source_sequence=1))
-    chunks = backup_pieces(writer, SortedWalk(keyspace.begin_walk(), NOW))
+    chunks = backup_chunks(writer, SortedIterator(keyspace.begin_iteration(), NOW))
     started = time.perf_counter()
     directory.write("backup.json", writer, steps.timed(chunks))
     seconds = time.perf_counter() - started

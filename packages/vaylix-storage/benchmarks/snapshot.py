@@ -74,7 +74,7 @@ def on_chunk(path: Path, key_count: int, *, expiring: bool) -> None:
     last = batches[-1]
     del batches
     started = time.perf_counter()
-    dump = KeyspaceDump(keyspace.begin_walk())
+    dump = KeyspaceDump(keyspace.begin_iteration())
     worst = time.perf_counter() - started
     began_ms = worst * 1e3
     in_steps = 0.0

@@ -13,8 +13,8 @@ from vaylix_storage.logical_backup import (
     BackupEntry,
     BackupHeader,
     DocumentWriter,
-    SortedWalk,
-    backup_pieces,
+    SortedIterator,
+    backup_chunks,
     parse_document,
 )
 from vaylix_storage.logical_backup import _sorted_iterator as module
@@ -22,9 +22,9 @@ from vaylix_storage.logical_backup import _sorted_iterator as module
 NOW = 10_000
 
 
-def all_entries(walk: SortedWalk) -> list[BackupEntry]:
+def all_entries(iterator: SortedIterator) -> list[BackupEntry]:
     found: list[BackupEntry] = []
-    while (entries := walk.step()) is not None:
+    while (entries := iterator.step()) is not None:
         found += entries
     return found
 
@@ -55,7 +55,7 @@ def test_live_keys_come_in_the_order_of_their_bytes(
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(module, "STEP_KEYS", step_keys)
         patch.setattr(module, "RUN_KEYS", run_keys)
-        found = all_entries(SortedWalk(keyspace_of(entries).begin_walk(), NOW + 10))
+        found = all_entries(SortedIterator(keyspace_of(entries).begin_iteration(), NOW + 10))
     assert found == [
         BackupEntry(key, b"v" + key, NOW + ttl_ms if ttl_ms else None, 1)
         for key, ttl_ms in sorted(entries.items())
@@ -82,9 +82,9 @@ def test_a_backup_shows_the_keyspace_as_it_was_when_it_began(
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(module, "STEP_KEYS", 3)
         patch.setattr(module, "RUN_KEYS", 4)
-        walk = SortedWalk(keyspace.begin_walk(), NOW)
+        iterator = SortedIterator(keyspace.begin_iteration(), NOW)
         found: list[BackupEntry] = []
-        while (step := walk.step()) is not None:
+        while (step := iterator.step()) is not None:
             found += step
             if changes:
                 keyspace.apply([changes.pop()], NOW, want_results=False)
@@ -95,9 +95,9 @@ def test_large_values_end_a_step_early() -> None:
     keyspace = Keyspace()
     value = b"x" * (module.STEP_BYTES // 2)
     keyspace.apply([c.Set(b"%d" % n, value) for n in range(5)], NOW, want_results=False)
-    walk = SortedWalk(keyspace.begin_walk(), NOW)
+    iterator = SortedIterator(keyspace.begin_iteration(), NOW)
     sizes = []
-    while (step := walk.step()) is not None:
+    while (step := iterator.step()) is not None:
         sizes.append(len(step))
     assert [size for size in sizes if size] == [2, 2, 1]
 
@@ -105,27 +105,27 @@ def test_large_values_end_a_step_early() -> None:
 def test_a_document_is_made_in_chunks_and_closes_its_iterator() -> None:
     keyspace = keyspace_of({b"b": 0, b"a": 5})
     writer = DocumentWriter(BackupHeader(created_at_ms=NOW, source_sequence=2))
-    data = b"".join(backup_pieces(writer, SortedWalk(keyspace.begin_walk(), NOW)))
+    data = b"".join(backup_chunks(writer, SortedIterator(keyspace.begin_iteration(), NOW)))
     assert parse_document(data).entries == [
         BackupEntry(b"a", b"va", NOW + 5, 1),
         BackupEntry(b"b", b"vb", None, 1),
     ]
     assert writer.sidecar().byte_len == len(data)
-    keyspace.begin_walk().close()
+    keyspace.begin_iteration().close()
 
 
 def test_a_backup_that_is_abandoned_or_fails_closes_its_iterator() -> None:
     keyspace = keyspace_of({b"a": 0, b"\xff": 0})
     header = BackupHeader(created_at_ms=NOW, source_sequence=2)
-    chunks = backup_pieces(DocumentWriter(header), SortedWalk(keyspace.begin_walk(), NOW))
+    chunks = backup_chunks(DocumentWriter(header), SortedIterator(keyspace.begin_iteration(), NOW))
     with pytest.raises(StorageBusyError):
-        keyspace.begin_walk()
+        keyspace.begin_iteration()
     next(chunks)
     chunks.close()
     with pytest.raises(BackupEncodingError):
-        list(backup_pieces(DocumentWriter(header), SortedWalk(keyspace.begin_walk(), NOW)))
-    walk = SortedWalk(keyspace.begin_walk(), NOW)
-    walk.close()
-    walk.close()
-    assert walk.step() is None
-    keyspace.begin_walk().close()
+        list(backup_chunks(DocumentWriter(header), SortedIterator(keyspace.begin_iteration(), NOW)))
+    iterator = SortedIterator(keyspace.begin_iteration(), NOW)
+    iterator.close()
+    iterator.close()
+    assert iterator.step() is None
+    keyspace.begin_iteration().close()

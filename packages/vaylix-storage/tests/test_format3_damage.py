@@ -229,7 +229,7 @@ def test_garbage_is_no_entry(data: bytes) -> None:
         decode_entry(data)
 
 
-# The dialect (storage section 16.1)
+# The dialect
 
 
 def pack(value: object) -> bytes:

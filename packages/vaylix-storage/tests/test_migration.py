@@ -425,13 +425,13 @@ def test_what_does_not_come_back_as_it_was_is_no_migration(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     vfs = load(SMALL)
-    real = Keyspace.begin_walk
+    real = Keyspace.begin_iteration
 
     def forgetful(keyspace: Keyspace) -> object:
         keyspace.table.drop(next(iter(keyspace.table.entries())))
         return real(keyspace)
 
-    monkeypatch.setattr(Keyspace, "begin_walk", forgetful)
+    monkeypatch.setattr(Keyspace, "begin_iteration", forgetful)
     with pytest.raises(CorruptionError, match="not what is read back"):
         run(DATA, vfs)
     assert not vfs.exists(NEW)

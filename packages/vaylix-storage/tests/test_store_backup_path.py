@@ -123,15 +123,15 @@ def test_only_an_earlier_backup_of_the_same_store_is_replaced(tmp_path: Path) ->
 
 
 def test_a_backup_that_another_store_finishes_meanwhile_is_kept(tmp_path: Path) -> None:
-    def slowly(pieces: list[bytes]) -> Iterator[bytes]:
-        yield pieces[0]
+    def slowly(chunks: list[bytes]) -> Iterator[bytes]:
+        yield chunks[0]
         BackupDirectory(tmp_path, vfs=RealVfs()).write("dump.json", *document("b" * 32))
-        yield pieces[1]
+        yield chunks[1]
 
     directory = BackupDirectory(tmp_path, vfs=RealVfs())
-    writer, pieces = document("a" * 32)
+    writer, chunks = document("a" * 32)
     with pytest.raises(ForeignBackupError):
-        directory.write("dump.json", writer, slowly(pieces))
+        directory.write("dump.json", writer, slowly(chunks))
     assert b'"source_node_id": "bbbb' in (tmp_path / "dump.json.manifest.json").read_bytes()
     assert directory.verify("dump.json", 0).entry_count == 0
 

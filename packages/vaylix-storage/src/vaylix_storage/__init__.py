@@ -44,7 +44,7 @@ from vaylix_storage.keyspace._results import (
     SimpleResult,
     reply_bytes,
 )
-from vaylix_storage.keyspace._shard_iterator import ShardWalk
+from vaylix_storage.keyspace._shard_iterator import ShardIterator, ShardWalk
 from vaylix_storage.log._log import Log
 from vaylix_storage.log._options import LogBase, LogOptions, RecoveryReport, SyncPolicy
 from vaylix_storage.log._recovery import RecoveryOutcome
@@ -98,6 +98,7 @@ __all__ = [
     "ScanPage",
     "SectionCounts",
     "SegmentStat",
+    "ShardIterator",
     "ShardWalk",
     "SimpleResult",
     "SnapshotInfo",

@@ -55,7 +55,7 @@ def unwritable_output(error: OSError) -> StreamError:
     """Return what ends the session when a result cannot be written."""
     failure = _stream_error(
         f"standard output cannot be written: {describe_os_error(error)}; "
-        "make room, or send it somewhere else"
+        "free some space, or send it somewhere else"
     )
     if error.errno == errno.EPIPE:
         # The reader, such as `head`, has all that it needs.

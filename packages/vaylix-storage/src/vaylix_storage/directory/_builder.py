@@ -87,7 +87,7 @@ def keyspace_section(keyspace: Keyspace) -> Section:
 
 
 def _keyspace_chunks(keyspace: Keyspace) -> Iterator[tuple[bytes, int]]:
-    dump = KeyspaceDump(keyspace.begin_walk())
+    dump = KeyspaceDump(keyspace.begin_iteration())
     try:
         while (chunk := dump.next_chunk()) is not None:
             yield chunk

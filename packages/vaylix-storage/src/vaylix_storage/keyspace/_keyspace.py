@@ -270,8 +270,8 @@ class Keyspace(KeyspaceState):
     def begin_iteration(self) -> ShardIterator:
         """Iterate over all present entries, dead ones included, while the keyspace changes.
 
-        For a snapshot (`KeyspaceDump`) or a backup (`SortedWalk`). One at a time; StorageBusyError
-        otherwise.
+        For a snapshot (`KeyspaceDump`) or a backup (`SortedIterator`). One at a time;
+        StorageBusyError otherwise.
         """
         return self._table.begin_iteration()
 

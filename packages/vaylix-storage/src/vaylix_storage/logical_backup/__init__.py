@@ -23,7 +23,12 @@ from vaylix_storage.logical_backup._parser import (
 )
 from vaylix_storage.logical_backup._restore_batches import restore_batches
 from vaylix_storage.logical_backup._sidecar import SIDECAR_SUFFIX, Sidecar
-from vaylix_storage.logical_backup._sorted_iterator import SortedWalk, backup_pieces
+from vaylix_storage.logical_backup._sorted_iterator import (
+    SortedIterator,
+    SortedWalk,
+    backup_chunks,
+    backup_pieces,
+)
 
 __all__ = [
     "SIDECAR_SUFFIX",
@@ -37,9 +42,11 @@ __all__ = [
     "DocumentWriter",
     "EntryLimits",
     "Sidecar",
+    "SortedIterator",
     "SortedWalk",
     "StoredBackup",
     "VerifyReport",
+    "backup_chunks",
     "backup_pieces",
     "check_document",
     "list_backups",

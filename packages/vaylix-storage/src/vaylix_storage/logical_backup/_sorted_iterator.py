@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
     from vaylix_storage.keyspace._entry import Held, Shard
 
-__all__ = ["SortedWalk", "Walk", "backup_pieces"]
+__all__ = ["SortedIterator", "SortedWalk", "Walk", "backup_chunks", "backup_pieces"]
 
 # The size of a step of about one millisecond.
 RUN_KEYS: Final = 2048
@@ -28,7 +28,7 @@ STEP_BYTES: Final = 256 * 1024
 
 
 class Walk(Protocol):
-    """The interface of the result of `Keyspace.begin_walk`."""
+    """The interface of the result of `Keyspace.begin_iteration`."""
 
     def next_shard(self) -> Shard | None:
         """Return the next shard as it was at the beginning; None at the end."""
@@ -39,16 +39,16 @@ class Walk(Protocol):
         ...
 
 
-class SortedWalk:
+class SortedIterator:
     """The keys that are alive at `now_ms`, sorted; for the thread that changes the keyspace.
 
     Other work may be done between any two steps, and does not change what the steps return.
     """
 
-    __slots__ = ("_merged", "_now_ms", "_runs", "_walk")
+    __slots__ = ("_merged", "_now_ms", "_runs", "_shards")
 
     def __init__(self, walk: Walk, now_ms: int) -> None:
-        self._walk: Walk | None = walk
+        self._shards: Walk | None = walk
         self._now_ms = now_ms
         self._runs: list[Iterator[tuple[bytes, Held]]] = []
         self._merged: Iterator[tuple[bytes, Held]] = iter(())
@@ -59,8 +59,8 @@ class SortedWalk:
         The list is empty as long as there is still something to sort. Only a single large value
         makes a step take longer.
         """
-        if self._walk is not None:
-            self._sort_run(self._walk)
+        if self._shards is not None:
+            self._sort_run(self._shards)
             return []
         entries: list[BackupEntry] = []
         value_bytes = 0
@@ -76,9 +76,9 @@ class SortedWalk:
 
     def close(self) -> None:
         """Stop early. Allowed at any time, any number of times."""
-        if self._walk is not None:
-            self._walk.close()
-            self._walk = None
+        if self._shards is not None:
+            self._shards.close()
+            self._shards = None
         self._runs = []
         self._merged = iter(())
 
@@ -90,7 +90,7 @@ class SortedWalk:
             shard = walk.next_shard()
             if shard is None:
                 walk.close()
-                self._walk = None
+                self._shards = None
                 break
             live.update(
                 {key: held for key, held in shard.items() if not 0 < expiry_of(held) <= now_ms}
@@ -98,7 +98,7 @@ class SortedWalk:
         if live:
             keys = sorted(live, reverse=True)
             self._runs.append(_drain(keys, [live[key] for key in keys]))
-        if self._walk is None:
+        if self._shards is None:
             # No key is there twice, so no two entries are ever compared.
             self._merged = merge(*self._runs)
             self._runs = []
@@ -113,7 +113,7 @@ def _drain(keys: list[bytes], entries: list[Held]) -> Iterator[tuple[bytes, Held
         yield keys.pop(), entries.pop()
 
 
-def backup_pieces(writer: DocumentWriter, walk: SortedWalk) -> Generator[bytes, None, None]:
+def backup_chunks(writer: DocumentWriter, walk: SortedIterator) -> Generator[bytes, None, None]:
     """Make a whole document in chunks, each about a millisecond of work; many are empty.
 
     Raises what `DocumentWriter.feed` raises. Closing the iterator closes `walk`.
@@ -125,3 +125,8 @@ def backup_pieces(writer: DocumentWriter, walk: SortedWalk) -> Generator[bytes, 
         yield writer.end()
     finally:
         walk.close()
+
+
+# The names that earlier releases had.
+SortedWalk = SortedIterator
+backup_pieces = backup_chunks

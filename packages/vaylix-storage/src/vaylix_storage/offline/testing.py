@@ -110,7 +110,7 @@ class Sample:
         index = engine.log.last_index
         writer = engine.create_snapshot(SnapshotMeta(index, 1, NOW_MS + index, NOW_MS + 500))
         writer.begin_section("keyspace")
-        dump = KeyspaceDump(self.keyspace(engine).begin_walk())
+        dump = KeyspaceDump(self.keyspace(engine).begin_iteration())
         while (chunk := dump.next_chunk()) is not None:
             writer.add(*chunk)
         dump.close()

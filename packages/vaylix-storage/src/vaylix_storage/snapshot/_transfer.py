@@ -64,17 +64,17 @@ class SnapshotSender:
         """Return a byte range; a long seek is slow. Raises CorruptionError, FileSystemError."""
         if offset_bytes < self._part_offset:
             self._seek_back(offset_bytes)
-        pieces: list[bytes] = []
+        chunks: list[bytes] = []
         end = min(offset_bytes + bytes_max, self.size_bytes)
         while offset_bytes < end:
             start = offset_bytes - self._part_offset
             if start >= len(self._part):
                 self._open_next()
                 continue
-            piece = self._part[start : start + end - offset_bytes]
-            pieces.append(piece)
-            offset_bytes += len(piece)
-        return b"".join(pieces)
+            chunk = self._part[start : start + end - offset_bytes]
+            chunks.append(chunk)
+            offset_bytes += len(chunk)
+        return b"".join(chunks)
 
     def close(self) -> None:
         """Close the file; idempotent."""

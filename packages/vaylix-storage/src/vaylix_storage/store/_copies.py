@@ -15,8 +15,8 @@ from vaylix_storage.logical_backup import (
     BackupDirectory,
     BackupHeader,
     DocumentWriter,
-    SortedWalk,
-    backup_pieces,
+    SortedIterator,
+    backup_chunks,
     restore_batches,
 )
 from vaylix_storage.store._arguments import check_backup_path
@@ -115,14 +115,14 @@ class Copies:
         finally:
             self._lock.run(entries.close)
 
-    def _begin_backup(self) -> tuple[DocumentWriter, SortedWalk]:
+    def _begin_backup(self) -> tuple[DocumentWriter, SortedIterator]:
         core = self._core
         core.check_usable()
         now_ms = core.read_time()
         header = BackupHeader(created_at_ms=now_ms, source_sequence=core.last_index)
         writer = DocumentWriter(header, core.engine.directory.identity.node_id)
         core.keyspace.abandon_iteration()
-        return writer, SortedWalk(core.keyspace.begin_iteration(), now_ms)
+        return writer, SortedIterator(core.keyspace.begin_iteration(), now_ms)
 
     def restore(self, path: Path) -> int:
         """Replace all keys by those of a document that are still alive; return how many."""
@@ -137,8 +137,8 @@ class Copies:
 
         return self._lock.run(replace_all)
 
-    def _step_by_step(self, writer: DocumentWriter, entries: SortedWalk) -> Iterator[bytes]:
+    def _step_by_step(self, writer: DocumentWriter, entries: SortedIterator) -> Iterator[bytes]:
         """Return the chunks of a backup, taking the lock for each."""
-        chunks = backup_pieces(writer, entries)
+        chunks = backup_chunks(writer, entries)
         while (chunk := self._lock.run(lambda: next(chunks, None))) is not None:
             yield chunk
