@@ -101,6 +101,27 @@ def test_a_subclass_of_the_engine_opens_as_itself(subclass: type[Engine]) -> Non
     check_writes_and_archives(engine, vfs)
 
 
+def test_a_subclass_of_the_engine_keeps_the_archiver_that_it_passes_on() -> None:
+    used = []
+
+    class Watched:
+        def __init__(self, archiver):
+            self._archiver = archiver
+
+        def __getattr__(self, name):
+            used.append(name)
+            return getattr(self._archiver, name)
+
+    class Watching(Engine):
+        def __init__(self, directory, keyring, manifest, log, vfs, options, random_bytes, archiver):
+            parts = (directory, keyring, manifest, log, vfs, options, random_bytes)
+            super().__init__(*parts, Watched(archiver))
+
+    vfs = MemoryVfs()
+    check_writes_and_archives(Watching.open(PATH, vfs=vfs, options=OPTIONS, now_ms=NOW_MS), vfs)
+    assert used
+
+
 def test_an_engine_that_is_assembled_without_an_archiver_archives() -> None:
     vfs = MemoryVfs()
     open_engine(vfs).close()

@@ -13,14 +13,16 @@ __all__ = ["construct"]
 _T = TypeVar("_T")
 
 
-def construct(cls: Callable[..., _T], *arguments: object, optional: object) -> _T:
+def construct(cls: Callable[..., _T], *arguments: object, optional: object, attribute: str) -> _T:
     """Call `cls` with `arguments`, and with `optional` after them only if it requires that.
 
-    A subclass may override `__init__` with or without the last argument of its base class. So the
-    caller must hand `optional` to the instance afterwards.
+    A subclass may override `__init__` with or without the last argument of its base class. One that
+    is called without gets `optional` as its `attribute` afterwards.
     """
     try:
         inspect.signature(cls).bind(*arguments)
     except TypeError:
         return cls(*arguments, optional)
-    return cls(*arguments)
+    instance = cls(*arguments)
+    setattr(instance, attribute, optional)
+    return instance

@@ -172,11 +172,9 @@ class Engine:
         except BaseException:
             directory.close()
             raise
-        engine = construct(
-            cls, directory, keyring, manifest, log, vfs, options, random_bytes, optional=archiver
-        )
-        # The log archives through the same one, under its lock.
-        engine._archiver = archiver  # noqa: SLF001
+        parts = (directory, keyring, manifest, log, vfs, options, random_bytes)
+        # The log archives through the same archiver, under its lock.
+        engine = construct(cls, *parts, optional=archiver, attribute="_archiver")
         try:
             directory.mark_log_begun()
             engine._prepare()  # noqa: SLF001

@@ -205,11 +205,8 @@ class Log:
         files.tidy(sealed, recovered.superseded + emptied, info.path)
         chain = SegmentChain(files, sealed, info, writer)
         terms, hard_state = recovered.terms, recovered.hard_state
-        log = construct(
-            cls, chain, options, terms, hard_state, report, recovered.kept, optional=reclaimer
-        )
-        log._reclaimer = reclaimer  # noqa: SLF001
-        return log
+        parts = (chain, options, terms, hard_state, report, recovered.kept)
+        return construct(cls, *parts, optional=reclaimer, attribute="_reclaimer")
 
     # Properties
 
