@@ -17,6 +17,7 @@ import inspect
 import re
 import sys
 import tomllib
+import types
 import typing
 from collections.abc import Iterator
 from importlib.metadata import entry_points
@@ -206,11 +207,14 @@ def required_members(cls: type) -> list[str]:
 def can_be_subclassed(cls: type) -> bool:
     if getattr(cls, "__final__", False) or issubclass(cls, enum.Enum):
         return False
+    try:
+        subclass = types.new_class("Subclass", (cls,))
+    except TypeError:
+        return False
     if "__mypyc_attrs__" not in vars(cls):
         return True
     # mypyc refuses a subclass only when it is instantiated.
     try:
-        subclass = type("Subclass", (cls,), {})
         subclass.__new__(subclass)
     except TypeError as error:
         return "cannot inherit" not in str(error) and "acceptable base" not in str(error)

@@ -22,15 +22,17 @@ def test_every_opcode_has_one_exported_class():
     assert sorted(vtp.COMMAND_TYPES) == [*range(0x01, 0x4A), *range(0xE0, 0xE7), 0xF0]
     for opcode, kind in vtp.COMMAND_TYPES.items():
         assert kind.opcode is opcode
+        assert kind.reply_kind is kind.spec.reply
         assert kind.__name__ in vtp.__all__
         assert getattr(vtp, kind.__name__) is kind
 
 
-def test_a_command_without_a_record_cannot_be_defined():
-    with pytest.raises(TypeError, match="Forgotten needs an opcode and a spec"):
+def test_a_subclass_of_a_released_program_needs_no_record():
+    class Own(vtp.CommandBase, frozen=True):
+        opcode: ClassVar[vtp.Opcode] = vtp.Opcode.GET
+        reply_kind: ClassVar[vtp.ReplyKind] = vtp.ReplyKind.VALUE
 
-        class Forgotten(vtp.CommandBase, frozen=True):
-            opcode: ClassVar[vtp.Opcode] = vtp.Opcode.GET
+    assert Own().reply_kind is vtp.ReplyKind.VALUE
 
 
 @pytest.mark.parametrize("record", [vtp.Spec, vtp.Change], ids=name_of)

@@ -288,6 +288,7 @@ COMMAND_TYPES: Final[Mapping[Opcode, type[Command]]] = MappingProxyType(
 """The class of each opcode, in the order of `Command`."""
 
 assert len(COMMAND_TYPES) == len(get_args(Command)) == len(Opcode), "one class for each opcode"
+assert all(hasattr(kind, "spec") for kind in COMMAND_TYPES.values()), "a spec for each command"
 
 # What a client answers itself.
 LocalCommand: TypeAlias = Exit | Help

@@ -13,7 +13,7 @@ __all__ = ["CommandBase"]
 
 
 class CommandBase(msgspec.Struct, frozen=True, gc=False):
-    """Base of all commands that have an opcode. A subclass must set `opcode` and `spec`.
+    """Base of all commands that have an opcode. Each sets `opcode` and `spec`.
 
     Commands hold nothing but numbers, text, bytes and tuples of these, so they cannot be part of
     a reference cycle. That is why the garbage collector need not know them (`gc=False`), which
@@ -26,8 +26,6 @@ class CommandBase(msgspec.Struct, frozen=True, gc=False):
     reply_kind: ClassVar[ReplyKind]
 
     def __init_subclass__(cls) -> None:
-        if not (hasattr(cls, "opcode") and hasattr(cls, "spec")):
-            raise TypeError(f"the command {cls.__name__} needs an opcode and a spec")
         if "spec" in vars(cls):
             cls.reply_kind = cls.spec.reply
 
