@@ -33,8 +33,10 @@ def release(tmp_path: Path) -> Path:
     """The sources of the release."""
     try:
         git("cat-file", "-e", RELEASE)
-    except (subprocess.CalledProcessError, FileNotFoundError):
-        pytest.skip("the history of this checkout lacks the release")
+    except subprocess.CalledProcessError:
+        if git("rev-parse", "--is-shallow-repository").strip() != b"true":
+            raise
+        pytest.skip("this shallow clone lacks the release")
     export(RELEASE, tmp_path / "release", "packages/*/src/*")
     (tmp_path / "release" / "sitecustomize.py").write_text(SITECUSTOMIZE)
     return tmp_path / "release"

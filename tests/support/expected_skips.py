@@ -14,8 +14,7 @@ EXPECTED = [
     # Tests of file permissions need either root or another user.
     "root may write anywhere" if os.geteuid() == 0 else "only root can give files away",
     "this machine has no IPv6",
-    # A shallow clone, or an unpacked archive.
-    "the history of this checkout lacks the release",
+    "this shallow clone lacks the release",
 ]
 if os.environ.get("VAYLIX_PURE") == "1":
     EXPECTED.append("VAYLIX_PURE is set")
