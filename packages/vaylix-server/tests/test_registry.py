@@ -18,7 +18,7 @@ class Session:
     def stop(self) -> None:
         self.told.append("stop")
 
-    def is_busy(self) -> bool:
+    def is_in_first_login(self) -> bool:
         return False
 
     def end(self, reason: str) -> None:

@@ -136,15 +136,6 @@ async def test_1_who_connects_and_says_nothing_is_dropped(tmp_path: Path) -> Non
         await closed_without_a_byte(silent)
 
 
-async def test_1_who_does_not_log_in_is_dropped_whatever_it_says(tmp_path: Path) -> None:
-    async with serve_in_memory(tmp_path, Settings(handshake_timeout_seconds=3)) as server:
-        user, stranger = await server.login(), await server.greet()
-        while not stranger.closed.is_set():
-            stranger.send(vtp.Ping())
-            await asyncio.sleep(0.05)
-        assert await user.ask(vtp.Ping()) == Value(b"PONG")
-
-
 async def test_1_a_client_whose_user_was_dropped_has_as_long_for_a_new_login(
     tmp_path: Path,
 ) -> None:

@@ -8,7 +8,7 @@ import itertools
 from collections.abc import Callable
 from typing import cast
 
-from vaylix_server.connections.idle_timer import SilenceTimer
+from vaylix_server.connections.idle_timer import IdleTimer
 
 LIMIT = 60.0
 
@@ -51,12 +51,12 @@ class Client:
         self.loop = FakeLoop()
         self.waits = False
         self.ended_at: list[float] = []
-        self.timer = SilenceTimer(cast("asyncio.AbstractEventLoop", self.loop), self)
+        self.timer = IdleTimer(cast("asyncio.AbstractEventLoop", self.loop), self)
 
     def is_busy(self) -> bool:
         return self.waits
 
-    def end_silence(self) -> None:
+    def on_timeout(self) -> None:
         self.ended_at.append(self.loop.now)
 
     def speak(self) -> None:
@@ -90,6 +90,7 @@ def test_the_limit_does_not_wear_off_for_who_goes_on_speaking() -> None:
 def test_a_deadline_does_not_move_for_who_goes_on_speaking() -> None:
     client = Client()
     client.timer.start(LIMIT, is_deadline=True)
+    client.waits = True
     for _ in range(70):
         client.loop.advance(1)
         client.speak()

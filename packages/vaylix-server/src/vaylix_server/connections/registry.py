@@ -28,8 +28,8 @@ class Member(OpenConnection, Protocol):
     def stop(self) -> None:
         """Read no further request; close when all that were read are answered."""
 
-    def is_busy(self) -> bool:
-        """Return whether the client waits for an answer."""
+    def is_in_first_login(self) -> bool:
+        """Return whether an unauthenticated client waits for its first password check."""
 
     def abort(self) -> None:
         """Close at once."""
@@ -39,8 +39,7 @@ class SessionRegistry:
     """Gives slots to connections. All methods run on the loop's thread.
 
     A connection is a member from its start, gets a slot with its hello, and keeps it for certain
-    from its login on. Until the login it is a stranger: the handshake timeout closes it, or a new
-    client that needs its slot.
+    from its login on. Until then it can be evicted by a new client that needs its slot.
     """
 
     def __init__(self, *, slots: int, metrics: Metrics) -> None:
@@ -79,18 +78,23 @@ class SessionRegistry:
     def admit(self, member: Member) -> bool:
         """Give a slot to a connection that has sent its hello; return False if there is none.
 
-        When all are taken, the oldest stranger loses its slot, unless its password is being
-        checked: else many clients that return after a restart would displace each other for ever.
+        When all are in use, the oldest unauthenticated client is evicted, however active it is.
+        Only its first password check protects it: without that, many clients that reconnect after
+        a restart would evict each other for ever.
         """
         if len(self._admitted) >= self._slots:
             strangers = (each for each in self._strangers if each in self._admitted)
-            oldest = next((each for each in strangers if not each.is_busy()), None)
+            oldest = next((each for each in strangers if not each.is_in_first_login()), None)
             if oldest is None:
                 return False
             self._admitted.remove(oldest)
             oldest.end("made room for another client: it had not logged in")
         self._admitted.add(member)
         return True
+
+    def has_slot(self, member: Member) -> bool:
+        """Return whether a connection holds a slot; peers and local clients need none."""
+        return member in self._admitted
 
     def note_stranger(self, member: Member) -> None:
         """Take note that a connection has no login, or none any more."""

@@ -9,8 +9,15 @@ most. Thus a client that does not read, sends half a request or sends nothing ta
 of memory and delays no other client. A client that asks for much work at once does not either: the
 loop serves others between its commands.
 
-While a client has not logged in, one request at a time is taken out of the connection. The rest
-waits as received, still compressed, and the registry limits it for all such clients together.
+Unauthenticated clients
+-----------------------
+
+Until a client has logged in, one request at a time is decoded. The rest waits as received, still
+compressed, and the registry limits it for all such clients together.
+
+The handshake timeout is a deadline for the login, which refused commands and failed logins do not
+extend. An answered PING replaces it with the idle timeout, since monitors never log in. They keep
+all other limits, and the registry evicts them when it needs their connection slots.
 """
 
 from __future__ import annotations
@@ -37,7 +44,7 @@ from vaylix_server.connections.flow_control import (
     stranger_frame_bytes,
     tune,
 )
-from vaylix_server.connections.idle_timer import SilenceTimer
+from vaylix_server.connections.idle_timer import IdleTimer
 from vaylix_server.connections.replies import ReplyQueue
 from vaylix_server.connections.sender import Sender
 from vaylix_server.plain_requests import PlainRun
@@ -101,7 +108,10 @@ class Session:
         self._connected_at = services.loop.time()
         self._last_kind: type[object] | None = None  # Not the request: it can be large.
         # Measures the time since the last request or answer.
-        self._silence = SilenceTimer(services.loop, self)
+        self._timer = IdleTimer(services.loop, self)
+        self._has_failed_login = False
+        # The deadline has passed during a login, which is therefore the last attempt.
+        self._is_overdue = False
         self._linger: asyncio.TimerHandle | None = None
         self.number = 0
 
@@ -116,7 +126,7 @@ class Session:
         self._sender = Sender(transport)
         self._registry.add(self)
         caller.number = self.number
-        self._silence.start(self._services.settings.handshake_timeout_seconds, is_deadline=True)
+        self._timer.start(self._services.settings.handshake_timeout_seconds, is_deadline=True)
         if not caller.is_authenticated:
             self._distrust()
 
@@ -131,7 +141,7 @@ class Session:
         self._close_run()
         self._stalled.clear()
         self.replies.out.clear()
-        self._silence.close()
+        self._timer.close()
         self._data_path.close()
         if self._linger is not None:
             self._linger.cancel()
@@ -174,7 +184,7 @@ class Session:
             self.write_out()
             # The transport first sends what it has buffered. That must not take for ever.
             self._transport.close()
-            self._silence.stop()
+            self._timer.stop()
             if self._linger is None:
                 self._linger = self._services.loop.call_later(LINGER_SECONDS, self.abort)
 
@@ -185,7 +195,7 @@ class Session:
             username=self._caller.username or "",
             address=self._caller.peer,
             age_seconds=now - self._connected_at,
-            idle_seconds=now - self._silence.last_active,
+            idle_seconds=now - self._timer.last_active,
             last_command="none" if kind is None else name_of(kind),
             waiting_bytes=self._transport.get_write_buffer_size() if self._transport else 0,
         )
@@ -194,10 +204,20 @@ class Session:
         """Tell whether the client waits for us."""
         return bool(self.replies.waiting) or bool(self._holds & ~Hold.OUTPUT) or self._is_taking()
 
-    def end_silence(self) -> None:
-        """Close the connection: its client was silent for too long."""
+    def is_in_first_login(self) -> bool:
+        """Return whether an unauthenticated client waits for its first password check."""
+        return bool(self._holds & Hold.BARRIER) and not self._has_failed_login
+
+    def on_timeout(self) -> None:
+        """Close the connection, but first answer a login or writes that are in progress."""
+        if self._holds & Hold.BARRIER:
+            self._is_overdue = True
+            return
         self._metrics.idle_disconnects += 1
-        self.abort()
+        if self.replies.waiting:
+            self.end("")
+        else:
+            self.abort()
 
     def _is_taking(self) -> bool:
         """Return whether the client has read some of its replies since the last call."""
@@ -237,7 +257,7 @@ class Session:
         turn = self._loop_time()
         if not self._data_path.take_lone(data, self._write_path.read_time_in(turn)):
             return False
-        self._silence.last_active = turn
+        self._timer.last_active = turn
         if self._data_path.run is not None:
             self._last_kind = SetRun
             self._close_run(is_lone=True)
@@ -266,7 +286,7 @@ class Session:
         started, data_path = monotonic(), self._data_path
         requests = self._metrics.requests - self._submitted
         self._caller.refresh_rights()
-        self._silence.last_active = turn = self._loop_time()
+        self._timer.last_active = turn = self._loop_time()
         now_ms = self._write_path.read_time_in(turn)
         try:
             if isinstance(run, PlainRun):
@@ -291,7 +311,7 @@ class Session:
         return rest
 
     def _take(self, events: Sequence[Event]) -> None:
-        self._silence.last_active = self._loop_time()
+        self._timer.last_active = self._loop_time()
         if not self._is_held:
             self._work(events)
             self._go_on()
@@ -395,16 +415,21 @@ class Session:
         self._connection.one_at_a_time = True
         self._connection.limit_input(stranger_frame_bytes(self._services.settings))
         self._registry.note_stranger(self)
-        self._silence.start(self._services.settings.handshake_timeout_seconds, is_deadline=True)
+        self._timer.start(self._services.settings.handshake_timeout_seconds, is_deadline=True)
 
     def _trust(self) -> None:
         """Lift the limits of `_distrust`."""
         self._connection.one_at_a_time = False
         self._connection.limit_input(vtp.FRAME_BYTES_MAX)
         self._registry.note_login(self)
-        self._silence.stop()
+        self._has_failed_login = self._is_overdue = False
+        self._lift_deadline()
+
+    def _lift_deadline(self) -> None:
+        """Replace the deadline for the login with the idle timeout, if there is one."""
+        self._timer.stop()
         if (limit_seconds := self._services.settings.idle_timeout_seconds) is not None:
-            self._silence.start(limit_seconds)
+            self._timer.start(limit_seconds)
 
     def _count_slow(self, started: float, requests: int, run: Run | None = None) -> None:
         """Count slow commands; the time of all counts for each that is answered with them."""
@@ -501,7 +526,17 @@ class Session:
         elif isinstance(action, HandOver):
             self._hand_over(request_id, action.make_protocol)
         else:
+            if self._timer.is_deadline and self._is_monitor(action):
+                self._lift_deadline()
             self._reply(request_id, action)
+
+    def _is_monitor(self, reply: Reply) -> bool:
+        """Return whether `reply` answers the PING of a client that the registry can evict."""
+        return (
+            self._last_kind is vtp.Ping
+            and not isinstance(reply, ErrorReply)
+            and self._registry.has_slot(self)
+        )
 
     def _hand_over(self, request_id: bytes, make_protocol: Callable[[], asyncio.Protocol]) -> None:
         """Hand the connection over to the protocol between nodes."""
@@ -522,9 +557,18 @@ class Session:
         self._reply(request_id, reply)
         self.write_out()
         self._count_slow(started, 1)
-        if self._connection.one_at_a_time and self._caller.is_authenticated:
-            self._trust()
+        if self._connection.one_at_a_time:
+            self._after_login()
         self._release(Hold.BARRIER)
+
+    def _after_login(self) -> None:
+        if self._caller.is_authenticated:
+            self._trust()
+            return
+        self._has_failed_login = True
+        if self._is_overdue:
+            self._metrics.idle_disconnects += 1
+            self.end("")
 
     def _reply(self, request_id: bytes, reply: Reply) -> None:
         """Send a reply after all earlier ones, or SRV-013 instead of one that is too large."""
@@ -581,7 +625,7 @@ class Session:
         """Send the encoded replies, and process requests that waited for them."""
         self.write_out()
         if not self.replies.waiting:
-            self._silence.last_active = self._loop_time()
+            self._timer.last_active = self._loop_time()
         if not self._is_held:
             return
         if self._holds & Hold.IN_FLIGHT and self.replies.weight < SESSION_WEIGHT_MAX:

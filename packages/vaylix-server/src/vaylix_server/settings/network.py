@@ -55,7 +55,8 @@ class Network:
     handshake_timeout_seconds: int = field(
         default=10,
         metadata=setting(
-            Number(1, 3600), "Time a new connection has to complete the handshake and authenticate."
+            Number(1, 3600),
+            "Time a new connection has to complete the handshake and then log in or send PING.",
         ),
     )
     idle_timeout_seconds: int | None = field(
