@@ -25,7 +25,6 @@ from vaylix_server.cluster.raft.clock import ClusterClock, Times
 from vaylix_server.cluster.raft.driver import Driver
 from vaylix_server.cluster.raft.log import ReplicationLog
 from vaylix_server.cluster.raft.transfers import Transfers
-from vaylix_server.commands.translate import is_write
 from vaylix_server.interfaces import AckMode
 from vaylix_server.plain_requests import take_plain
 from vaylix_server.state.machine import describe_batch
@@ -39,6 +38,7 @@ from vaylix_storage import BatchKind, Engine, EngineOptions, RetentionPolicy
 from vaylix_storage import commands as log
 from vaylix_storage.backend import wal_storage
 from vaylix_storage.errors import StorageError
+from vaylix_storage.operations import is_write
 from vaylix_storage.testing import MemoryVfs, SimulatedCrash, Survival, counting_random_bytes
 
 DATA = Path("/data")

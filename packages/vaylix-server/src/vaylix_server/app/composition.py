@@ -21,11 +21,11 @@ from vaylix_server.cluster.members.state import read_state
 from vaylix_server.cluster.node import Host
 from vaylix_server.cluster.raft.log import describe_state
 from vaylix_server.commands.services import Services
-from vaylix_server.commands.spec import Limits
 from vaylix_server.errors import SettingsError, StartupError, refusal
 from vaylix_server.interfaces import StorageRequest
 from vaylix_server.limits.maintenance import Maintenance
 from vaylix_server.limits.memory import MemoryLimit, container_limit, held_bytes
+from vaylix_server.limits.quotas import Limits
 from vaylix_server.plain_requests import take_plain
 from vaylix_server.snapshots.backups import SlowCommands
 from vaylix_server.snapshots.iteration_lock import WalkGuard
@@ -51,10 +51,10 @@ if TYPE_CHECKING:
     from vaylix_server.audit.trail import AuditTrail
     from vaylix_server.cluster.members.state import ClusterState
     from vaylix_server.cluster.node import ClusterNode
-    from vaylix_server.commands.handlers.clients import Clients
     from vaylix_server.interfaces import AckMode, DataEngine, KeySource, StorageBackend
     from vaylix_server.settings import Settings
     from vaylix_server.state.machine import StateMachine
+    from vaylix_server.status.clients import Clients
     from vaylix_server.system.certificates import Certificates
     from vaylix_server.system.clock import Clock
     from vaylix_server.telemetry.event_log import EventLog

@@ -16,7 +16,7 @@ from vaylix_storage import (
     reply_bytes,
 )
 from vaylix_storage import commands as log
-from vaylix_storage.operations import OPERATIONS, is_write, returns_data
+from vaylix_storage.operations import OPERATIONS, returns_data
 
 if TYPE_CHECKING:
     from vaylix_server.state.machine import Outcome
@@ -24,7 +24,6 @@ if TYPE_CHECKING:
 
 __all__ = [
     "bounded",
-    "is_write",
     "reply_of",
     "send_result",
     "value_bytes_max_of",

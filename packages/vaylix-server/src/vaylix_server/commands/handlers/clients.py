@@ -11,13 +11,12 @@ from vaylix_server.commands.records import (
     Records,
     unlogged,
 )
-from vaylix_server.status.clients import Clients
 
 if TYPE_CHECKING:
     from vaylix_server.commands.actions import Action
     from vaylix_server.commands.caller import Caller
 
-__all__ = ["COMMANDS", "Clients"]
+__all__ = ["COMMANDS"]
 
 
 def _show_clients(caller: Caller, _request: Request) -> Action:
