@@ -10,7 +10,7 @@ import pytest
 
 import vaylix_protocol as vtp
 from vaylix_server import access
-from vaylix_server.commands.records import DataCommand, ServerCommand
+from vaylix_server.commands.spec import DataCommand, ServerCommand
 from vaylix_server.commands.table import COMMANDS, extensions
 from vaylix_server.state.machine import SEMANTICS_VERSION
 from vaylix_server.testing import WireClient, serve_in_memory

@@ -17,7 +17,7 @@ from vaylix_server.access import Permission, may_apply
 from vaylix_server.commands.actions import Action, End
 from vaylix_server.commands.audited import RequestAudit, name_of
 from vaylix_server.commands.handlers import transactions
-from vaylix_server.commands.records import DataCommand, ServerCommand
+from vaylix_server.commands.spec import DataCommand, ServerCommand
 from vaylix_server.commands.table import COMMANDS
 from vaylix_server.limits.rate_limit import TokenBucket
 from vaylix_server.state.machine import BASELINE_VERSION

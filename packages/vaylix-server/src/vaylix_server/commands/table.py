@@ -18,7 +18,7 @@ from vaylix_server.commands.handlers import (
 from vaylix_server.state.machine import BASELINE_VERSION
 
 if TYPE_CHECKING:
-    from vaylix_server.commands.records import Records
+    from vaylix_server.commands.spec import Records
 
 __all__ = ["COMMANDS", "extensions"]
 

@@ -11,7 +11,7 @@ from vaylix_protocol import ErrorCode, Reply, Request, error_reply
 from vaylix_server.commands.actions import Action, Start
 from vaylix_server.commands.handlers import engine
 from vaylix_server.commands.handlers.listing import bounded_entries
-from vaylix_server.commands.records import (
+from vaylix_server.commands.spec import (
     Handler,
     Records,
     ServerCommand,

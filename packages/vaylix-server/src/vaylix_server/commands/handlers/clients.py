@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 import vaylix_protocol as vtp
 from vaylix_protocol import Request
 from vaylix_server.commands.handlers.listing import LISTED_BYTES_MAX
-from vaylix_server.commands.records import (
+from vaylix_server.commands.spec import (
     Records,
     unlogged,
 )

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, Reply, Request, error_reply
 from vaylix_server.commands.actions import Action, HandOver, Start
-from vaylix_server.commands.records import (
+from vaylix_server.commands.spec import (
     Handler,
     Records,
     ServerCommand,

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 import vaylix_protocol as vtp
 from vaylix_server.commands.actions import Action, Read, Submit
 from vaylix_server.commands.handlers import engine
-from vaylix_server.commands.records import (
+from vaylix_server.commands.spec import (
     DataCommand,
     DataHandler,
     Records,

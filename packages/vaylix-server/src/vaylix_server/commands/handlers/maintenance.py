@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Final
 import vaylix_protocol as vtp
 from vaylix_protocol import Reply, Request
 from vaylix_server.commands.actions import Action, Start
-from vaylix_server.commands.records import (
+from vaylix_server.commands.spec import (
     Records,
     unlogged,
 )

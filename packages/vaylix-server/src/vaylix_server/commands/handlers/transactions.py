@@ -8,7 +8,7 @@ import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, Request, error_reply
 from vaylix_server.access import may_apply
 from vaylix_server.commands.actions import Action, Read, Submit
-from vaylix_server.commands.records import (
+from vaylix_server.commands.spec import (
     Records,
     ServerCommand,
     unlogged,

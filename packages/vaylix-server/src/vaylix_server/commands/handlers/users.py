@@ -15,7 +15,7 @@ from vaylix_server import access
 from vaylix_server.access import Permission
 from vaylix_server.access.passwords import CREDENTIALS_BYTES_MAX, hash_password, is_acceptable
 from vaylix_server.commands.actions import Action, Start
-from vaylix_server.commands.records import Records, ServerCommand, unlogged
+from vaylix_server.commands.spec import Records, ServerCommand, unlogged
 from vaylix_server.write.run import LoneOwner, Run
 
 if TYPE_CHECKING:
