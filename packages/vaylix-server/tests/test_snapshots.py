@@ -212,7 +212,7 @@ async def test_a_snapshot_waits_until_no_restore_is_open(tmp_path: Path) -> None
         await client.ask(vtp.Set(b"k", b"v"))
         services = server.server.services
         keyspace = services.keyspace
-        slow = services.slow_commands
+        slow = services.backups
         await slow._submit([log.RestoreBegin(ID)], "")
         client.send(vtp.Save())
         for _ in range(20):
@@ -231,7 +231,7 @@ async def test_no_snapshot_stands_in_the_middle_of_a_restore(tmp_path: Path) -> 
         client, other = await server.login(), await server.login()
         await client.ask(vtp.Set(b"old", b"1"))
         services = server.server.services
-        slow = services.slow_commands
+        slow = services.backups
         async with slow._walk.alone():
             client.send(vtp.Save())
             while not is_busy(server):
@@ -256,7 +256,7 @@ async def test_a_stop_does_not_wait_for_a_restore_that_nobody_goes_on_with(tmp_p
     async with serve_in_memory(tmp_path) as server:
         client = await server.login()
         await client.ask(vtp.Set(b"k", b"v"))
-        await server.server.services.slow_commands._submit([log.RestoreBegin(ID)], "")
+        await server.server.services.backups._submit([log.RestoreBegin(ID)], "")
         client.send(vtp.Save())
         while not server.server.services.snapshotter._waiting:
             await asyncio.sleep(0)
@@ -274,7 +274,7 @@ async def test_a_stop_does_not_wait_for_a_restore_that_nobody_goes_on_with(tmp_p
 async def test_whoever_gave_up_waiting_does_not_hinder_the_stop(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path) as server:
         snapshotter = server.server.services.snapshotter
-        await server.server.services.slow_commands._submit([log.RestoreBegin(ID)], "")
+        await server.server.services.backups._submit([log.RestoreBegin(ID)], "")
         asking = asyncio.create_task(snapshotter.take())
         while not snapshotter._waiting:
             await asyncio.sleep(0)

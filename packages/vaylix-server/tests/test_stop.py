@@ -19,7 +19,7 @@ async def test_a_hung_command_and_the_final_snapshot_are_abandoned(tmp_path: Pat
     async with serve_in_memory(tmp_path, Settings(stop_timeout_seconds=1)) as server:
         client = await server.login()
         assert await client.ask(vtp.Set(b"k", b"v")) == Ok()
-        server.server.services.slow_commands.start(wait_for_ever(), lambda _reply: None)
+        server.server.services.tasks.start(wait_for_ever(), lambda _reply: None)
     output = server.output.getvalue()
     assert "no time for a last snapshot" in output
     assert output.endswith("stopped; everything acknowledged is on disk\n")

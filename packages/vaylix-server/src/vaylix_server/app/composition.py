@@ -21,13 +21,14 @@ from vaylix_server.cluster.members.state import read_state
 from vaylix_server.cluster.node import Host
 from vaylix_server.cluster.raft.log import describe_state
 from vaylix_server.commands.services import Services
+from vaylix_server.commands.tasks import TaskRunner
 from vaylix_server.errors import SettingsError, StartupError, refusal
 from vaylix_server.interfaces import StorageRequest
 from vaylix_server.limits.maintenance import Maintenance
 from vaylix_server.limits.memory import MemoryLimit, container_limit, held_bytes
 from vaylix_server.limits.quotas import Limits
 from vaylix_server.plain_requests import take_plain
-from vaylix_server.snapshots.backups import SlowCommands
+from vaylix_server.snapshots.backups import Backups
 from vaylix_server.snapshots.iteration_lock import WalkGuard
 from vaylix_server.snapshots.snapshotter import Snapshotter
 from vaylix_server.state.recovery import bootstrap, rebuild, replay, restore
@@ -77,6 +78,15 @@ class Composition:
     is_password_current: bool
     # None on a standalone server.
     cluster: ClusterNode | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class _ClusterWiring:
+    """What a member of a cluster adds to the wiring of a standalone server."""
+
+    wire_node: Callable[[WritePath, Snapshotter, AuditTrail | None], ClusterNode]
+    # Called before segments are removed, so that Raft no longer refers to their entries.
+    compact_log: Callable[[], None]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -177,7 +187,6 @@ class Foundation:
         def wire_node(
             write_path: WritePath, snapshotter: Snapshotter, audit: AuditTrail | None
         ) -> ClusterNode:
-            snapshotter.before_removal = lambda: driver.compact_before(snapshots.removes_before)
             host = Host(
                 settings=self.settings,
                 storage=storage,
@@ -192,7 +201,8 @@ class Foundation:
             return node
 
         start = self._start_facts(started)
-        services = self._wire(storage, machine, driver.clock, driver, start, wire_node)
+        cluster = _ClusterWiring(wire_node, lambda: driver.compact_before(snapshots.removes_before))
+        services = self._wire(storage, machine, driver.clock, driver, start, cluster)
         return Composition(
             storage=storage, services=services, is_password_current=True, cluster=services.cluster
         )
@@ -210,7 +220,7 @@ class Foundation:
         clock: Clock,
         persister: Persister,
         start: StartFacts,
-        wire_node: Callable[[WritePath, Snapshotter, AuditTrail | None], ClusterNode] | None = None,
+        wiring: _ClusterWiring | None = None,
     ) -> Services:
         settings, loop = self.settings, asyncio.get_running_loop()
         maintenance = Maintenance(settings.data_dir if start.is_durable else None)
@@ -227,11 +237,11 @@ class Foundation:
         authenticator = self._wire_authenticator(machine)
         limit_bytes = settings.max_memory_bytes or container_limit()
         memory = MemoryLimit(limit_bytes, machine.keyspace, self.problems, held_bytes)
-        snapshotter, slow_commands = self._wire_snapshots(
-            storage, machine, write_path, run_path, memory
+        snapshotter, backups = self._wire_snapshots(
+            storage, machine, write_path, run_path, memory, wiring
         )
         audit = open_trail(settings, self.problems, self.log, is_durable=self.backend.is_durable)
-        cluster = None if wire_node is None else wire_node(write_path, snapshotter, audit)
+        cluster = None if wiring is None else wiring.wire_node(write_path, snapshotter, audit)
         return Services(
             loop=loop,
             settings=settings,
@@ -259,7 +269,8 @@ class Foundation:
                 cluster=cluster,
             ),
             snapshotter=snapshotter,
-            slow_commands=slow_commands,
+            backups=backups,
+            tasks=TaskRunner(run_path),
             metrics=self.metrics,
             problems=self.problems,
             log=self.log,
@@ -306,7 +317,8 @@ class Foundation:
         write_path: WritePath,
         run_path: RunPath,
         memory: MemoryLimit,
-    ) -> tuple[Snapshotter, SlowCommands]:
+        wiring: _ClusterWiring | None,
+    ) -> tuple[Snapshotter, Backups]:
         iteration_lock = WalkGuard(storage)
         snapshotter = Snapshotter(
             settings=self.settings,
@@ -317,19 +329,19 @@ class Foundation:
             metrics=self.metrics,
             problems=self.problems,
             wall_ms=wall_ms,
+            before_removal=None if wiring is None else wiring.compact_log,
         )
-        slow_commands = SlowCommands(
+        backups = Backups(
             machine=machine,
             write_path=write_path,
             run_path=run_path,
-            snapshotter=snapshotter,
-            backups=BackupDirectory(self.settings.backup_directory, vfs=RealVfs()),
+            directory=BackupDirectory(self.settings.backup_directory, vfs=RealVfs()),
             walk=iteration_lock,
             memory=memory,
             wall_ms=wall_ms,
             new_id=lambda: secrets.token_bytes(16),
         )
-        return snapshotter, slow_commands
+        return snapshotter, backups
 
 
 def _make_backup_directory(path: Path) -> None:

@@ -14,11 +14,12 @@ if TYPE_CHECKING:
     from vaylix_server.access.authenticator import Authenticator
     from vaylix_server.audit.trail import AuditTrail
     from vaylix_server.cluster.node import ClusterNode
+    from vaylix_server.commands.tasks import TaskRunner
     from vaylix_server.limits.maintenance import Maintenance
     from vaylix_server.limits.memory import MemoryLimit
     from vaylix_server.limits.quotas import Limits
     from vaylix_server.settings import Settings
-    from vaylix_server.snapshots.backups import SlowCommands
+    from vaylix_server.snapshots.backups import Backups
     from vaylix_server.snapshots.snapshotter import Snapshotter
     from vaylix_server.status.clients import Clients
     from vaylix_server.status.info import Diagnostics
@@ -51,7 +52,8 @@ class Services:
     authenticator: Authenticator
     diagnostics: Diagnostics
     snapshotter: Snapshotter
-    slow_commands: SlowCommands
+    backups: Backups
+    tasks: TaskRunner
     metrics: Metrics
     problems: Problems
     log: EventLog

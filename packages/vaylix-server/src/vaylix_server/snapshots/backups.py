@@ -1,9 +1,8 @@
-"""SAVE, SNAPSHOT, BACKUP and RESTORE in all their forms: what takes longer than a turn of the loop.
+"""BACKUP and RESTORE in all their forms.
 
-Each of them is a barrier on its connection: it sees everything that was sent before it, and what
-stands behind it waits for its answer. Others go on: work on the state is done in slices of about a
-millisecond on the loop, and files, digests and JSON belong to threads. (Parsing a dump of many
-megabytes holds the interpreter for a part of that time.)
+Each sees everything that was sent before it on its connection. Other clients are served meanwhile:
+work on the state is done in slices of about a millisecond on the loop, and files, digests and JSON
+are left to threads. (Parsing a dump of many megabytes holds the GIL for a part of that time.)
 """
 
 from __future__ import annotations
@@ -17,7 +16,6 @@ import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply, Reply, error_reply
 from vaylix_server.write.run import LoneOwner, Run
 from vaylix_storage import CommandFailure
-from vaylix_storage.errors import BackupError, StorageError
 from vaylix_storage.logical_backup import (
     BackupHeader,
     DocumentWriter,
@@ -31,19 +29,18 @@ from vaylix_storage.logical_backup import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Generator
+    from collections.abc import Callable, Generator
 
     from vaylix_server.access import Principal
     from vaylix_server.limits.memory import MemoryLimit
     from vaylix_server.snapshots.iteration_lock import WalkGuard
-    from vaylix_server.snapshots.snapshotter import Snapshotter
     from vaylix_server.state.machine import Outcome, StateMachine
     from vaylix_server.write.run_path import RunPath
     from vaylix_server.write.write_path import WritePath
     from vaylix_storage.commands import Command
     from vaylix_storage.logical_backup import BackupDirectory, BackupDocument
 
-__all__ = ["SlowCommands"]
+__all__ = ["Backups"]
 
 _T = TypeVar("_T")
 # Of the frame that has to carry an inline dump.
@@ -54,17 +51,16 @@ _LIMITS = EntryLimits(key_bytes_max=vtp.KEY_BYTES_MAX, value_bytes_max=vtp.VALUE
 _RESTORE_BATCH_BYTES = 1024 * 1024
 
 
-class SlowCommands:
-    """Carries them out. All methods run on the loop's thread."""
+class Backups:
+    """Writes, verifies and restores dumps. All methods run on the loop's thread."""
 
-    def __init__(  # noqa: PLR0913 - one for each part
+    def __init__(
         self,
         *,
         machine: StateMachine,
         write_path: WritePath,
         run_path: RunPath,
-        snapshotter: Snapshotter,
-        backups: BackupDirectory,
+        directory: BackupDirectory,
         walk: WalkGuard,
         memory: MemoryLimit,
         wall_ms: Callable[[], int],
@@ -74,59 +70,13 @@ class SlowCommands:
         self._machine = machine
         self._write_path = write_path
         self._run_path = run_path
-        self._snapshotter = snapshotter
-        self._backups = backups
+        self._directory = directory
         self._walk = walk
         self._memory = memory
         self._wall_ms = wall_ms
         self._new_id = new_id
         # Another restore would take the place of one that is being built.
         self._restore_lock = asyncio.Lock()
-        self._tasks: set[asyncio.Task[None]] = set()
-        # Those of them that change the state.
-        self._writers: set[asyncio.Task[None]] = set()
-
-    def start(
-        self,
-        work: Coroutine[None, None, Reply],
-        answer: Callable[[Reply | Exception], None],
-        *,
-        writes: bool = False,
-    ) -> None:
-        """Do `work`; call `answer` later with its outcome."""
-        task = self._loop.create_task(self._run(work, answer))
-        for tasks in (self._tasks, self._writers) if writes else (self._tasks,):
-            tasks.add(task)
-            task.add_done_callback(tasks.discard)
-
-    async def close(self, *, patience_seconds: float) -> None:
-        """Return when everything that was started has ended; give up what takes longer."""
-        if not self._tasks:
-            return
-        _, late = await asyncio.wait(self._tasks, timeout=patience_seconds)
-        if late:
-            for task in late:
-                task.cancel()
-            await asyncio.wait(late)
-
-    async def _run(
-        self, work: Coroutine[None, None, Reply], answer: Callable[[Reply | Exception], None]
-    ) -> None:
-        reply: Reply | Exception
-        try:
-            reply = await work
-        except BackupError as error:
-            reply = _engine_error(error, error.message)
-        except StorageError as error:
-            reply = _engine_error(error, str(error))
-        except Exception as error:  # noqa: BLE001 - the client must not wait for ever.
-            reply = error
-        answer(reply)
-
-    async def _until_applied(self) -> None:
-        applied = asyncio.Event()
-        self._run_path.when_applied(applied.set)
-        await applied.wait()
 
     async def _is_current(self) -> bool:
         """Wait for earlier writes; return whether the state is as new as reads here have to be."""
@@ -140,23 +90,8 @@ class SlowCommands:
         # In this order: on a leader that is cut off, writes wait until their time limit.
         if await answer is None:
             return False
-        await self._until_applied()
+        await self._run_path.wait_applied()
         return True
-
-    async def settle(self) -> None:
-        """Return when every write that was begun before has its outcome."""
-        if self._writers:
-            await asyncio.wait(tuple(self._writers))
-        await self._until_applied()
-
-    # Snapshots
-
-    async def save(self, command: vtp.Command, principal: Principal) -> Reply:
-        """Take a snapshot now."""
-        del command, principal
-        await self._until_applied()
-        await self._snapshotter.take()
-        return vtp.Ok()
 
     # Backups
 
@@ -189,7 +124,7 @@ class SlowCommands:
         if not await self._is_current():
             return error_reply(ErrorCode.NOT_LEADER)
         async with self._walk.alone():
-            file = await self._in_thread(lambda: self._backups.create(path))
+            file = await self._in_thread(lambda: self._directory.create(path))
             writer, document = self._begin_dump()
             try:
                 for piece in document:
@@ -229,7 +164,7 @@ class SlowCommands:
         now_ms = self._write_path.read_time_ms()
         if isinstance(command, vtp.BackupVerifyFrom):
             path = command.path
-            report = await self._in_thread(lambda: self._backups.verify(path, now_ms, _LIMITS))
+            report = await self._in_thread(lambda: self._directory.verify(path, now_ms, _LIMITS))
         else:
             assert isinstance(command, vtp.BackupVerify)
             dump = command.dump.encode()
@@ -287,14 +222,14 @@ class SlowCommands:
         """Refuse a file for which there is no memory: its text is held beside its entries."""
         if not isinstance(command, vtp.RestoreFrom | vtp.RestoreCheckFrom | vtp.BackupVerifyFrom):
             return None
-        size, count = await self._in_thread(partial(self._backups.measure, command.path))
+        size, count = await self._in_thread(partial(self._directory.measure, command.path))
         # Base64 has four bytes for three.
         return self._memory.refuse_more(size + size * 3 // 4, count)
 
     async def _read(self, command: vtp.Command) -> BackupDocument:
         if isinstance(command, vtp.RestoreFrom | vtp.RestoreCheckFrom):
             path = command.path
-            return await self._in_thread(lambda: self._backups.read_checked(path))
+            return await self._in_thread(lambda: self._directory.read_checked(path))
         assert isinstance(command, vtp.Restore | vtp.RestoreCheck)
         dump = command.dump.encode()
         return await self._in_thread(lambda: parse_document(dump))
@@ -320,8 +255,3 @@ def _too_large(size_bytes: int) -> ErrorReply:
     reply = error_reply(ErrorCode.QUOTA_EXCEEDED)
     detail = f"the dump has {size_bytes} bytes or more, a frame {vtp.FRAME_BYTES_MAX} at most"
     return ErrorReply(reply.code, reply.name, f"{reply.message}: {detail}; use BACKUP TO")
-
-
-def _engine_error(error: StorageError, message: str) -> ErrorReply:
-    prefix = "engine failure: " if error.code.startswith("ENG") else ""
-    return ErrorReply(error.code, error.name, prefix + message)

@@ -56,7 +56,7 @@ _SHORT_LOG_BYTES = 4 * 1024 * 1024
 class Snapshotter:
     """Takes snapshots on demand and when they are due. All methods run on the loop's thread."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - one for each collaborator
         self,
         *,
         settings: Settings,
@@ -67,6 +67,7 @@ class Snapshotter:
         metrics: Metrics,
         problems: Problems,
         wall_ms: Callable[[], int],
+        before_removal: Callable[[], None] | None,
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._settings = settings
@@ -90,7 +91,7 @@ class Snapshotter:
         # When a log that is long enough may ask again after a failure.
         self._retry_at = 0.0
         # In a cluster: called before the log is shortened.
-        self.before_removal: Callable[[], None] | None = None
+        self._before_removal = before_removal
         self.last_duration_ms: int | None = None
 
     async def take(self) -> None:
@@ -237,9 +238,7 @@ class Snapshotter:
     async def _take(self) -> bool:
         """Take a snapshot; False when a restore has begun meanwhile."""
         self._begun_at = started = self._loop.time()
-        applied = asyncio.Event()
-        self._write_path.when_applied(applied.set)
-        await applied.wait()
+        await self._write_path.wait_applied()
         if self._write_path.failure is not None:
             raise LogPoisonedError(f"the log has failed: {self._write_path.failure}")
         if await self._disk.plan_room() or self._disk.missing_bytes:
@@ -294,8 +293,8 @@ class Snapshotter:
         """Archive in the thread; remove between two batches, since the log must stand still."""
         try:
             await self._in_thread(self._snapshots.archive)
-            if self.before_removal is not None:
-                self.before_removal()
+            if self._before_removal is not None:
+                self._before_removal()
             await self._write_path.between_batches(self._snapshots.prune)
         except (StorageError, OSError) as error:
             # The snapshot counts; what should have gone is still there, and nothing is lost.

@@ -5,6 +5,7 @@ It has two forms: the write path, for data in memory, and the engine path, for d
 
 from __future__ import annotations
 
+import asyncio
 from typing import TYPE_CHECKING
 
 from vaylix_server.write.read_gate import ReadGate
@@ -62,6 +63,12 @@ class RunPath:
     def when_applied(self, callback: Callable[[], None]) -> None:
         """Call back, later, once all that was submitted so far is applied or has failed."""
         raise NotImplementedError
+
+    async def wait_applied(self) -> None:
+        """Return when all that was submitted so far is applied or has failed."""
+        applied = asyncio.Event()
+        self.when_applied(applied.set)
+        await applied.wait()
 
     async def drain(self) -> None:
         """Return when everything submitted has been answered."""

@@ -17,7 +17,7 @@ from vaylix_server.commands.spec import (
     ServerCommand,
     unlogged,
 )
-from vaylix_server.snapshots.backups import SlowCommands
+from vaylix_server.snapshots.backups import Backups
 from vaylix_storage import RealVfs
 from vaylix_storage.commands import RestoreCommand
 from vaylix_storage.logical_backup import StoredBackup, list_backups
@@ -29,22 +29,22 @@ if TYPE_CHECKING:
     from vaylix_server.access import Principal
     from vaylix_server.commands.caller import Caller
 
-    _Work = Callable[[SlowCommands, vtp.Command, Principal], Coroutine[None, None, Reply]]
+    _Work = Callable[[Backups, vtp.Command, Principal], Coroutine[None, None, Reply]]
 
 __all__ = ["COMMANDS"]
 
 _RESTORE: Final = [OPERATIONS[kind] for kind in get_args(RestoreCommand)]
 
 
-def _slow(work: _Work, *, writes: bool = False) -> Handler:
+def _as_task(work: _Work, *, writes: bool = False) -> Handler:
     """Return the handler of a command that takes longer than a turn of the loop."""
 
     def handle(caller: Caller, request: Request) -> Action:
         command, principal = request.command, caller.principal
         assert not isinstance(command, vtp.InvalidPayload)
-        slow = caller.services.slow_commands
+        tasks, backups = caller.services.tasks, caller.services.backups
         return Start(
-            lambda answer: slow.start(work(slow, command, principal), answer, writes=writes)
+            lambda answer: tasks.start(work(backups, command, principal), answer, writes=writes)
         )
 
     return handle
@@ -52,13 +52,24 @@ def _slow(work: _Work, *, writes: bool = False) -> Handler:
 
 def _at_leader(work: _Work) -> Handler:
     """Return the handler of a command that reads the whole state."""
-    handle = _slow(work)
+    handle = _as_task(work)
 
     def handle_at_leader(caller: Caller, request: Request) -> Action:
         refusal = caller.services.write_path.refusal() if caller.reads_at_leader else None
         return refusal or handle(caller, request)
 
     return handle_at_leader
+
+
+def _save(caller: Caller, _request: Request) -> Action:
+    services = caller.services
+
+    async def save() -> Reply:
+        await services.run_path.wait_applied()
+        await services.snapshotter.take()
+        return vtp.Ok()
+
+    return Start(lambda answer: services.tasks.start(save(), answer))
 
 
 def _show_backups(caller: Caller, _request: Request) -> Action:
@@ -72,7 +83,7 @@ def _show_backups(caller: Caller, _request: Request) -> Action:
             return error_reply(ErrorCode.SERVER_IO_FAILED, err=str(error))
         return bounded_entries((backup.name.encode(), _described(backup)) for backup in backups)
 
-    return Start(lambda answer: services.slow_commands.start(read(), answer))
+    return Start(lambda answer: services.tasks.start(read(), answer))
 
 
 def _described(backup: StoredBackup) -> bytes:
@@ -96,7 +107,7 @@ def _reading(handle: Handler, *values: str, in_maintenance: bool) -> ServerComma
 def _restore(source: str) -> ServerCommand:
     """Return the record of a restore from the dump or the path in the field `source`."""
     return ServerCommand(
-        handle=_slow(SlowCommands.restore, writes=True),
+        handle=_as_task(Backups.restore, writes=True),
         handle_with_engine=engine.refuse_backup,
         names=(),
         values=[source],
@@ -107,17 +118,17 @@ def _restore(source: str) -> ServerCommand:
 
 
 _SAVE: Final = replace(
-    unlogged(_slow(SlowCommands.save), in_maintenance=False),
+    unlogged(_save, in_maintenance=False),
     handle_with_engine=engine.refuse_save,
 )
-_VERIFY: Final = _slow(SlowCommands.verify)
-_CHECK: Final = _slow(SlowCommands.check)
+_VERIFY: Final = _as_task(Backups.verify)
+_CHECK: Final = _as_task(Backups.check)
 
 COMMANDS: Final[Records] = {
     vtp.Save: _SAVE,
     vtp.Snapshot: _SAVE,
-    vtp.Backup: _reading(_at_leader(SlowCommands.backup), in_maintenance=True),
-    vtp.BackupTo: _reading(_at_leader(SlowCommands.backup_to), "path", in_maintenance=False),
+    vtp.Backup: _reading(_at_leader(Backups.backup), in_maintenance=True),
+    vtp.BackupTo: _reading(_at_leader(Backups.backup_to), "path", in_maintenance=False),
     vtp.BackupVerify: _reading(_VERIFY, "dump", in_maintenance=True),
     vtp.BackupVerifyFrom: _reading(_VERIFY, "path", in_maintenance=True),
     vtp.RestoreCheck: _reading(_CHECK, "dump", in_maintenance=True),

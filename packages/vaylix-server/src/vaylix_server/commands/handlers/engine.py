@@ -69,4 +69,4 @@ def scan(caller: Caller, command: log.SimpleCommand, _payload_bytes: int) -> Act
         page = await engine.scan(command)
         return page if isinstance(page, ErrorReply) else reply_of(command, page)
 
-    return Start(lambda answer: services.slow_commands.start(fetch(), answer))
+    return Start(lambda answer: services.tasks.start(fetch(), answer))

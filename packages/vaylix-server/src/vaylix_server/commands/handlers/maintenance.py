@@ -29,10 +29,10 @@ def _on(caller: Caller, request: Request) -> Action:
             return problem
         why = f": {reason}" if reason else ""
         services.log.warning("server.maintenance", f"{caller.actor} turned maintenance on{why}")
-        await services.slow_commands.settle()
+        await services.tasks.wait_for_writes()
         return vtp.Ok()
 
-    return Start(lambda answer: services.slow_commands.start(begin(), answer))
+    return Start(lambda answer: services.tasks.start(begin(), answer))
 
 
 def _off(caller: Caller, _request: Request) -> Action:
@@ -45,7 +45,7 @@ def _off(caller: Caller, _request: Request) -> Action:
         services.log.info("server.maintenance", f"{caller.actor} turned maintenance off")
         return vtp.Ok()
 
-    return Start(lambda answer: services.slow_commands.start(end(), answer))
+    return Start(lambda answer: services.tasks.start(end(), answer))
 
 
 def _status(caller: Caller, _request: Request) -> Action:

@@ -80,7 +80,7 @@ def _show_audit(caller: Caller, request: Request) -> Action:
             (b"%d" % record.sequence, encode_record(record).rstrip(b"\n")) for record in records
         )
 
-    return Start(lambda answer: services.slow_commands.start(read(), answer))
+    return Start(lambda answer: services.tasks.start(read(), answer))
 
 
 def health(extensions: Callable[[int], Iterable[vtp.Opcode]]) -> ServerCommand:

@@ -61,7 +61,7 @@ def _change(
             (result,) = outcome
             return result if isinstance(result, ErrorReply) else vtp.Ok()
 
-        return Start(lambda answer: services.slow_commands.start(submit(), answer, writes=True))
+        return Start(lambda answer: services.tasks.start(submit(), answer, writes=True))
 
     change = access.CHANGES[logged_as]
     return ServerCommand(
