@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
+from uuid import uuid4
 
 import pytest
 
@@ -13,6 +15,7 @@ from vaylix_server.access.authenticator import Authenticator
 from vaylix_server.settings import Settings
 from vaylix_server.testing import MemoryServer, WireClient, serve_in_memory
 
+BURST = 400
 PONG = vtp.Value(b"PONG")
 WRONG_LOGIN = vtp.Auth("vaylix", "wrong")
 SHORT_HANDSHAKE = Settings(handshake_timeout_seconds=1)
@@ -53,13 +56,21 @@ async def pass_handshake_timeout(server: MemoryServer) -> None:
     await server.connect().closed.wait()
 
 
+def send_burst(client: WireClient, command: vtp.Command, metadata=vtp.NO_METADATA) -> None:
+    """Send requests in one write, so that the server has a backlog."""
+    ids = (uuid4().bytes for _ in range(BURST))
+    client.send_bytes(b"".join(client.connection.send_request(i, command, metadata) for i in ids))
+
+
 async def flood(client: WireClient, command: vtp.Command, metadata=vtp.NO_METADATA) -> None:
-    """Keep requests waiting at the server until it closes the connection."""
+    """Keep a backlog of refused requests at the server until it closes the connection."""
     async with asyncio.timeout(10):
-        while not client.closed.is_set():
-            for _ in range(2):
-                client.send(command, metadata)
-            await asyncio.sleep(0)
+        with suppress(ConnectionError):
+            send_burst(client, command, metadata)
+            while not client.closed.is_set():
+                send_burst(client, command, metadata)
+                for _ in range(BURST):
+                    assert isinstance(await client.receive(), vtp.ErrorReply)
 
 
 async def test_a_monitor_stays_however_seldom_it_pings(tmp_path: Path) -> None:
@@ -102,8 +113,6 @@ async def test_the_handshake_timeout_closes_a_client_without_a_ping(tmp_path: Pa
 async def test_refused_commands_do_not_extend_the_deadline(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path, SHORT_HANDSHAKE) as server:
         reader, late = await server.handshake(), await server.handshake()
-        for _ in range(2):
-            assert (await reader.ask(vtp.Get(b"k"))).code == "SRV-007"
         await asyncio.gather(
             flood(reader, vtp.Get(b"k")), flood(late, vtp.Ping(), vtp.Metadata(deadline_ms=0))
         )
@@ -143,8 +152,7 @@ async def test_a_monitor_is_evicted_when_slots_run_out(tmp_path: Path) -> None:
 async def test_a_flood_of_pings_does_not_prevent_eviction(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path, ONE_SLOT) as server:
         monitor = await monitor_of(server)
-        for _ in range(1000):
-            monitor.send(vtp.Ping())
+        send_burst(monitor, vtp.Ping())
         assert await monitor.receive() == PONG
         assert await (await server.login()).ask(vtp.Ping()) == PONG
         await monitor.closed.wait()
