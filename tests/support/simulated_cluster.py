@@ -32,7 +32,7 @@ from vaylix_server.state.recovery import replay, restore
 from vaylix_server.state.sections import StateSnapshot
 from vaylix_server.telemetry.metrics import Metrics
 from vaylix_server.write import run as run_module
-from vaylix_server.write.run import LoneOwner, Run
+from vaylix_server.write.run import FutureOwner, Run
 from vaylix_server.write.write_path import WritePath
 from vaylix_storage import BatchKind, Engine, EngineOptions, RetentionPolicy
 from vaylix_storage import commands as log
@@ -192,7 +192,7 @@ class Node:
 
     def ask(self, command) -> asyncio.Future:
         """Submit a command as a session does: a simple SET by the native module, if built."""
-        owner = LoneOwner()
+        owner = FutureOwner()
         run = Run(owner, "")
         if take_plain is not None and isinstance(command, log.Set) and command.options is None:
             frame = ConnectedPair().client.send_request(bytes(16), Set(command.key, command.value))
@@ -239,7 +239,7 @@ class Node:
             return
         sink = self.storage.snapshots.create(snapshot.meta)
         name = None
-        while (chunk := snapshot.next_piece()) is not None:
+        while (chunk := snapshot.next_chunk()) is not None:
             section, plain, count = chunk
             if section != name:
                 sink.begin_section(name := section)

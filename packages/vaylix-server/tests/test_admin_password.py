@@ -1,4 +1,4 @@
-"""Which password opens the door after a start, and what the log says about it."""
+"""Which password is valid after a start, and what the log says about it."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ async def passwords_that_work(directory: Path, settings: Settings) -> tuple[set[
     fitting = set()
     async with serve_in_memory(directory, replace(settings, auth_failure_limit=10)) as server:
         for password in ("vaylix", "secret1", "secret2"):
-            client = await server.greet()
+            client = await server.handshake()
             reply = await client.ask(vtp.Auth("vaylix", password))
             if reply == Ok():
                 fitting.add(password)
@@ -71,7 +71,7 @@ async def test_a_name_that_was_chosen_earlier_is_kept_as_well(tmp_path: Path) ->
     ("settings", "risk"),
     [(DEFAULT, "can log in as administrator"), (Settings(disable_auth=True), "can do everything")],
 )
-async def test_an_open_door_that_other_hosts_reach_is_an_error_in_the_log(
+async def test_an_insecure_server_that_other_hosts_reach_is_an_error_in_the_log(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, settings: Settings, risk: str
 ) -> None:
     address = "192.0.2.7:9173"

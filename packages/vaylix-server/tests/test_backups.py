@@ -135,7 +135,7 @@ async def test_no_path_leads_out_of_the_directory(tmp_path: Path, path: str) -> 
         assert await client.ask(vtp.Ping(None)) == Value(b"PONG")
 
 
-async def test_no_backup_takes_the_place_of_another_one_with_its_sidecar(tmp_path: Path) -> None:
+async def test_no_backup_replaces_another_one_with_its_sidecar(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path) as server:
         client = await server.login()
         reply = await client.ask(vtp.BackupTo("c.manifest.json"))
@@ -231,9 +231,9 @@ def put_dump(directory: Path, entries: dict[str, bytes]) -> str:
     """Write a dump and its sidecar, as no server of today would, and return it."""
     writer = DocumentWriter(BackupHeader(created_at_ms=1, source_sequence=9))
     rows = [BackupEntry(key.encode(), value, None, 7) for key, value in sorted(entries.items())]
-    pieces = [writer.begin(), writer.feed(rows), writer.end()]
-    BackupDirectory(directory, vfs=RealVfs()).write("dump.json", writer, pieces)
-    return b"".join(pieces).decode()
+    chunks = [writer.begin(), writer.feed(rows), writer.end()]
+    BackupDirectory(directory, vfs=RealVfs()).write("dump.json", writer, chunks)
+    return b"".join(chunks).decode()
 
 
 async def test_a_client_that_leaves_does_not_stop_its_restore(tmp_path: Path) -> None:
@@ -246,26 +246,26 @@ async def test_a_client_that_leaves_does_not_stop_its_restore(tmp_path: Path) ->
             pass
 
 
-@pytest.mark.parametrize("place", [".", "..", "wal", "snapshots", "data/../wal", "link"])
-def test_a_backup_directory_must_not_hold_live_files(tmp_path: Path, place: str) -> None:
+@pytest.mark.parametrize("location", [".", "..", "wal", "snapshots", "data/../wal", "link"])
+def test_a_backup_directory_must_not_hold_live_files(tmp_path: Path, location: str) -> None:
     """BACKUP TO node.json would overwrite the identity of the server."""
     data = tmp_path / "data"
     (data / "wal").mkdir(parents=True)
     (data / "link").symlink_to(data / "wal")
     with pytest.raises(SettingsError, match="--backup-dir a backup could overwrite the data"):
-        Settings(data_dir=data, backup_dir=data / place)
+        Settings(data_dir=data, backup_dir=data / location)
 
 
-@pytest.mark.parametrize("place", ["backups", "backups/nightly", "../beside", "../data2"])
-def test_a_backup_directory_may_be_beside_the_data_or_in_its_place(
-    tmp_path: Path, place: str
+@pytest.mark.parametrize("location", ["backups", "backups/nightly", "../beside", "../data2"])
+def test_a_backup_directory_may_be_beside_the_data_or_below_it(
+    tmp_path: Path, location: str
 ) -> None:
     data = tmp_path / "data"
-    assert Settings(data_dir=data, backup_dir=data / place).backup_directory == data / place
+    assert Settings(data_dir=data, backup_dir=data / location).backup_directory == data / location
 
 
 async def test_the_examples_of_help_are_accepted(tmp_path: Path) -> None:
-    """Their passwords and dumps, too, which only a server judges."""
+    """Their passwords and dumps, too, which only a server validates."""
     async with serve_in_memory(tmp_path) as server:
         client = await server.login()
         for topic in ("backup", "restore", "create", "alter", "grant", "revoke", "drop"):

@@ -24,15 +24,15 @@ async def entries(client: WireClient, command: vtp.Command) -> dict[str, str]:
 
 async def test_each_client_is_shown_with_what_it_does(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path) as server:
-        admin, writer, slow, stranger = [await server.login() for _ in range(3)] + [
-            await server.greet()
+        admin, writer, slow, anonymous = [await server.login() for _ in range(3)] + [
+            await server.handshake()
         ]
         await writer.ask(vtp.Set(b"k", b"v" * 50_000))
         await writer.ask(vtp.Incr(b"n"))
         assert slow.transport is not None
         slow.transport.pause_reading()
         slow.send(vtp.Get(b"k"))
-        del stranger
+        del anonymous
         # Replies reach their transports at the end of a turn.
         await admin.ask(vtp.Ping())
         shown = await entries(admin, vtp.ShowClients())
@@ -62,7 +62,7 @@ async def test_a_client_can_be_closed_by_its_number(tmp_path: Path) -> None:
 async def test_a_locked_user_is_shown_and_can_be_unlocked(tmp_path: Path) -> None:
     settings = Settings(auth_failure_limit=2, auth_lockout_seconds=100)
     async with serve_in_memory(tmp_path, settings) as server:
-        admin, guesser = await server.login(), await server.greet()
+        admin, guesser = await server.login(), await server.handshake()
         await guesser.ask_all([vtp.Auth("vaylix", "wrong")] * 3)
         assert await entries(admin, vtp.ShowLocks()) == {"vaylix from memory": "seconds=100"}
         assert await admin.ask(vtp.UnlockUser("nobody")) == vtp.CountReply(0)

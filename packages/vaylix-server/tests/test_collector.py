@@ -10,7 +10,7 @@ import pytest
 import vaylix_protocol as vtp
 from vaylix_protocol import Ok
 from vaylix_server.snapshots import snapshotter
-from vaylix_server.snapshots.gc_tuning import CollectorPause
+from vaylix_server.snapshots.gc_tuning import GcPause
 from vaylix_server.state.sections import StateSnapshot
 from vaylix_server.testing import serve_in_memory
 from vaylix_storage import Keyspace
@@ -28,7 +28,7 @@ def collects_old_ones() -> bool:
 
 
 def test_contexts_overlap() -> None:
-    pause, before = CollectorPause(), gc.get_threshold()
+    pause, before = GcPause(), gc.get_threshold()
     with pause:
         with pause:
             assert not collects_old_ones()
@@ -43,9 +43,9 @@ async def test_old_containers_are_left_alone_during_a_snapshot(
     seen: list[bool] = []
 
     class Watched(StateSnapshot):
-        def next_piece(self) -> tuple[str, bytes, int] | None:
+        def next_chunk(self) -> tuple[str, bytes, int] | None:
             seen.append(collects_old_ones())
-            return super().next_piece()
+            return super().next_chunk()
 
     monkeypatch.setattr(snapshotter, "StateSnapshot", Watched)
     async with serve_in_memory(tmp_path) as server:
@@ -56,28 +56,28 @@ async def test_old_containers_are_left_alone_during_a_snapshot(
         assert collects_old_ones()
 
 
-def test_what_a_backup_holds_is_looked_at_in_small_parts() -> None:
-    """A million keys are a thousand lists: looked at together, a stall of 50 ms."""
+def test_what_a_backup_holds_is_collected_in_small_parts() -> None:
+    """A million keys are a thousand lists: collected together, a stall of 50 ms."""
     keyspace = Keyspace()
     for start in range(0, 300_000, 1000):
         keys = range(start, start + 1000)
         keyspace.apply([Set(b"%d" % key, b"v") for key in keys], 1, want_results=False)
-    looked_at: list[int] = []
+    visited: list[int] = []
 
     def note(phase: str, info: dict[str, int]) -> None:
         if phase == "start" and info["generation"] == 0:
             young = gc.get_objects(generation=0)
-            looked_at.append(sum(len(part) for part in young if isinstance(part, list)))
+            visited.append(sum(len(part) for part in young if isinstance(part, list)))
 
     writer = DocumentWriter(BackupHeader(created_at_ms=1, source_sequence=1))
     # What other tests have left is not to be counted.
     gc.collect()
     gc.callbacks.append(note)
     try:
-        with CollectorPause():
-            for _ in backup_pieces(writer, SortedWalk(keyspace.begin_walk(), 1)):
+        with GcPause():
+            for _ in backup_pieces(writer, SortedWalk(keyspace.begin_iteration(), 1)):
                 pass
     finally:
         gc.callbacks.remove(note)
-    assert sum(looked_at) > 300_000
-    assert max(looked_at) < 150_000
+    assert sum(visited) > 300_000
+    assert max(visited) < 150_000

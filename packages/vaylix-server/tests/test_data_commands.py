@@ -210,7 +210,7 @@ async def test_a_data_command(
     for clock in ("wall_ms", "boot_ms"):
         monkeypatch.setattr(f"vaylix_server.app.composition.{clock}", lambda: now_ms)
     async with serve_in_memory(tmp_path, SETTINGS) as server:
-        client = await server.greet()
+        client = await server.handshake()
         assert await client.ask_all(before) == [Ok()] * len(before)
         now_ms = NOW_MS
         assert await client.ask(SET_OTHER) == Ok()
@@ -243,7 +243,7 @@ async def test_a_scan_from_page_to_page(
     sizes: list[int],
 ) -> None:
     async with serve_in_memory(tmp_path, SETTINGS) as server:
-        client = await server.greet()
+        client = await server.handshake()
         assert await client.ask(vtp.MSet(tuple((key, b"v") for key in MANY))) == Ok()
         cursor = 0
         pages: list[tuple[bytes, ...]] = []
@@ -258,7 +258,7 @@ async def test_a_scan_from_page_to_page(
 
 async def test_what_only_reads_is_not_logged(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path, SETTINGS) as server:
-        client = await server.greet()
+        client = await server.handshake()
         assert await client.ask(vtp.Set(K, b"v")) == Ok()
         write_path = server.server.services.write_path
         reads = (vtp.Get(K), vtp.GetEx(K), vtp.Exists(K), vtp.Ttl(K), vtp.MGet((K,)), vtp.Scan(0))

@@ -86,7 +86,7 @@ async def test_everything_under_way_is_answered_when_the_log_fails(tmp_path: Pat
 async def test_all_of_a_failed_batch_get_the_same_error_in_the_order_they_wrote(
     tmp_path: Path, call: str, spared: int
 ) -> None:
-    """Weakness 29 of the published server, where only the first of them heard the cause."""
+    """In version 0.9 only the first of them got the cause."""
     backend = FailingBackend()
     async with serve_in_memory(tmp_path, OF_TEST, extra_plugins=[backend]) as server:
         first = await server.login()
@@ -270,7 +270,7 @@ async def test_a_reply_too_large_for_its_client_ends_that_connection_only(tmp_pa
     async with serve_in_memory(tmp_path, OF_TEST, extra_plugins=[backend]) as server:
         other = await server.login()
         assert await other.ask(vtp.Set(b"big", b"v" * 1000)) == Ok()
-        client = await server.greet(tiny)
+        client = await server.handshake(tiny)
         assert await client.ask(vtp.Auth("vaylix", "vaylix")) == Ok()
         assert backend.log is not None
         backend.log.go_on.clear()
@@ -284,7 +284,7 @@ async def test_a_reply_too_large_for_its_client_ends_that_connection_only(tmp_pa
         # What was taken is done all the same, and everybody else goes on.
         assert await other.ask(vtp.Get(b"b")) == Value(b"2")
         backend.log.fail = "sync"
-        failing = await server.greet(tiny)
+        failing = await server.handshake(tiny)
         assert await failing.ask(vtp.Auth("vaylix", "vaylix")) == Ok()
         failing.send(vtp.Set(b"c", b"3"))
         other.send(vtp.Set(b"d", b"4"))
@@ -330,7 +330,7 @@ async def test_of_gets_together_those_before_one_too_large_are_answered(
         other = await server.login()
         for key, value in ((b"big", b"v" * 1000), (b"a", b"1"), (b"b", b"2")):
             assert await other.ask(vtp.Set(key, value)) == Ok()
-        client = await server.greet(vtp.ConnectionSettings(max_frame_bytes=64))
+        client = await server.handshake(vtp.ConnectionSettings(max_frame_bytes=64))
         assert await client.ask(vtp.Auth("vaylix", "vaylix")) == Ok()
         stream = [
             client.connection.send_request(bytes([number]) * 16, vtp.Get(key))
@@ -345,7 +345,7 @@ async def test_of_gets_together_those_before_one_too_large_are_answered(
 
 async def test_a_refused_login_that_does_not_fit_ends_that_connection_only(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path) as server:
-        client = await server.greet(vtp.ConnectionSettings(max_frame_bytes=40))
+        client = await server.handshake(vtp.ConnectionSettings(max_frame_bytes=40))
         client.send(vtp.Auth("vaylix", "wrong"))
         await client.closed.wait()
         assert await (await server.login()).ask(vtp.Ping()) == Value(b"PONG")
@@ -397,7 +397,7 @@ async def test_what_an_ack_mode_holds_back_is_answered_when_the_server_stops(
 ) -> None:
     settings = Settings(write_ack_mode="never", disable_auth=True)
     async with serve_in_memory(tmp_path, settings, extra_plugins=[Never()]) as server:
-        client = await server.greet()
+        client = await server.handshake()
         client.send(vtp.Set(b"k", b"v"))
         while not server.server.services.write_path.unanswered_count:
             await asyncio.sleep(0)
@@ -414,7 +414,7 @@ async def test_what_an_ack_mode_holds_back_is_answered_before_what_fails_behind_
     backend = FailingBackend()
     settings = replace(OF_TEST, write_ack_mode="never", disable_auth=True)
     async with serve_in_memory(tmp_path, settings, extra_plugins=[backend, Never()]) as server:
-        client = await server.greet()
+        client = await server.handshake()
         client.send(vtp.Set(b"k", b"held back"))
         while not server.server.services.write_path.unanswered_count:
             await asyncio.sleep(0)
@@ -426,7 +426,7 @@ async def test_what_an_ack_mode_holds_back_is_answered_before_what_fails_behind_
         assert codes == ["SRV-036", "ENG-002"]
 
 
-async def test_room_is_made_by_what_an_ack_mode_lets_go(tmp_path: Path) -> None:
+async def test_backpressure_ends_when_the_ack_mode_releases_batches(tmp_path: Path) -> None:
     held: list[int] = []
 
     class Slowly:
@@ -440,12 +440,12 @@ async def test_room_is_made_by_what_an_ack_mode_lets_go(tmp_path: Path) -> None:
 
     settings = Settings(write_ack_mode="slowly", disable_auth=True)
     async with serve_in_memory(tmp_path, settings, extra_plugins=[Slowly()]) as server:
-        client = await server.greet()
+        client = await server.handshake()
         for number in range(UNANSWERED_BATCHES_MAX):
             client.send(vtp.Incr(b"n"))
             while len(held) <= number:
                 await asyncio.sleep(0)
-        # This one finds no room left, and lets everything go.
+        # This one finds no capacity left, and releases everything.
         client.send(vtp.Incr(b"n"))
         counted = [await client.receive() for _ in range(UNANSWERED_BATCHES_MAX + 1)]
         assert counted[-1] == vtp.Integer(UNANSWERED_BATCHES_MAX + 1)

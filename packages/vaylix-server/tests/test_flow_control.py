@@ -21,7 +21,7 @@ from vaylix_server.connections import session as session_module
 from vaylix_server.connections.fast_path import OUT_BYTES_MAX
 from vaylix_server.connections.flow_control import (
     SESSION_WEIGHT_MAX,
-    STRANGER_FRAME_BYTES_MAX,
+    UNAUTHENTICATED_FRAME_BYTES_MAX,
     Hold,
 )
 from vaylix_server.connections.session import Session
@@ -132,7 +132,7 @@ async def test_when_the_write_path_is_full_sessions_wait_and_nothing_is_refused(
 
         def watched(session: Session, reason: Hold) -> None:
             nonlocal held
-            held += reason is Hold.ROOM
+            held += reason is Hold.BACKPRESSURE
             hold(session, reason)
 
         monkeypatch.setattr(gather, "GATHERED_COMMANDS_MAX", 100)
@@ -148,7 +148,7 @@ async def test_when_the_write_path_is_full_sessions_wait_and_nothing_is_refused(
         assert not write_path.is_full
 
 
-async def test_a_full_server_turns_newcomers_away_and_stays_responsive(tmp_path: Path) -> None:
+async def test_a_full_server_refuses_new_clients_and_stays_responsive(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path, Settings(max_connections=2)) as server:
         first, second = await server.login(), await server.login()
         third = server.connect()
@@ -164,7 +164,7 @@ async def test_a_full_server_turns_newcomers_away_and_stays_responsive(tmp_path:
         assert await fourth.ask(vtp.Ping()) == Value(b"PONG")
 
 
-async def test_silent_connections_take_no_slot_and_their_number_is_bounded(
+async def test_idle_connections_take_no_slot_and_their_number_is_bounded(
     tmp_path: Path,
 ) -> None:
     async with serve_in_memory(tmp_path, Settings(max_connections=2)) as server:
@@ -177,16 +177,16 @@ async def test_silent_connections_take_no_slot_and_their_number_is_bounded(
         assert await (await server.login()).ask(vtp.Ping()) == Value(b"PONG")
 
 
-async def test_a_client_without_a_login_makes_room_for_another(tmp_path: Path) -> None:
+async def test_a_client_without_a_login_is_evicted_for_another(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path, Settings(max_connections=3)) as server:
         user = await server.login()
-        greeted = [await server.greet() for _ in range(20)]
+        connected = [await server.handshake() for _ in range(20)]
         await turns(5)
-        assert [client.closed.is_set() for client in greeted] == [True] * 18 + [False] * 2
+        assert [client.closed.is_set() for client in connected] == [True] * 18 + [False] * 2
         assert await user.ask(vtp.Ping()) == Value(b"PONG")
         # Neither does the user, nor do those that log in, however many others come.
         users = [user, await server.login(), await server.login()]
-        assert all(client.closed.is_set() for client in greeted)
+        assert all(client.closed.is_set() for client in connected)
         newcomer = server.connect()
         newcomer.send_bytes(newcomer.connection.hello())
         await newcomer.closed.wait()
@@ -196,17 +196,17 @@ async def test_a_client_without_a_login_makes_room_for_another(tmp_path: Path) -
             assert await client.ask(vtp.Ping()) == Value(b"PONG")
 
 
-async def test_a_client_whose_password_is_being_checked_keeps_its_place(
+async def test_a_client_whose_password_is_being_checked_keeps_its_slot(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     settings = Settings(max_connections=2)
-    async with serve_in_memory(tmp_path, settings) as server, slow_logins(monkeypatch) as go_on:
-        first, idle = await server.greet(), await server.greet()
+    async with serve_in_memory(tmp_path, settings) as server, slow_logins(monkeypatch) as proceed:
+        first, idle = await server.handshake(), await server.handshake()
         first.send(vtp.Auth("vaylix", "vaylix"))
         await turns(5)
-        third = await server.greet()
+        third = await server.handshake()
         await idle.closed.wait()
-        go_on.set()
+        proceed.set()
         assert await first.receive() == Ok()
         assert await third.ask(vtp.Auth("vaylix", "vaylix")) == Ok()
 
@@ -220,12 +220,14 @@ async def test_frames_are_small_until_the_login(
     tmp_path: Path, compression: vtp.Compression
 ) -> None:
     async with serve_in_memory(tmp_path) as server:
-        stranger = await server.greet(ConnectionSettings(compression=compression))
-        largest = STRANGER_FRAME_BYTES_MAX - PING_OVERHEAD_BYTES
-        assert await stranger.ask(vtp.Ping(bytes(largest))) == Value(bytes(largest))
-        stranger.send(vtp.Ping(bytes(largest + 1)))
-        await stranger.closed.wait()
-        assert f"exceeds maximum {STRANGER_FRAME_BYTES_MAX} bytes" in server.output.getvalue()
+        anonymous = await server.handshake(ConnectionSettings(compression=compression))
+        largest = UNAUTHENTICATED_FRAME_BYTES_MAX - PING_OVERHEAD_BYTES
+        assert await anonymous.ask(vtp.Ping(bytes(largest))) == Value(bytes(largest))
+        anonymous.send(vtp.Ping(bytes(largest + 1)))
+        await anonymous.closed.wait()
+        assert (
+            f"exceeds maximum {UNAUTHENTICATED_FRAME_BYTES_MAX} bytes" in server.output.getvalue()
+        )
         user = await server.login()
         assert await user.ask(vtp.Ping(bytes(1_000_000))) == Value(bytes(1_000_000))
 
@@ -268,7 +270,7 @@ async def test_a_session_leaves_no_cycle_behind(tmp_path: Path) -> None:
         # Those of earlier tests.
         before = living()
         try:
-            for leaves in ("at once", "greeted", "logged in", "asked", "half", "garbage"):
+            for leaves in ("at once", "connected", "logged in", "asked", "half", "garbage"):
                 client = server.connect() if leaves == "at once" else await server.login()
                 if leaves == "asked":
                     await client.ask_all([vtp.Set(b"k", b"v"), vtp.Get(b"k"), vtp.Incr(b"n")])
@@ -337,7 +339,7 @@ async def test_what_is_half_sent_without_a_login_is_bounded_for_all_together(
         # What users send is theirs to send, and is not counted.
         whole = request_bytes(user, 1, large)
         user.send_bytes(whole[:-1])
-        clients = [await server.greet() for _ in range(3)]
+        clients = [await server.handshake() for _ in range(3)]
         for client, size in zip(clients, (12_000, 14_000, 3_000), strict=True):
             client.send_bytes(whole[:size])
         await turns(20)
@@ -346,7 +348,7 @@ async def test_what_is_half_sent_without_a_login_is_bounded_for_all_together(
         await clients[1].closed.wait()
         assert not clients[0].closed.is_set()
         assert not clients[2].closed.is_set()
-        assert "too much waited without a login" in server.output.getvalue()
+        assert "too much buffered data without a login" in server.output.getvalue()
         # Others come and go as before, and what the user had begun is finished.
         assert await (await server.login()).ask(vtp.Ping()) == Value(b"PONG")
         user.send_bytes(whole[-1:])
@@ -359,7 +361,7 @@ async def test_what_is_half_sent_without_a_login_is_bounded_for_all_together(
 
 async def test_a_request_behind_a_login_counts_until_that_succeeds(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path, Settings(disable_compression=True)) as server:
-        client = await server.greet()
+        client = await server.handshake()
         login = request_bytes(client, 1, vtp.Auth("vaylix", "vaylix"))
         whole = request_bytes(client, 2, vtp.Set(b"k", bytes(100_000)))
         client.send_bytes(login + whole[:-1])
@@ -372,17 +374,17 @@ async def test_a_request_behind_a_login_counts_until_that_succeeds(tmp_path: Pat
 @asynccontextmanager
 async def slow_logins(monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[threading.Event]:
     """Let no check of a password end before the event is set, which is set in the end."""
-    go_on = threading.Event()
+    proceed = threading.Event()
 
     def verify(password: str, phc: str) -> bool:
-        go_on.wait()
+        proceed.wait()
         return verify_password(password, phc)
 
     monkeypatch.setattr("vaylix_server.access.authenticator.verify_password", verify)
     try:
-        yield go_on
+        yield proceed
     finally:
-        go_on.set()
+        proceed.set()
 
 
 BIG_VALUES = Settings(max_value_bytes=8 << 20, max_request_payload_bytes=8 << 20)
@@ -391,8 +393,8 @@ BIG_VALUES = Settings(max_value_bytes=8 << 20, max_request_payload_bytes=8 << 20
 async def test_what_waits_behind_a_login_is_not_expanded_and_answered_in_order(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with serve_in_memory(tmp_path, BIG_VALUES) as server, slow_logins(monkeypatch) as go_on:
-        clients = [await server.greet() for _ in range(3)]
+    async with serve_in_memory(tmp_path, BIG_VALUES) as server, slow_logins(monkeypatch) as proceed:
+        clients = [await server.handshake() for _ in range(3)]
         pipeline: list[vtp.Command] = [
             vtp.Auth("vaylix", "vaylix"),
             *(vtp.Set(b"k", bytes((8 << 20) - 100)) for _ in range(2)),
@@ -415,7 +417,7 @@ async def test_what_waits_behind_a_login_is_not_expanded_and_answered_in_order(
         waiting = sum(len(frame) for stream in streams for frame in stream[1:])
         assert server.server.registry.waiting_bytes == waiting
         assert held_bytes < 20 * waiting < 1 << 20
-        go_on.set()
+        proceed.set()
         for client in clients:
             replies = [await client.receive() for _ in pipeline]
             assert replies == [Ok()] * 4 + [Value(b"v"), Value(b"PONG")]
@@ -427,8 +429,8 @@ async def test_what_waits_behind_a_login_is_bounded_for_all_together(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, password: str
 ) -> None:
     monkeypatch.setattr("vaylix_server.connections.registry.WAITING_BYTES_MAX", 1_000_000)
-    async with serve_in_memory(tmp_path) as server, slow_logins(monkeypatch) as go_on:
-        clients = [await server.greet() for _ in range(3)]
+    async with serve_in_memory(tmp_path) as server, slow_logins(monkeypatch) as proceed:
+        clients = [await server.handshake() for _ in range(3)]
         for client, size in zip(clients, (300_000, 500_000, 250_000), strict=True):
             client.send_bytes(
                 request_bytes(client, 1, vtp.Auth("vaylix", password))
@@ -441,14 +443,14 @@ async def test_what_waits_behind_a_login_is_bounded_for_all_together(
                 )
             )
         await clients[1].closed.wait()
-        go_on.set()
+        proceed.set()
         for client, size in ((clients[0], 300_000), (clients[2], 250_000)):
             replies = [await client.receive() for _ in range(3 + size // 10_000)]
             if password == "vaylix":
                 assert replies == [Ok()] * len(replies)
             else:
                 assert all(isinstance(reply, vtp.ErrorReply) for reply in replies)
-        assert server.output.getvalue().count("too much waited without a login") == 1
+        assert server.output.getvalue().count("too much buffered data without a login") == 1
         assert server.server.registry.waiting_bytes == 0
 
 
@@ -459,8 +461,8 @@ async def test_answers_that_are_not_read_count_without_a_login(
     monkeypatch.setattr("vaylix_server.connections.registry.WAITING_BYTES_MAX", 230_000)
     plain = ConnectionSettings(compression=vtp.Compression.NONE)
     async with serve_in_memory(tmp_path) as server:
-        compressing, reader = await server.greet(), await server.greet(plain)
-        clients = [await server.greet(plain) for _ in range(3)]
+        compressing, reader = await server.handshake(), await server.handshake(plain)
+        clients = [await server.handshake(plain) for _ in range(3)]
         for client, size in zip(clients, (15_000, 16_000, 15_500), strict=True):
             assert client.transport is not None
             client.transport.pause_reading()
@@ -482,8 +484,8 @@ async def test_answers_that_are_not_read_count_without_a_login(
 async def test_what_waits_behind_a_login_is_answered_before_a_stop_and_an_end(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with serve_in_memory(tmp_path) as server, slow_logins(monkeypatch) as go_on:
-        clients = [await server.greet() for _ in range(2)]
+    async with serve_in_memory(tmp_path) as server, slow_logins(monkeypatch) as proceed:
+        clients = [await server.handshake() for _ in range(2)]
         for client in clients:
             client.send_bytes(
                 request_bytes(client, 1, vtp.Auth("vaylix", "vaylix"))
@@ -496,7 +498,7 @@ async def test_what_waits_behind_a_login_is_answered_before_a_stop_and_an_end(
         await turns(10)
         server.server.registry.begin_stop()
         await turns(10)
-        go_on.set()
+        proceed.set()
         for client in clients:
             assert [await client.receive() for _ in range(3)] == [Ok(), Ok(), Value(b"v")]
             await client.closed.wait()

@@ -1,4 +1,4 @@
-"""How long a client may be silent, on a loop whose time the test moves."""
+"""How long a client may be idle, on a loop whose time the test moves."""
 
 from __future__ import annotations
 
@@ -59,11 +59,11 @@ class Client:
     def on_timeout(self) -> None:
         self.ended_at.append(self.loop.now)
 
-    def speak(self) -> None:
+    def send_request(self) -> None:
         self.timer.last_active = self.loop.now
 
 
-def test_who_says_nothing_is_ended_at_the_limit() -> None:
+def test_an_idle_client_is_closed_at_the_limit() -> None:
     client = Client()
     client.timer.start(LIMIT)
     client.loop.advance(LIMIT - 0.1)
@@ -74,30 +74,30 @@ def test_who_says_nothing_is_ended_at_the_limit() -> None:
     assert len(client.ended_at) == 1
 
 
-def test_the_limit_does_not_wear_off_for_who_goes_on_speaking() -> None:
+def test_each_request_restarts_the_idle_time() -> None:
     client = Client()
     client.timer.start(LIMIT)
     for pause in (1, 5, 25, 59.9):
         for _ in range(100):
             client.loop.advance(pause)
-            client.speak()
+            client.send_request()
     assert client.ended_at == []
-    said_last = client.loop.now
+    last_request = client.loop.now
     client.loop.advance(2 * LIMIT)
-    assert client.ended_at == [said_last + LIMIT]
+    assert client.ended_at == [last_request + LIMIT]
 
 
-def test_a_deadline_does_not_move_for_who_goes_on_speaking() -> None:
+def test_no_activity_extends_a_deadline() -> None:
     client = Client()
     client.timer.start(LIMIT, is_deadline=True)
     client.waits = True
     for _ in range(70):
         client.loop.advance(1)
-        client.speak()
+        client.send_request()
     assert client.ended_at == [1000 + LIMIT]
 
 
-def test_who_waits_for_an_answer_may_be_silent() -> None:
+def test_a_client_that_waits_for_a_reply_is_not_idle() -> None:
     client = Client()
     client.timer.start(LIMIT)
     client.waits = True

@@ -81,9 +81,9 @@ def test_the_user_of_the_server_has_all_rights_without_a_password(
         async with serve(Settings(data_dir=data, auth_failure_limit=1)):
             assert stat.S_IMODE(path.stat().st_mode) == 0o600
             # The administrator is locked out.
-            stranger = await connect(path)
+            anonymous = await connect(path)
             logins = [Auth("vaylix", "wrong"), Auth("vaylix", "vaylix")]
-            assert codes([await stranger.ask(login) for login in logins]) == ["SRV-008", "SRV-031"]
+            assert codes([await anonymous.ask(login) for login in logins]) == ["SRV-008", "SRV-031"]
             *done, value, who = await ask(
                 path,
                 CreateUser("somebody", "a password of 2026"),
@@ -114,12 +114,12 @@ async def test_a_login_replaces_the_rights_of_the_machine(data: Path) -> None:
         assert codes([await client.ask(Get(b"k"))]) == ["SRV-017"]
 
 
-@pytest.mark.parametrize("place", ["file", "env"])
-async def test_with_a_key_elsewhere_it_tells_health_only_unless_it_was_asked_for(
-    data: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, place: str
+@pytest.mark.parametrize("source", ["file", "env"])
+async def test_with_a_key_elsewhere_it_reports_health_only_unless_it_was_asked_for(
+    data: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, source: str
 ) -> None:
     settings = Settings(data_dir=data, key_file=tmp_path / "storage.key")
-    if place == "env":
+    if source == "env":
         monkeypatch.setenv("VAYLIX_STORAGE_KEY", "ab" * 32)
         settings = Settings(data_dir=data, key_provider="env")
     commands = (Ping(), Health(), Info(), Auth("vaylix", "vaylix"), Get(b"k"), Set(b"k", b"v"))

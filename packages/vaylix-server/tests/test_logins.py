@@ -112,7 +112,7 @@ async def test_a_client_that_calls_itself_a_health_check_leaves_a_trace_of_a_bro
     tmp_path: Path,
 ) -> None:
     async with serve_in_memory(tmp_path) as server:
-        client = await server.greet(ConnectionSettings(client_name="vaylix-healthcheck"))
+        client = await server.handshake(ConnectionSettings(client_name="vaylix-healthcheck"))
         client.send_bytes(b"\0" * 64)
         await client.closed.wait()
         assert "connection_id=1 peer=memory:0 [TRN-001]" in server.output.getvalue()
@@ -121,10 +121,10 @@ async def test_a_client_that_calls_itself_a_health_check_leaves_a_trace_of_a_bro
 async def test_a_password_that_is_changed_during_its_check_is_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    go_on = threading.Event()
+    proceed = threading.Event()
 
     def verify(password: str, phc: str) -> bool:
-        go_on.wait()
+        proceed.wait()
         return verify_password(password, phc)
 
     async with serve_in_memory(tmp_path) as server:
@@ -132,11 +132,11 @@ async def test_a_password_that_is_changed_during_its_check_is_refused(
         assert await admin.ask(CreateUser("ann", "correct horse 1")) == Ok()
         monkeypatch.setattr("vaylix_server.access.authenticator.verify_password", verify)
         try:
-            client = await server.greet()
+            client = await server.handshake()
             client.send(Auth("ann", "correct horse 1"))
             assert await admin.ask(AlterUserPassword("ann", "another horse 2")) == Ok()
         finally:
-            go_on.set()
+            proceed.set()
         reply = await client.receive()
         assert isinstance(reply, ErrorReply)
         assert reply.code == "SRV-008"

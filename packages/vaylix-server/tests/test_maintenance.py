@@ -126,7 +126,7 @@ async def test_it_begins_though_earlier_writes_are_not_settled(
         client, operator = await server.login(), await server.login()
         is_settled = asyncio.Event()
         with monkeypatch.context() as patch:
-            patch.setattr(server.server.services.slow_commands, "_until_applied", is_settled.wait)
+            patch.setattr(server.server.services.run_path, "wait_applied", is_settled.wait)
             operator.send(vtp.MaintenanceOn())
             while not server.server.services.maintenance.is_on:
                 await asyncio.sleep(0)
@@ -137,6 +137,6 @@ async def test_it_begins_though_earlier_writes_are_not_settled(
 
 async def test_without_authentication_no_user_is_named(tmp_path):
     async with serve_in_memory(tmp_path, Settings(disable_auth=True)) as server:
-        client = await server.greet()
+        client = await server.handshake()
         assert await client.ask(vtp.MaintenanceOn()) == Ok()
         assert "an anonymous client turned maintenance on" in server.output.getvalue()

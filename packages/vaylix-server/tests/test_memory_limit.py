@@ -26,7 +26,7 @@ async def test_at_the_limit_data_shrinks_and_grows_back_and_reads_go_on(tmp_path
         while True:
             key = b"%d" % len(kept)
             reply = await client.ask(vtp.Set(key, value))
-            memory.look()
+            memory.poll()
             if isinstance(reply, ErrorReply):
                 break
             kept.append(key)
@@ -40,7 +40,7 @@ async def test_at_the_limit_data_shrinks_and_grows_back_and_reads_go_on(tmp_path
         assert b"memory_low" in dict(health.pairs)[b"reason"]
         assert dict(health.pairs)[b"ready"] == b"true"
         assert await client.ask(vtp.Del((kept[0], kept[1]))) == vtp.CountReply(2)
-        memory.look()
+        memory.poll()
         assert await client.ask(vtp.Set(b"again", value)) == Ok()
 
 
@@ -56,7 +56,7 @@ def held(monkeypatch):
 async def test_health_warns_at_nine_tenths_and_keys_expire_at_the_limit(tmp_path, held):
     async def reason_at(held_bytes):
         held[0] = held_bytes
-        server.server.services.memory.look()
+        server.server.services.memory.poll()
         return dict((await client.ask(vtp.Health())).pairs)[b"reason"]
 
     async with serve_in_memory(tmp_path) as server:
@@ -72,14 +72,14 @@ async def test_health_warns_at_nine_tenths_and_keys_expire_at_the_limit(tmp_path
         assert await client.ask(vtp.Get(b"k")) == vtp.NotFound()
 
 
-async def test_a_dump_without_room_is_refused_and_changes_nothing(tmp_path, held):
+async def test_a_dump_beyond_the_memory_limit_is_refused_and_changes_nothing(tmp_path, held):
     async with serve_in_memory(tmp_path) as server:
         client = await server.login()
         await client.ask_all([vtp.Set(b"%d" % number, bytes(1000)) for number in range(100)])
         assert await client.ask(vtp.BackupTo("a.json")) == Ok()
         inline = vtp.Restore((tmp_path / "data/backups/a.json").read_text())
         assert await client.ask(vtp.Clear()) == Ok()
-        # Room for the keys, but not to read the file.
+        # Memory for the keys, but not to read the file.
         held[0] = 10 * MIB - 200_000
         for kind in (vtp.RestoreFrom, vtp.RestoreCheckFrom, vtp.BackupVerifyFrom):
             refusal = await client.ask(kind("a.json"))

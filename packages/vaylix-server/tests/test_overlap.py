@@ -46,7 +46,7 @@ class HeldLog(WrappedLog):
 
     def __init__(self, log: LogPort) -> None:
         super().__init__(log)
-        self.go_on = threading.Semaphore(0)
+        self.proceed = threading.Semaphore(0)
         self.error: Exception | None = None
         self.append_error: Exception | None = None
         self.may_append: bool | Exception = True
@@ -67,17 +67,17 @@ class HeldLog(WrappedLog):
 
     def sync(self) -> None:
         self.synced_by.append(threading.current_thread())
-        assert self.go_on.acquire(timeout=30)
+        assert self.proceed.acquire(timeout=30)
         if self.error is not None:
             raise self.error
 
 
 class Owner:
-    """A session that notes what it is told, and whether a batch was on its way just then."""
+    """A session that records its outcomes, and whether a batch was in flight just then."""
 
     def __init__(self, path: WritePath) -> None:
         self._path = path
-        self.told: list[object] = []
+        self.outcomes: list[object] = []
         self.was_persisting: list[bool] = []
         self.news = asyncio.Event()
 
@@ -101,20 +101,20 @@ class Owner:
     def settle(self, run: Run, results: list[Result]) -> None:
         del run
         self.was_persisting.append(bool(self._path.in_flight_count))
-        self.told.append(results)
+        self.outcomes.append(results)
 
     def fail(self, run: Run, reply: ErrorReply) -> None:
         del run
-        self.told.append(reply.code)
+        self.outcomes.append(reply.code)
 
     def flush(self) -> None:
         self.news.set()
 
-    async def hear(self, count: int) -> list[object]:
-        while len(self.told) < count:
+    async def wait_for(self, count: int) -> list[object]:
+        while len(self.outcomes) < count:
             self.news.clear()
             await self.news.wait()
-        return self.told
+        return self.outcomes
 
 
 class BrokenOwner(Owner):
@@ -168,8 +168,8 @@ async def test_the_next_batch_starts_before_the_answers_are_made() -> None:
     owner = Owner(lab.path)
     await lab.begin(owner, *MANY)
     owner.submit(*MANY)
-    lab.log.go_on.release(2)
-    assert await owner.hear(2) == [OKS, OKS]
+    lab.log.proceed.release(2)
+    assert await owner.wait_for(2) == [OKS, OKS]
     assert owner.was_persisting == [True, False]
     lab.path.close()
 
@@ -177,7 +177,7 @@ async def test_the_next_batch_starts_before_the_answers_are_made() -> None:
 @pytest.mark.parametrize(
     ("sync_seconds", "count"), [(QUICK, OVERLAP_COMMANDS), (SLOW, OVERLAP_COMMANDS - 1)]
 )
-async def test_what_is_not_worth_the_way_to_another_thread_is_left_to_the_turn(
+async def test_what_is_not_worth_a_thread_hand_off_is_left_to_the_turn(
     sync_seconds: float, count: int
 ) -> None:
     lab = Lab(sync_seconds)
@@ -187,8 +187,8 @@ async def test_what_is_not_worth_the_way_to_another_thread_is_left_to_the_turn(
         # Whatever the first one takes, it is quick on average.
         lab.gate.average_seconds = -SLOW
     owner.submit(*MANY[:count])
-    lab.log.go_on.release(2)
-    await owner.hear(2)
+    lab.log.proceed.release(2)
+    await owner.wait_for(2)
     assert owner.was_persisting == [False, False]
     lab.path.close()
 
@@ -214,9 +214,9 @@ async def test_a_batch_starts_early_once_gathering_takes_half_a_sync(
     assert (lab.path.in_flight_count, lab.path.gathered_count) == (
         (1, 0) if starts else (0, count + 1)
     )
-    assert owner.told == [], "nobody is called back while it submits"
-    lab.log.go_on.release(2)
-    assert await owner.hear(2) == [OKS[:count], [Answer.OK]]
+    assert owner.outcomes == [], "nobody is called back while it submits"
+    lab.log.proceed.release(2)
+    assert await owner.wait_for(2) == [OKS[:count], [Answer.OK]]
     lab.path.close()
 
 
@@ -227,8 +227,8 @@ async def test_reads_that_stand_first_wait_for_their_turn() -> None:
     await lab.begin(owner, log.Set(b"a", b"1"))
     owner.submit(log.Get(b"a"))
     owner.submit(*MANY)
-    lab.log.go_on.release(2)
-    assert await owner.hear(3) == [[Answer.OK], [b"1"], OKS]
+    lab.log.proceed.release(2)
+    assert await owner.wait_for(3) == [[Answer.OK], [b"1"], OKS]
     assert owner.was_persisting[0] is False
     lab.path.close()
 
@@ -240,13 +240,13 @@ async def test_nobody_sees_a_time_that_a_batch_under_way_has_not_reached() -> No
     lab.wall_ms = 2_000
     owner.submit(*MANY)
     assert lab.path.read_time_ms() == 1_000
-    lab.log.go_on.release()
-    await owner.hear(1)
+    lab.log.proceed.release()
+    await owner.wait_for(1)
     lab.wall_ms = 3_000
     await asyncio.sleep(0.01)  # Another turn of the loop, in which the clock is read anew.
     assert lab.path.read_time_ms() == 2_000, "the second batch is under way since then"
-    lab.log.go_on.release()
-    await owner.hear(2)
+    lab.log.proceed.release()
+    await owner.wait_for(2)
     lab.path.close()
 
 
@@ -262,7 +262,7 @@ async def test_no_read_sees_an_earlier_time_than_a_run_of_the_same_turn(
         before = lab.path.read_time_ms()
         lab.wall_ms += 1
         owner.submit(log.Get(b"k"))
-        await owner.hear(1)
+        await owner.wait_for(1)
         assert lab.path.read_time_ms() == before + 1
     lab.path.close()
 
@@ -272,27 +272,27 @@ async def test_reads_wait_where_the_gate_is_shut() -> None:
     lab = Lab(QUICK)
     owner = Owner(lab.path)
     asked: list[Callable[[int | None], None]] = []
-    lab.path.read_gate.shut(asked.append)
+    lab.path.read_gate.close(asked.append)
     owner.submit(log.Get(b"a"))
     while not asked:
         await asyncio.sleep(0)
-    assert owner.told == []
+    assert owner.outcomes == []
     asked[0](5_000)
-    assert owner.told == [[Answer.NOT_FOUND]]
+    assert owner.outcomes == [[Answer.NOT_FOUND]]
     owner.submit(log.Get(b"a"))
     while len(asked) < 2:
         await asyncio.sleep(0)
-    lab.log.go_on.release()
+    lab.log.proceed.release()
     owner.submit(log.Set(b"a", b"1"))
-    assert await owner.hear(3) == [[Answer.NOT_FOUND], [Answer.NOT_FOUND], [Answer.OK]]
+    assert await owner.wait_for(3) == [[Answer.NOT_FOUND], [Answer.NOT_FOUND], [Answer.OK]]
     owner.submit(log.Get(b"a"))
     while len(asked) < 3:
         await asyncio.sleep(0)
     asked[2](None)
-    assert (await owner.hear(4))[-1] == "SRV-037", "this node does not lead any more"
+    assert (await owner.wait_for(4))[-1] == "SRV-037", "this node does not lead any more"
     lab.path.read_gate.open()
     owner.submit(log.Get(b"a"))
-    assert (await owner.hear(5))[-1] == [b"1"]
+    assert (await owner.wait_for(5))[-1] == [b"1"]
     lab.path.close()
 
 
@@ -318,12 +318,12 @@ async def test_a_failure_meets_the_batch_that_was_under_way_and_what_came_later(
     owner = Owner(lab.path)
     await lab.begin(owner, *MANY)
     owner.submit(*MANY)
-    lab.log.go_on.release()
-    await owner.hear(1)
+    lab.log.proceed.release()
+    await owner.wait_for(1)
     owner.submit(*MANY)
     lab.log.error = OSError(5, "as the test wants it")
-    lab.log.go_on.release()
-    assert await owner.hear(3) == [OKS, "ENG-002", "SRV-005"]
+    lab.log.proceed.release()
+    assert await owner.wait_for(3) == [OKS, "ENG-002", "SRV-005"]
     lab.path.close()
 
 
@@ -333,12 +333,12 @@ async def test_a_drain_waits_for_the_batch_that_started_beside_the_answers() -> 
     await lab.begin(owner, *MANY)
     owner.submit(*MANY)
     drained = asyncio.ensure_future(lab.path.drain())
-    lab.log.go_on.release()
-    await owner.hear(1)
+    lab.log.proceed.release()
+    await owner.wait_for(1)
     assert not drained.done()
-    lab.log.go_on.release()
+    lab.log.proceed.release()
     await drained
-    assert owner.told == [OKS, OKS]
+    assert owner.outcomes == [OKS, OKS]
     lab.path.close()
 
 
@@ -362,9 +362,9 @@ async def test_nothing_follows_a_batch_that_could_not_be_applied(
     monkeypatch.setattr(lab.machine, "apply_commands", apply_commands)
     await lab.begin(owner, *MANY)
     owner.submit(*MANY[:count])
-    lab.log.go_on.release(2)
+    lab.log.proceed.release(2)
     await lab.path.drain()
-    assert owner.told == ["ENG-002", second]
+    assert owner.outcomes == ["ENG-002", second]
     assert list(map(str, defects)) == ["as the test wants it"]
     lab.path.close()
 
@@ -375,9 +375,9 @@ async def test_a_defect_of_one_session_keeps_nobody_behind_it_waiting() -> None:
     asyncio.get_running_loop().set_exception_handler(lambda *_: None)
     await lab.begin(BrokenOwner(lab.path), log.Set(b"a", b"1"))
     owner.submit(log.Set(b"b", b"2"))
-    lab.log.go_on.release(2)
+    lab.log.proceed.release(2)
     await lab.path.drain()
-    assert owner.told == [[Answer.OK]]
+    assert owner.outcomes == [[Answer.OK]]
     lab.path.close()
 
 
@@ -398,14 +398,14 @@ async def test_the_loop_does_not_sync_while_others_could_be_served(
     lab = Lab(QUICK, SyncGate(window=0))
     owners = {name: Owner(lab.path) for name in ("writer", "other", "third")}
     writer = owners["writer"]
-    lab.log.go_on.release(2)
+    lab.log.proceed.release(2)
     for name in readers:
         lab.path.note_reader(owners[name])
     writer.submit(log.Set(b"k", b"1"))
-    await writer.hear(1)
+    await writer.wait_for(1)
     # Only who was served since the last batch counts.
     writer.submit(log.Set(b"k", b"2"))
-    await writer.hear(2)
+    await writer.wait_for(2)
     loop = threading.main_thread()
     assert [thread is loop for thread in lab.log.synced_by] == [is_inline, True]
     lab.path.close()
@@ -437,9 +437,9 @@ async def test_the_loop_does_only_what_does_not_hold_it_up(
     lab = Lab(QUICK, SyncGate(window=0) if is_quick else None)
     lab.log.may_append = at_once
     owner = Owner(lab.path)
-    lab.log.go_on.release()
+    lab.log.proceed.release()
     owner.submit(set_of(batch_bytes, lab.machine))
-    assert await owner.hear(1) == [[Answer.OK]]
+    assert await owner.wait_for(1) == [[Answer.OK]]
     loop = threading.main_thread()
     assert [thread is loop for thread in lab.log.appended_by] == [loop_appends]
     assert [thread is loop for thread in lab.log.synced_by] == [loop_syncs]
@@ -457,20 +457,20 @@ def entries_of(machine: StateMachine) -> dict[bytes, tuple[bytes | None, int, in
 async def test_what_is_applied_in_columns_is_what_a_replay_makes_of_it() -> None:
     """In the order of the runs, alone and beside others, and at the time of their batch."""
     lab = Lab(QUICK)
-    lab.log.go_on.release(3)
+    lab.log.proceed.release(3)
     owner = Owner(lab.path)
     owner.submit(log.Set(b"short", b"0", log.SetOptions(ttl_ms=500)))
-    await owner.hear(1)
+    await owner.wait_for(1)
     lab.wall_ms += 1_000
     owner.submit_columns((b"a", b"1"), (b"b", b"1"))
     owner.submit_columns((b"a", b"2"), (b"short", b"1"))
-    await owner.hear(3)
+    await owner.wait_for(3)
     assert entries_of(lab.machine) == entries_of(lab.replayed())
     assert entries_of(lab.machine)[b"a"] == (b"2", 2, -1)
     owner.submit_columns((b"a", b"3"), (b"n", b"7"))
     owner.submit(log.Incr(b"n"), log.Set(b"a", b"4"))
     owner.submit_columns((b"a", b"5"), (b"b", b"2"))
-    assert await owner.hear(6) == [
+    assert await owner.wait_for(6) == [
         [Answer.OK],
         [Answer.OK, Answer.OK],
         [Answer.OK, Answer.OK],
@@ -507,10 +507,10 @@ async def test_a_batch_that_cannot_even_begin_fails_like_any_other(
 
         monkeypatch.setattr(ThreadPoolExecutor, "submit", submit)
     owner.submit(log.Set(b"a", b"1"))
-    assert await owner.hear(1) == ["ENG-002"]
+    assert await owner.wait_for(1) == ["ENG-002"]
     owner.submit(log.Set(b"b", b"2"))
     await lab.path.drain()
-    assert owner.told == ["ENG-002", "SRV-005"]
+    assert owner.outcomes == ["ENG-002", "SRV-005"]
     assert lab.path.failure is not None
     lab.path.close()
 
@@ -523,10 +523,10 @@ async def test_a_failed_append_of_a_batch_that_starts_early_calls_nobody_back_at
     lab.log.append_error = OSError(28, "as the test wants it")
     owner.submit(log.Set(b"b", b"2"))
     assert len(lab.log.appended_by) == 1, "it was tried"
-    assert owner.told == [], "nobody is called back while it submits"
+    assert owner.outcomes == [], "nobody is called back while it submits"
     owner.submit(log.Set(b"c", b"3"))
     await lab.path.drain()
-    assert owner.told == ["ENG-002", "ENG-002", "SRV-005"]
+    assert owner.outcomes == ["ENG-002", "ENG-002", "SRV-005"]
     assert not lab.log.synced_by
     lab.path.close()
 

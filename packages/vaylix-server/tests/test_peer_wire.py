@@ -108,7 +108,7 @@ def test_a_proof_is_good_for_one_connection_only() -> None:
         again.receive(proof)
 
 
-def test_a_node_that_is_refused_is_told_why() -> None:
+def test_a_node_that_is_refused_gets_the_reason() -> None:
     def refuse(_):
         raise StreamError("of another cluster")
 

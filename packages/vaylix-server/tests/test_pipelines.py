@@ -84,7 +84,7 @@ async def compare(pipeline: list[vtp.Command], chunk: int) -> None:
     with tempfile.TemporaryDirectory() as directory:
         settings = Settings(disable_auth=True, wal_sync="flush")
         async with serve_in_memory(Path(directory), settings) as server:
-            client = await server.greet()
+            client = await server.handshake()
             send_in_chunks(client, pipeline, chunk)
             assert [await client.receive() for _ in pipeline] == expected
 
@@ -109,7 +109,7 @@ async def test_reads_of_more_clients_than_may_wait_in_one_turn_are_answered_in_o
 
 async def test_a_read_in_front_of_a_write_is_answered_while_the_disk_hangs(tmp_path, monkeypatch):
     async with serve_in_memory(tmp_path, Settings(disable_auth=True)) as server:
-        clients, disk = [await server.greet() for _ in range(3)], threading.Event()
+        clients, disk = [await server.handshake() for _ in range(3)], threading.Event()
         monkeypatch.setattr("os.fdatasync", lambda _: disk.wait(60))
         try:
             for client in clients:

@@ -55,12 +55,12 @@ SLOWLY = hypothesis_settings(
 class Damage(NamedTuple):
     """Bits to turn over in one byte, counted from the end; none where that is 0."""
 
-    place: int
+    offset: int
     bits: int
 
     def apply(self, data: bytes) -> bytes:
         damaged = bytearray(data)
-        damaged[-1 - self.place % len(data)] ^= self.bits
+        damaged[-1 - self.offset % len(data)] ^= self.bits
         return bytes(damaged)
 
 
@@ -83,7 +83,7 @@ def cut(data: bytes, size: int) -> list[bytes]:
 
 
 def requests_in(chunks: list[bytes], settings: vtp.ConnectionSettings) -> list[object]:
-    """Return what a server is told, one request after the other."""
+    """Return what a server receives, one request after the other."""
     server = ConnectedPair(server_settings=settings).server
     found: list[object] = []
     for chunk in chunks:
@@ -104,7 +104,7 @@ def requests_in(chunks: list[bytes], settings: vtp.ConnectionSettings) -> list[o
 
 @SLOWLY
 @given(REQUESTS, DAMAGE, st.integers(1, 3_000))
-def test_frames_are_taken_alike(
+def test_frames_are_decoded_alike(
     requests: list[tuple[vtp.Command, vtp.Metadata]], damage: Damage, size: int
 ) -> None:
     chunks = cut(damage.apply(encode(ConnectedPair().client, requests)), size)
@@ -204,7 +204,7 @@ def test_requests_that_come_one_by_one_are_served_alike(requests, damage, frame_
     compare(requests, damage, ONE_BY_ONE, frame_bytes)
 
 
-async def test_a_value_that_looks_like_a_request_and_comes_alone_stays_a_value(tmp_path):
+async def test_a_value_that_looks_like_a_request_and_arrives_separately_stays_a_value(tmp_path):
     async with serve_in_memory(tmp_path) as server:
         client, other = await server.login(), await server.login()
         value = encode(ConnectedPair().client, [(vtp.Set(b"inner", b"1"), vtp.NO_METADATA)])
@@ -252,7 +252,7 @@ async def test_a_client_that_asks_one_by_one_meets_every_check(tmp_path, change,
 
 
 def test_what_a_socket_takes_only_in_part_arrives_whole_and_in_order():
-    async def send_and_receive(pieces):
+    async def send_and_receive(chunks):
         loop, received, held_bytes = asyncio.get_running_loop(), bytearray(), set()
         with socket.create_server(("127.0.0.1", 0)) as listener:
             transport, _ = await loop.create_connection(asyncio.Protocol, *listener.getsockname())
@@ -262,10 +262,10 @@ def test_what_a_socket_takes_only_in_part_arrives_whole_and_in_order():
             sender = Sender(transport)
             with listener.accept()[0] as reader:
                 reader.settimeout(0)
-                for piece in pieces:
-                    sender.send(piece)
+                for chunk in chunks:
+                    sender.send(chunk)
                     held_bytes.add(transport.get_write_buffer_size())
-                    # The socket has room again while the transport still holds earlier bytes.
+                    # The socket is writable again while the transport still holds earlier bytes.
                     received += await loop.sock_recv(reader, 200_000)
                 transport.close()
                 while data := await loop.sock_recv(reader, 200_000):
@@ -273,5 +273,5 @@ def test_what_a_socket_takes_only_in_part_arrives_whole_and_in_order():
         assert min(held_bytes) == 0 < max(held_bytes)
         return received
 
-    pieces = [bytes([number]) * (10 if number % 50 else 2_000_000) for number in range(1, 200)]
-    assert uvloop.run(send_and_receive(pieces)) == b"".join(pieces)
+    chunks = [bytes([number]) * (10 if number % 50 else 2_000_000) for number in range(1, 200)]
+    assert uvloop.run(send_and_receive(chunks)) == b"".join(chunks)

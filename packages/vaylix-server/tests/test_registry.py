@@ -1,4 +1,4 @@
-"""Who has to go when too many are connected, or have sent too much without a login."""
+"""Which client is evicted when too many are connected, or have sent too much without a login."""
 
 from __future__ import annotations
 
@@ -9,23 +9,23 @@ from vaylix_server.telemetry.metrics import Metrics
 
 
 class Session:
-    """Notes what it is told; its connection is lost later, as that of a real one."""
+    """Records its calls; its connection is lost later, as that of a real one."""
 
     def __init__(self) -> None:
         self.number = 0
-        self.told: list[str] = []
+        self.calls: list[str] = []
 
     def stop(self) -> None:
-        self.told.append("stop")
+        self.calls.append("stop")
 
     def is_in_first_login(self) -> bool:
         return False
 
     def end(self, reason: str) -> None:
-        self.told.append(reason)
+        self.calls.append(reason)
 
     def abort(self) -> None:
-        self.told.append("abort")
+        self.calls.append("abort")
 
 
 @pytest.fixture
@@ -33,7 +33,7 @@ def registry() -> SessionRegistry:
     return SessionRegistry(slots=4, metrics=Metrics())
 
 
-def test_whoever_has_sent_most_is_turned_out_once_and_nobody_else(
+def test_only_the_client_with_most_buffered_data_is_evicted_once(
     registry: SessionRegistry, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("vaylix_server.connections.registry.WAITING_BYTES_MAX", 100)
@@ -44,10 +44,10 @@ def test_whoever_has_sent_most_is_turned_out_once_and_nobody_else(
     # All of them are read before the end of the first one is noticed.
     for session in others:
         registry.note_waiting(session, 30)
-    assert greedy.told == ["turned out: too much waited without a login", "abort"]
-    assert [session.told for session in others] == [[], [], []]
+    assert greedy.calls == ["evicted: too much buffered data without a login", "abort"]
+    assert [session.calls for session in others] == [[], [], []]
     registry.remove(greedy)
     registry.note_waiting(others[0], 40)
-    assert others[0].told == []
+    assert others[0].calls == []
     registry.note_waiting(others[1], 31)
-    assert others[0].told[1:] == ["abort"]
+    assert others[0].calls[1:] == ["abort"]

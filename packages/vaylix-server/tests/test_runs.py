@@ -33,7 +33,7 @@ def add(run: Run, what: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("parts", "is_plain"),
+    ("parts", "is_set_run"),
     [
         (["sets"], True),
         (["sets", "sets"], False),
@@ -47,13 +47,13 @@ def add(run: Run, what: str) -> None:
     ],
 )
 def test_columns_stand_for_a_run_only_when_they_are_all_of_it(
-    parts: list[str], is_plain: bool
+    parts: list[str], is_set_run: bool
 ) -> None:
     run = new_run()
     for part in parts:
         add(run, part)
-    assert (run.plain is SETS) is is_plain
-    assert (run.plain is None) is not is_plain
+    assert (run.set_run is SETS) is is_set_run
+    assert (run.set_run is None) is not is_set_run
     counts = {"sets": 2, "gets": 2, "write": 1, "read": 1}
     assert len(run.commands) == len(run.request_ids) == sum(counts[part] for part in parts)
     order: dict[str, list[log.Command]] = {

@@ -1,4 +1,4 @@
-"""The session loop: one test for each row of protocol spec section 9, in its order."""
+"""The session loop: the checks of a request, numbered in the order in which they are made."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def code(reply: object) -> str:
 
 
 def frame(body: bytes, *, flags: int = 0, checksum: int | None = None) -> bytes:
-    """Return a frame as section 2 lays it out."""
+    """Return a frame: magic, version, flags, length, checksum and body."""
     crc = zlib.crc32(body) if checksum is None else checksum
     return struct.pack(">4sBBII", b"VTP2", 2, flags, len(body), crc) + body
 
@@ -50,7 +50,7 @@ async def still_serves(server: MemoryServer) -> None:
 # Before: the handshake.
 
 
-async def test_0_another_version_is_told_so_and_hung_up_on(tmp_path: Path) -> None:
+async def test_0_another_version_is_rejected_and_disconnected(tmp_path: Path) -> None:
     # So long that it cannot be what ends the connection.
     settings = Settings(handshake_timeout_seconds=3600)
     async with serve_in_memory(tmp_path, settings) as server:
@@ -62,7 +62,7 @@ async def test_0_another_version_is_told_so_and_hung_up_on(tmp_path: Path) -> No
         await client.closed.wait()
         assert client.hello is not None
         assert client.hello.error_code == "TRN-014"
-        # Nothing but the hello of example 5 in section 17.
+        # Nothing but the header and the rejecting server hello.
         assert client.received_bytes == 14 + 0x84
 
 
@@ -130,7 +130,7 @@ async def test_1_half_a_request_does_not_count_as_activity(tmp_path: Path) -> No
         await closed_without_a_byte(client)
 
 
-async def test_1_who_connects_and_says_nothing_is_dropped(tmp_path: Path) -> None:
+async def test_1_a_client_without_a_hello_is_dropped(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path, Settings(handshake_timeout_seconds=1)) as server:
         silent = server.connect()
         await closed_without_a_byte(silent)
@@ -209,10 +209,10 @@ async def test_5_a_payload_over_the_limit_closes_without_a_reply(tmp_path: Path)
 # Step 6: internal replication opcodes.
 
 
-async def test_6_an_old_peer_is_told_that_versions_differ(tmp_path: Path) -> None:
+async def test_6_an_old_peer_gets_a_version_error(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path) as server:
-        stranger = await server.greet()
-        assert code(await stranger.ask(vtp.ReplicationStatus(b"{}"))) == "SRV-007"
+        anonymous = await server.handshake()
+        assert code(await anonymous.ask(vtp.ReplicationStatus(b"{}"))) == "SRV-007"
         client = await server.login()
         refusal = await client.ask(vtp.ReplicationVote(b"{}"))
         assert code(refusal) == "SRV-030"
@@ -291,9 +291,9 @@ async def test_9a_the_sixth_attempt_is_locked_out_and_a_new_connection_is_no_way
 ) -> None:
     async with serve_in_memory(tmp_path) as server:
         for _ in range(5):
-            client = await server.greet()
+            client = await server.handshake()
             assert code(await client.ask(vtp.Auth("vaylix", "wrong"))) == "SRV-008"
-        client = await server.greet()
+        client = await server.handshake()
         refusal = await client.ask(vtp.Auth("vaylix", "vaylix"))
         assert isinstance(refusal, ErrorReply)
         assert refusal.message == "authentication lockout active for vaylix"
@@ -302,7 +302,7 @@ async def test_9a_the_sixth_attempt_is_locked_out_and_a_new_connection_is_no_way
 
 async def test_9a_with_authentication_disabled_auth_always_succeeds(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path, Settings(disable_auth=True)) as server:
-        client = await server.greet()
+        client = await server.handshake()
         assert await client.ask(vtp.Set(b"k", b"v")) == Ok()
         assert code(await client.ask(vtp.WhoAmI())) == "SRV-007"
         assert await client.ask(vtp.Auth("any", "thing")) == Ok()
@@ -311,7 +311,7 @@ async def test_9a_with_authentication_disabled_auth_always_succeeds(tmp_path: Pa
 
 async def test_9a_requests_behind_auth_wait_for_its_answer(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path) as server:
-        client = await server.greet()
+        client = await server.handshake()
         replies = await client.ask_all(
             [vtp.Get(b"k"), vtp.Auth("vaylix", "vaylix"), vtp.Set(b"k", b"v"), vtp.Get(b"k")]
         )
@@ -334,7 +334,7 @@ async def test_9a_every_refusal_costs_one_hash_whether_the_user_is_known_or_not(
         users = server.server.services.access._users
         users["disabled"] = User(hash_password(PASSWORD), frozenset(), disabled=True)
         for name, password in (("vaylix", "no"), ("nobody", "no"), ("disabled", PASSWORD)):
-            client = await server.greet()
+            client = await server.handshake()
             assert code(await client.ask(vtp.Auth(name, password))) == "SRV-008"
     assert hashed == ["$argon2id$v=19$m=19456,t=2,p=1"] * 3
 
@@ -463,7 +463,7 @@ async def test_10_a_reply_over_the_negotiated_limit_is_refused(tmp_path: Path) -
         writer = await server.login()
         await writer.ask(vtp.Set(b"fits", b"v" * (65_536 - 21)))
         await writer.ask(vtp.Set(b"exceeds", b"v" * (65_537 - 21)))
-        client = await server.greet(vtp.ConnectionSettings(max_frame_bytes=65_536))
+        client = await server.handshake(vtp.ConnectionSettings(max_frame_bytes=65_536))
         assert await client.ask(vtp.Auth("vaylix", "vaylix")) == Ok()
         assert await client.ask(vtp.Get(b"fits")) == Value(b"v" * (65_536 - 21))
         assert code(await client.ask(vtp.Get(b"exceeds"))) == "SRV-013"
@@ -483,7 +483,7 @@ async def test_10_replies_of_1024_bytes_are_compressed_if_both_want_it(
 ) -> None:
     settings = Settings(disable_auth=True, disable_compression=not server_wants)
     async with serve_in_memory(tmp_path, settings) as server:
-        client = await server.greet(vtp.ConnectionSettings(compression=client_wants))
+        client = await server.handshake(vtp.ConnectionSettings(compression=client_wants))
         for body_bytes in (1023, 1024):
             value = b"v" * (body_bytes - 21)
             assert await client.ask(vtp.Set(b"k", value)) == Ok()

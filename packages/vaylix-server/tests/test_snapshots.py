@@ -105,7 +105,7 @@ async def test_users_come_along(tmp_path: Path) -> None:
         assert server.server.services.access.revision == revision
 
 
-async def test_many_who_ask_at_once_are_all_served(tmp_path: Path) -> None:
+async def test_concurrent_requests_are_all_served(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path) as server:
         clients = [await server.login() for _ in range(5)]
 
@@ -144,11 +144,11 @@ async def test_the_clock_asks_for_a_snapshot(tmp_path: Path) -> None:
             await asyncio.sleep(0.01)
         # Nothing has changed since, so there is nothing to do.
         snapshotter._begun_at -= 10
-        snapshotter.look()
+        snapshotter.poll()
         assert not snapshotter.is_busy
 
 
-async def test_a_failing_snapshot_is_told_and_the_server_goes_on(
+async def test_a_failing_snapshot_is_reported_and_the_server_continues(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with serve_in_memory(tmp_path) as server:
@@ -188,10 +188,10 @@ async def test_a_snapshot_that_failed_by_itself_is_not_tried_again_at_once(
             while "no snapshot was taken" not in server.output.getvalue():
                 assert await client.ask(vtp.Set(b"k", b"v")) == Ok()
                 await asyncio.sleep(0.01)
-        snapshotter.look()
+        snapshotter.poll()
         assert not snapshotter.is_busy
         snapshotter._retry_at = 0.0
-        snapshotter.look()
+        snapshotter.poll()
         assert snapshotter.is_busy
 
 
@@ -212,16 +212,16 @@ async def test_a_snapshot_waits_until_no_restore_is_open(tmp_path: Path) -> None
         await client.ask(vtp.Set(b"k", b"v"))
         services = server.server.services
         keyspace = services.keyspace
-        slow = services.backups
-        await slow._submit([log.RestoreBegin(ID)], "")
+        backups = services.backups
+        await backups._submit([log.RestoreBegin(ID)], "")
         client.send(vtp.Save())
         for _ in range(20):
             await asyncio.sleep(0)
-            services.snapshotter.look()
+            services.snapshotter.poll()
         assert keyspace.is_being_restored
         assert services.metrics.snapshots == 0
-        await slow._submit([log.RestoreCommit(ID, 0)], "")
-        services.snapshotter.look()
+        await backups._submit([log.RestoreCommit(ID, 0)], "")
+        services.snapshotter.poll()
         assert await client.receive() == Ok()
 
 
@@ -231,18 +231,18 @@ async def test_no_snapshot_stands_in_the_middle_of_a_restore(tmp_path: Path) -> 
         client, other = await server.login(), await server.login()
         await client.ask(vtp.Set(b"old", b"1"))
         services = server.server.services
-        slow = services.backups
-        async with slow._walk.alone():
+        backups = services.backups
+        async with backups._iteration_lock.exclusive():
             client.send(vtp.Save())
             while not is_busy(server):
                 await asyncio.sleep(0)
-            await slow._submit([log.RestoreBegin(ID)], "")
+            await backups._submit([log.RestoreBegin(ID)], "")
         while is_busy(server):
             await asyncio.sleep(0)
         assert services.metrics.snapshots == 0
         new = log.RestoreChunk(ID, ((b"new", b"2", 0, 0),))
-        await slow._submit([new, log.RestoreCommit(ID, 1)], "")
-        services.snapshotter.look()
+        await backups._submit([new, log.RestoreCommit(ID, 1)], "")
+        services.snapshotter.poll()
         assert await client.receive() == Ok()
         assert await other.ask(vtp.Get(b"new")) == Value(b"2")
         server.server._failed = True  # No final snapshot, no clean end: as after a kill.
@@ -252,7 +252,7 @@ async def test_no_snapshot_stands_in_the_middle_of_a_restore(tmp_path: Path) -> 
         assert await client.ask(vtp.Get(b"old")) == vtp.NotFound()
 
 
-async def test_a_stop_does_not_wait_for_a_restore_that_nobody_goes_on_with(tmp_path: Path) -> None:
+async def test_a_stop_does_not_wait_for_a_restore_that_was_abandoned(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path) as server:
         client = await server.login()
         await client.ask(vtp.Set(b"k", b"v"))
@@ -271,7 +271,7 @@ async def test_a_stop_does_not_wait_for_a_restore_that_nobody_goes_on_with(tmp_p
         assert await client.ask(vtp.Get(b"k")) == Value(b"v")
 
 
-async def test_whoever_gave_up_waiting_does_not_hinder_the_stop(tmp_path: Path) -> None:
+async def test_a_cancelled_waiter_does_not_hinder_the_stop(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path) as server:
         snapshotter = server.server.services.snapshotter
         await server.server.services.backups._submit([log.RestoreBegin(ID)], "")
@@ -311,7 +311,7 @@ def small_disk(monkeypatch: pytest.MonkeyPatch, free: Callable[[], int]) -> None
     monkeypatch.setattr(RealVfs, "disk_space", lambda *_: DiskSpace(100_000_000, free()))
 
 
-async def test_a_disk_that_gets_full_loses_history_and_is_told(
+async def test_a_disk_that_gets_full_loses_history_and_is_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     wal = tmp_path / "data" / "wal"
@@ -329,7 +329,7 @@ async def test_a_disk_that_gets_full_loses_history_and_is_told(
             assert await client.ask(vtp.Set(b"k", bytes(1000))) == Ok()
         assert await client.ask(vtp.Save()) == Ok()
         info = await facts(client)
-        assert info["persistence.oldest_retained_sequence"] == "1", "there was room for all"
+        assert info["persistence.oldest_retained_sequence"] == "1", "there was space for all"
         # Until the next snapshot, 50 kB and more will be needed.
         capacity = used() + 10_000
         small_disk(monkeypatch, lambda: capacity - used())
@@ -366,7 +366,7 @@ async def test_a_data_directory_that_is_taken_away_is_noticed(tmp_path: Path) ->
         client = await server.login()
         assert await client.ask(vtp.Set(b"k", b"v")) == Ok()
         (tmp_path / "data").rename(tmp_path / "elsewhere")
-        # It is looked at once a second.
+        # It is polled once a second.
         while (await server_health(client))["ready"] == "true":
             await asyncio.sleep(0.05)
         assert "was removed or replaced" in (await server_health(client))["reason"]
@@ -381,7 +381,7 @@ async def server_health(client: WireClient) -> dict[str, str]:
     return {name.decode(): value.decode() for name, value in reply.pairs}
 
 
-async def test_an_archive_that_fails_is_told_until_it_works_again(tmp_path: Path) -> None:
+async def test_an_archive_that_fails_is_reported_until_it_works_again(tmp_path: Path) -> None:
     archive = tmp_path / "archive"
     archive.write_bytes(b"a file is in the way")
     settings = Settings(

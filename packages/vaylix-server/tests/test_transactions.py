@@ -112,7 +112,7 @@ async def test_what_cannot_be_delivered_is_refused_and_changes_nothing(tmp_path:
     async with serve_in_memory(tmp_path) as server:
         other = await server.login()
         assert await other.ask(vtp.Set(b"big", b"v" * 500)) == Ok()
-        client = await server.greet(vtp.ConnectionSettings(max_frame_bytes=400))
+        client = await server.handshake(vtp.ConnectionSettings(max_frame_bytes=400))
         assert await client.ask(vtp.Auth("vaylix", "vaylix")) == Ok()
         unread = [
             vtp.Get(b"big"),

@@ -34,7 +34,7 @@ async def prepare(client, *grants, name="ann"):
 
 
 async def log_in(server, username="ann", password=PASSWORD):
-    client = await server.greet()
+    client = await server.handshake()
     assert await client.ask(vtp.Auth(username, password)) == Ok()
     return client
 
@@ -96,7 +96,7 @@ async def test_changes_reach_open_sessions_at_once(tmp_path):
         assert code(await ann.ask(vtp.Get(b"app:1"))) == "SRV-017"
         assert await admin.ask(vtp.AlterUserPassword("ann", "another password 2")) == Ok()
         assert await ann.ask(vtp.Ping()) == vtp.Value(b"PONG"), "she is still logged in"
-        assert code(await (await server.greet()).ask(vtp.Auth("ann", PASSWORD))) == "SRV-008"
+        assert code(await (await server.handshake()).ask(vtp.Auth("ann", PASSWORD))) == "SRV-008"
         assert await admin.ask(vtp.DropUser("ann")) == Ok()
         assert code(await ann.ask(vtp.Get(b"app:1"))) == "SRV-007"
 
@@ -131,8 +131,8 @@ async def test_writes_behind_a_change_are_authorized_by_it(tmp_path, name, chang
         admin, other = await server.login(), await server.login()
         await prepare(admin, ("write", "*"), ("role_admin", "*"), name=name)
         ann = await log_in(server, name)
-        path, go_on = server.server.services.write_path, threading.Event()
-        held = path.between_batches(go_on.wait)
+        path, proceed = server.server.services.write_path, threading.Event()
+        held = path.between_batches(proceed.wait)
         admin.send(change)
         while path.gathered_count < 1:
             await asyncio.sleep(0)
@@ -141,7 +141,7 @@ async def test_writes_behind_a_change_are_authorized_by_it(tmp_path, name, chang
         other.send(vtp.Set(b"other", b"v"))
         while path.gathered_count < 4:
             await asyncio.sleep(0)
-        go_on.set()
+        proceed.set()
         await held
         assert await admin.receive() == Ok()
         assert [code(await ann.receive()) for _ in range(2)] == [expected] * 2
@@ -184,7 +184,7 @@ async def test_a_container_with_other_credentials_rotates_the_administrator(tmp_
     async with serve_in_memory(tmp_path, Settings(user="root", password="first")) as server:
         assert await (await log_in(server, "root", "first")).ask(vtp.Ping())
     async with serve_in_memory(tmp_path, Settings(user="root", password="second")) as server:
-        assert code(await (await server.greet()).ask(vtp.Auth("root", "first"))) == "SRV-008"
+        assert code(await (await server.handshake()).ask(vtp.Auth("root", "first"))) == "SRV-008"
         admin = await log_in(server, "root", "second")
         await prepare(admin)
     async with serve_in_memory(tmp_path, Settings(user="boss", password="third")) as server:

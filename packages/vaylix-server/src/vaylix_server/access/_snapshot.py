@@ -34,7 +34,7 @@ class _Section(msgspec.Struct, frozen=True, array_like=True):
     managed_admin: str | None
     users: list[_UserRow]
     roles: list[_RoleRow]
-    group_secret: bytes = b""
+    cluster_secret: bytes = b""
 
 
 def encode_access_state(state: AccessState) -> bytes:
@@ -47,7 +47,7 @@ def encode_access_state(state: AccessState) -> bytes:
         _RoleRow(name, [(grant.permission, grant.pattern) for grant in sorted(role.grants)])
         for name, role in sorted(state.roles.items())
     ]
-    secret = [state.group_secret] if state.group_secret else []
+    secret = [state.cluster_secret] if state.cluster_secret else []
     return msgspec.msgpack.encode([state.revision, state.managed_admin, users, roles, *secret])
 
 
@@ -65,5 +65,5 @@ def decode_access_state(section: bytes) -> AccessState:
         },
         managed_admin=content.managed_admin,
         revision=content.revision,
-        group_secret=content.group_secret,
+        cluster_secret=content.cluster_secret,
     )

@@ -40,14 +40,14 @@ class AccessState:
         roles: Mapping[str, Role] | None = None,
         managed_admin: str | None = None,
         revision: int = 0,
-        group_secret: bytes = b"",
+        cluster_secret: bytes = b"",
     ) -> None:
         self._users = dict(users or {})
         self._roles = dict(roles or {})
         self._managed_admin = managed_admin
         self.revision = revision
         # Authenticates other nodes; see `cluster.members.secret`. No revision counts it.
-        self.group_secret = group_secret
+        self.cluster_secret = cluster_secret
         # At which revision a user was created since this process began.
         self._created_at: dict[str, int] = {}
         # Who may do everything while no entry has been applied: the configured administrator of a
@@ -134,7 +134,7 @@ class AccessState:
         self._users, self._roles = dict(other.users), dict(other.roles)
         self._managed_admin = other.managed_admin
         self.revision = other.revision
-        self.group_secret = other.group_secret
+        self.cluster_secret = other.cluster_secret
 
     def rights_now(self, principal: Principal) -> Rights | ErrorReply:
         """Return what the principal of a logged command may do by now; "" may do everything."""

@@ -29,7 +29,7 @@ from vaylix_server.limits.memory import MemoryLimit, container_limit, held_bytes
 from vaylix_server.limits.quotas import Limits
 from vaylix_server.plain_requests import take_plain
 from vaylix_server.snapshots.backups import Backups
-from vaylix_server.snapshots.iteration_lock import WalkGuard
+from vaylix_server.snapshots.iteration_lock import IterationLock
 from vaylix_server.snapshots.snapshotter import Snapshotter
 from vaylix_server.state.recovery import bootstrap, rebuild, replay, restore
 from vaylix_server.status.info import Diagnostics, StartFacts
@@ -194,7 +194,7 @@ class Foundation:
                 write_path=write_path,
                 events=Events(self.log, audit),
                 restored_entry=restored_entry,
-                replace_snapshot=snapshotter.ask if has_standalone_snapshot else None,
+                replace_snapshot=snapshotter.request if has_standalone_snapshot else None,
             )
             node = make_node(own, host, driver, self.certificates)
             machine.access.interim_admin = node.interim_admin
@@ -319,13 +319,13 @@ class Foundation:
         memory: MemoryLimit,
         wiring: _ClusterWiring | None,
     ) -> tuple[Snapshotter, Backups]:
-        iteration_lock = WalkGuard(storage)
+        iteration_lock = IterationLock(storage)
         snapshotter = Snapshotter(
             settings=self.settings,
             storage=storage,
             machine=machine,
             write_path=write_path,
-            walk=iteration_lock,
+            iteration_lock=iteration_lock,
             metrics=self.metrics,
             problems=self.problems,
             wall_ms=wall_ms,
@@ -336,7 +336,7 @@ class Foundation:
             write_path=write_path,
             run_path=run_path,
             directory=BackupDirectory(self.settings.backup_directory, vfs=RealVfs()),
-            walk=iteration_lock,
+            iteration_lock=iteration_lock,
             memory=memory,
             wall_ms=wall_ms,
             new_id=lambda: secrets.token_bytes(16),

@@ -38,10 +38,10 @@ class Housekeeping:
             delay = self._services.loop.time() - self._handle.when()
             self._histograms.loop_delays.observe(delay)
         has_more = self._remove_expired_keys()
-        self._services.snapshotter.look()
+        self._services.snapshotter.poll()
         self._tick_cluster()
-        self._services.memory.look()
-        self._certificates.look(self._services.loop.time())
+        self._services.memory.poll()
+        self._certificates.poll(self._services.loop.time())
         interval = BUSY_TICK_SECONDS if has_more else TICK_SECONDS
         self._handle = self._services.loop.call_later(interval, self.start)
 

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, NoReturn
 
 from vaylix_server.app.server import Server, compose
 from vaylix_server.errors import SettingsError
-from vaylix_server.snapshots.gc_tuning import settle_collector
+from vaylix_server.snapshots.gc_tuning import tune_gc
 from vaylix_server.system.descriptors import provide_descriptors
 from vaylix_server.system.signals import DEFERRED_SIGNALS
 from vaylix_server.system.systemd import ServiceManager
@@ -107,7 +107,7 @@ async def _serve(server: Server, log: BackgroundLog, timer: threading.Timer) -> 
     manager = ServiceManager(os.environ)
     _handle_signals(server, log, manager, stopping)
     async with server:
-        settle_collector()
+        tune_gc()
         manager.ready(f"listening on {server.address}")
         manager.feed_watchdog(loop)
         await stopping.wait()

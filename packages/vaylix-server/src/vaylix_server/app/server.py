@@ -201,7 +201,7 @@ class Server:
         self.registry.begin_stop()
         services.snapshotter.begin_stop()
         await services.run_path.drain()
-        await self.registry.wait_until_empty(patience_seconds=seconds_left(CLIENTS_SHARE))
+        await self.registry.wait_until_empty(timeout_seconds=seconds_left(CLIENTS_SHARE))
         await services.tasks.close(timeout_seconds=seconds_left(WORK_SHARE))
         await services.run_path.drain()
         if services.engine is not None:

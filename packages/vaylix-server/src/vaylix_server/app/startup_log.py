@@ -145,7 +145,7 @@ def _explain_durability(log: EventLog, settings: Settings) -> None:
 
 
 def _is_exposed(address: str) -> bool:
-    """Say whether other hosts can reach an address."""
+    """Return whether other hosts can reach an address."""
     try:
         return not ip_address(address.rpartition(":")[0].strip("[]")).is_loopback
     except ValueError:

@@ -90,7 +90,7 @@ class AuditTrail:
         return self._blocks and (self._has_failed or len(self._waiting) >= WAITING_EVENTS_MAX)
 
     @property
-    def takes_runs(self) -> bool:
+    def accepts_runs(self) -> bool:
         """Whether the fast path may serve runs, which can queue events faster than they drain."""
         return not self._blocks if self._has_failed else len(self._waiting) < _BACKPRESSURE_EVENTS
 

@@ -59,10 +59,10 @@ class ClusterReport:
     @property
     def reason(self) -> str | None:
         """Why the node is degraded, None if it is not."""
-        return self._problem or self.lack
+        return self._problem or self.unavailable_reason
 
     @property
-    def lack(self) -> str | None:
+    def unavailable_reason(self) -> str | None:
         """Why the cluster keeps this node from serving clients, None if it does not."""
         if self._node is None or self._node.driver.is_active_leader:
             return None
@@ -173,7 +173,7 @@ class ClusterReport:
 
     @property
     def _is_stale(self) -> bool:
-        """Whether the leader is silent. A read replica starts no election that would show it."""
+        """Whether the leader is unresponsive; a read replica starts no election to show it."""
         if self._status is None or self._node is None:
             return False
         settings = self._settings

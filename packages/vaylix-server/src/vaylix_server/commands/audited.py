@@ -104,9 +104,9 @@ class RequestAudit:
         self._fast_path_user: str | None = None
 
     @property
-    def takes_runs(self) -> bool:
-        """See `AuditTrail.takes_runs`."""
-        return self._trail.takes_runs
+    def accepts_runs(self) -> bool:
+        """See `AuditTrail.accepts_runs`."""
+        return self._trail.accepts_runs
 
     def answered(self, outcomes: list[tuple[bytes, str, bool]], run: Run | None = None) -> None:
         """Record fast-path requests by id, opcode and whether the reply was OK or NOT_FOUND."""

@@ -88,7 +88,7 @@ class Caller:
             code.code, code.title, "the request failed; the log of the server says why"
         )
 
-    def trust(self, username: str, rights: Rights) -> None:
+    def authenticate_local(self, username: str, rights: Rights) -> None:
         """Give a client of the local socket rights that depend on no user or role."""
         self.username = username
         self.rights = rights

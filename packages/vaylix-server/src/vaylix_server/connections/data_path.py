@@ -1,4 +1,4 @@
-"""Reads and writes of one connection: answered at once, or in their order after earlier writes.
+"""Reads and writes of one connection: answered immediately, or in order after earlier writes.
 
 GETs and SETs without options arrive in runs and are served as runs, if `Caller` allows that and all
 their keys and values pass. Otherwise the run is split into single requests for the dispatcher.
@@ -12,7 +12,7 @@ import vaylix_protocol as vtp
 from vaylix_protocol import Event, GetRun, LocalProtocolError, SetRun
 from vaylix_server.commands.translate import bounded, send_result
 from vaylix_server.connections.fast_path import (
-    GETS_AT_ONCE_MAX,
+    GETS_PER_STEP_MAX,
     OUT_BYTES_MAX,
     fits,
     split_gets,
@@ -76,8 +76,8 @@ class DataPath:
         self._read_gate = services.run_path.read_gate
         # The last run of the queue, while commands may still join it.
         self.run: Run | None = None
-        # `LoneRequests.take`, once the native module has seen the limits of this connection.
-        self._take_lone: Callable[..., object] | None = None
+        # `SingleRequests.handle`, once the native module has seen the limits of this connection.
+        self._handle_single: Callable[..., object] | None = None
 
     def read_at_leader(self) -> None:
         """Let the write path decide about all reads: it refuses them where another node leads."""
@@ -88,7 +88,7 @@ class DataPath:
         """Drop the owner, since the garbage collector seldom finds the cycle."""
         self._owner = None
 
-    def take_gets(self, run: GetRun, now_ms: int) -> Sequence[Event]:
+    def handle_gets(self, run: GetRun, now_ms: int) -> Sequence[Event]:
         """Serve as many GETs as allowed at once; return the rest."""
         cover = self._caller.fast_path_gets
         if (
@@ -99,23 +99,23 @@ class DataPath:
         ):
             return run.requests()
         rest: GetRun | None = None
-        # Written out, since it is asked for each GET: see `_must_wait`.
+        # Inlined, since it runs for each GET: see `_must_wait`.
         if self._replies.waiting or not self._read_gate.is_open:
             # The last one may exceed the limit, as any other request may.
-            room = SESSION_WEIGHT_MAX - self._replies.weight
-            run, rest = split_gets(run, -(-room // VALUE_WEIGHT))
+            capacity = SESSION_WEIGHT_MAX - self._replies.weight
+            run, rest = split_gets(run, -(-capacity // VALUE_WEIGHT))
             self._open_run().add_gets(run)
             self._charge(VALUE_WEIGHT * len(run.keys))
             self._metrics.reads_behind_writes += len(run.keys)
         else:
-            if len(run.keys) > GETS_AT_ONCE_MAX:
-                run, rest = split_gets(run, GETS_AT_ONCE_MAX)
-            self._metrics.reads_at_once += len(run.keys)
+            if len(run.keys) > GETS_PER_STEP_MAX:
+                run, rest = split_gets(run, GETS_PER_STEP_MAX)
+            self._metrics.fast_path_reads += len(run.keys)
             self._answer_gets(run, now_ms)
         self._metrics.requests += len(run.keys)
         return () if rest is None else (rest,)
 
-    def take_sets(self, run: SetRun) -> Sequence[Event]:
+    def handle_sets(self, run: SetRun) -> Sequence[Event]:
         """Add as many SETs as the session may have in flight; return the rest."""
         cover = self._caller.fast_path_sets
         if (
@@ -133,14 +133,14 @@ class DataPath:
         self._metrics.requests += len(run.keys)
         return () if rest is None else (rest,)
 
-    def take_plain(self, run: PlainRun, now_ms: int) -> Sequence[Event]:
-        """Do the same for GETs and SETs that the native module has taken."""
-        # Each question to the native module is a lookup by name, so none is asked twice.
+    def handle_native(self, run: PlainRun, now_ms: int) -> Sequence[Event]:
+        """Do the same for GETs and SETs that the native module has decoded."""
+        # Each attribute of the native run is a lookup by name, so none is read twice.
         count, set_count = run.count, run.set_count
-        if self._take_lone is None:
-            lone = run.lone_requests(self._table, self._key_bytes_max, self._value_bytes_max)
-            self._take_lone = lone.take
-        if not self._may_take(run, count, set_count):
+        if self._handle_single is None:
+            single = run.single_requests(self._table, self._key_bytes_max, self._value_bytes_max)
+            self._handle_single = single.handle
+        if not self._may_handle(run, count, set_count):
             return cast("Sequence[Event]", run.runs())
         if set_count < count and not self._must_wait() and (not set_count or run.begins_with_get):
             count = self._answer_natively(run, count, now_ms)
@@ -157,10 +157,10 @@ class DataPath:
         self._metrics.requests += taken.count
         return (cast("Event", run),) if taken.count < count else ()
 
-    def take_lone(self, data: bytes, now_ms: int) -> bool:
-        """Serve `data` if it is one plain request for which nothing can fail; else do nothing."""
+    def handle_single(self, data: bytes, now_ms: int) -> bool:
+        """Serve `data` if it is a single fast-path request that cannot fail; else do nothing."""
         gets, sets = self._caller.fast_path_gets, self._caller.fast_path_sets
-        take = self._take_lone
+        take = self._handle_single
         if take is None or self._replies.waiting or self._is_audit_behind():
             return False
         get_prefixes = gets.prefixes if gets is not None and self._read_gate.is_open else _NO_PREFIX
@@ -168,7 +168,7 @@ class DataPath:
         if isinstance(taken, bytes):
             assert self._owner is not None
             self._write_path.note_reader(self._owner)
-            self._metrics.reads_at_once += 1
+            self._metrics.fast_path_reads += 1
             self._replies.put(taken)
             if self.audit is not None:
                 self.audit.answered(PlainRun.outcomes([taken]))
@@ -181,8 +181,8 @@ class DataPath:
         self._metrics.requests += 1
         return True
 
-    def _may_take(self, run: PlainRun, count: int, set_count: int) -> bool:
-        """Tell whether nothing can fail for any of the requests."""
+    def _may_handle(self, run: PlainRun, count: int, set_count: int) -> bool:
+        """Return whether nothing can fail for any of the requests."""
         gets, sets = self._caller.fast_path_gets, self._caller.fast_path_sets
         if self.run is not None or not run.fits(self._key_bytes_max, self._value_bytes_max):
             return False
@@ -219,7 +219,7 @@ class DataPath:
             run.watch(action.watch)
             self._charge(command_weight(command))
             return
-        self._metrics.reads_at_once += 1
+        self._metrics.fast_path_reads += 1
         assert self._owner is not None
         self._write_path.note_reader(self._owner)
         result = self._keyspace.apply((command,), now_ms, want_results=True)[0]
@@ -235,7 +235,7 @@ class DataPath:
         self._write_path.note_reader(self._owner)
         if self.audit is not None:
             found = [keyspace.exists(key, now_ms) for key in keys]
-            self.audit.answered([(ids[place], "GET", is_ok) for place, is_ok in enumerate(found)])
+            self.audit.answered([(ids[index], "GET", is_ok) for index, is_ok in enumerate(found)])
         try:
             if len(keys) != 1:
                 frames = connection.send_values(ids, keyspace.values(keys, now_ms))
@@ -261,7 +261,7 @@ class DataPath:
         answers = run.answer_gets(self._table, now_ms, OUT_BYTES_MAX)
         left = run.count
         count -= left
-        self._metrics.reads_at_once += count
+        self._metrics.fast_path_reads += count
         self._metrics.requests += count
         if self.audit is not None:
             self.audit.answered(PlainRun.outcomes(answers))
@@ -273,7 +273,7 @@ class DataPath:
         return left
 
     def _is_audit_behind(self) -> bool:
-        return self.audit is not None and not self.audit.takes_runs
+        return self.audit is not None and not self.audit.accepts_runs
 
     def _must_wait(self) -> bool:
         """Return whether a read waits: for an earlier write, or for proof that this node leads."""

@@ -1,4 +1,4 @@
-"""Checks and cuts for runs of plain GETs and SETs, which are nearly all traffic.
+"""The fast path: checks and splits runs of GETs and SETs without options, nearly all traffic.
 
 The connection delivers such a run in columns: ids, keys, values.
 """
@@ -14,12 +14,12 @@ from vaylix_server.write.run import payload_bytes
 if TYPE_CHECKING:
     from vaylix_server.limits.quotas import Limits
 
-__all__ = ["GETS_AT_ONCE_MAX", "OUT_BYTES_MAX", "fits", "split_gets", "split_sets"]
+__all__ = ["GETS_PER_STEP_MAX", "OUT_BYTES_MAX", "fits", "split_gets", "split_sets"]
 
 # Replies are handed to the transport at this size: it reports whether the client reads them.
 OUT_BYTES_MAX: Final = 256 * 1024
 # With values of the largest size, this takes 16 MiB of memory.
-GETS_AT_ONCE_MAX: Final = 64
+GETS_PER_STEP_MAX: Final = 64
 
 
 def fits(run: GetRun | SetRun, limits: Limits) -> bool:
@@ -45,16 +45,16 @@ def split_gets(run: GetRun, count: int) -> tuple[GetRun, GetRun | None]:
     return GetRun(run.request_ids[:count], run.keys[:count]), rest
 
 
-def split_sets(run: SetRun, room: int) -> tuple[SetRun, SetRun | None]:
+def split_sets(run: SetRun, capacity: int) -> tuple[SetRun, SetRun | None]:
     """Return the SETs that the session may have in flight, and the rest.
 
-    `room` is the weight that is left for it, at least 1; it is passed by one request at most.
+    `capacity` is the weight left for it, at least 1; it is exceeded by one request at most.
     """
-    if len(run.keys) == 1 or len(run.keys) + payload_bytes(run) // WEIGHT_BYTES <= room:
+    if len(run.keys) == 1 or len(run.keys) + payload_bytes(run) // WEIGHT_BYTES <= capacity:
         return run, None
     bytes_so_far = 0
     for count, key in enumerate(run.keys):
-        if count + bytes_so_far // WEIGHT_BYTES >= room:
+        if count + bytes_so_far // WEIGHT_BYTES >= capacity:
             first = SetRun(run.request_ids[:count], run.keys[:count], run.values[:count])
             return first, SetRun(run.request_ids[count:], run.keys[count:], run.values[count:])
         bytes_so_far += PLAIN_SET_BYTES + len(key) + len(run.values[count])

@@ -1,4 +1,6 @@
-"""Why a session pauses, and how much of its work may be in memory.
+"""Flow control: when a session applies backpressure, and how much of its work may be in memory.
+
+Backpressure means that the session stops reading from its socket until every `Hold` has ended.
 
 The weight of a command with a short answer is 1; so is that of a KiB of payload, and of a KiB of an
 encoded reply that waits. A command that returns a value weighs more, since the value stays in
@@ -24,7 +26,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "SESSION_WEIGHT_MAX",
-    "STRANGER_FRAME_BYTES_MAX",
+    "UNAUTHENTICATED_FRAME_BYTES_MAX",
     "VALUE_WEIGHT",
     "WEIGHT_BYTES",
     "Hold",
@@ -32,14 +34,14 @@ __all__ = [
     "frame_weight",
     "peer_of",
     "presence_of",
-    "stranger_frame_bytes",
     "tune",
+    "unauthenticated_frame_bytes",
 ]
 
 SESSION_WEIGHT_MAX: Final = 1024
 WEIGHT_BYTES: Final = 1024
 # Before the login: enough for the hello, AUTH and PING.
-STRANGER_FRAME_BYTES_MAX: Final = CREDENTIALS_BYTES_MAX + 1024
+UNAUTHENTICATED_FRAME_BYTES_MAX: Final = CREDENTIALS_BYTES_MAX + 1024
 # Weight of a command that returns a value.
 VALUE_WEIGHT: Final = 16
 _VALUES_MAX: Final = {kind: each.returns.values_max for kind, each in OPERATIONS.items()}
@@ -60,7 +62,7 @@ class Hold(enum.Flag):
     # Its unanswered requests weigh `SESSION_WEIGHT_MAX` or more.
     IN_FLIGHT = enum.auto()
     # All sessions together have submitted more than the write path accepts.
-    ROOM = enum.auto()
+    BACKPRESSURE = enum.auto()
     # It has occupied the loop for `TURN_SECONDS`, and other sessions come first.
     TURN = enum.auto()
     # A login, snapshot, backup or restore is running, and later requests have to wait for it.
@@ -98,7 +100,7 @@ def presence_of(transport: asyncio.Transport) -> Presence:
 
 
 def tune(transport: asyncio.Transport) -> None:
-    """Send small frames at once, and read in pieces that the stock event loop is quick with."""
+    """Send small frames at once, and read in chunks that the stock event loop is quick with."""
     sock = transport.get_extra_info("socket")
     if sock is not None and sock.family in (socket.AF_INET, socket.AF_INET6):
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -125,7 +127,7 @@ def frame_weight(frame: bytes) -> int:
     return 1 + len(frame) // WEIGHT_BYTES
 
 
-def stranger_frame_bytes(settings: Settings) -> int:
+def unauthenticated_frame_bytes(settings: Settings) -> int:
     """Return the largest frame before a login; the configured credentials always fit."""
     configured = len((settings.user + settings.password).encode())
-    return STRANGER_FRAME_BYTES_MAX + max(0, configured - CREDENTIALS_BYTES_MAX)
+    return UNAUTHENTICATED_FRAME_BYTES_MAX + max(0, configured - CREDENTIALS_BYTES_MAX)

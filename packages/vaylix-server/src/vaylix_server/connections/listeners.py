@@ -23,9 +23,9 @@ class Listeners:
     async def open(
         cls, transport: Transport, hosts: Iterable[str], port: int, session_factory: SessionFactory
     ) -> Self:
-        """Take the port on every host, but accept no client yet.
+        """Bind the port on every host, but accept no client yet.
 
-        Raises OSError when one of them cannot be taken; then none is. With port 0 the first host
+        Raises OSError when one of them cannot be bound; then none is. With port 0 the first host
         decides about the port.
         """
         listeners = cls()

@@ -2,7 +2,7 @@
 
 Root, and the user that the server runs as, can read its memory and its files, so they need no
 password. Where the storage key lies outside the data directory, the reader of that directory does
-not own the data: then only health is told, unless the operator has asked for the socket.
+not own the data: then the socket only reports health, unless the operator has asked for the socket.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ async def open_local_socket(
 ) -> LocalSocket | None:
     """Open the socket that the settings ask for; if that fails, log it and return None.
 
-    `has_directory` tells whether this server, and no other, uses the data directory.
+    `has_directory` says whether this server, and no other, uses the data directory.
     """
     settings = services.settings
     if settings.local_socket == "off" or (settings.local_socket is None and not has_directory):
@@ -54,7 +54,7 @@ async def open_local_socket(
         # A login here would get around the certificates of clients.
         caller.may_log_in = opens_data
         if uid in {0, os.geteuid()}:
-            caller.trust(f"local:{uid}", rights)
+            caller.authenticate_local(f"local:{uid}", rights)
         # It has the interface, but not the base class.
         return cast("asyncio.Protocol", Session(caller, registry))
 
@@ -79,7 +79,7 @@ async def open_local_socket(
 
 
 def _opens_data(settings: Settings) -> bool:
-    """Tell whether a client of the socket may do more than ask for health."""
+    """Return whether a client of the socket may do more than ask for health."""
     if settings.local_socket is not None:
         return True
     key = settings.key_file
@@ -98,13 +98,13 @@ class LocalSocket:
 
     @classmethod
     async def open(cls, path: Path, make_session: Callable[[int], asyncio.Protocol]) -> LocalSocket:
-        """Accept clients at `path`; `make_session` is told the id of the user of each.
+        """Accept clients at `path`; `make_session` gets the user id of each.
 
         Only the user of this process, and root, can connect. The file that a killed server has left
         is replaced. Raises OSError.
         """
         server = await asyncio.get_running_loop().create_unix_server(
-            lambda: _Visitor(make_session), sock=_bind(path)
+            lambda: _PeerCredentials(make_session), sock=_bind(path)
         )
         return cls(path, server)
 
@@ -123,7 +123,7 @@ class LocalSocket:
         await self._server.wait_closed()
 
 
-class _Visitor(asyncio.Protocol):
+class _PeerCredentials(asyncio.Protocol):
     """Asks the kernel for the user of a new connection, and hands it over to a session."""
 
     def __init__(self, make_session: Callable[[int], asyncio.Protocol]) -> None:
@@ -154,7 +154,7 @@ def _bind(path: Path) -> socket.socket:
 
 
 def _is_abandoned(path: Path) -> bool:
-    """Tell whether there is a socket on which no server listens."""
+    """Return whether there is a socket on which no server listens."""
     with suppress(FileNotFoundError), socket.socket(socket.AF_UNIX) as probe:
         # It would wait for a server that is too busy to accept.
         probe.settimeout(0)

@@ -2,11 +2,11 @@
 
 A write to a socket whose reader sleeps has to wake that process, which costs more than answering a
 GET. Writes that follow each other closely find it awake, and the code for each half stays in the
-caches of the processor. A client that is served alone gains nothing, so it is answered at once.
+caches of the processor. A single client gains nothing, so it is answered immediately.
 For the sake of the caches, TLS encrypts all of these replies before it sends the first.
 
 Replies in front of a write from the same read wait a moment for its answer. Sent apart, they make
-the client refill its pipeline in pieces, each of which costs a read and a write.
+the client refill its pipeline in small steps, each of which costs a read and a write.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ class TurnQueue(Generic[_T]):
         self._last_number = 0
 
     def holds_back(self, connection: _T, number: int, loop: asyncio.AbstractEventLoop) -> bool:
-        """Have a connection served later; False if it came last, too, and is to go on now."""
+        """Have a connection served later; False if it was also the previous one: serve it now."""
         if number == self._last_number:
             return False
         self._last_number = number
@@ -70,7 +70,7 @@ class Outbox(TurnQueue[_Session]):
         super().__init__()
         # While the sessions write: the streams whose records are sent afterwards.
         self.encrypted: list[_Stream] | None = None
-        # Who began to wait for a write in this period, and in the one before.
+        # The sessions that began to wait for a write in this period, and in the one before.
         self._young: set[_Session] = set()
         self._old: set[_Session] = set()
 

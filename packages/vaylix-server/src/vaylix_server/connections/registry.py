@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 __all__ = ["Member", "SessionRegistry"]
 
 # Connections beyond the slots that may wait for their hello or their refusal.
-TURNED_AWAY_MAX = 64
+BEYOND_SLOTS_MAX = 64
 # Memory for all connections without a login together: incomplete requests, requests that wait for
 # the login, and replies that are not read. Hundreds of large frames would take gigabytes.
 WAITING_BYTES_MAX = 32 * 1024 * 1024
@@ -50,7 +50,7 @@ class SessionRegistry:
         self.members: dict[int, Member] = {}
         self._admitted: set[Member] = set()
         # Members without a login, oldest first.
-        self._strangers: dict[Member, None] = {}
+        self._unauthenticated: dict[Member, None] = {}
         # Bytes that wait for each member without a login.
         self._waiting: dict[Member, int] = {}
         # Their sum.
@@ -60,19 +60,19 @@ class SessionRegistry:
         self._stopping = False
 
     def add(self, member: Member) -> None:
-        """Add a new connection; close the oldest stranger when there are too many connections."""
+        """Add a new connection; with too many of them, close the oldest unauthenticated one."""
         self._metrics.connections_accepted += 1
         self._metrics.connections_active += 1
         member.number = self._metrics.connections_accepted
         self.members[member.number] = member
-        self._strangers[member] = None
+        self._unauthenticated[member] = None
         self._all_gone.clear()
         if self._stopping:
             member.abort()
-        elif len(self.members) > self._slots + TURNED_AWAY_MAX:
-            # Silent connections, however many, so keep no client out.
-            oldest = next(iter(self._strangers))
-            del self._strangers[oldest]
+        elif len(self.members) > self._slots + BEYOND_SLOTS_MAX:
+            # Thus idle connections, however many, keep no client out.
+            oldest = next(iter(self._unauthenticated))
+            del self._unauthenticated[oldest]
             oldest.abort()
 
     def admit(self, member: Member) -> bool:
@@ -83,12 +83,12 @@ class SessionRegistry:
         a restart would evict each other for ever.
         """
         if len(self._admitted) >= self._slots:
-            strangers = (each for each in self._strangers if each in self._admitted)
-            oldest = next((each for each in strangers if not each.is_in_first_login()), None)
+            candidates = (each for each in self._unauthenticated if each in self._admitted)
+            oldest = next((each for each in candidates if not each.is_in_first_login()), None)
             if oldest is None:
                 return False
             self._admitted.remove(oldest)
-            oldest.end("made room for another client: it had not logged in")
+            oldest.end("evicted for another client: it had not logged in")
         self._admitted.add(member)
         return True
 
@@ -96,13 +96,13 @@ class SessionRegistry:
         """Return whether a connection holds a slot; peers and local clients need none."""
         return member in self._admitted
 
-    def note_stranger(self, member: Member) -> None:
-        """Take note that a connection has no login, or none any more."""
-        self._strangers[member] = None
+    def note_unauthenticated(self, member: Member) -> None:
+        """Record that a connection has no login, or none any more."""
+        self._unauthenticated[member] = None
 
     def note_login(self, member: Member) -> None:
         """Let a connection keep its slot."""
-        self._strangers.pop(member, None)
+        self._unauthenticated.pop(member, None)
 
     def note_waiting(self, member: Member, size: int) -> None:
         """Note how many bytes wait for a connection without a login; 0 once it has one.
@@ -113,11 +113,11 @@ class SessionRegistry:
         if size:
             self._waiting[member] = size
         if self.waiting_bytes > WAITING_BYTES_MAX:
-            greediest = max(self._waiting, key=self._waiting.__getitem__)
+            largest = max(self._waiting, key=self._waiting.__getitem__)
             # Deducted now: the loss of the connection is noticed only after others were read.
-            self.waiting_bytes -= self._waiting.pop(greediest)
-            greediest.end("turned out: too much waited without a login")
-            greediest.abort()
+            self.waiting_bytes -= self._waiting.pop(largest)
+            largest.end("evicted: too much buffered data without a login")
+            largest.abort()
 
     def remove(self, member: Member) -> None:
         """Forget a connection that has been lost."""
@@ -125,7 +125,7 @@ class SessionRegistry:
         self._metrics.connections_active -= 1
         self._metrics.connections_completed += 1
         self.members.pop(member.number, None)
-        self._strangers.pop(member, None)
+        self._unauthenticated.pop(member, None)
         self._admitted.discard(member)
         if not self.members:
             self._all_gone.set()
@@ -136,10 +136,10 @@ class SessionRegistry:
         for member in list(self.members.values()):
             member.stop()
 
-    async def wait_until_empty(self, *, patience_seconds: float) -> None:
+    async def wait_until_empty(self, *, timeout_seconds: float) -> None:
         """Return when all sessions have ended; abort those that take longer."""
         try:
-            async with asyncio.timeout(patience_seconds):
+            async with asyncio.timeout(timeout_seconds):
                 await self._all_gone.wait()
         except TimeoutError:
             for member in list(self.members.values()):

@@ -81,7 +81,7 @@ class ReplyQueue:
             too_large = ErrorReply(quota.code, quota.title, f"no reply: {error.message}")
             return self._connection.send_reply(request_id, too_large)
 
-    def take_out(self) -> bytes:
+    def pop_out(self) -> bytes:
         """Return the bytes that can be sent, and empty `out`."""
         out = self.out
         data = out[0] if len(out) == 1 else b"".join(out)
@@ -113,7 +113,7 @@ class ReplyQueue:
         parts = zip(run.request_ids, run.commands, results, strict=True)
         try:
             for request_id, command, result in parts:
-                # What GETs and SETs are answered with, at a fifth of the price of the last way.
+                # The usual results of GETs and SETs, at a fifth of the cost of the general case.
                 if type(result) is bytes and len(result) <= value_bytes_max:
                     frame = connection.send_value(request_id, result)
                 elif result is _OK:

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from vaylix_server.plain_requests import send_at_once
+from vaylix_server.plain_requests import send_nonblocking
 
 if TYPE_CHECKING:
     import asyncio
@@ -25,13 +25,13 @@ class Sender:
         # the connection is lost.
         kind = type(transport)
         is_bare = (kind.__module__, kind.__name__) == ("uvloop.loop", "TCPTransport")
-        self._send_at_once = send_at_once if is_bare else None
+        self._send_nonblocking = send_nonblocking if is_bare else None
         self._descriptor: int = transport.get_extra_info("socket").fileno() if is_bare else -1
         self._may_hold_bytes = False
 
     def send(self, data: bytes) -> None:
         """Send `data` behind all that was sent before."""
-        send = self._send_at_once
+        send = self._send_nonblocking
         if (
             send is not None
             and not self._transport.is_closing()

@@ -1,7 +1,7 @@
 """One connection: from its bytes to requests, and how much of its work may be in memory.
 
-Flow control
-------------
+Flow control and backpressure
+-----------------------------
 
 A session processes no requests while any reason in `Hold` exists. Events that it has received and
 not processed wait in `_stalled`. Reading is paused meanwhile, so these come from a few reads at
@@ -35,14 +35,14 @@ from vaylix_server.commands.actions import Action, End, HandOver, Read, Start, S
 from vaylix_server.commands.audited import name_of
 from vaylix_server.commands.dispatcher import Dispatcher
 from vaylix_server.connections.data_path import DataPath
-from vaylix_server.connections.fast_path import GETS_AT_ONCE_MAX, OUT_BYTES_MAX
+from vaylix_server.connections.fast_path import GETS_PER_STEP_MAX, OUT_BYTES_MAX
 from vaylix_server.connections.flow_control import (
     SESSION_WEIGHT_MAX,
     Hold,
     peer_of,
     presence_of,
-    stranger_frame_bytes,
     tune,
+    unauthenticated_frame_bytes,
 )
 from vaylix_server.connections.idle_timer import IdleTimer
 from vaylix_server.connections.replies import ReplyQueue
@@ -93,8 +93,8 @@ class Session:
         self._holds = Hold.NOTHING
         # Always `bool(self._holds)`: read for each request, and a plain bool is much quicker.
         self._is_held = False
-        # The last read held one plain request and ended with it, so the next begins a frame.
-        self._expects_lone = False
+        # The last read was exactly one fast-path request, so the next one begins a frame.
+        self._expects_single = False
         self._stalled: deque[Event] = deque()
         self.replies = ReplyQueue(self._connection, services.keyspace, services.metrics)
         self._data_path = DataPath(
@@ -128,7 +128,7 @@ class Session:
         caller.number = self.number
         self._timer.start(self._services.settings.handshake_timeout_seconds, is_deadline=True)
         if not caller.is_authenticated:
-            self._distrust()
+            self._limit_unauthenticated()
 
     def connection_lost(self, _exc: Exception | None) -> None:
         """Drop replies and requests that wait; submitted writes are settled all the same."""
@@ -149,11 +149,11 @@ class Session:
 
     def eof_received(self) -> bool:
         """Answer all earlier requests, then close; True keeps the transport open for that."""
-        self._take(self._connection.receive_eof())
+        self._receive(self._connection.receive_eof())
         return True
 
     def end(self, reason: str) -> None:
-        """Close behind the replies to all earlier requests. An empty reason is not logged."""
+        """Close after the replies to all earlier requests. An empty reason is not logged."""
         if reason:
             self._services.log.warning("server.connection", f"{self._caller.label} {reason}")
         self._hold(Hold.ENDING)
@@ -162,7 +162,7 @@ class Session:
         self._close_when_answered()
 
     def stop(self) -> None:
-        """Take no further request from the wire; close once all that were taken are answered."""
+        """Read no further request; close once all that were read are answered."""
         if self._transport is not None:
             self._transport.pause_reading()
         if self._holds & Hold.ENDING:
@@ -201,8 +201,8 @@ class Session:
         )
 
     def is_busy(self) -> bool:
-        """Tell whether the client waits for us."""
-        return bool(self.replies.waiting) or bool(self._holds & ~Hold.OUTPUT) or self._is_taking()
+        """Return whether the client waits for us."""
+        return bool(self.replies.waiting) or bool(self._holds & ~Hold.OUTPUT) or self._is_reading()
 
     def is_in_first_login(self) -> bool:
         """Return whether an unauthenticated client waits for its first password check."""
@@ -219,7 +219,7 @@ class Session:
         else:
             self.abort()
 
-    def _is_taking(self) -> bool:
+    def _is_reading(self) -> bool:
         """Return whether the client has read some of its replies since the last call."""
         assert self._transport is not None
         before = self._last_buffered_bytes
@@ -228,39 +228,39 @@ class Session:
 
     def data_received(self, data: bytes) -> None:
         """Process the requests in `data`, or keep them for later."""
-        if self._expects_lone and not self._is_held and self._take_lone(data):
+        if self._expects_single and not self._is_held and self._handle_single(data):
             return
         connection = self._connection
         events = connection.receive_data(data)
-        self._expects_lone = False
+        self._expects_single = False
         if len(events) == 1 and not self._is_held and not connection.has_more:
             event = events[0]
             if isinstance(event, PlainRun) or (
-                isinstance(event, _RUNS) and len(event.keys) <= GETS_AT_ONCE_MAX
+                isinstance(event, _RUNS) and len(event.keys) <= GETS_PER_STEP_MAX
             ):
-                is_lone = isinstance(event, PlainRun) and event.count == 1
-                rest = self._take_short_run(event)
+                is_single = isinstance(event, PlainRun) and event.count == 1
+                rest = self._handle_short_run(event)
                 if not rest:
-                    self._expects_lone = is_lone and not connection.buffered_bytes
+                    self._expects_single = is_single and not connection.buffered_bytes
                     return
                 events = list(rest)
         if events:
-            self._take(events)
+            self._receive(events)
         if not self._caller.is_authenticated:
             self._note_waiting()
 
-    def _take_lone(self, data: bytes) -> bool:
-        """Process `data` if it is one plain request; the connection need not see it then."""
+    def _handle_single(self, data: bytes) -> bool:
+        """Process `data` if it is a single fast-path request, bypassing the protocol's parser."""
         # One lookup in memory is no slow command, so only histograms want its time.
         started = 0.0 if self._metrics.histograms is None else monotonic()
         self._caller.refresh_rights()
         turn = self._loop_time()
-        if not self._data_path.take_lone(data, self._write_path.read_time_in(turn)):
+        if not self._data_path.handle_single(data, self._write_path.read_time_in(turn)):
             return False
         self._timer.last_active = turn
         if self._data_path.run is not None:
             self._last_kind = SetRun
-            self._close_run(is_lone=True)
+            self._close_run(is_single=True)
             return True
         self._last_kind = GetRun
         self._send_soon()
@@ -277,7 +277,7 @@ class Session:
         elif not (is_small and self._outbox.holds_back(self, self.number, self._loop)):
             self.write_out()
 
-    def _take_short_run(self, run: GetRun | SetRun | PlainRun) -> Sequence[Event]:
+    def _handle_short_run(self, run: GetRun | SetRun | PlainRun) -> Sequence[Event]:
         """Process one short run, like `_work` but quicker; return the rest of it.
 
         A client that waits for each answer needs two system calls for a request, and any time
@@ -291,13 +291,13 @@ class Session:
         try:
             if isinstance(run, PlainRun):
                 self._last_kind = SetRun if run.ends_with_set else GetRun
-                rest = data_path.take_plain(run, now_ms)
+                rest = data_path.handle_native(run, now_ms)
             elif isinstance(run, SetRun):
                 self._last_kind = SetRun
-                rest = data_path.take_sets(run)
+                rest = data_path.handle_sets(run)
             else:
                 self._last_kind = GetRun
-                rest = data_path.take_gets(run, now_ms)
+                rest = data_path.handle_gets(run, now_ms)
         except Exception as error:  # noqa: BLE001 - handled there, or raised again.
             return self._on_error(run, error)
         if data_path.run is not None:
@@ -310,11 +310,11 @@ class Session:
             self._count_slow(started, self._metrics.requests - self._submitted - requests)
         return rest
 
-    def _take(self, events: Sequence[Event]) -> None:
+    def _receive(self, events: Sequence[Event]) -> None:
         self._timer.last_active = self._loop_time()
         if not self._is_held:
             self._work(events)
-            self._go_on()
+            self._process_backlog()
         elif not self._holds & Hold.ENDING:
             self._stalled.extend(events)
 
@@ -326,7 +326,7 @@ class Session:
         self._now_ms = self._write_path.read_time_ms()
         self._caller.refresh_rights()
         while pending and not self._is_held:
-            rest = self._take_one(pending.popleft())
+            rest = self._handle_event(pending.popleft())
             if rest:
                 pending.extendleft(reversed(rest))
             if self.replies.weight >= SESSION_WEIGHT_MAX:
@@ -341,18 +341,18 @@ class Session:
         self.write_out()
         self._count_slow(started, self._metrics.requests - self._submitted - requests)
 
-    def _take_one(self, event: Event) -> Sequence[Event]:
+    def _handle_event(self, event: Event) -> Sequence[Event]:
         """Process one event; return the rest of a run."""
         try:
             if isinstance(event, PlainRun):
                 self._last_kind = SetRun if event.ends_with_set else GetRun
-                return self._data_path.take_plain(event, self._now_ms)
+                return self._data_path.handle_native(event, self._now_ms)
             if isinstance(event, GetRun):
                 self._last_kind = GetRun
-                return self._data_path.take_gets(event, self._now_ms)
+                return self._data_path.handle_gets(event, self._now_ms)
             if isinstance(event, SetRun):
                 self._last_kind = SetRun
-                return self._data_path.take_sets(event)
+                return self._data_path.handle_sets(event)
             if isinstance(event, Request):
                 self._last_kind = type(event.command)
                 self._act(event.request_id, self._dispatcher.handle(event))
@@ -379,7 +379,7 @@ class Session:
 
     def _on_event(self, event: Event) -> None:
         if isinstance(event, vtp.ClientHello):
-            self._welcome(event)
+            self._on_hello(event)
         elif isinstance(event, vtp.ConnectionBroken):
             # Clients often leave in the middle of a frame; that is not logged.
             left = event.error.error_code is vtp.ErrorCode.UNEXPECTED_END_OF_FRAME
@@ -388,12 +388,12 @@ class Session:
             assert isinstance(event, vtp.ConnectionClosed)
             self.end("")
 
-    def _welcome(self, hello: vtp.ClientHello) -> None:
+    def _on_hello(self, hello: vtp.ClientHello) -> None:
         services = self._services
         is_peer = services.cluster is not None and hello.client_name == PEER_NAME
         needs_none = is_peer or self._caller.is_local or self._connection.is_rejected
-        has_place = needs_none or self._registry.admit(self)
-        if not has_place:
+        has_slot = needs_none or self._registry.admit(self)
+        if not has_slot:
             self.replies.put(
                 self._connection.reject(vtp.error_reply(vtp.ErrorCode.CONNECTION_SLOTS_CLOSED))
             )
@@ -401,24 +401,24 @@ class Session:
             return
         self.replies.put(self._connection.accept(hello, services.new_server_id()))
         if self._connection.is_rejected:
-            self.end("asked for a protocol version that is not spoken here")
+            self.end("refused: unsupported protocol version")
             return
         if services.cluster is not None and hello.capabilities & vtp.Capabilities.LEADER_READS:
             self._caller.reads_at_leader = True
             self._data_path.read_at_leader()
         # Another node takes no slot. It has to ask for its stream before the deadline.
         if self._caller.is_authenticated and not is_peer:
-            self._trust()
+            self._on_authenticated()
 
-    def _distrust(self) -> None:
+    def _limit_unauthenticated(self) -> None:
         """Limit a client without a login: also one whose user was dropped."""
         self._connection.one_at_a_time = True
-        self._connection.limit_input(stranger_frame_bytes(self._services.settings))
-        self._registry.note_stranger(self)
+        self._connection.limit_input(unauthenticated_frame_bytes(self._services.settings))
+        self._registry.note_unauthenticated(self)
         self._timer.start(self._services.settings.handshake_timeout_seconds, is_deadline=True)
 
-    def _trust(self) -> None:
-        """Lift the limits of `_distrust`."""
+    def _on_authenticated(self) -> None:
+        """Lift the limits of `_limit_unauthenticated`."""
         self._connection.one_at_a_time = False
         self._connection.limit_input(vtp.FRAME_BYTES_MAX)
         self._registry.note_login(self)
@@ -461,7 +461,7 @@ class Session:
     def _release(self, reason: Hold) -> None:
         self._holds &= ~reason
         self._is_held = bool(self._holds)
-        self._go_on()
+        self._process_backlog()
         if not self._is_held and self._transport is not None:
             self._transport.resume_reading()
         self._note_waiting()
@@ -473,14 +473,14 @@ class Session:
             return
         if not self._caller.is_authenticated:
             if not connection.one_at_a_time:
-                self._distrust()
+                self._limit_unauthenticated()
             waiting_bytes = connection.buffered_bytes
             # Below the high-water mark, unread output is not reported.
             if self._holds & Hold.OUTPUT:
                 waiting_bytes += self._transport.get_write_buffer_size()
         self._registry.note_waiting(self, waiting_bytes)
 
-    def _go_on(self) -> None:
+    def _process_backlog(self) -> None:
         """Process events that were kept, then those that are still in the connection."""
         if not self._stalled and not self._connection.has_more:
             return
@@ -544,7 +544,7 @@ class Session:
         self.write_out()
         transport = self._transport
         if transport is None or self.replies.waiting:
-            self.end("asked for a peer stream behind writes")
+            self.end("requested a peer stream while writes were pending")
             return
         self.connection_lost(None)
         protocol = make_protocol()
@@ -563,7 +563,7 @@ class Session:
 
     def _after_login(self) -> None:
         if self._caller.is_authenticated:
-            self._trust()
+            self._on_authenticated()
             return
         self._has_failed_login = True
         if self._is_overdue:
@@ -580,7 +580,7 @@ class Session:
             return
         self.replies.put(frame)
 
-    def _close_run(self, *, is_lone: bool = False) -> None:
+    def _close_run(self, *, is_single: bool = False) -> None:
         """Submit the run that was gathered, if there is one."""
         run, self._data_path.run = self._data_path.run, None
         if run is None:
@@ -589,18 +589,18 @@ class Session:
             self._hold(Hold.IN_FLIGHT)
         self._submitted += run.count
         write_path = self._write_path
-        if is_lone:
-            write_path.submit_lone(run)
+        if is_single:
+            write_path.submit_single(run)
         else:
             write_path.submit(run)
-        if write_path.is_full and not self._holds & Hold.ROOM:
-            self._hold(Hold.ROOM)
-            write_path.when_room(lambda: self._release(Hold.ROOM))
+        if write_path.is_full and not self._holds & Hold.BACKPRESSURE:
+            self._hold(Hold.BACKPRESSURE)
+            write_path.when_capacity(lambda: self._release(Hold.BACKPRESSURE))
 
     def write_out(self) -> None:
         """Send the replies that are ready."""
         if self.replies.out:
-            data = self.replies.take_out()
+            data = self.replies.pop_out()
             if self._sender is not None:
                 self._sender.send(data)
 

@@ -31,7 +31,7 @@ class TlsInbox(TurnQueue["TlsStream"]):
     """Decrypts the reads of a loop turn together, and then lets their sessions work.
 
     OpenSSL and the sessions would else push each other out of the processor's caches, which costs a
-    tenth of the rate. A client that is served alone does not wait.
+    tenth of the rate. A single client does not wait.
     """
 
     def __init__(self, outbox: Outbox) -> None:
@@ -70,7 +70,7 @@ class TlsStream:
         self._tls = context.wrap_bio(self._incoming, self._outgoing, server_side=True)
         # Used for each read, so without another lookup.
         self._put_records, self._decrypt = self._incoming.write, self._tls.read
-        self._encrypt, self._take_records = self._tls.write, self._outgoing.read
+        self._encrypt, self._drain_records = self._tls.write, self._outgoing.read
         self._transport: asyncio.Transport | None = None
         self._sender: Sender | None = None
         self._is_established = False
@@ -89,11 +89,11 @@ class TlsStream:
         self._protocol.connection_made(cast("asyncio.Transport", self))
 
     def data_received(self, data: bytes) -> None:
-        """Take records; their data reach the session in this turn of the loop."""
+        """Buffer records; their data reach the session in this turn of the loop."""
         if self._is_at_end:
             return
         self._put_records(data)
-        if not self._is_established and not self._shake_hands():
+        if not self._is_established and not self._handshake():
             return
         is_small = len(data) <= RECORD_BYTES_MAX
         if not (is_small and self._inbox.holds_back(self, self._session.number, self._loop)):
@@ -118,7 +118,7 @@ class TlsStream:
             self._fail(error)
 
     def deliver(self) -> None:
-        """Pass on what was decrypted, in one piece."""
+        """Pass on what was decrypted, in one call."""
         texts, self._texts = self._texts, []
         if texts and self._transport is not None:
             self._protocol.data_received(texts[0] if len(texts) == 1 else b"".join(texts))
@@ -145,11 +145,11 @@ class TlsStream:
         self._protocol.connection_lost(error)
 
     def pause_writing(self) -> None:
-        """Tell the session that the client does not take its replies."""
+        """Pass backpressure on to the session: the client does not read its replies."""
         self._protocol.pause_writing()
 
     def resume_writing(self) -> None:
-        """Tell the session that it does."""
+        """Notify the session that the client reads again."""
         self._protocol.resume_writing()
 
     # For the session.
@@ -175,10 +175,10 @@ class TlsStream:
             later.append(self)
 
     def close(self) -> None:
-        """Say that this is the end, and close once everything is sent."""
+        """Send close_notify, and close once everything is sent."""
         if self._is_established and not self._is_mute:
             self._is_mute = True
-            # It would wait for the client to say the same.
+            # It would wait for the close_notify of the client.
             with suppress(ssl.SSLError):
                 self._tls.unwrap()
             self.send_records()
@@ -191,7 +191,7 @@ class TlsStream:
             self._transport.abort()
 
     def is_closing(self) -> bool:
-        """Tell whether the connection has ended, or is about to."""
+        """Return whether the connection has ended, or is about to."""
         return self._transport is None or self._transport.is_closing()
 
     def pause_reading(self) -> None:
@@ -212,8 +212,8 @@ class TlsStream:
         """Return what the socket's transport knows."""
         return default if self._transport is None else self._transport.get_extra_info(name, default)
 
-    def _shake_hands(self) -> bool:
-        """Go on with the handshake; True once it is complete."""
+    def _handshake(self) -> bool:
+        """Continue the handshake; True once it is complete."""
         try:
             self._tls.do_handshake()
         except ssl.SSLWantReadError:
@@ -240,6 +240,6 @@ class TlsStream:
 
     def send_records(self) -> None:
         """Pass what OpenSSL has written to the socket."""
-        records = self._take_records()
+        records = self._drain_records()
         if records and self._sender is not None:
             self._sender.send(records)

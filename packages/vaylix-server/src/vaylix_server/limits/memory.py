@@ -33,7 +33,7 @@ _PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
 
 
 class MemoryLimit:
-    """Says whether the data may grow. `look` compares; the server calls it ten times a second."""
+    """Says whether the data may grow. `poll` compares; the server calls it ten times a second."""
 
     def __init__(
         self,
@@ -50,7 +50,7 @@ class MemoryLimit:
         self._ceiling: int | None = None
         self.is_full = False
 
-    def look(self) -> None:
+    def poll(self) -> None:
         """Compare the memory of the process with the limit."""
         if self._limit_bytes is None:
             return

@@ -32,7 +32,7 @@ cdef struct Request:
 cdef struct Output:
     uint8_t *start
     size_t used
-    size_t room
+    size_t capacity
 
 
 # CRC-32 as in zlib, sixteen bytes a step.
@@ -99,16 +99,16 @@ cdef inline void _write_u32(uint8_t *at, uint32_t number) noexcept:
 
 cdef inline bint _is_ascii(const uint8_t *at, size_t size) noexcept:
     cdef uint8_t seen = 0
-    cdef size_t place
-    for place in range(size):
-        seen |= at[place]
+    cdef size_t index
+    for index in range(size):
+        seen |= at[index]
     return seen < 128
 
 
 cdef bint _parse(
     const uint8_t *frame, size_t left, size_t frame_bytes_max, Request *request
 ) noexcept:
-    """Fill in the plain GET or SET that `frame` begins with; False if it is anything else."""
+    """Fill in the fast-path GET or SET that `frame` begins with; False if it is anything else."""
     if left < KEY_AT or memcmp(frame, MARK, 6) or frame[HEADER_BYTES]:
         return False
     cdef size_t length = _read_u32(frame + 6)
@@ -158,11 +158,11 @@ cdef uint8_t *_extend(Output *output, size_t size) except NULL:
     """Return where the next `size` bytes of the output go."""
     cdef uint8_t *start
     cdef size_t end = output.used + size
-    if end > output.room:
+    if end > output.capacity:
         start = <uint8_t *>PyMem_Realloc(output.start, 2 * end)
         if start is NULL:
             raise MemoryError
-        output.start, output.room = start, 2 * end
+        output.start, output.capacity = start, 2 * end
     start = output.start + output.used
     output.used = end
     return start

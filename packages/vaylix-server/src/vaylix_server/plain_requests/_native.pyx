@@ -1,12 +1,12 @@
 # cython: language_level=3, boundscheck=False, wraparound=False, cdivision=True
-"""The plain GETs and SETs of a buffer as one object, which answers and logs them itself.
+"""The fast-path GETs and SETs of a buffer as one object, which answers and logs them itself.
 
-It does what `take_plain_runs` of the protocol, `Table.values`, `Table.set_all`, the encoder of the
+It does what `decode_runs` of the protocol, `Table.values`, `Table.set_all`, the encoder of the
 log and the quick senders of `Connection` do together, without an object for each step. Those stay
-the reference. Whatever is not quite plain goes back to them: `take_plain` stops in front of it,
-`runs` gives the columns that they work on, and single keys and values are left to `Table`.
+the reference. Whatever is off the fast path goes back to them: `take_plain` stops in front of
+it, `runs` gives the columns that they work on, and single keys and values are left to `Table`.
 
-All bytes come from strangers: each length is checked against the end of the buffer before anything
+All bytes are untrusted: each length is checked against the end of the buffer before anything
 behind it is read, and nothing is read from the buffer later but what `_parse` has found.
 """
 
@@ -42,7 +42,7 @@ cdef extern from "sys/socket.h":
     int MSG_NOSIGNAL
 
 
-def send_at_once(int descriptor, bytes data not None) -> int:
+def send_nonblocking(int descriptor, bytes data not None) -> int:
     """Give a socket as much as it takes without waiting; return how much, and 0 after an error."""
     cdef int flags = MSG_DONTWAIT | MSG_NOSIGNAL
     cdef Py_ssize_t sent = send(descriptor, PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data), flags)
@@ -59,12 +59,12 @@ def take_plain(
     """
     cdef const uint8_t *start = <const uint8_t *>PyBytes_AS_STRING(data)
     cdef size_t size = PyBytes_GET_SIZE(data), position = 0
-    cdef size_t room = size // KEY_AT
+    cdef size_t capacity = size // KEY_AT
     cdef Request request
-    if room == 0 or size > 0xFFFFFFFF or not _parse(start, size, frame_bytes_max, &request):
+    if capacity == 0 or size > 0xFFFFFFFF or not _parse(start, size, frame_bytes_max, &request):
         return 0
     cdef PlainRun run = PlainRun.__new__(PlainRun)
-    run.memory = run.requests = <Request *>PyMem_Malloc(room * sizeof(Request))
+    run.memory = run.requests = <Request *>PyMem_Malloc(capacity * sizeof(Request))
     if run.memory is NULL:
         raise MemoryError
     while True:
@@ -81,7 +81,7 @@ def take_plain(
     run.frame_bytes_max, run.plain_value_bytes_max = frame_bytes_max, plain_value_bytes_max
     # What is behind must not stay in memory for as long as a small request waits.
     run.data = data if position > size // 2 else data[:position]
-    if <size_t>run.count < room // 2:
+    if <size_t>run.count < capacity // 2:
         run.memory = <Request *>PyMem_Realloc(run.memory, run.count * sizeof(Request))
         run.requests = run.memory
     events.append(run)
@@ -92,7 +92,7 @@ def take_plain(
 @cython.no_gc  # It can be part of no cycle.
 @cython.freelist(64)
 cdef class PlainRun:
-    """GETs and SETs without options or metadata, in order; one or more, until all are taken."""
+    """GETs and SETs without options or metadata, in order; one or more, until all are consumed."""
 
     cdef bytes data
     # The first request that is left. They lie in the memory of the run that all of them came in,
@@ -100,8 +100,8 @@ cdef class PlainRun:
     cdef Request *requests
     cdef Request *memory
     cdef PlainRun source
-    # The memory of a request that came alone.
-    cdef Request lone
+    # The memory of a single request.
+    cdef Request single
     cdef Py_ssize_t frame_bytes_max
     # Replies with larger values are not sent as they are.
     cdef Py_ssize_t plain_value_bytes_max
@@ -128,31 +128,31 @@ cdef class PlainRun:
         return <const uint8_t *>PyBytes_AS_STRING(self.data) + request.start
 
     def fits(self, Py_ssize_t key_bytes_max, Py_ssize_t value_bytes_max) -> bool:
-        """Tell whether all keys and values are within their quotas."""
-        cdef Py_ssize_t place
-        for place in range(self.count):
-            if self.requests[place].key_bytes > key_bytes_max:
+        """Return whether all keys and values are within their quotas."""
+        cdef Py_ssize_t index
+        for index in range(self.count):
+            if self.requests[index].key_bytes > key_bytes_max:
                 return False
-            if self.requests[place].value_bytes > value_bytes_max:
+            if self.requests[index].value_bytes > value_bytes_max:
                 return False
         return True
 
     def keys_without(self, tuple prefixes, *, bint of_sets) -> list:
         """Return the keys of all SETs, or of all GETs, that begin with none of the prefixes."""
-        cdef Py_ssize_t place, size
+        cdef Py_ssize_t index, size
         cdef const uint8_t *key
         keys = []
-        for place in range(self.count):
-            if self.requests[place].is_set != of_sets:
+        for index in range(self.count):
+            if self.requests[index].is_set != of_sets:
                 continue
-            key = self._frame(&self.requests[place]) + KEY_AT
-            size = self.requests[place].key_bytes
+            key = self._frame(&self.requests[index]) + KEY_AT
+            size = self.requests[index].key_bytes
             if not _has_prefix(key, size, prefixes):
                 keys.append(key[:size])
         return keys
 
-    def cut(self, Py_ssize_t room, Py_ssize_t get_weight, Py_ssize_t weight_bytes) -> PlainRun:
-        """Take the first requests out that weigh `room`; the last of them may exceed it.
+    def cut(self, Py_ssize_t capacity, Py_ssize_t get_weight, Py_ssize_t weight_bytes) -> PlainRun:
+        """Split off the first requests that weigh `capacity`; the last of them may exceed it.
 
         A GET weighs `get_weight`, a SET one, and each `weight_bytes` of SETs one more.
         """
@@ -162,7 +162,7 @@ cdef class PlainRun:
         first.source = self if self.source is None else self.source
         first.requests = self.requests
         first.plain_value_bytes_max = self.plain_value_bytes_max
-        while first.count < self.count and first.weight < room:
+        while first.count < self.count and first.weight < capacity:
             request = &self.requests[first.count]
             first.count += 1
             if request.is_set:
@@ -183,15 +183,15 @@ cdef class PlainRun:
 
     def runs(self) -> list:
         """Return the same as `GetRun` and `SetRun`, for the Python form."""
-        cdef Py_ssize_t place
+        cdef Py_ssize_t index
         cdef Request *request
         cdef const uint8_t *frame
         runs = []
         run = None
-        for place in range(self.count):
-            request = &self.requests[place]
+        for index in range(self.count):
+            request = &self.requests[index]
             frame = self._frame(request)
-            if place == 0 or request.is_set != self.requests[place - 1].is_set:
+            if index == 0 or request.is_set != self.requests[index - 1].is_set:
                 run = SetRun([], [], []) if request.is_set else GetRun([], [])
                 runs.append(run)
             run.request_ids.append(frame[ID_AT:OPCODE_AT])
@@ -204,17 +204,17 @@ cdef class PlainRun:
     def logged(self) -> bytes:
         """Return the SETs as the log holds them: MessagePack of `[1, key, value, nil]` for each."""
         cdef size_t size = 0
-        cdef Py_ssize_t place
+        cdef Py_ssize_t index
         cdef Request *request
         cdef const uint8_t *key
-        for place in range(self.count):
-            request = &self.requests[place]
+        for index in range(self.count):
+            request = &self.requests[index]
             if request.is_set:
                 size += 3 + _binary_bytes(request.key_bytes) + _binary_bytes(request.value_bytes)
         logged = PyBytes_FromStringAndSize(NULL, size)
         cdef uint8_t *at = <uint8_t *>PyBytes_AS_STRING(logged)
-        for place in range(self.count):
-            request = &self.requests[place]
+        for index in range(self.count):
+            request = &self.requests[index]
             if request.is_set:
                 key = self._frame(request) + KEY_AT
                 at[0], at[1] = 0x94, 1
@@ -225,7 +225,7 @@ cdef class PlainRun:
         return logged
 
     def answer_gets(self, table, now_ms, size_t bytes_max) -> list:
-        """Take out the GETs that stand first, until their replies have `bytes_max`.
+        """Answer and remove the GETs that stand first, until their replies have `bytes_max`.
 
         The replies are as those of `apply_all`.
         """
@@ -238,8 +238,8 @@ cdef class PlainRun:
     def apply_all(list runs, table, now_ms) -> list:
         """Carry out all requests of the runs; return for each run its replies, as frames in order.
 
-        For a value that is not sent as it is, a tuple of request id, key and value stands in the
-        place of a frame.
+        For a value that is not sent as it is, a tuple of request id, key and value replaces the
+        frame.
         """
         cdef list shards = table.shards
         cdef Setter setter = Setter(table, now_ms)
@@ -274,14 +274,14 @@ cdef class PlainRun:
                 left -= size
         return outcomes
 
-    def lone_requests(self, table, key_bytes_max, value_bytes_max) -> LoneRequests:
-        """Return what takes further requests of the same connection, within these quotas."""
-        cdef LoneRequests lone = LoneRequests.__new__(LoneRequests)
-        lone.table = table
-        lone.frame_bytes_max = self.frame_bytes_max
-        lone.plain_value_bytes_max = self.plain_value_bytes_max
-        lone.key_bytes_max, lone.value_bytes_max = key_bytes_max, value_bytes_max
-        return lone
+    def single_requests(self, table, key_bytes_max, value_bytes_max) -> SingleRequests:
+        """Return the handler for further requests of the same connection, within these quotas."""
+        cdef SingleRequests single = SingleRequests.__new__(SingleRequests)
+        single.table = table
+        single.frame_bytes_max = self.frame_bytes_max
+        single.plain_value_bytes_max = self.plain_value_bytes_max
+        single.key_bytes_max, single.value_bytes_max = key_bytes_max, value_bytes_max
+        return single
 
     cdef list _answer(
         self, table, list shards, Setter setter, now_ms, Py_ssize_t *count, size_t gets_bytes_max
@@ -294,9 +294,9 @@ cdef class PlainRun:
         cdef const uint8_t *frame
         cdef size_t waiting_bytes = 0
         replies = []
-        output.room = REPLY_BYTES * <size_t>self.count + 256
+        output.capacity = REPLY_BYTES * <size_t>self.count + 256
         output.used = 0
-        output.start = <uint8_t *>PyMem_Malloc(output.room)
+        output.start = <uint8_t *>PyMem_Malloc(output.capacity)
         if output.start is NULL:
             raise MemoryError
         try:
@@ -341,8 +341,8 @@ cdef class PlainRun:
 
 @cython.final
 @cython.no_gc
-cdef class LoneRequests:
-    """Takes the requests of a client that waits for each answer, in one call for each."""
+cdef class SingleRequests:
+    """Handles the requests of a client that waits for each answer, in one call for each."""
 
     cdef object table
     cdef Py_ssize_t frame_bytes_max
@@ -350,11 +350,11 @@ cdef class LoneRequests:
     cdef Py_ssize_t key_bytes_max
     cdef Py_ssize_t value_bytes_max
 
-    def take(self, bytes data, tuple get_prefixes, tuple set_prefixes, now_ms):
+    def handle(self, bytes data, tuple get_prefixes, tuple set_prefixes, now_ms):
         """Return the reply to a GET, or a SET as a run. Nothing is changed.
 
-        None unless `data` is exactly one plain request within the quotas, whose key has one of the
-        prefixes and whose reply is sent as it is.
+        None unless `data` is exactly one fast-path request within the quotas, whose key has one of
+        the prefixes and whose reply is sent as it is.
         """
         cdef const uint8_t *frame = <const uint8_t *>PyBytes_AS_STRING(data)
         cdef size_t size = PyBytes_GET_SIZE(data)
@@ -373,8 +373,8 @@ cdef class LoneRequests:
         request.start = 0
         request.shard = _checksum(frame + KEY_AT, request.key_bytes) >> SHARD_SHIFT
         cdef PlainRun run = PlainRun.__new__(PlainRun)
-        run.data, run.lone, run.count = data, request, 1
-        run.requests = &run.lone
+        run.data, run.single, run.count = data, request, 1
+        run.requests = &run.single
         run.plain_value_bytes_max = self.plain_value_bytes_max
         if request.is_set:
             run.set_count = 1
@@ -409,7 +409,7 @@ cdef class Setter:
         cdef uint64_t version = 1
         cdef bytes packed
         cdef uint8_t *at
-        cdef int place
+        cdef int index
         if (
             value_bytes > self.value_bytes_max
             or (held is NULL and len(shard) >= self.shard_keys_max)
@@ -423,14 +423,14 @@ cdef class Setter:
         else:
             at = <uint8_t *>PyBytes_AS_STRING(<object>held)
             version = 0
-            for place in range(VERSION_BYTES):
-                version |= <uint64_t>at[place] << (8 * place)
+            for index in range(VERSION_BYTES):
+                version |= <uint64_t>at[index] << (8 * index)
             version += version != <uint64_t>-1
             self.new_bytes += VERSION_BYTES + value_bytes - PyBytes_GET_SIZE(<object>held)
         packed = PyBytes_FromStringAndSize(NULL, VERSION_BYTES + value_bytes)
         at = <uint8_t *>PyBytes_AS_STRING(packed)
-        for place in range(VERSION_BYTES):
-            at[place] = <uint8_t>(version >> (8 * place))
+        for index in range(VERSION_BYTES):
+            at[index] = <uint8_t>(version >> (8 * index))
         memcpy(at + VERSION_BYTES, value, value_bytes)
         shard[key] = packed
         return 0
@@ -443,10 +443,10 @@ cdef class Setter:
 
 cdef void _fetch_shards(list shards, const Request *requests, Py_ssize_t count) noexcept:
     """Let the processor wait for all of them at once; they are seldom in its cache."""
-    cdef Py_ssize_t place
+    cdef Py_ssize_t index
     cdef char *keys
-    for place in range(count):
-        keys = <char *>(<PyDictObject *>PyList_GET_ITEM(shards, requests[place].shard)).ma_keys
+    for index in range(count):
+        keys = <char *>(<PyDictObject *>PyList_GET_ITEM(shards, requests[index].shard)).ma_keys
         __builtin_prefetch(keys)
         __builtin_prefetch(keys + 64)
 

@@ -173,16 +173,16 @@ class Storage:
 
 
 def _holds_live_files(backups: Path, data: Path) -> bool:
-    """Say whether a path in `backups` could be one of the data directory's own files."""
+    """Return whether a path in `backups` could be one of the data directory's own files."""
     return _is_within(data, backups) or _is_among_live_files(backups, data, "backups")
 
 
 def _is_among_live_files(path: Path, data: Path, own_name: str) -> bool:
-    """Say whether a path is in the data directory but outside its subdirectory `own_name`."""
+    """Return whether a path is in the data directory but outside its subdirectory `own_name`."""
     subdirectory = Path(os.path.realpath(data)) / own_name
     return _is_within(path, data) and not Path(os.path.realpath(path)).is_relative_to(subdirectory)
 
 
 def _is_within(path: Path, directory: Path) -> bool:
-    """Say whether a path is `directory` or inside it, after resolving symlinks."""
+    """Return whether a path is `directory` or inside it, after resolving symlinks."""
     return Path(os.path.realpath(path)).is_relative_to(os.path.realpath(directory))

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply, Reply, error_reply
-from vaylix_server.write.run import LoneOwner, Run
+from vaylix_server.write.run import FutureOwner, Run
 from vaylix_storage import CommandFailure
 from vaylix_storage.logical_backup import (
     BackupHeader,
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 
     from vaylix_server.access import Principal
     from vaylix_server.limits.memory import MemoryLimit
-    from vaylix_server.snapshots.iteration_lock import WalkGuard
+    from vaylix_server.snapshots.iteration_lock import IterationLock
     from vaylix_server.state.machine import Outcome, StateMachine
     from vaylix_server.write.run_path import RunPath
     from vaylix_server.write.write_path import WritePath
@@ -47,7 +47,7 @@ _T = TypeVar("_T")
 _REPLY_OVERHEAD_BYTES = 64
 # What no request can name, or no reply can carry: clients could neither read nor remove it.
 _LIMITS = EntryLimits(key_bytes_max=vtp.KEY_BYTES_MAX, value_bytes_max=vtp.VALUE_BYTES_MAX)
-# What a batch of a restore takes, more or less: it goes by itself.
+# The approximate size of a batch of a restore, which is submitted by itself.
 _RESTORE_BATCH_BYTES = 1024 * 1024
 
 
@@ -61,7 +61,7 @@ class Backups:
         write_path: WritePath,
         run_path: RunPath,
         directory: BackupDirectory,
-        walk: WalkGuard,
+        iteration_lock: IterationLock,
         memory: MemoryLimit,
         wall_ms: Callable[[], int],
         new_id: Callable[[], bytes],
@@ -71,11 +71,11 @@ class Backups:
         self._write_path = write_path
         self._run_path = run_path
         self._directory = directory
-        self._walk = walk
+        self._iteration_lock = iteration_lock
         self._memory = memory
         self._wall_ms = wall_ms
         self._new_id = new_id
-        # Another restore would take the place of one that is being built.
+        # Another restore would replace one that is being built.
         self._restore_lock = asyncio.Lock()
 
     async def _is_current(self) -> bool:
@@ -100,21 +100,21 @@ class Backups:
         del command, principal
         if not await self._is_current():
             return error_reply(ErrorCode.NOT_LEADER)
-        pieces: list[bytes] = []
+        chunks: list[bytes] = []
         size_bytes = self._machine.keyspace.table.content_bytes
         if size_bytes > vtp.FRAME_BYTES_MAX:
             return _too_large(size_bytes)
-        async with self._walk.alone():
+        async with self._iteration_lock.exclusive():
             writer, document = self._begin_dump()
             try:
-                for piece in document:
-                    pieces.append(piece)
+                for chunk in document:
+                    chunks.append(chunk)
                     if writer.byte_count > vtp.FRAME_BYTES_MAX - _REPLY_OVERHEAD_BYTES:
                         return _too_large(writer.byte_count)
                     await asyncio.sleep(0)
             finally:
                 document.close()
-        return vtp.Value(b"".join(pieces))
+        return vtp.Value(b"".join(chunks))
 
     async def backup_to(self, command: vtp.Command, principal: Principal) -> Reply:
         """Write the dump into a file of the backup directory."""
@@ -123,13 +123,13 @@ class Backups:
         path = command.path
         if not await self._is_current():
             return error_reply(ErrorCode.NOT_LEADER)
-        async with self._walk.alone():
+        async with self._iteration_lock.exclusive():
             file = await self._in_thread(lambda: self._directory.create(path))
             writer, document = self._begin_dump()
             try:
-                for piece in document:
-                    if piece:
-                        await self._in_thread(partial(file.append, piece))
+                for chunk in document:
+                    if chunk:
+                        await self._in_thread(partial(file.append, chunk))
                     else:
                         await asyncio.sleep(0)
                 sidecar = writer.sidecar()
@@ -145,16 +145,16 @@ class Backups:
         machine, now_ms = self._machine, self._write_path.read_time_ms()
         header = BackupHeader(created_at_ms=self._wall_ms(), source_sequence=machine.last_applied)
         writer = DocumentWriter(header)
-        pieces = backup_pieces(writer, SortedWalk(machine.keyspace.begin_walk(), now_ms))
-        return writer, self._while_current(pieces, machine.last_applied)
+        chunks = backup_pieces(writer, SortedWalk(machine.keyspace.begin_iteration(), now_ms))
+        return writer, self._while_current(chunks, machine.last_applied)
 
     def _while_current(
-        self, pieces: Generator[bytes, None, None], index: int
+        self, chunks: Generator[bytes, None, None], index: int
     ) -> Generator[bytes, None, None]:
-        with closing(pieces):
-            for piece in pieces:
-                self._walk.check(index)
-                yield piece
+        with closing(chunks):
+            for chunk in chunks:
+                self._iteration_lock.check(index)
+                yield chunk
 
     async def verify(self, command: vtp.Command, principal: Principal) -> Reply:
         """Report on a dump."""
@@ -193,7 +193,7 @@ class Backups:
         )
         now_ms = self._write_path.read_time_ms()
         restore_id = self._new_id()
-        async with self._restore_lock, self._walk.quietly():
+        async with self._restore_lock, self._iteration_lock.gc_paused():
             # The new keyspace is built beside the live one.
             refusal = self._memory.refuse_more(content_bytes, len(document.entries))
             if refusal is not None:
@@ -213,7 +213,7 @@ class Backups:
                 if isinstance(result, ErrorReply):
                     return result
                 if isinstance(result, CommandFailure):
-                    detail = "the restore was given up before it was complete; try again"
+                    detail = "the restore was aborted before it was complete; try again"
                     return error_reply(ErrorCode.INVALID_STORAGE_OPERATION, detail=detail)
         assert isinstance(result, int)
         return vtp.CountReply(result)
@@ -236,7 +236,7 @@ class Backups:
 
     async def _submit(self, commands: list[Command], principal: Principal) -> Outcome:
         """Log and apply commands; return the result of the last one, or why none was applied."""
-        owner = LoneOwner()
+        owner = FutureOwner()
         run = Run(owner, principal)
         for command in commands:
             run.add_write(b"", command, _RESTORE_BATCH_BYTES // len(commands))

@@ -31,10 +31,10 @@ _LOG_PART = 10
 
 
 class DiskWatch:
-    """Looks at the disk of a storage. All methods run on the loop's thread.
+    """Polls the disk of a storage. All methods run on the loop's thread.
 
-    `missing_bytes` is how much less room there is than wanted; `on_look` is called each time that
-    `look` has found that out.
+    `missing_bytes` is how much less free space there is than wanted; `on_poll` is called each time
+    that `poll` has measured it.
     """
 
     def __init__(
@@ -44,16 +44,16 @@ class DiskWatch:
         settings: Settings,
         metrics: Metrics,
         problems: Problems,
-        on_look: Callable[[], None],
+        on_poll: Callable[[], None],
     ) -> None:
         self._disk = storage.disk
         self._write_path = write_path
         self._snapshot_wal_bytes = settings.snapshot_wal_bytes
         self._metrics = metrics
         self._problems = problems
-        self._on_look = on_look
+        self._on_poll = on_poll
         self._next_at = 0.0
-        self._is_looking = False
+        self._is_polling = False
         self.missing_bytes = 0
 
     @property
@@ -61,23 +61,23 @@ class DiskWatch:
         """By how much appends have shortened the log so far, since the disk was full."""
         return 0 if self._disk is None else self._disk.freed_bytes
 
-    def look(self, now_seconds: float) -> None:
-        """Look at the disk when it is time."""
-        if self._disk is None or self._is_looking or now_seconds < self._next_at:
+    def poll(self, now_seconds: float) -> None:
+        """Check the disk if the interval has passed."""
+        if self._disk is None or self._is_polling or now_seconds < self._next_at:
             return
         self._next_at = now_seconds + INTERVAL_SECONDS
-        self._is_looking = True
-        self._write_path.between_batches(partial(_look, self._disk)).add_done_callback(self._end)
+        self._is_polling = True
+        self._write_path.between_batches(partial(_poll, self._disk)).add_done_callback(self._end)
 
-    async def plan_room(self) -> int:
-        """Look now, and let history go for what is missing; return how much will be missing then.
+    async def plan_space(self) -> int:
+        """Check now, and plan to remove history; return how many bytes will still be missing.
 
         Raises StorageError and OSError.
         """
         disk = self._disk
         if disk is None:
             return 0
-        self._note(await self._write_path.between_batches(partial(_look, disk)))
+        self._note(await self._write_path.between_batches(partial(_poll, disk)))
         missing_bytes = self.missing_bytes
         if not missing_bytes:
             return 0
@@ -85,15 +85,15 @@ class DiskWatch:
         return max(missing_bytes - freed, 0)
 
     def _end(self, done: asyncio.Future[DiskSpace]) -> None:
-        self._is_looking = False
+        self._is_polling = False
         if done.cancelled():
             return
         error = done.exception()
         if error is None:
             self._note(done.result())
-            self._on_look()
+            self._on_poll()
         elif isinstance(error, LogPoisonedError) and self._write_path.failure is None:
-            # A member of a group finds out by its next write only.
+            # A member of a cluster finds out by its next write only.
             self._problems.report("log_failed", str(error), stops_service=True)
 
     def _note(self, space: DiskSpace) -> None:
@@ -107,6 +107,6 @@ class DiskWatch:
         self._metrics.disk_used_percent = used_percent if self.missing_bytes else 0
 
 
-def _look(disk: DiskPort) -> DiskSpace:
+def _poll(disk: DiskPort) -> DiskSpace:
     disk.check_place()
     return disk.space()

@@ -1,6 +1,6 @@
 """Keeping the garbage collector of Python out of the way of requests.
 
-A collection looks at every item of every container in its generation, and what is in no cache costs
+A collection visits every item of every container in its generation, and what is in no cache costs
 it most. The entries of the keyspace are nothing to it (see `vaylix_storage`), but what a command or
 a connection holds for a while is: so the youngest generation is small, or each of its collections
 would be a stall. The older ones must not meet the containers of a snapshot or a backup, which hold
@@ -15,19 +15,19 @@ from typing import TYPE_CHECKING, Self
 if TYPE_CHECKING:
     from types import TracebackType
 
-__all__ = ["CollectorPause", "settle_collector"]
+__all__ = ["GcPause", "tune_gc"]
 
-# New containers, less those released, before the youngest generation is looked at.
+# New containers, less those released, before the youngest generation is collected.
 _YOUNG_MAX = 1_000
-# The same while containers may hold thousands of items, each of which is looked at then: 40 us for
+# The same while containers may hold thousands of items, each of which is visited then: 40 us for
 # two thousand.
 _LARGE_YOUNG_MAX = 50
-# Such looks before the next generation has its turn, and for what has none.
-_LOOKS_MAX = 100
+# Young collections before the next generation is collected, and a threshold never reached.
+_YOUNG_COLLECTIONS_MAX = 100
 _NEVER = 1_000_000_000
 
 
-def settle_collector() -> None:
+def tune_gc() -> None:
     """Keep the collector away from what lives as long as the server.
 
     What was loaded is frozen, and full collections do not start by themselves; sessions break
@@ -35,13 +35,13 @@ def settle_collector() -> None:
     """
     gc.collect()
     gc.freeze()
-    gc.set_threshold(_YOUNG_MAX, _LOOKS_MAX, _NEVER)
+    gc.set_threshold(_YOUNG_MAX, _YOUNG_COLLECTIONS_MAX, _NEVER)
 
 
-class CollectorPause:
+class GcPause:
     """A context in which only the youngest generation is collected, but often; they may overlap.
 
-    For work of a few seconds that holds large containers: each of them is looked at once, and few
+    For work of a few seconds that holds large containers: each of them is visited once, and few
     of them at a time. For one thread.
     """
 
@@ -63,7 +63,7 @@ class CollectorPause:
         error: BaseException | None,
         traceback: TracebackType | None,
     ) -> None:
-        """Go on as before when the last context ends."""
+        """Restore the thresholds when the last context ends."""
         del kind, error, traceback
         self._depth -= 1
         if self._depth == 0:

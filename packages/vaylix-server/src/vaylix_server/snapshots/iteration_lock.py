@@ -1,4 +1,4 @@
-"""Who may hold the whole state: one at a time, and out of the collector's sight."""
+"""Allows one iteration over the whole state at a time, and pauses full garbage collections."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING
 
 from vaylix_protocol import ErrorCode
-from vaylix_server.snapshots.gc_tuning import CollectorPause
+from vaylix_server.snapshots.gc_tuning import GcPause
 from vaylix_storage.errors import StorageError
 
 if TYPE_CHECKING:
@@ -15,36 +15,36 @@ if TYPE_CHECKING:
 
     from vaylix_storage.backend import Storage
 
-__all__ = ["StateReplacedError", "WalkGuard"]
+__all__ = ["IterationLock", "StateReplacedError"]
 
 
 class StateReplacedError(StorageError):
-    """A snapshot of the leader has ended a walk. Clients know this code as one to retry."""
+    """A snapshot of the leader has ended an iteration. Clients know this code as one to retry."""
 
     code = ErrorCode.NOT_LEADER.code
     name = ErrorCode.NOT_LEADER.title
 
 
-class WalkGuard:
+class IterationLock:
     """Shared by snapshots, backups and restores; for the loop's thread."""
 
     def __init__(self, storage: Storage) -> None:
         self._snapshots = storage.snapshots
         self._lock = asyncio.Lock()
-        self._pause = CollectorPause()
+        self._pause = GcPause()
 
     @asynccontextmanager
-    async def alone(self) -> AsyncIterator[None]:
-        """For a walk over all keys, of which there can be one at a time."""
+    async def exclusive(self) -> AsyncIterator[None]:
+        """For an iteration over all keys, of which there can be one at a time."""
         async with self._lock:
             with self._pause:
                 yield
 
     def check(self, index: int) -> None:
-        """End the walk over the state of this entry if a leader has replaced that state.
+        """End the iteration over the state of this entry if a leader has replaced that state.
 
         It would keep all old keys in memory beside the new ones. This node takes no snapshot during
-        another walk, so a later one was installed.
+        another iteration, so a later one was installed.
         """
         current = self._snapshots.current
         if current is not None and current.index > index:
@@ -53,7 +53,7 @@ class WalkGuard:
             )
 
     @asynccontextmanager
-    async def quietly(self) -> AsyncIterator[None]:
-        """For work that builds large containers, but walks nothing."""
+    async def gc_paused(self) -> AsyncIterator[None]:
+        """For work that builds large containers, but does not iterate over the keys."""
         with self._pause:
             yield

@@ -1,11 +1,11 @@
-"""Snapshots of a running server, taken while requests go on.
+"""Snapshots of a running server, taken while requests are served.
 
 Life of a snapshot
 ------------------
 
 1. All that was submitted before is applied; then the state is held, at no cost, as it is then.
-2. Piece by piece it is encoded on the loop, a fraction of a millisecond between two turns, and
-   compressed, sealed and written by a thread of its own. Requests go on meanwhile.
+2. Chunk by chunk it is encoded on the loop, a fraction of a millisecond between two turns, and
+   compressed, sealed and written by a thread of its own. Requests are served.
 3. Between two batches the segment of the log is ended, so that everything before the snapshot is on
    the disk, and the manifest names the snapshot: now it counts.
 4. Files that the retention policy does not keep are archived, if there is an archive, and removed.
@@ -17,7 +17,7 @@ One is taken at a time. A request during a snapshot waits for the next one, sinc
 may lack what the client has written just before.
 
 No snapshot is taken while a restore builds its keyspace: what was built so far would be in neither
-the snapshot nor the log behind it. Requests wait until the restore is complete or given up. Only a
+the snapshot nor the log behind it. Requests wait until the restore is complete or aborted. Only a
 server that stops refuses them; its next start replays the log.
 """
 
@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from vaylix_server.settings import Settings
-    from vaylix_server.snapshots.iteration_lock import WalkGuard
+    from vaylix_server.snapshots.iteration_lock import IterationLock
     from vaylix_server.state.machine import StateMachine
     from vaylix_server.telemetry.metrics import Metrics
     from vaylix_server.telemetry.problems import Problems
@@ -63,7 +63,7 @@ class Snapshotter:
         storage: Storage,
         machine: StateMachine,
         write_path: WritePath,
-        walk: WalkGuard,
+        iteration_lock: IterationLock,
         metrics: Metrics,
         problems: Problems,
         wall_ms: Callable[[], int],
@@ -75,13 +75,13 @@ class Snapshotter:
         self._storage_log = storage.log
         self._machine = machine
         self._write_path = write_path
-        self._walk = walk
+        self._iteration_lock = iteration_lock
         self._metrics = metrics
         self._problems = problems
-        self._disk = DiskWatch(storage, write_path, settings, metrics, problems, self._check_room)
+        self._disk = DiskWatch(storage, write_path, settings, metrics, problems, self._check_space)
         self._wall_ms = wall_ms
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="vaylix-snapshot")
-        # Who waits for the next snapshot to begin and end.
+        # The futures that wait for the next snapshot to begin and end.
         self._waiting: list[asyncio.Future[None]] = []
         self._task: asyncio.Task[None] | None = None
         self._is_stopping = False
@@ -97,7 +97,7 @@ class Snapshotter:
     async def take(self) -> None:
         """Take a snapshot of everything that is submitted now; return when it counts.
 
-        Raises StorageError, also for a restore that is under way while the server stops. Does
+        Raises StorageError, also for a restore that is in progress while the server stops. Does
         nothing when the last snapshot holds everything already.
         """
         done: asyncio.Future[None] = self._loop.create_future()
@@ -118,17 +118,17 @@ class Snapshotter:
 
     @property
     def is_busy(self) -> bool:
-        """Whether a snapshot is being taken, or room being made."""
+        """Whether a snapshot is being taken, or disk space being freed."""
         return self._task is not None
 
-    def look(self) -> None:
-        """Begin a snapshot that is due, and look at the disk; to be called regularly."""
-        self._disk.look(self._loop.time())
+    def poll(self) -> None:
+        """Begin a snapshot that is due, and poll the disk; to be called regularly."""
+        self._disk.poll(self._loop.time())
         if self._task is None and not self._waiting and self._is_due():
-            self.ask()
+            self.request()
         self._begin()
 
-    def ask(self) -> None:
+    def request(self) -> None:
         """Begin a snapshot for which nobody waits."""
         done: asyncio.Future[None] = self._loop.create_future()
         done.add_done_callback(self._report_unexpected)
@@ -141,7 +141,7 @@ class Snapshotter:
         self._begin()
 
     async def close(self) -> None:
-        """Give up the snapshot under way, refuse those that wait, and stop the thread."""
+        """Cancel the snapshot in progress, refuse those that wait, and stop the thread."""
         self._refuse_waiting()
         if self._task is not None:
             self._task.cancel()
@@ -155,7 +155,7 @@ class Snapshotter:
             self._loop.call_exception_handler({"message": "a snapshot failed", "exception": error})
 
     def _is_due(self) -> bool:
-        """Say whether time or the length of the log ask for a snapshot."""
+        """Return whether time or the length of the log ask for a snapshot."""
         if self._write_path.failure is not None or self._machine.last_applied <= self._last_index:
             return False
         interval = self._settings.snapshot_interval_seconds
@@ -212,16 +212,16 @@ class Snapshotter:
         self._task = None
         self._begin()
 
-    def _check_room(self) -> None:
+    def _check_space(self) -> None:
         if not self._disk.missing_bytes:
             self._problems.resolve("disk_nearly_full")
         elif self._task is None:
-            self._task = self._loop.create_task(self._make_room())
+            self._task = self._loop.create_task(self._free_space())
 
-    async def _make_room(self) -> None:
-        """Remove as much history as the disk lacks room, and report when that is not enough."""
+    async def _free_space(self) -> None:
+        """Remove as much history as is needed to free space; report if that is not enough."""
         try:
-            missing_bytes = await self._disk.plan_room()
+            missing_bytes = await self._disk.plan_space()
             await self._retain()
         except (StorageError, OSError):
             # The log has failed, which is reported elsewhere.
@@ -230,7 +230,7 @@ class Snapshotter:
             self._problems.report(
                 "disk_nearly_full",
                 f"{missing_bytes} bytes more should be free on the disk of the data directory; "
-                f"when it is full, no write is taken any more",
+                f"when it is full, writes fail",
             )
         self._task = None
         self._begin()
@@ -241,10 +241,10 @@ class Snapshotter:
         await self._write_path.wait_applied()
         if self._write_path.failure is not None:
             raise LogPoisonedError(f"the log has failed: {self._write_path.failure}")
-        if await self._disk.plan_room() or self._disk.missing_bytes:
+        if await self._disk.plan_space() or self._disk.missing_bytes:
             await self._retain()
-        async with self._walk.alone():
-            # Asked only now: nothing comes between this question and the walk.
+        async with self._iteration_lock.exclusive():
+            # Checked only now, so that nothing comes between the check and the iteration.
             if self._machine.keyspace.is_being_restored:
                 return False
             if self._machine.last_applied <= self._last_index:
@@ -255,7 +255,7 @@ class Snapshotter:
                 await self._write(state, writer)
             except StorageError:
                 # The storage refuses a snapshot that an installed one has overtaken.
-                self._walk.check(state.meta.index)
+                self._iteration_lock.check(state.meta.index)
                 raise
             finally:
                 state.close()
@@ -267,18 +267,18 @@ class Snapshotter:
         return True
 
     async def _write(self, state: StateSnapshot, writer: SnapshotSink) -> None:
-        """Write all pieces, one in the thread while the next one is encoded, and commit."""
+        """Write all chunks, one in the thread while the next one is encoded, and commit."""
         try:
             section = ""
             writing: asyncio.Future[None] | None = None
-            while (piece := state.next_piece()) is not None:
-                name, plain, count = piece
+            while (chunk := state.next_chunk()) is not None:
+                name, plain, count = chunk
                 if writing is not None:
                     await writing
-                self._walk.check(state.meta.index)
+                self._iteration_lock.check(state.meta.index)
                 writing = self._in_thread(_add(writer, name, plain, count, is_new=name != section))
                 section = name
-                # Requests that came meanwhile have their turn before the next piece.
+                # Requests that came meanwhile have their turn before the next chunk.
                 await asyncio.sleep(0)
             if writing is not None:
                 await writing

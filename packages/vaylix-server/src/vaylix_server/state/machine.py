@@ -148,7 +148,7 @@ class StateMachine:
         elif batch.kind == BatchKind.SEMANTICS:
             self.adopt_semantics(int.from_bytes(batch.payload, "big"))
         elif batch.kind == BatchKind.NOOP and batch.payload:
-            self.access.group_secret = batch.payload
+            self.access.cluster_secret = batch.payload
         else:
             # Other no-ops and configuration entries belong to replication and change no part.
             is_known = batch.kind in (BatchKind.NOOP, BatchKind.CONFIGURATION)

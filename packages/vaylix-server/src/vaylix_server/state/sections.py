@@ -66,7 +66,7 @@ class StateSnapshot:
             self._small.append((ENTRY, machine.describe_entry(machine.last_applied), 1))
         self._keyspace = KeyspaceDump(machine.keyspace.begin_iteration())
 
-    def next_piece(self) -> tuple[str, bytes, int] | None:
+    def next_chunk(self) -> tuple[str, bytes, int] | None:
         """Return section, content and number of items of the next chunk; None at the end.
 
         Takes a fraction of a millisecond, on the thread that applies batches.

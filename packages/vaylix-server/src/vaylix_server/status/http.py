@@ -129,12 +129,12 @@ class _Collector:
     def collect(self) -> Iterator[Metric]:
         yield GaugeMetricFamily(
             "vaylix_server_ready",
-            "1 while the server can serve clients, as /readyz tells.",
+            "1 while the server can serve clients, as reported by /readyz.",
             value=self._diagnostics.is_ready,
         )
         lags = GaugeMetricFamily(
             "vaylix_replication_lag_entries",
-            "Log entries that a follower has not confirmed yet; the leader tells.",
+            "Log entries that a follower has not confirmed yet, as reported by the leader.",
             labels=["follower"],
         )
         for follower, lag in self._diagnostics.follower_lags().items():
@@ -168,12 +168,12 @@ class _Collector:
             ),
             (
                 "vaylix_persistence_batch_commands",
-                "Commands of a batch.",
+                "Commands per batch.",
                 histograms.batch_commands,
             ),
             (
                 "vaylix_server_loop_delay_seconds",
-                "How late the event loop runs what is due.",
+                "Delay of scheduled callbacks on the event loop.",
                 histograms.loop_delays,
             ),
         ):

@@ -93,7 +93,7 @@ class Diagnostics:
     @property
     def is_ready(self) -> bool:
         """Whether clients can use the server."""
-        return self._problems.is_serving and self._report().lack is None
+        return self._problems.is_serving and self._report().unavailable_reason is None
 
     def follower_lags(self) -> dict[str, int]:
         """Return how many entries of this leader each follower has not confirmed."""

@@ -144,7 +144,7 @@ class Certificates:
         self._watch_expiry()
         return self._described
 
-    def look(self, now: float) -> None:
+    def poll(self, now: float) -> None:
         """Reload the files if they changed; `now` is the loop's time. Call periodically."""
         if self.context is None or now < self._next_poll_at:
             return

@@ -154,7 +154,7 @@ METRICS: Final = (
         "Log entries replayed at start.",
     ),
     MetricSpec(
-        "reads_at_once",
+        "fast_path_reads",
         "vaylix.server.read.fastpath.hit.count",
         _COUNTER,
         "{request}",
@@ -287,7 +287,7 @@ class Metrics:
         self.expired_keys_removed = 0
         self.slow_commands = 0
         self.entries_replayed = 0
-        self.reads_at_once = 0
+        self.fast_path_reads = 0
         self.reads_behind_writes = 0
         self.write_batches = 0
         self.writes_batched = 0

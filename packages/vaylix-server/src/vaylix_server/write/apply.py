@@ -39,7 +39,7 @@ class Applier:
         self._machine = machine
         self._ack_mode = ack_mode
         self._persister = persister
-        self._holds_nothing_back = persister.is_alone and isinstance(ack_mode, BuiltinAckMode)
+        self._holds_nothing_back = persister.is_standalone and isinstance(ack_mode, BuiltinAckMode)
         # Applied, and waiting for the ack mode: (last index, runs with results).
         self._unanswered: deque[tuple[int, _Answered]] = deque()
 
@@ -96,7 +96,7 @@ class Applier:
         self._machine.replay(batch)
 
     def replace_state(self, state: StateMachine) -> None:
-        """Go on from another state; `state` is of no use afterwards."""
+        """Continue from another state; `state` is of no use afterwards."""
         self._machine.replace_with(state)
 
     def answer(self) -> None:
@@ -118,7 +118,7 @@ class Applier:
         for owner in owners:
             owner.flush()
 
-    def take_unanswered(self, started_before: float = inf) -> list[Run]:
+    def pop_unanswered(self, started_before: float = inf) -> list[Run]:
         """Return the runs that the ack mode holds back, which it will not release in time."""
         runs: list[Run] = []
         while self._unanswered and self._unanswered[0][1][0][0].started < started_before:
@@ -126,11 +126,11 @@ class Applier:
         return runs
 
     def _apply_together(self, runs: list[Run], now_ms: int) -> _Answered:
-        """Apply short runs together: that costs little more than one of them alone."""
+        """Apply short runs together: that costs little more than a single one."""
         answered: _Answered = []
         start = count = 0
-        for place, run in enumerate(runs):
-            end = place + 1
+        for index, run in enumerate(runs):
+            end = index + 1
             count += run.count
             is_native = run.native is not None
             if (
@@ -155,19 +155,19 @@ class Applier:
         keyspace = self._machine.keyspace
         keyspace.reclaim_for(count, now_ms)
         natives = [run.native for run in runs if run.native is not None]
-        for place, replies in enumerate(PlainRun.apply_all(natives, keyspace.table, now_ms)):
-            answered.append((runs[place], replies))
+        for index, replies in enumerate(PlainRun.apply_all(natives, keyspace.table, now_ms)):
+            answered.append((runs[index], replies))
 
     def _apply_runs(self, runs: list[Run], now_ms: int) -> Sequence[Outcome]:
         keys: list[bytes] = []
         values: list[bytes] = []
         for run in runs:
-            plain = run.plain
-            if plain is None:
+            set_run = run.set_run
+            if set_run is None:
                 commands: list[Command] = []
                 for mixed in runs:
                     commands += mixed.commands
                 return self._machine.apply_commands(commands, now_ms)
-            keys += plain.keys
-            values += plain.values
+            keys += set_run.keys
+            values += set_run.values
         return self._machine.apply_sets(keys, values, now_ms)

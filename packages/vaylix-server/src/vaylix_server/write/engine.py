@@ -1,6 +1,6 @@
 """The data engine of a server: whether it works, its dead keys, and SCAN.
 
-The engine is tended every few seconds, and every second after a failure. Tending writes something,
+Maintenance runs every few seconds, and every second after a failure. It writes something,
 so a failure shows before clients meet it, and its end shows without them.
 """
 
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 __all__ = ["Engine"]
 
 _PROBLEM: Final = "data_engine"
-TEND_SECONDS: Final = 5.0
+MAINTAIN_SECONDS: Final = 5.0
 RETRY_SECONDS: Final = 1.0
 # At once: each may take a connection, of which a database has fewer than a server has clients.
 _SCANS_MAX: Final = 4
@@ -53,7 +53,7 @@ class Engine:
         assert settings.data_engine_url is not None
         if settings.max_key_bytes > record.key_bytes_max:
             raise SettingsError(
-                f"--data-engine {record.name} takes keys of {record.key_bytes_max} bytes at most; "
+                f"--data-engine {record.name} limits keys to {record.key_bytes_max} bytes; "
                 f"set --max-key-bytes to that or less"
             )
         try:
@@ -63,14 +63,14 @@ class Engine:
         self.record = record
         self._problems = problems
         self._log = log
-        self._patience_seconds = settings.replication_ack_timeout_ms / 1000
+        self._timeout_seconds = settings.replication_ack_timeout_ms / 1000
         self.path = EnginePath(
             record.name,
             self._store,
             access=access,
             metrics=metrics,
             value_bytes_max=settings.max_value_bytes,
-            patience_seconds=self._patience_seconds,
+            timeout_seconds=self._timeout_seconds,
             on_trouble=self._report,
         )
         self._scans = asyncio.Semaphore(_SCANS_MAX)
@@ -78,9 +78,9 @@ class Engine:
         self._tending: asyncio.Task[None] | None = None
 
     async def start(self) -> None:
-        """Try the engine once, and go on without it if it is away: it is looked after."""
-        pause = await self._tend()
-        self._tending = asyncio.create_task(self._tend_for_ever(pause))
+        """Try the engine once; if it is unavailable, start anyway and retry periodically."""
+        pause = await self._maintain()
+        self._tending = asyncio.create_task(self._maintain_for_ever(pause))
 
     async def close(self) -> None:
         """Close the connections to the engine; nothing may be submitted any more."""
@@ -89,7 +89,7 @@ class Engine:
             await asyncio.wait((self._tending,))
         await self.path.close()
         with suppress(*_EXPECTED):
-            async with asyncio.timeout(self._patience_seconds):
+            async with asyncio.timeout(self._timeout_seconds):
                 await self._store.close()
 
     async def scan(self, command: Scan) -> ScanPage | ErrorReply:
@@ -112,15 +112,15 @@ class Engine:
             page = self.path.scan_page(command, view, fetched)
         return page
 
-    async def _tend_for_ever(self, pause_seconds: float) -> None:
+    async def _maintain_for_ever(self, pause_seconds: float) -> None:
         while True:
             with suppress(TimeoutError):
                 async with asyncio.timeout(pause_seconds):
                     await self._trouble.wait()
-            pause_seconds = await self._tend()
+            pause_seconds = await self._maintain()
 
-    async def _tend(self) -> float:
-        """Tend the engine once; return how long it can be left alone."""
+    async def _maintain(self) -> float:
+        """Run maintenance once; return the seconds until the next run."""
         had_trouble = self._trouble.is_set()
         self._trouble.clear()
         try:
@@ -131,10 +131,10 @@ class Engine:
             return RETRY_SECONDS
         self.path.resume()
         if had_trouble or self._trouble.is_set():
-            # A full disk may have room for this small write, and none for those of clients.
+            # A full disk may have space for this small write, and none for those of clients.
             return RETRY_SECONDS
         self._problems.resolve(_PROBLEM)
-        return 0.0 if removed else TEND_SECONDS
+        return 0.0 if removed else MAINTAIN_SECONDS
 
     def _report(self, error: BaseException) -> None:
         if not isinstance(error, _EXPECTED):

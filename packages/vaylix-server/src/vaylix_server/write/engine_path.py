@@ -1,10 +1,10 @@
-"""The way to data that lives in a data engine: gathered, carried out there, answered.
+"""The path to data in a data engine: runs are gathered, executed there, and answered.
 
 The runs of a loop turn become one transaction of the engine, since a transaction costs about as
 much for fifty commands as for one. It reads the entries that the commands name, has Vaylix's own
 keyspace apply them, and writes what has changed.
 
-There are two lanes: runs that only read, and all others. A lane has one batch on its way; the next
+There are two lanes: runs that only read, and all others. A lane has one batch in flight; the next
 one gathers meanwhile. So reads neither wait for commits nor take part in conflicts. The runs of one
 session stay in order: it is never on both lanes at once.
 
@@ -106,7 +106,7 @@ class EnginePath(RunPath):
         access: AccessState,
         metrics: Metrics,
         value_bytes_max: int,
-        patience_seconds: float,
+        timeout_seconds: float,
         on_trouble: Callable[[BaseException], None],
     ) -> None:
         super().__init__()
@@ -115,11 +115,11 @@ class EnginePath(RunPath):
         self._store = store
         self._access = access
         self._metrics = metrics
-        self._patience_seconds = patience_seconds
+        self._timeout_seconds = timeout_seconds
         self._on_trouble = on_trouble
         self._commands_max = max(1, min(BATCH_COMMANDS_MAX, _READ_BYTES_MAX // value_bytes_max))
-        # Nobody asks it: it is the write path that confirms reads.
-        self.read_gate.shut(lambda answer: answer(None))
+        # Never consulted: the write path confirms reads.
+        self.read_gate.close(lambda answer: answer(None))
         self._excerpt = Excerpt()
         self._now_ms = 0
         self._reads = _Lane(writes=False)
@@ -129,9 +129,9 @@ class EnginePath(RunPath):
         self._waiting_bytes = 0
         self._submitted_count = 0
         self._turn_scheduled = False
-        # Given up or not, until they have ended.
+        # Calls stay here until they have ended, even after their timeout.
         self._calls: set[asyncio.Task[object]] = set()
-        self._room_waiters: list[Callable[[], None]] = []
+        self._capacity_waiters: list[Callable[[], None]] = []
         self._applied_waiters: deque[tuple[int, Callable[[], None]]] = deque()
 
     def read_time_ms(self) -> int:
@@ -156,7 +156,7 @@ class EnginePath(RunPath):
         """Do nothing: nobody is answered from memory."""
 
     def submit(self, run: Run) -> None:
-        """Take a run; it is carried out after all earlier ones of its session."""
+        """Accept a run; it is carried out after all earlier ones of its session."""
         assert run.commands, "changes of users and roles go into the log"
         self._submitted_count += 1
         self._waiting.append(_Submitted(self._submitted_count, self._access.revision, run))
@@ -166,14 +166,14 @@ class EnginePath(RunPath):
             self._turn_scheduled = True
             self._loop.call_soon(self._turn)
 
-    def when_room(self, callback: Callable[[], None]) -> None:
-        """Call back once there is room again."""
-        self._room_waiters.append(callback)
+    def when_capacity(self, callback: Callable[[], None]) -> None:
+        """Call back when the backpressure has ended."""
+        self._capacity_waiters.append(callback)
 
     def when_applied(self, callback: Callable[[], None]) -> None:
         """Call back, later, once all that was submitted so far is applied or has failed."""
         self._applied_waiters.append((self._submitted_count, callback))
-        self._loop.call_soon(self._tell_applied)
+        self._loop.call_soon(self._notify_applied)
 
     async def drain(self) -> None:
         """Return when everything submitted has been answered."""
@@ -186,7 +186,7 @@ class EnginePath(RunPath):
         """Await a call of the engine; TimeoutError at the limit, however long it takes to end."""
         call = self._call(work)
         try:
-            await asyncio.wait((call,), timeout=self._patience_seconds)
+            await asyncio.wait((call,), timeout=self._timeout_seconds)
         finally:
             call.cancel()
         if not call.done():
@@ -219,7 +219,7 @@ class EnginePath(RunPath):
         self._turn_scheduled = False
         for lane in (self._reads, self._writes):
             while lane.batch is None and self._waiting:
-                runs = self._take(lane)
+                runs = self._pop_runs(lane)
                 if not runs:
                     break
                 batch = _Batch(runs)
@@ -229,12 +229,12 @@ class EnginePath(RunPath):
                     self._begin(lane, batch)
         if self.is_full and not self._has_too_much():
             self.is_full = False
-            waiters, self._room_waiters = self._room_waiters, []
+            waiters, self._capacity_waiters = self._capacity_waiters, []
             for waiter in waiters:
                 self._loop.call_soon(waiter)
 
-    def _take(self, lane: _Lane) -> list[_Submitted]:
-        """Take what fits into one batch, at least one run, without overtaking in any session."""
+    def _pop_runs(self, lane: _Lane) -> list[_Submitted]:
+        """Remove what fits into one batch, at least one run, without overtaking in any session."""
         other = self._reads if lane.writes else self._writes
         passed: set[RunOwner] = set()
         if other.batch is not None:
@@ -274,7 +274,7 @@ class EnginePath(RunPath):
         else:
             work = self._read(batch)
         call = self._call(work)
-        timer = self._loop.call_later(self._patience_seconds, self._give_up, lane, batch, call)
+        timer = self._loop.call_later(self._timeout_seconds, self._time_out, lane, batch, call)
         call.add_done_callback(partial(self._ended, lane, batch, timer))
 
     def _call(self, work: Coroutine[None, None, _T]) -> asyncio.Task[_T]:
@@ -286,11 +286,11 @@ class EnginePath(RunPath):
     def _forget(self, call: asyncio.Task[object]) -> None:
         self._calls.discard(call)
         if not call.cancelled():
-            # Nobody else asks one that was given up, and asyncio would log its error.
+            # Nothing else awaits a call that timed out, and asyncio would log its error.
             call.exception()
 
     def _too_late(self) -> TimeoutError:
-        return TimeoutError(f"no answer in {self._patience_seconds:g} seconds")
+        return TimeoutError(f"no answer in {self._timeout_seconds:g} seconds")
 
     async def _read(self, batch: _Batch) -> None:
         self._change(batch, await self._store.read(batch.keys))
@@ -298,7 +298,7 @@ class EnginePath(RunPath):
     def _change(self, batch: _Batch, view: EngineView) -> Mapping[bytes, Entry | None]:
         """Apply the commands of a batch to what the engine holds; return what has changed."""
         if batch is not self._writes.batch and batch is not self._reads.batch:
-            # Its clients may have been told that nothing was changed.
+            # Its clients may have got the reply that nothing was changed.
             raise self._too_late()
         commands: list[Command] = []
         refusals: list[tuple[int, ErrorReply]] = []
@@ -318,7 +318,7 @@ class EnginePath(RunPath):
                 else:
                     commands.append(command)
                     continue
-                # In its place, and without any effect.
+                # A placeholder without any effect.
                 commands.append(Ping(b""))
         found, changes = self._excerpt.apply(commands, view.entries, self.time_of(view))
         results: list[Outcome] = list(found)
@@ -334,11 +334,11 @@ class EnginePath(RunPath):
     ) -> None:
         timer.cancel()
         error = asyncio.CancelledError() if call.cancelled() else call.exception()
-        # Another batch is there when this one was given up.
+        # Another batch is there if this one has timed out.
         if lane.batch is batch:
             self._finish(lane, batch, error)
 
-    def _give_up(self, lane: _Lane, batch: _Batch, call: asyncio.Task[None]) -> None:
+    def _time_out(self, lane: _Lane, batch: _Batch, call: asyncio.Task[None]) -> None:
         """Answer clients now, however long the engine takes to notice."""
         call.cancel()
         self._finish(lane, batch, self._too_late())
@@ -389,7 +389,7 @@ class EnginePath(RunPath):
         assert start == len(outcomes), "each command has its result"
         for owner in owners:
             owner.flush()
-        self._tell_applied()
+        self._notify_applied()
 
     def _oldest(self) -> int | None:
         """Return the number of the oldest run without an outcome."""
@@ -399,7 +399,7 @@ class EnginePath(RunPath):
             numbers.append(self._waiting[0].number)
         return min(numbers) if numbers else None
 
-    def _tell_applied(self) -> None:
+    def _notify_applied(self) -> None:
         oldest, waiters = self._oldest(), self._applied_waiters
         while waiters and (oldest is None or waiters[0][0] < oldest):
             self._loop.call_soon(waiters.popleft()[1])

@@ -1,4 +1,4 @@
-"""Collects what sessions submit, and makes the next batch of it when it is told where that goes."""
+"""Collects what sessions submit, and makes the next batch of it for a given log position."""
 
 from __future__ import annotations
 
@@ -39,12 +39,12 @@ class Position:
 
 
 class Proposal:
-    """A batch on its way, and the runs that wait for it. Mere reads make no batch.
+    """A batch in flight, and the runs that wait for it. Mere reads make no batch.
 
     `access_revision` is the oldest state of users and roles under which one of the runs was
     admitted. `is_confirmed` matters without a batch: whether the reads may be answered once all
     batches before them are applied; with a `refusal` that is their answer. There are no runs any
-    more once their clients were told that the outcome is not known.
+    more once their clients got the reply that the outcome is unknown.
     """
 
     __slots__ = ("access_revision", "batch", "is_confirmed", "refusal", "runs", "timestamp_ms")
@@ -81,7 +81,7 @@ class Gatherer:
         )
 
     def add(self, run: Run) -> None:
-        """Take a run that was admitted in this turn of the loop."""
+        """Add a run that was admitted in this turn of the loop."""
         if not self.runs:
             self.since = time.perf_counter()
             self._access_revision = self._machine.access.revision
@@ -92,7 +92,7 @@ class Gatherer:
 
     def propose(self, position: Position) -> Proposal:
         """Return a batch of the oldest runs for `position`: what fits, at least one run."""
-        runs = self._take_runs()
+        runs = self._pop_runs()
         change = runs[0].change
         if change is not None:
             kind, count, payload = BatchKind.ACCESS, 1, encode_access_commands([change])
@@ -117,14 +117,14 @@ class Gatherer:
             )
         return Proposal(batch, runs, position.timestamp_ms, self._access_revision)
 
-    def take_all(self) -> list[Run]:
+    def pop_all(self) -> list[Run]:
         """Return every run, for a log that takes none any more."""
         runs, self.runs = self.runs, []
         self._payload_bytes = self.command_count = 0
         return runs
 
-    def _take_runs(self) -> list[Run]:
-        """Take what fits into one batch; a change of users or roles has one of its own."""
+    def _pop_runs(self) -> list[Run]:
+        """Remove what fits into one batch; a change of users or roles has one of its own."""
         gathered, taken = self.runs, 1
         size = gathered[0].payload_bytes
         commands = gathered[0].count or 1
@@ -144,7 +144,7 @@ class Gatherer:
         """Return how many commands the runs log, and the payload that holds them."""
         count = 0
         commands: list[Command] = []
-        # Of native runs, and in their place what other runs log.
+        # The encoded commands of native runs and of other runs, in order.
         parts: list[bytes] = []
         principals: list[tuple[Principal, int]] = []
         for run in runs:

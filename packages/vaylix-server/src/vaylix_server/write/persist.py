@@ -4,7 +4,7 @@ When to sync. Say that reading and answering everybody takes the loop C, and a s
 batch of all costs S + C; two that alternate, one syncing while the loop serves the other, cost
 max(2 S, C), which is less when S < C. Reading is about half of C, so a batch starts before its turn
 once the loop has been gathering it for S / 2, which never happens on a disk for which that would be
-wrong. The way to another thread has its price, too: what is not worth it is left to the turn.
+wrong. The hand-off to another thread has its cost, too: what is not worth it is left to the turn.
 
 Who writes. The loop syncs itself where the disk is quick (see `SyncGate`) and no other client is
 kept waiting: since the last batch only clients that wait for this one were answered. Otherwise only
@@ -42,14 +42,14 @@ if TYPE_CHECKING:
 __all__ = [
     "INLINE_BYTES_MAX",
     "OVERLAP_COMMANDS",
-    "GroupPipeline",
+    "ClusterPipeline",
     "LocalPersister",
     "Persister",
     "Pipeline",
 ]
 
-# A batch is worth the way to the log thread and back, which costs a few hundred microseconds, when
-# a sync takes at least as long, and so does the loop for its commands.
+# A batch is worth the hand-off to the log thread and back, which costs a few hundred microseconds,
+# when a sync takes at least as long, and so does the loop for its commands.
 OVERLAP_SYNC_SECONDS: Final = 0.0003
 OVERLAP_COMMANDS: Final = 128
 # The loop writes no more than this itself, however quick the disk is: sealing and writing 8 MiB
@@ -66,20 +66,20 @@ class Pipeline(Protocol):
         """Apply a batch: the log holds it for good, and everything before it was applied."""
 
     def failed(self, cause: Exception) -> None:
-        """Answer everything on its way as being in doubt; the log takes nothing any more."""
+        """Answer everything in flight as being in doubt; the log takes nothing any more."""
 
-    def go_on(self) -> None:
-        """Begin the next batch, since there is room for one, or refuse what has gathered."""
+    def resume(self) -> None:
+        """Begin the next batch, since there is capacity for one, or refuse what has gathered."""
 
 
-class GroupPipeline(Pipeline, Protocol):
-    """What a persister calls back beside that where several nodes must agree."""
+class ClusterPipeline(Pipeline, Protocol):
+    """What the persister of a cluster calls back in addition."""
 
     read_gate: ReadGate
     commit_index: int
 
     def replace_state(self, state: StateMachine) -> None:
-        """Go on from the state of a snapshot, behind which the log goes on."""
+        """Continue from the state of a snapshot, after which the log continues."""
 
     def progressed(self) -> None:
         """Answer what the ack mode has held back, since more nodes have it by now."""
@@ -87,28 +87,28 @@ class GroupPipeline(Pipeline, Protocol):
     def drop_reads(self) -> None:
         """Refuse the reads that wait: this node does not lead any more."""
 
-    def give_up(self, started_before: float) -> None:
-        """Answer everything that has waited since then; its outcome stays open."""
+    def time_out(self, started_before: float) -> None:
+        """Answer what has waited since then with a timeout; its outcome is unknown."""
 
 
 class Persister(Protocol):
     """Takes batches in order, and reports their commits in the same order.
 
-    `is_alone` says whether no other node can ever propose a batch.
+    `is_standalone` says whether no other node can ever propose a batch.
     """
 
-    is_alone: bool
+    is_standalone: bool
 
     @property
     def is_busy(self) -> bool:
-        """Whether no further batch may begin now; `Pipeline.go_on` is called once one may."""
+        """Whether no further batch may begin now; `Pipeline.resume` is called once one may."""
 
     @property
-    def has_chores(self) -> bool:
-        """Whether work for `between_batches` waits or is under way."""
+    def has_tasks(self) -> bool:
+        """Whether work for `between_batches` waits or is in progress."""
 
     def attach(self, pipeline: Pipeline) -> None:
-        """Take note of who applies the batches; once, before anything else."""
+        """Set the pipeline that applies the batches; once, before anything else."""
 
     def refusal(self) -> ErrorReply | None:
         """Return why this node takes no batches, None if it does."""
@@ -117,10 +117,10 @@ class Persister(Protocol):
         """Return where the next batch goes."""
 
     def is_worth_starting(self, gathered_seconds: float) -> bool:
-        """Tell whether a large batch should begin before its turn."""
+        """Return whether a large batch should begin before its turn."""
 
     def begin(self, batch: Batch, *, may_hold_loop: bool, may_call_back: bool) -> None:
-        """Take a batch for the last `position`.
+        """Accept a batch for the last `position`.
 
         `may_hold_loop` allows a short sync on the event loop, `may_call_back` a call of the
         pipeline before this returns.
@@ -135,7 +135,7 @@ class Persister(Protocol):
         After a failure of the log it is not done: LogPoisonedError.
         """
 
-    def begin_chore(self, failure: str | None) -> bool:
+    def begin_task(self, failure: str | None) -> bool:
         """Begin the oldest work for `between_batches`, or refuse it after a failure of the log.
 
         Return whether there was any.
@@ -146,21 +146,21 @@ class Persister(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class _Chore:
-    """`run` works on the log thread and returns how to tell; `refuse` tells why it did not."""
+class _Task:
+    """`run` works on the log thread and returns a callback for the loop; `refuse` fails it."""
 
     run: Callable[[], Callable[[], None]]
     refuse: Callable[[Exception], None]
 
 
 class LocalPersister:
-    """A group of one: a batch is committed when the log of this node has synced it.
+    """For a standalone server: a batch is committed when the log of this node has synced it.
 
-    At most one batch is on its way. A failed sync is never retried: a second one that succeeds
-    proves nothing. So the first failure is the last word of this log.
+    At most one batch is in flight. A failed sync is never retried: a second one that succeeds
+    proves nothing. So the first failure is final.
     """
 
-    is_alone = True
+    is_standalone = True
 
     def __init__(
         self,
@@ -183,22 +183,22 @@ class LocalPersister:
         self._pipeline: Pipeline | None = None
         self._is_persisting = False
         self._durable_index = storage.log.last_index
-        # Work that must not meet a batch; one of it may be under way.
-        self._chores: deque[_Chore] = deque()
-        self._is_doing_chore = False
+        # Tasks that must not overlap a batch; one of them may be in progress.
+        self._tasks: deque[_Task] = deque()
+        self._is_running_task = False
 
     @property
     def is_busy(self) -> bool:
-        """Whether a batch or a chore is under way."""
-        return self._is_persisting or self._is_doing_chore
+        """Whether a batch or a task is in progress."""
+        return self._is_persisting or self._is_running_task
 
     @property
-    def has_chores(self) -> bool:
-        """Whether chores wait or are under way."""
-        return self._is_doing_chore or bool(self._chores)
+    def has_tasks(self) -> bool:
+        """Whether tasks wait or are in progress."""
+        return self._is_running_task or bool(self._tasks)
 
     def attach(self, pipeline: Pipeline) -> None:
-        """Take note of who applies the batches."""
+        """Set the pipeline that applies the batches."""
         self._pipeline = pipeline
 
     def refusal(self) -> ErrorReply | None:
@@ -206,15 +206,15 @@ class LocalPersister:
         return None
 
     def position(self) -> Position:
-        """Return where the next batch goes. The term never changes on a node that stands alone."""
+        """Return where the next batch goes. The term never changes on a standalone server."""
         return Position(self._log.last_index + 1, self._term, self._clock.now())
 
     def is_worth_starting(self, gathered_seconds: float) -> bool:
-        """Tell whether a large batch should begin before its turn; see the theory above."""
+        """Return whether a large batch should begin before its turn; see the theory above."""
         average_seconds = self._gate.average_seconds
         return (
             not self._is_persisting
-            and not self.has_chores
+            and not self.has_tasks
             and average_seconds >= OVERLAP_SYNC_SECONDS
             and gathered_seconds >= average_seconds / 2
         )
@@ -257,36 +257,36 @@ class LocalPersister:
                 result = work()
             except Exception as error:  # noqa: BLE001 - it belongs to the caller, who awaits it.
                 problem = error
-                return lambda: self._chore_failed(done, problem)
+                return lambda: self._task_failed(done, problem)
             return lambda: None if done.done() else done.set_result(result)
 
         def refuse(reason: Exception) -> None:
             if not done.done():
                 done.set_exception(reason)
 
-        self._chores.append(_Chore(run, refuse))
+        self._tasks.append(_Task(run, refuse))
         return done
 
-    def begin_chore(self, failure: str | None) -> bool:
-        """Begin the oldest chore, if there is any."""
-        if not self._chores:
+    def begin_task(self, failure: str | None) -> bool:
+        """Begin the oldest task, if there is any."""
+        if not self._tasks:
             return False
         assert self._pipeline is not None
-        chore = self._chores.popleft()
+        task = self._tasks.popleft()
         if failure is not None:
-            chore.refuse(LogPoisonedError(f"the log has failed: {failure}"))
-            self._pipeline.go_on()
+            task.refuse(LogPoisonedError(f"the log has failed: {failure}"))
+            self._pipeline.resume()
             return True
-        self._is_doing_chore = True
+        self._is_running_task = True
         try:
-            future = self._log_thread.submit(chore.run)
+            future = self._log_thread.submit(task.run)
         except RuntimeError as error:
             # No thread could be started.
             reason = error
-            self._loop.call_soon(self._end_chore, lambda: chore.refuse(reason))
+            self._loop.call_soon(self._end_task, lambda: task.refuse(reason))
             return True
         future.add_done_callback(
-            lambda done: self._loop.call_soon_threadsafe(self._end_chore, done.result())
+            lambda done: self._loop.call_soon_threadsafe(self._end_task, done.result())
         )
         return True
 
@@ -295,13 +295,13 @@ class LocalPersister:
         assert not self.is_busy, "drain first"
         self._log_thread.shutdown(wait=True)
 
-    def _end_chore(self, tell: Callable[[], None]) -> None:
+    def _end_task(self, notify: Callable[[], None]) -> None:
         assert self._pipeline is not None
-        self._is_doing_chore = False
-        tell()
-        self._pipeline.go_on()
+        self._is_running_task = False
+        notify()
+        self._pipeline.resume()
 
-    def _chore_failed(self, done: asyncio.Future[_T], problem: Exception) -> None:
+    def _task_failed(self, done: asyncio.Future[_T], problem: Exception) -> None:
         if isinstance(problem, LogPoisonedError):
             # No write will succeed from now on: that is to be known before one is tried.
             assert self._pipeline is not None
@@ -310,7 +310,7 @@ class LocalPersister:
             done.set_exception(problem)
 
     def _may_append(self, batch: Batch) -> bool:
-        """Tell whether the loop itself may append a batch."""
+        """Return whether the loop itself may append a batch."""
         if len(batch.payload) > INLINE_BYTES_MAX:
             return False
         try:

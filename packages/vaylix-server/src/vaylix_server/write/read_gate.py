@@ -1,7 +1,8 @@
-"""Says whether reads may be answered now.
+"""Decides whether reads may be answered now.
 
-A node that stands alone, or follows, answers reads at once. A leader must know that it still leads
-when it answers: it shuts the gate, and `confirm` asks the other nodes once for all reads that wait.
+A standalone server or a follower answers reads immediately. A leader must know that it still leads
+when it answers: it closes the gate, and `confirm` makes one read index request for all reads that
+wait.
 """
 
 from __future__ import annotations
@@ -18,25 +19,25 @@ __all__ = ["ReadGate"]
 
 
 class ReadGate:
-    """Open, or shut with a way to ask. Used on the loop's thread only."""
+    """Open, or closed with a way to request a read index. Used on the loop's thread only."""
 
-    __slots__ = ("_ask", "is_open")
+    __slots__ = ("_request_index", "is_open")
 
     def __init__(self) -> None:
         self.is_open = True
-        self._ask: Callable[[Answer], None] | None = None
+        self._request_index: Callable[[Answer], None] | None = None
 
     def open(self) -> None:
         """Let reads be answered at once."""
-        self.is_open, self._ask = True, None
+        self.is_open, self._request_index = True, None
 
-    def shut(self, ask: Callable[[Answer], None]) -> None:
-        """Let reads wait; `ask` gets a callback for the answer to those that wait now."""
-        self.is_open, self._ask = False, ask
+    def close(self, request_index: Callable[[Answer], None]) -> None:
+        """Let reads wait; `request_index` gets a callback for the answer to those that wait now."""
+        self.is_open, self._request_index = False, request_index
 
     def confirm(self, now_ms: int, done: Answer) -> None:
         """Call `done`, at once or later, with what becomes of the reads that wait now."""
-        if self._ask is None:
+        if self._request_index is None:
             done(now_ms)
         else:
-            self._ask(done)
+            self._request_index(done)

@@ -18,20 +18,20 @@ if TYPE_CHECKING:
     from vaylix_server.state.machine import Outcome
     from vaylix_storage.commands import Command
 
-__all__ = ["LoneOwner", "Run", "RunOwner", "payload_bytes"]
+__all__ = ["FutureOwner", "Run", "RunOwner", "payload_bytes"]
 
 
 class RunOwner(Protocol):
     """The session behind a run. Both calls come once per run, in the order of submission."""
 
     def settle(self, run: Run, results: Sequence[Outcome]) -> None:
-        """Take the results, one for each command; replies are sent when `flush` is called.
+        """Receive the results, one for each command; replies are sent when `flush` is called.
 
         Where `run.native` did the work, they are what its `apply_all` has returned.
         """
 
     def fail(self, run: Run, reply: ErrorReply) -> None:
-        """Take the one error that answers every write of the run."""
+        """Receive the one error that answers every write of the run."""
 
     def flush(self) -> None:
         """Send what `settle` and `fail` have prepared."""
@@ -42,7 +42,7 @@ class Run:
 
     `commands` are applied; `logged` are those of them that change something. They are one and the
     same list unless a read stands among them. Where the commands are those of one `SetRun`, it is
-    `plain`: columns are applied quicker than commands. Where the native module has taken the
+    `set_run`: columns are applied quicker than commands. Where the native module has decoded the
     requests, `native` holds them and the lists are empty, until `spell_out` fills them. A run with
     a `change` of users or roles holds nothing else.
     """
@@ -56,9 +56,9 @@ class Run:
         "native",
         "owner",
         "payload_bytes",
-        "plain",
         "principal",
         "request_ids",
+        "set_run",
         "started",
         "username",
         "watchers",
@@ -73,12 +73,12 @@ class Run:
         self.request_ids: list[bytes] = []
         self.commands: list[Command] = []
         self.logged: list[Command] = self.commands
-        self.plain: SetRun | None = None
+        self.set_run: SetRun | None = None
         self.native: PlainRun | None = None
         # Copies: they are needed often, and to ask the native module is a lookup by name.
         self._native_count = self._native_set_count = 0
         self.change: AccessCommand | None = None
-        # Told the result of the command at that position.
+        # Callbacks for the result of the command at that position.
         self.watchers: Sequence[tuple[int, Callable[[Outcome], None]]] = ()
         self.payload_bytes = 0
         self.started = time.monotonic()
@@ -116,7 +116,7 @@ class Run:
 
     def kinds(self) -> dict[type[object], int]:
         """Return how many commands there are of each type."""
-        if self.native is not None or self.plain is not None:
+        if self.native is not None or self.set_run is not None:
             return {Set: self.logged_count, Get: self.count - self.logged_count}
         counts: dict[type[object], int] = {}
         for command in self.commands:
@@ -124,14 +124,14 @@ class Run:
             counts[kind] = counts.get(kind, 0) + 1
         return counts
 
-    def watch(self, told: Callable[[Outcome], None] | None) -> None:
-        """Tell `told`, unless it is None, the result of the command that was added last."""
-        if told is not None:
-            self.watchers = (*self.watchers, (len(self.commands) - 1, told))
+    def watch(self, callback: Callable[[Outcome], None] | None) -> None:
+        """Call `callback`, unless it is None, with the result of the last added command."""
+        if callback is not None:
+            self.watchers = (*self.watchers, (len(self.commands) - 1, callback))
 
     def add_write(self, request_id: bytes, command: Command, command_bytes: int) -> None:
         """Append a command that is logged."""
-        self.plain = None
+        self.set_run = None
         self.request_ids.append(request_id)
         self.commands.append(command)
         if self.logged is not self.commands:
@@ -140,7 +140,7 @@ class Run:
 
     def add_sets(self, sets: SetRun) -> int:
         """Append SETs; return what they took on the wire."""
-        self.plain = None if self.commands else sets
+        self.set_run = None if self.commands else sets
         self.request_ids += sets.request_ids
         commands = list(map(Set, sets.keys, sets.values))
         self.commands += commands
@@ -151,32 +151,32 @@ class Run:
         return sets_bytes
 
     def add_native(self, native: PlainRun, count: int, set_count: int) -> None:
-        """Hold requests that the native module has taken, and nothing else."""
+        """Hold requests that the native module has decoded, and nothing else."""
         assert not self.commands
         self.native = native
         self._native_count, self._native_set_count = count, set_count
         self.payload_bytes = native.payload_bytes
 
     def add_gets(self, gets: GetRun) -> None:
-        """Append GETs that are applied in their place but not logged."""
+        """Append GETs that are applied in order but not logged."""
         self._log_apart()
         self.request_ids += gets.request_ids
         self.commands += map(Get, gets.keys)
 
     def add_read(self, request_id: bytes, command: Command) -> None:
-        """Append a command that is applied in its place but not logged."""
+        """Append a command that is applied in order but not logged."""
         self._log_apart()
         self.request_ids.append(request_id)
         self.commands.append(command)
 
     def _log_apart(self) -> None:
         """Keep what is logged in a list of its own: what comes now is not."""
-        self.plain = None
+        self.set_run = None
         if self.logged is self.commands:
             self.logged = self.commands.copy()
 
 
-class LoneOwner:
+class FutureOwner:
     """Owns one run that belongs to no session; `outcome` is its results, or why it failed."""
 
     def __init__(self) -> None:
@@ -197,7 +197,7 @@ class LoneOwner:
             self.outcome.set_result(reply)
 
     def flush(self) -> None:
-        """Do nothing: the future has told already."""
+        """Do nothing: the future is resolved already."""
 
 
 def _kind_of(command: Command) -> type[object]:

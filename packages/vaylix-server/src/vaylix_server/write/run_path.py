@@ -1,4 +1,4 @@
-"""The way of a session's commands to the data, and of their results back.
+"""The interface through which sessions submit commands and get their results.
 
 It has two forms: the write path, for data in memory, and the engine path, for data elsewhere.
 """
@@ -26,9 +26,9 @@ class RunPath:
     """
 
     def __init__(self) -> None:
-        # Shut where no read can be answered from memory.
+        # Closed where no read can be answered from memory.
         self.read_gate = ReadGate()
-        # Whether sessions must not submit; what they hold already is bounded by themselves.
+        # Backpressure: sessions must not submit. They bound what they hold already.
         self.is_full = False
 
     def read_time_ms(self) -> int:
@@ -40,7 +40,7 @@ class RunPath:
         raise NotImplementedError
 
     def note_reader(self, owner: RunOwner) -> None:
-        """Take note of a client that was answered from memory."""
+        """Record a client that was answered from memory."""
         raise NotImplementedError
 
     def read_time_in(self, turn: float) -> int:
@@ -49,15 +49,15 @@ class RunPath:
         return self.read_time_ms()
 
     def submit(self, run: Run) -> None:
-        """Take a run of at least one command; its owner is called back with the outcome."""
+        """Accept a run of at least one command; its owner is called back with the outcome."""
         raise NotImplementedError
 
-    def submit_lone(self, run: Run) -> None:
+    def submit_single(self, run: Run) -> None:
         """Do the same for an owner that may be called back before this returns."""
         self.submit(run)
 
-    def when_room(self, callback: Callable[[], None]) -> None:
-        """Call back once there is room again."""
+    def when_capacity(self, callback: Callable[[], None]) -> None:
+        """Call back when the backpressure has ended."""
         raise NotImplementedError
 
     def when_applied(self, callback: Callable[[], None]) -> None:

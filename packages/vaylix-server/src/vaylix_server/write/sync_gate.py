@@ -8,7 +8,7 @@ beside eight writers on a disk that takes 2 ms, eight readers got 3 300 answers 
 104 000 with the thread, which cost the writers nothing.
 
 What counts as quick is a fifth of the 20 ms that no request may wait because of the server. With
-1 ms, a disk shared with others, on which one sync in a hundred takes two, kept the gate shut most
+1 ms, a disk shared with others, on which one sync in a hundred takes two, kept the gate closed most
 of the time, and fifty writers got 55 000 answers a second instead of 67 000.
 """
 
@@ -54,7 +54,7 @@ class SyncGate:
         )
 
     def record(self, seconds: float) -> None:
-        """Take note of how long a batch took to write and sync."""
+        """Record how long a batch took to write and sync."""
         self.average_seconds += (seconds - self.average_seconds) / _AVERAGED
         if seconds < self._quick_seconds_max:
             self._quick_in_a_row += 1

@@ -9,28 +9,28 @@ and synced once. While that lasts the next runs gather; so group commit needs no
 batches are as large as the disk is slow.
 
     gather            persist                   apply
-    submitted runs -> batches on their way  ->  state, results, answers
+    submitted runs -> batches in flight     ->  state, results, answers
 
-`gather` is told index, term and time of its next batch. `persist` takes batches and reports their
-commits in order: the log of this node alone (`LocalPersister`), one batch at a time, or a quorum,
-with several on their way. `apply` changes the state and answers those who wait; a batch that came
+`gather` is given index, term and time of its next batch. `persist` takes batches and reports their
+commits in order: the local log (`LocalPersister`), one batch at a time, or a quorum,
+with several in flight. `apply` changes the state and answers those who wait; a batch that came
 from another node has none. The next batch starts to persist just before one is applied, so that
-the disk works while answers are made. Between two batches the log is free for chores that nothing
-may be appended beside, such as ending a segment for a snapshot.
+the disk works while answers are made. Between two batches the log is free for tasks that must not
+overlap an append, such as ending a segment for a snapshot.
 
 A run may also hold reads that stand behind a write of their own connection: they are applied in
-their place and not logged. Reads alone make no batch. Where the read gate is shut they wait until
-it confirms them; a later batch that is committed confirms them, too.
+order and not logged. Reads by themselves make no batch. Where the read gate is closed they wait
+until it confirms them; a later batch that is committed confirms them, too.
 
 Time: a batch is applied at the time it was stamped with, which lies behind the clock by the time it
 is durable. Until then no client may see a later time, or a key could be seen to expire and then be
 given a longer life by that batch; and no dead key may leave memory by a later time, or the batch
 would find another state than its replay. `read_time_ms` is that bound.
 
-Who waits: `submit` never waits for the disk. When too much is gathered `is_full` turns true, and
-sessions stop reading from their clients until `when_room` calls them back.
+Backpressure: `submit` never waits for the disk. When too much is gathered `is_full` turns true, and
+sessions stop reading from their clients until `when_capacity` calls them back.
 
-A failure ends all this. What was on its way is in doubt, so it is answered with an error that says
+A failure ends all this. What was in flight is in doubt, so it is answered with an error that says
 so; what was gathering was never written and is answered with one that says that.
 """
 
@@ -88,12 +88,12 @@ class WritePath(RunPath):
         self._turn_scheduled = False
         # Oldest first; each is applied once all before it are.
         self._in_flight: deque[Proposal] = deque()
-        # Who was answered without a batch since one was last begun in its turn.
+        # The session that was answered without a batch since one was last begun in its turn.
         self._reader: RunOwner | None = None
         self._are_several_readers = False
-        # Who had the last batch of a standalone server to itself.
+        # The session that had the last batch of a standalone server to itself.
         self._only_writer: RunOwner | None = None
-        self._is_alone = persister.is_alone
+        self._is_standalone = persister.is_standalone
         self._submitted_count = 0
         self._finished_count = 0
         # In the order of the counts: how many runs must have been finished, and who waits for it.
@@ -101,7 +101,7 @@ class WritePath(RunPath):
         # The time of this turn of the loop, and the turn that it belongs to.
         self._clock_turn = -1.0
         self._turn_ms = 0
-        self._room_waiters: list[Callable[[], None]] = []
+        self._capacity_waiters: list[Callable[[], None]] = []
         self._drain_waiters: list[asyncio.Future[None]] = []
         self.commit_index = machine.last_applied
         self.failure: str | None = None
@@ -119,7 +119,7 @@ class WritePath(RunPath):
 
     @property
     def in_flight_count(self) -> int:
-        """How many batches are on their way to their commit."""
+        """How many batches wait for their commit."""
         return len(self._in_flight)
 
     @property
@@ -141,27 +141,27 @@ class WritePath(RunPath):
     def sweep_time_ms(self) -> int:
         """Return up to which time dead keys may leave memory: no batch to come may need them.
 
-        In a group that is the stamp of the last applied batch, since another leader may go on from
-        there.
+        In a cluster that is the stamp of the last applied batch, since another leader may continue
+        from there.
         """
-        return self.read_time_ms() if self._persister.is_alone else self._applier.time_ms
+        return self.read_time_ms() if self._persister.is_standalone else self._applier.time_ms
 
     def refusal(self) -> ErrorReply | None:
         """Return why this node takes no writes, None if it does."""
         return self._persister.refusal()
 
     def note_reader(self, owner: RunOwner) -> None:
-        """Take note of a client that was answered and need not wait for a batch."""
+        """Record a client that was answered and need not wait for a batch."""
         if owner is not self._reader:
             self._are_several_readers = self._reader is not None
             self._reader = owner
 
-    def when_room(self, callback: Callable[[], None]) -> None:
-        """Call back once there is room again."""
-        self._room_waiters.append(callback)
+    def when_capacity(self, callback: Callable[[], None]) -> None:
+        """Call back when the backpressure has ended."""
+        self._capacity_waiters.append(callback)
 
     def submit(self, run: Run) -> None:
-        """Take a run of at least one command; its owner is called back with the outcome."""
+        """Accept a run of at least one command; its owner is called back with the outcome."""
         assert run.count or run.change is not None, "an empty run has no outcome"
         gatherer = self._gatherer
         gatherer.add(run)
@@ -175,7 +175,7 @@ class WritePath(RunPath):
             # No session is called back before this returns, since one is submitting.
             self._begin(may_hold_loop=False, may_call_back=False)
 
-    def submit_lone(self, run: Run) -> None:
+    def submit_single(self, run: Run) -> None:
         """Begin the batch of the only writer now: nothing would join it in this turn."""
         if self._turn_scheduled or run.owner is not self._only_writer or self._gatherer.runs:
             self.submit(run)
@@ -210,7 +210,7 @@ class WritePath(RunPath):
             waiter: asyncio.Future[None] = self._loop.create_future()
             self._drain_waiters.append(waiter)
             await waiter
-        self._give_up_unanswered()
+        self._fail_unanswered()
 
     def close(self) -> None:
         """Stop the threads of the log; the caller that opened the log closes it."""
@@ -226,7 +226,7 @@ class WritePath(RunPath):
             self._after_batch()
             return
         assert batch.first_index == self.commit_index + 1, "batches are committed in order"
-        proposal = self._take_committed(batch)
+        proposal = self._pop_committed(batch)
         self.commit_index += batch.count
         if proposal is None:
             self._applier.replay(batch)
@@ -241,9 +241,9 @@ class WritePath(RunPath):
             self._release_reads()
 
     def replace_state(self, state: StateMachine) -> None:
-        """Go on from the state of a snapshot, which holds more of the log than this node had.
+        """Continue from the state of a snapshot, which holds more of the log than this node had.
 
-        Whether it holds the batches of this node that are on their way, nobody can tell.
+        Whether it holds the batches of this node that are in flight is unknown.
         """
         self._applier.replace_state(state)
         self.commit_index = state.last_applied
@@ -259,7 +259,7 @@ class WritePath(RunPath):
         if self._applier.unanswered_count:
             self._applier.answer()
             if self.is_full:
-                self._make_room()
+                self._release_backpressure()
 
     def drop_reads(self) -> None:
         """Refuse the reads that wait, and what came later: this node does not lead any more.
@@ -286,9 +286,9 @@ class WritePath(RunPath):
             self._reject(dropped, proposal.refusal or error_reply(ErrorCode.NOT_LEADER))
         self._release_reads()
 
-    def give_up(self, started_before: float) -> None:
-        """Answer everything that has waited since then; its outcome stays open."""
-        self._fail(self._applier.take_unanswered(started_before), self._timeout())
+    def time_out(self, started_before: float) -> None:
+        """Answer what has waited since then with a timeout; its outcome is unknown."""
+        self._fail(self._applier.pop_unanswered(started_before), self._timeout())
         for proposal in self._in_flight:
             runs = proposal.runs
             if runs and (runs[0].started >= started_before or self._applier.unanswered_count):
@@ -299,13 +299,13 @@ class WritePath(RunPath):
         self._after_batch()
 
     def failed(self, cause: Exception) -> None:
-        """Answer what was on its way with an error that leaves its outcome open."""
+        """Answer what was in flight with an error that leaves its outcome open."""
         if self.failure is None:
             self._fail_for_good(cause, [])
         else:
             self._after_batch()
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Begin what waits."""
         self._after_batch()
 
@@ -317,15 +317,15 @@ class WritePath(RunPath):
     def _turn(self) -> None:
         self._turn_scheduled = False
         persister = self._persister
-        if persister.is_busy or persister.begin_chore(self.failure) or not self._gatherer.runs:
+        if persister.is_busy or persister.begin_task(self.failure) or not self._gatherer.runs:
             return
         if self.failure is not None:
-            self._refuse(self._gatherer.take_all())
+            self._refuse(self._gatherer.pop_all())
             return
         refusal = persister.refusal()
         if refusal is not None:
-            # Batches of this node may still be on their way, and their clients wait for those.
-            refused = Proposal(None, self._gatherer.take_all(), 0, 0)
+            # Batches of this node may still be in flight, and their clients wait for those.
+            refused = Proposal(None, self._gatherer.pop_all(), 0, 0)
             refused.refusal = refusal
             self._in_flight.append(refused)
             self.drop_reads()
@@ -335,7 +335,7 @@ class WritePath(RunPath):
             self._schedule_turn()
 
     def _is_worth_starting(self, gathered_seconds: float) -> bool:
-        """Tell whether a batch should start before its turn; mere reads make no batch."""
+        """Return whether a batch should start before its turn; mere reads make no batch."""
         return (
             self.failure is None
             and self._gatherer.runs[0].logged_count > 0
@@ -346,17 +346,17 @@ class WritePath(RunPath):
         """Start to persist what is gathered."""
         proposal = self._gatherer.propose(self._persister.position())
         if self.is_full:
-            self._make_room()
+            self._release_backpressure()
         batch = proposal.batch
         if batch is None:
             self._begin_reads(proposal)
             return
         runs = proposal.runs
-        self._only_writer = runs[0].owner if len(runs) == 1 and self._is_alone else None
+        self._only_writer = runs[0].owner if len(runs) == 1 and self._is_standalone else None
         self._in_flight.append(proposal)
         self._persister.begin(
             batch,
-            may_hold_loop=may_hold_loop and self._waits_alone(runs),
+            may_hold_loop=may_hold_loop and self._delays_no_reader(runs),
             may_call_back=may_call_back,
         )
 
@@ -390,7 +390,7 @@ class WritePath(RunPath):
             else:
                 return
 
-    def _take_committed(self, batch: Batch) -> Proposal | None:
+    def _pop_committed(self, batch: Batch) -> Proposal | None:
         """Return the proposal that has become this batch, None if no client here waits for it."""
         in_flight = self._in_flight
         if in_flight and in_flight[0].batch is batch and in_flight[0].runs:
@@ -406,15 +406,15 @@ class WritePath(RunPath):
             # Another leader has replaced it, and the rest of its term. This node may lead again.
             while in_flight and ((first := in_flight[0].batch) is None or first.term == term):
                 self._reject(in_flight.popleft().runs, error_reply(ErrorCode.NOT_LEADER))
-            return self._take_committed(batch)
+            return self._pop_committed(batch)
         while in_flight[0] is not own:
             # A batch that came later is committed, so these reads are confirmed.
             self._apply(in_flight.popleft())
         in_flight.popleft()
         return own if own.runs else None
 
-    def _waits_alone(self, runs: list[Run]) -> bool:
-        """Tell whether only clients that wait for these runs were served since the last batch."""
+    def _delays_no_reader(self, runs: list[Run]) -> bool:
+        """Return whether only clients that wait for these runs were served since the last batch."""
         reader, are_several = self._reader, self._are_several_readers
         self._reader, self._are_several_readers = None, False
         if reader is None:
@@ -426,11 +426,11 @@ class WritePath(RunPath):
             self._gatherer.has_too_much or self._applier.unanswered_count >= UNANSWERED_BATCHES_MAX
         )
 
-    def _make_room(self) -> None:
-        """Let sessions go on, all of them in the next turn of the loop."""
+    def _release_backpressure(self) -> None:
+        """Let sessions resume, all of them in the next turn of the loop."""
         self.is_full = self._has_too_much()
         if not self.is_full:
-            waiters, self._room_waiters = self._room_waiters, []
+            waiters, self._capacity_waiters = self._capacity_waiters, []
             for waiter in waiters:
                 self._loop.call_soon(waiter)
 
@@ -449,25 +449,25 @@ class WritePath(RunPath):
         try:
             self._applier.answer()
             if self.is_full:
-                self._make_room()
+                self._release_backpressure()
         finally:
             self._after_batch()
 
-    def _give_up_unanswered(self) -> None:
+    def _fail_unanswered(self) -> None:
         """Answer what the ack mode holds back as being in doubt."""
-        self._fail(self._applier.take_unanswered(), error_reply(ErrorCode.ACK_UNAVAILABLE))
+        self._fail(self._applier.pop_unanswered(), error_reply(ErrorCode.ACK_UNAVAILABLE))
         if self.is_full:
-            self._make_room()
+            self._release_backpressure()
 
     def _fail_for_good(self, cause: Exception, runs: list[Run]) -> None:
-        """Take no write from now on; leave the outcome of `runs` and of all in flight open."""
+        """Accept no write from now on; leave the outcome of `runs` and of all in flight open."""
         for proposal in self._in_flight:
             runs = runs + proposal.runs
         self._in_flight.clear()
         self.failure = str(cause) or type(cause).__name__
         self._on_failure(self.failure)
         # There will be no batch any more that could release them.
-        self._give_up_unanswered()
+        self._fail_unanswered()
         self._fail(runs, error_reply(ErrorCode.STORAGE_IO_FAILED, err=str(cause)))
         self._finish(len(runs))
         self._after_batch()
@@ -479,7 +479,7 @@ class WritePath(RunPath):
             self._finish(len(runs))
             self._applier.answer()
         if self.is_full:
-            self._make_room()
+            self._release_backpressure()
         self._after_batch()
 
     def _timeout(self) -> ErrorReply:
@@ -488,7 +488,7 @@ class WritePath(RunPath):
     def _refuse(self, runs: list[Run]) -> None:
         """Answer what came after the failure and was never written."""
         if self.is_full:
-            self._make_room()
+            self._release_backpressure()
         # In a cluster another node takes them.
         self._fail(runs, self._persister.refusal() or error_reply(ErrorCode.ENGINE_UNAVAILABLE))
         self._finish(len(runs))
@@ -516,11 +516,11 @@ class WritePath(RunPath):
             bool(self._gatherer.runs)
             or self._has_waiting_runs
             or persister.is_busy
-            or persister.has_chores
+            or persister.has_tasks
         )
 
     def _after_batch(self) -> None:
-        if self._gatherer.runs or self._persister.has_chores:
+        if self._gatherer.runs or self._persister.has_tasks:
             self._schedule_turn()
         elif self._drain_waiters and not self._has_work():
             waiters, self._drain_waiters = self._drain_waiters, []

@@ -15,7 +15,7 @@ import msgspec
 from vaylix_server.access import ADMIN_ROLE, ReconcileAdmin, User
 from vaylix_server.access.passwords import hash_password, verify_password
 from vaylix_server.cluster.network.wire import WriteAdmin
-from vaylix_server.write.run import LoneOwner, Run
+from vaylix_server.write.run import FutureOwner, Run
 
 if TYPE_CHECKING:
     from vaylix_server.access import AccessState
@@ -81,7 +81,7 @@ class Administrator:
     def write(self, command: ReconcileAdmin) -> None:
         """Log an administrator, if this node leads."""
         if self._driver.is_active_leader:
-            run = Run(LoneOwner(), "")
+            run = Run(FutureOwner(), "")
             run.change = command
             self._write_path.submit(run)
 

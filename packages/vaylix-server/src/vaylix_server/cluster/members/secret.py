@@ -53,7 +53,7 @@ class SecretKeeper:
         if state is None:
             return
         entry = state.secret + state.cluster_id.encode()
-        is_logged = self._access.group_secret == entry
+        is_logged = self._access.cluster_secret == entry
         # After a start the log may hold it beyond the commit point.
         self._has_applied_secret |= is_logged
         if self._has_applied_secret and is_logged != state.is_secret_logged:
@@ -73,7 +73,7 @@ def with_secret(state: ClusterState, machine: StateMachine, storage: Storage) ->
     # The commit point on the disk can lie before an entry that was applied.
     later = storage.log.read(machine.last_applied + 1)
     payloads = (batch.payload for batch in later if batch.kind == BatchKind.NOOP)
-    for payload in chain((machine.access.group_secret,), payloads):
+    for payload in chain((machine.access.cluster_secret,), payloads):
         if payload[SECRET_BYTES:] == state.cluster_id.encode():
             return msgspec.structs.replace(state, secret=payload[:SECRET_BYTES])
     raise startup_error(

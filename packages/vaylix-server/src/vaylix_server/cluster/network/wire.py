@@ -214,7 +214,7 @@ class PeerStream:
         self._key = b""
         self._transcript = b""
         self.peer: Hello | None = None
-        # Whether the other node has proven that it knows the key.
+        # Whether the other node has authenticated with the key.
         self.is_authenticated = False
         self.to_send = self._hello if dials else b""
 

@@ -1,7 +1,7 @@
 """The time of a cluster: that of its leader, checked against the clocks of the other nodes.
 
 A node whose clock runs a year ahead must not carry that time into the cluster, where it would stay:
-every key with a TTL would expire, and time never goes back. So each handshake tells a node the
+every key with a TTL would expire, and time never goes back. So each handshake gives a node the
 clock skew to that peer. A leader whose clock is far from the median uses the median. Followers use
 the time that the leader sends.
 """

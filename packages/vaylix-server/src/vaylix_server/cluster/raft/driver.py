@@ -53,7 +53,7 @@ if TYPE_CHECKING:
     from vaylix_server.cluster.raft.writes import Disk, Outgoing
     from vaylix_server.state.machine import StateMachine
     from vaylix_server.system.clock import TimeKeeper
-    from vaylix_server.write.persist import GroupPipeline, Pipeline
+    from vaylix_server.write.persist import ClusterPipeline, Pipeline
     from vaylix_storage import Batch
 
 __all__ = ["Driver", "Identity"]
@@ -92,7 +92,7 @@ class Driver:
     Until `join` there is no cluster: writes are refused, and no vote is given.
     """
 
-    is_alone = False
+    is_standalone = False
 
     def __init__(
         self,
@@ -122,7 +122,7 @@ class Driver:
         self._on_elected: Callable[[], None] = _nothing
         self._on_configuration: Callable[[Configuration, bool], None] = _nothing
         self._members: tuple[Configuration | None, bool] = (None, False)
-        self._pipeline: GroupPipeline | None = None
+        self._pipeline: ClusterPipeline | None = None
         self._node: RaftNode | None = None
         self._own_id = ""
         self._ticker: asyncio.TimerHandle | None = None
@@ -212,7 +212,7 @@ class Driver:
             self._ticker.cancel()
 
     def _fail(self, error: Exception) -> None:
-        """Stop for good: only the next start can tell what is on the disk."""
+        """Stop for good: only the next start can find out what is on the disk."""
         if not self._has_stopped:
             self.stop()
             self._read_requests.drop()
@@ -234,13 +234,13 @@ class Driver:
         )
 
     @property
-    def has_chores(self) -> bool:
+    def has_tasks(self) -> bool:
         """Whether work for `between_batches` is under way."""
         return self._task_count > 0
 
     def attach(self, pipeline: Pipeline) -> None:
         """Set the pipeline that applies the batches."""
-        self._pipeline = cast("GroupPipeline", pipeline)
+        self._pipeline = cast("ClusterPipeline", pipeline)
 
     def refusal(self) -> ErrorReply | None:
         """Return why no batch can begin here, None on a leader."""
@@ -302,13 +302,13 @@ class Driver:
                 else:
                     future.set_result(outcome)
             assert self._pipeline is not None
-            self._pipeline.go_on()
+            self._pipeline.resume()
 
         self._task_count += 1
         self._disk.submit(lambda: self._log.exclude(work), done)
         return future
 
-    def begin_chore(self, failure: str | None) -> bool:
+    def begin_task(self, failure: str | None) -> bool:
         """Return False: `between_batches` starts its tasks immediately, so none waits."""
         del failure
         return False
@@ -454,9 +454,9 @@ class Driver:
             self._begin_leading(node)
         self._sync_role()
         assert self._pipeline is not None
-        self._pipeline.give_up(self._now() - self._ack_timeout_seconds)
+        self._pipeline.time_out(self._now() - self._ack_timeout_seconds)
         # A transfer that has failed leaves no other trace.
-        self._pipeline.go_on()
+        self._pipeline.resume()
         self._wake()
 
     def _wake(self) -> None:
@@ -569,7 +569,7 @@ class Driver:
             self.is_following.clear()
             self._lead_clock = self.clock.lead(node.time_ms)
             assert self._pipeline is not None
-            self._pipeline.read_gate.shut(self._confirm)
+            self._pipeline.read_gate.close(self._confirm)
 
     def _step_down(self) -> None:
         self.is_following.set()
@@ -595,7 +595,7 @@ class Driver:
             self._has_begun = True
             self._on_elected()
             assert self._pipeline is not None
-            self._pipeline.go_on()
+            self._pipeline.resume()
 
     def _confirm(self, done: Callable[[int | None], None]) -> None:
         """Start a read index request; `done` gets the time of the read, or None if refused."""

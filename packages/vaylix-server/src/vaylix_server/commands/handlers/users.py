@@ -16,7 +16,7 @@ from vaylix_server.access import Permission
 from vaylix_server.access.passwords import CREDENTIALS_BYTES_MAX, hash_password, is_acceptable
 from vaylix_server.commands.actions import Action, Start
 from vaylix_server.commands.spec import Records, ServerCommand, unlogged
-from vaylix_server.write.run import LoneOwner, Run
+from vaylix_server.write.run import FutureOwner, Run
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -50,7 +50,7 @@ def _change(
             if isinstance(prepared, ErrorReply):
                 return prepared
             assert type(prepared) is logged_as
-            owner = LoneOwner()
+            owner = FutureOwner()
             run = Run(owner, principal)
             run.change = prepared
             run.payload_bytes = request.payload_bytes + _CHANGE_BYTES
