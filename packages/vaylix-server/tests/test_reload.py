@@ -12,7 +12,9 @@ async def test_each_component_is_reloaded_even_if_another_fails(tmp_path):
         memory.server.on_reload("list of guests", fail)
         memory.server.on_reload("words", lambda: "12 words")
         memory.server.reload()
-        lines = [line for line in memory.output.getvalue().splitlines() if "reload" in line]
+        lines = [
+            line for line in memory.output.getvalue().splitlines() if "[server.reload]" in line
+        ]
     assert lines == [
         "[INFO] [server.reload] SIGHUP: there is nothing to read again",
         "[ERROR] [server.reload] list of guests: not changed: no such file",
