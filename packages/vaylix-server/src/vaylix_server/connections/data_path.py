@@ -164,7 +164,10 @@ class DataPath:
         if take is None or self._replies.waiting or self._is_audit_behind():
             return False
         get_prefixes = gets.prefixes if gets is not None and self._read_gate.is_open else _NO_PREFIX
-        taken = take(data, get_prefixes, _NO_PREFIX if sets is None else sets.prefixes, now_ms)
+        try:
+            taken = take(data, get_prefixes, _NO_PREFIX if sets is None else sets.prefixes, now_ms)
+        except Exception:  # noqa: BLE001 - nothing was changed; the general path reports it.
+            return False
         if isinstance(taken, bytes):
             assert self._owner is not None
             self._write_path.note_reader(self._owner)
