@@ -2,11 +2,29 @@
 
 from __future__ import annotations
 
-from vaylix_postgres._store import PostgresStore
+from typing import TYPE_CHECKING
+
 from vaylix_server import hookimpl
 from vaylix_server.interfaces import DataEngine
 
+if TYPE_CHECKING:
+    from vaylix_postgres._store import PostgresStore
+
 __all__ = ["PostgresStore", "vaylix_data_engines"]
+
+
+def _store_class() -> type[PostgresStore]:
+    # Every server loads its plugins, and importing the driver takes a sixth of its start.
+    from vaylix_postgres._store import PostgresStore  # noqa: PLC0415
+
+    return PostgresStore
+
+
+def __getattr__(name: str) -> object:
+    """Import `PostgresStore` at its first use."""
+    if name != "PostgresStore":
+        raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+    return _store_class()
 
 
 @hookimpl
@@ -15,7 +33,7 @@ def vaylix_data_engines() -> list[DataEngine]:
     return [
         DataEngine(
             name="postgres",
-            open=PostgresStore,
+            open=lambda url: _store_class()(url),  # noqa: PLW0108  # Not imported until then.
             how_to_count="count with SELECT count(*) FROM vaylix_entries",
             how_to_clear="clear with TRUNCATE vaylix_entries",
             how_to_back_up="back up and restore with the tools of the database, such as pg_dump",
