@@ -22,8 +22,7 @@ class NativeModules(BuildHookInterface):
         self._work = work = Path(tempfile.mkdtemp())
         try:
             if version == "editable":
-                for name in MODULES:
-                    _build_in_place(name, sources, work)
+                _build_in_place(sources, work)
                 return
             modules = [_build(name, sources, work) for name in MODULES]
         except Exception as error:  # noqa: BLE001 - whatever it is, the server works without.
@@ -39,15 +38,18 @@ class NativeModules(BuildHookInterface):
         shutil.rmtree(self._work)
 
 
-def _build_in_place(name: str, sources: Path, work: Path) -> None:
-    """Compile a module unless it is newer than its sources. An outdated one is never left."""
-    target = sources / (name.replace(".", "/") + sysconfig.get_config_var("EXT_SUFFIX"))
-    inputs = [Path(__file__), *target.parent.glob("*.pyx"), *target.parent.glob("*.pxi")]
-    if target.exists() and all(path.stat().st_mtime < target.stat().st_mtime for path in inputs):
-        return
-    # Removed, not overwritten: a running server may have the old file mapped.
-    target.unlink(missing_ok=True)
-    shutil.move(_build(name, sources, work), target)
+def _build_in_place(sources: Path, work: Path) -> None:
+    """Compile the modules that are older than their sources. No outdated one is left."""
+    suffix = sysconfig.get_config_var("EXT_SUFFIX")
+    targets = {name: sources / (name.replace(".", "/") + suffix) for name in MODULES}
+    for target in filter(Path.exists, targets.values()):
+        inputs = [Path(__file__), *target.parent.glob("*.pyx"), *target.parent.glob("*.pxi")]
+        if any(path.stat().st_mtime > target.stat().st_mtime for path in inputs):
+            # Removed, not overwritten: a running server may have the old file mapped.
+            target.unlink()
+    for name, target in targets.items():
+        if not target.exists():
+            shutil.move(_build(name, sources, work), target)
 
 
 def _build(name: str, sources: Path, work: Path) -> Path:
