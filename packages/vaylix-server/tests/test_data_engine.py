@@ -421,4 +421,4 @@ async def test_health_names_failing_writes_although_tending_succeeds(
         while engine.steps.count("commit") < 3:
             assert code_of(await client.ask(vtp.Set(b"a", b"1"))) == "SRV-003"
         assert b"no space left" in (await health(client))[b"reason"]
-        assert "this problem is over" not in server.output.getvalue()
+        assert ": resolved" not in server.output.getvalue()
