@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 import vaylix_protocol as vtp
-from support.strace import needs_strace
+from support.strace import STRACE, needs_strace
 from vaylix_protocol import ErrorReply, Ok, Value
 from vaylix_server.testing import ServerProcess, SocketClient
 
@@ -55,11 +55,7 @@ def faulty_server(
     call, when = fault.split(":")
     data = directory / "data"
     wrapper = (
-        "strace",
-        # The tracer is a grandchild, so that signals of the test go to the server.
-        "-D",
-        "-f",
-        "-qq",
+        *STRACE,
         "--decode-fds=path",
         f"--output={directory / 'trace'}",
         f"--trace={call}",

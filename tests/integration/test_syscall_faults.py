@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 import vaylix_protocol as vtp
-from support.strace import needs_strace
+from support.strace import STRACE, needs_strace
 from vaylix_protocol import ErrorReply, Ok, Value
 from vaylix_server.testing import ServerProcess, SocketClient
 
@@ -37,11 +37,7 @@ def test_nothing_is_acknowledged_after_the_first_failure(
     with ServerProcess(data) as server, server.admin() as client:
         assert client.ask(vtp.Set(b"k", wide(0))) == Ok()
     wrapper = (
-        "strace",
-        # The tracer is a grandchild, so that signals of the test go to the server.
-        "-D",
-        "-f",
-        "-qq",
+        *STRACE,
         f"--output={tmp_path / 'trace'}",
         f"--trace={call}",
         f"--inject={call}:error={error}:when={position}+",
@@ -95,10 +91,7 @@ def server_with_one_fault(directory: Path, fault: str, error: str, files: str) -
     # strace takes whole paths only.
     paths = [log / files.format(number) for number in range(200 if "{}" in files else 1)]
     wrapper = (
-        "strace",
-        "-D",
-        "-f",
-        "-qq",
+        *STRACE,
         "--decode-fds=path",
         f"--output={directory / 'trace'}",
         f"--trace={call}",
@@ -254,10 +247,7 @@ def test_a_rename_that_fails_loses_nothing(tmp_path: Path, error: str, position:
     with ServerProcess(data) as server, server.admin() as client:
         assert client.ask(vtp.Set(b"k", wide(0))) == Ok()
     wrapper = (
-        "strace",
-        "-D",
-        "-f",
-        "-qq",
+        *STRACE,
         f"--output={tmp_path / 'trace'}",
         "--trace=rename",
         f"--inject=rename:error={error}:when={position}",

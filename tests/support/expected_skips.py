@@ -9,8 +9,9 @@ import os
 import pytest
 
 EXPECTED = [
-    # They run on the build that mypyc has not compiled.
+    # They must not be `long`: only the quick tests run on a build that mypyc has not compiled.
     "compiled classes cannot be replaced",
+    "compiled classes cannot be profiled",
     # Tests of file permissions need either root or another user.
     "root may write anywhere" if os.geteuid() == 0 else "only root can give files away",
     "this machine has no IPv6",

@@ -5,6 +5,10 @@ import subprocess
 
 import pytest
 
+# -D makes the tracer a grandchild, so that signals of the test go to the server. With the seccomp
+# filter, only the traced calls stop it.
+STRACE = ("strace", "-D", "-f", "-qq", "--seccomp-bpf")
+
 
 def _works() -> bool:
     strace = shutil.which("strace")

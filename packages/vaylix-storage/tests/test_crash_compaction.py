@@ -37,8 +37,6 @@ from vaylix_storage.testing import (
     fixed_keyring,
 )
 
-pytestmark = pytest.mark.long
-
 DIRECTORY = Path("/data/wal")
 SURVIVALS = list(itertools.product(Survival, Survival))
 
@@ -197,6 +195,7 @@ def test_the_workload_makes_enough_calls_to_prove_something() -> None:
     assert machine.vfs.call_count > 90
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("data", "names"), SURVIVALS)
 def test_power_cut_at_every_call(data: Survival, names: Survival) -> None:
     stop_at_every_call(MemoryVfs, lambda vfs: vfs.power_cut(data, names))
@@ -361,8 +360,8 @@ class CompactionModel(RuleBasedStateMachine):
     @rule(ahead=st.integers(-3, 9))
     def install(self, ahead: int) -> None:
         self.term += 1
-        # Nobody installs what is older than a snapshot that is there.
-        index = max(self.machine.log.last_index + ahead, self.base_index, 1)
+        # The index of a snapshot is committed, so only a later one can come with another term.
+        index = max(self.machine.log.last_index + ahead, self.base_index + 1)
         self.do(lambda: self.machine.install(index, self.term))
 
     @rule()

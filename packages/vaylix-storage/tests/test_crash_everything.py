@@ -25,6 +25,7 @@ import msgspec
 import pytest
 
 from vaylix_storage import (
+    IS_COMPILED,
     Batch,
     Engine,
     FileKeyProvider,
@@ -44,8 +45,6 @@ from vaylix_storage.offline import key_status, rewrap_keys, rotate_keys
 from vaylix_storage.testing import MemoryVfs, SimulatedCrash, Survival, counting_random_bytes
 from vaylix_storage.testing._simulated_disk import Names
 from vaylix_storage.testing.batch_list import ARCHIVE, OPTIONS, make_batch, meta_of
-
-pytestmark = pytest.mark.long
 
 FIXTURE = Path(__file__).parent / "data" / "format3" / "b2_clean_stop_snapshot_only"
 FILES = {"backups/deep/one.json": b"{}"} | {
@@ -486,6 +485,7 @@ def stop_at_every_call(before: Machine, step: Step, arm: Arm) -> tuple[int, Coun
     return call_count, ways
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("step", STEPS)
 @pytest.mark.parametrize("arm", [MemoryVfs.crash_at, MemoryVfs.fail_at])
 def test_a_stop_at_any_call_loses_nothing_that_was_promised(step: Step, arm: Arm) -> None:
@@ -521,6 +521,7 @@ FAULTS: list[Fault] = [
 FAULT_NAMES = [f"{fault[0]}, {fault[2].__name__}" for fault in FAULTS]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("fault", FAULTS, ids=FAULT_NAMES)
 def test_the_proof_finds(fault: Fault, monkeypatch: pytest.MonkeyPatch) -> None:
     target, replacement, step = fault
@@ -532,6 +533,7 @@ def test_the_proof_finds(fault: Fault, monkeypatch: pytest.MonkeyPatch) -> None:
     assert caught.value.__notes__, "it must be a stop that shows it"
 
 
+@pytest.mark.long
 def test_the_proof_finds_a_key_that_is_dropped_though_the_archive_needs_it() -> None:
     machine = copy_of(machine_before(STEPS.index(let_the_archive_expire)))
     vfs = machine.vfs
@@ -541,6 +543,7 @@ def test_the_proof_finds_a_key_that_is_dropped_though_the_archive_needs_it() -> 
         machine.start()
 
 
+@pytest.mark.skipif(IS_COMPILED, reason="calls of compiled classes cannot be profiled")
 def test_the_workload_has_every_kind_of_call_and_every_feature() -> None:
     machine = copy_of(machine_before(0))
     seen: set[str] = set()

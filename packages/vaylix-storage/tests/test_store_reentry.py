@@ -60,7 +60,7 @@ EVERY_CALL = pytest.mark.parametrize("call", CALLS.values(), ids=CALLS)
 
 
 def is_of_the_store(frame: FrameType) -> bool:
-    return Path(frame.f_code.co_filename).parent.name == "store"
+    return "/vaylix_storage/store/" in frame.f_code.co_filename
 
 
 @contextmanager
