@@ -11,6 +11,7 @@ import pytest
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorReply, Ok, Value
+from vaylix_server import IS_COMPILED
 from vaylix_server.settings import Settings
 from vaylix_server.snapshots import backups
 from vaylix_server.testing import WireClient, serve_in_memory
@@ -118,6 +119,7 @@ async def test_where_nothing_is_kept_it_works_without_a_file(tmp_path: Path) -> 
         assert await refusal(client, vtp.Set(b"k", b"v")) == REFUSED
 
 
+@pytest.mark.skipif(IS_COMPILED, reason="methods of compiled classes cannot be replaced")
 async def test_it_begins_though_earlier_writes_are_not_settled(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
