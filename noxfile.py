@@ -18,6 +18,7 @@ import sys
 import sysconfig
 import tempfile
 import threading
+import tomllib
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from graphlib import TopologicalSorter
@@ -495,7 +496,11 @@ def minimums(session: nox.Session) -> None:
     """Run the tests with the oldest dependencies that the packages allow."""
     editable = [f"--editable=packages/{package}" for package in PACKAGES]
     session.install("--resolution=lowest-direct", *editable)
-    session.install("hypothesis", "pytest>=9", "pytest-timeout", "pytest-xdist", "trustme")
+    # The tools of the tests as locked: a new release of one must not fail this session.
+    tools = ("hypothesis", "pytest", "pytest-timeout", "pytest-xdist", "trustme")
+    locked = tomllib.loads((ROOT / "uv.lock").read_text(encoding="utf-8"))["package"]
+    versions = {package["name"]: package["version"] for package in locked}
+    session.install(*(f"{tool}=={versions[tool]}" for tool in tools))
     _test(session, "-m", "not long")
 
 

@@ -90,17 +90,17 @@ class Writer:
 
     def draw(self) -> Write:
         data, old = self._data, self._model.hard_state
-        term = old.term + data.draw(st.integers(0, 2), "terms later")
+        term = old.term + data.draw(st.integers(0, 2), label="terms later")
         ends = [0, *(batch.last_index for batch in self._model.batches)]
-        cut = data.draw(st.none() | st.sampled_from(ends), "cut after")
+        cut = data.draw(st.none() | st.sampled_from(ends), label="cut after")
         last_index = self._model.last_index if cut is None else cut
         batches = []
         for size, count in data.draw(
-            st.lists(st.tuples(st.integers(0, 400), st.integers(1, 5)), max_size=4), "batches"
+            st.lists(st.tuples(st.integers(0, 400), st.integers(1, 5)), max_size=4), label="batches"
         ):
             batches.append(make_batch(last_index + 1, term, bytes(size), count))
             last_index = batches[-1].last_index
-        vote = data.draw(st.none() | st.sampled_from(["a", "Ärger", "n" * 255]), "vote")
+        vote = data.draw(st.none() | st.sampled_from(["a", "Ärger", "n" * 255]), label="vote")
         return Write(
             index=last_index,
             term=term,
@@ -115,11 +115,11 @@ def test_it_reads_like_the_log_in_memory_also_after_a_power_cut(data: st.DataObj
     vfs, model = data_vfs(), MemoryLog()
     log = open_log(vfs)
     writer = Writer(data, model)
-    for _ in range(data.draw(st.integers(1, 6), "writes")):
+    for _ in range(data.draw(st.integers(1, 6), label="writes")):
         write = writer.draw()
         log.write(write)
         model.write(write)
-        if data.draw(st.booleans(), "power cut"):
+        if data.draw(st.booleans(), label="power cut"):
             vfs.power_cut(Survival.NOTHING, Survival.NOTHING)
             log = open_log(vfs)
         assert (log.last_index, log.hard_state) == (model.last_index, model.hard_state)
