@@ -46,7 +46,8 @@ __all__ = [
 # Version 2 adds `Bounded` and the commands on users and roles, and checks commands again whose
 # principal's rights have changed since they were admitted.
 # Version 3 has a principal for the user with the empty name.
-SEMANTICS_VERSION = 3
+# Version 4 adds maintenance of the whole cluster, and changes of the cluster secret.
+SEMANTICS_VERSION = 4
 # Every server that can be a member of a cluster supports this version, so its commands are admitted
 # even while the log still names an older one, or none yet.
 BASELINE_VERSION: Final = 2
