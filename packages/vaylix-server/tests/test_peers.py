@@ -7,7 +7,8 @@ import asyncio
 import vaylix_protocol as vtp
 from vaylix_replication.messages import Heartbeat
 from vaylix_server.cluster.network import peers as peers_module
-from vaylix_server.cluster.network.peers import LINK_BYTES_MAX, UNAUTHENTICATED_MAX, Peers
+from vaylix_server.cluster.network.links import LINK_BYTES_MAX
+from vaylix_server.cluster.network.peers import UNAUTHENTICATED_MAX, Peers
 from vaylix_server.cluster.network.wire import (
     NONCE_BYTES,
     PEER_NAME,

@@ -42,7 +42,7 @@ if TYPE_CHECKING:
     from vaylix_server.access import AccessState, User
     from vaylix_server.cluster.events import Events
     from vaylix_server.cluster.members.state import ClusterState, StateStore
-    from vaylix_server.cluster.network.peers import Dial
+    from vaylix_server.cluster.network.links import Dial
     from vaylix_server.cluster.network.wire import Hello, InitialState
     from vaylix_server.cluster.raft.driver import Driver
     from vaylix_server.settings import Settings

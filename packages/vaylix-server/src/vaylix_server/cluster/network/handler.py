@@ -1,0 +1,33 @@
+"""What the links and streams of a node need of that node."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Protocol
+
+if TYPE_CHECKING:
+    from vaylix_replication import Message
+    from vaylix_server.cluster.network.wire import AddLearner, Hello, InitialState, MemberRequest
+
+__all__ = ["PeerHandler"]
+
+
+class PeerHandler(Protocol):
+    """Decides on handshakes, and gets what peers send. Called on the loop's thread."""
+
+    def hello(self) -> Hello:
+        """Return the hello of this node, with a new nonce."""
+
+    def authorize(self, hello: Hello, *, dialed: str | None) -> bytes:
+        """Return the key that the other node must know; raises `StreamError` to refuse it."""
+
+    def on_authenticated(self, hello: Hello, *, dialed: bool) -> InitialState | AddLearner | None:
+        """Register an authenticated peer; return the first message for it."""
+
+    def accept_state(self, received: InitialState) -> None:
+        """Join the cluster whose state a member has sent; raises `StreamError`."""
+
+    def receive(self, hello: Hello, message: Message | MemberRequest) -> None:
+        """Handle what a node of the cluster sends; raises `StreamError` if it was removed."""
+
+    def add_learner(self, hello: Hello, request: AddLearner) -> str:
+        """Add a new node as a read replica; return the outcome, for its log."""
