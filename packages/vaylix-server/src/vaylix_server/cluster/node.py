@@ -33,6 +33,7 @@ from vaylix_server.cluster.network.wire import (
     TransferLeader,
     WriteAdmin,
 )
+from vaylix_server.cluster.serving import Serving
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -46,6 +47,7 @@ if TYPE_CHECKING:
     from vaylix_server.cluster.network.wire import Hello, InitialState
     from vaylix_server.cluster.raft.driver import Driver
     from vaylix_server.settings import Settings
+    from vaylix_server.telemetry.problems import Problems
     from vaylix_server.write.write_path import WritePath
     from vaylix_storage.backend import Storage
 
@@ -64,6 +66,7 @@ class Host:
     access: AccessState
     write_path: WritePath
     events: Events
+    problems: Problems
     # See `Driver.join`.
     restored_entry: bytes
     # Set where the newest snapshot is that of a standalone server, which no other node can use:
@@ -79,6 +82,7 @@ class ClusterNode:
         self._host = host
         self._store = store
         self.driver = driver
+        self.serving = Serving(host.write_path.read_gate, host.problems)
         self.peers = peers = Peers(self, dial, events.warn)
         self.membership = Membership(
             store=store,

@@ -1,6 +1,7 @@
 """What a node reports about its cluster: the fields of SHOW CLUSTER, SHOW REPLICATION and INFO.
 
-Everything is read at the moment of asking. A standalone server has the same fields.
+Everything is read at the moment of asking. A standalone server has the same fields. The reasons
+of HEALTH are in `health`.
 """
 
 from __future__ import annotations
@@ -8,6 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from vaylix_replication import MemberKind, Role
+from vaylix_server.cluster.health import NodeView, degraded_reasons, unavailable_reason
 
 if TYPE_CHECKING:
     from vaylix_replication import Status
@@ -59,23 +61,25 @@ class ClusterReport:
     @property
     def reason(self) -> str | None:
         """Why the node is degraded, None if it is not."""
-        return self._problem or self.unavailable_reason
+        if self._node is None:
+            return self._problem
+        view = self._view(self._node)
+        reasons = (self._problem or unavailable_reason(view), *degraded_reasons(view))
+        return "; ".join(filter(None, reasons)) or None
 
     @property
     def unavailable_reason(self) -> str | None:
         """Why the cluster keeps this node from serving clients, None if it does not."""
-        if self._node is None or self._node.driver.is_active_leader:
-            return None
-        if not self._node.membership.is_member:
-            return "removed_from_cluster"
-        if self._status is not None and self._status.semantics_barrier is not None:
-            return "upgrade_needed"
-        if self._is_paused:
-            return "replication_paused"
-        if self.role != "follower":
-            return "election_in_progress"
-        stale = "replication_stale" if self._is_stale else None
-        return "awaiting_leader" if self._leader is None else stale
+        return None if self._node is None else unavailable_reason(self._view(self._node))
+
+    def _view(self, node: ClusterNode) -> NodeView:
+        return NodeView(
+            node=node,
+            status=self._status,
+            role=self.role,
+            has_leader=self._leader is not None,
+            is_stale=self._is_stale,
+        )
 
     @property
     def health(self) -> str:

@@ -78,28 +78,29 @@ class Backups:
         # Another restore would replace one that is being built.
         self._restore_lock = asyncio.Lock()
 
-    async def _is_current(self) -> bool:
-        """Wait for earlier writes; return whether the state is as new as reads here have to be."""
+    async def _refuse_backup(self) -> ErrorReply | None:
+        """Wait for earlier writes; refuse unless the state is as new as reads here have to be."""
+        gate = self._write_path.read_gate
         answer: asyncio.Future[int | None] = self._loop.create_future()
 
         def confirmed(time_ms: int | None) -> None:
             if not answer.done():
                 answer.set_result(time_ms)
 
-        self._write_path.read_gate.confirm(self._write_path.read_time_ms(), confirmed)
+        gate.confirm(self._write_path.read_time_ms(), confirmed)
         # In this order: on a leader that is cut off, writes wait until their time limit.
         if await answer is None:
-            return False
+            return gate.refusal or error_reply(ErrorCode.NOT_LEADER)
         await self._run_path.wait_applied()
-        return True
+        return gate.refusal
 
     # Backups
 
     async def backup(self, command: vtp.Command, principal: Principal) -> Reply:
         """Answer with the dump, unless it cannot fit into a frame."""
         del command, principal
-        if not await self._is_current():
-            return error_reply(ErrorCode.NOT_LEADER)
+        if (refusal := await self._refuse_backup()) is not None:
+            return refusal
         chunks: list[bytes] = []
         size_bytes = self._machine.keyspace.table.content_bytes
         if size_bytes > vtp.FRAME_BYTES_MAX:
@@ -121,8 +122,8 @@ class Backups:
         del principal
         assert isinstance(command, vtp.BackupTo)
         path = command.path
-        if not await self._is_current():
-            return error_reply(ErrorCode.NOT_LEADER)
+        if (refusal := await self._refuse_backup()) is not None:
+            return refusal
         async with self._iteration_lock.exclusive():
             file = await self._in_thread(lambda: self._directory.create(path))
             writer, document = self._begin_dump()

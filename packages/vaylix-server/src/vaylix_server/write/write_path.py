@@ -39,6 +39,7 @@ from __future__ import annotations
 import asyncio
 import time
 from collections import deque
+from itertools import groupby
 from math import inf
 from typing import TYPE_CHECKING, TypeVar
 
@@ -148,7 +149,7 @@ class WritePath(RunPath):
 
     def refusal(self) -> ErrorReply | None:
         """Return why this node takes no writes, None if it does."""
-        return self._persister.refusal()
+        return self._persister.refusal() or self.read_gate.refusal
 
     def note_reader(self, owner: RunOwner) -> None:
         """Record a client that was answered and need not wait for a batch."""
@@ -322,17 +323,26 @@ class WritePath(RunPath):
         if self.failure is not None:
             self._refuse(self._gatherer.pop_all())
             return
-        refusal = persister.refusal()
+        refusal = persister.refusal() or self.read_gate.refusal
         if refusal is not None:
             # Batches of this node may still be in flight, and their clients wait for those.
-            refused = Proposal(None, self._gatherer.pop_all(), 0, 0)
-            refused.refusal = refusal
-            self._in_flight.append(refused)
+            for reply, runs in self._with_replies(self._gatherer.pop_all(), refusal):
+                refused = Proposal(None, runs, 0, 0)
+                refused.refusal = reply
+                self._in_flight.append(refused)
             self.drop_reads()
             return
         self._begin(may_hold_loop=True, may_call_back=True)
         if self._gatherer.runs:
             self._schedule_turn()
+
+    def _with_replies(
+        self, runs: list[Run], refusal: ErrorReply
+    ) -> list[tuple[ErrorReply, list[Run]]]:
+        """Group refused runs, in order: mere reads are told why this node serves no data."""
+        of_reads = self.read_gate.refusal or refusal
+        groups = groupby(runs, lambda run: refusal if run.logged_count or run.change else of_reads)
+        return [(reply, list(group)) for reply, group in groups]
 
     def _is_worth_starting(self, gathered_seconds: float) -> bool:
         """Return whether a batch should start before its turn; mere reads make no batch."""
@@ -490,7 +500,9 @@ class WritePath(RunPath):
         if self.is_full:
             self._release_backpressure()
         # In a cluster another node takes them.
-        self._fail(runs, self._persister.refusal() or error_reply(ErrorCode.ENGINE_UNAVAILABLE))
+        refusal = self.refusal() or error_reply(ErrorCode.ENGINE_UNAVAILABLE)
+        for reply, group in self._with_replies(runs, refusal):
+            self._fail(group, reply)
         self._finish(len(runs))
         self._after_batch()
 

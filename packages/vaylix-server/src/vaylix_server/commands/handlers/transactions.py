@@ -46,7 +46,8 @@ def _exec(caller: Caller, _request: Request) -> Action:
     transaction = caller.transaction
     if transaction is None:
         return error_reply(ErrorCode.NO_TRANSACTION)
-    refusal = caller.services.run_path.refusal() if transaction.has_writes else None
+    path = caller.services.run_path
+    refusal = path.refusal() if transaction.has_writes else path.read_gate.refusal
     if refusal is not None:
         # The transaction stays open.
         return refusal

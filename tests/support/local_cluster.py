@@ -1,0 +1,119 @@
+"""Whole servers of a cluster in the test's own event loop, connected over loopback.
+
+They start in milliseconds, unlike processes, but cannot be killed or frozen.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import io
+from contextlib import AsyncExitStack
+from dataclasses import replace
+
+from vaylix_protocol import Entries, Health
+from vaylix_server.app.server import compose
+from vaylix_server.settings import Settings
+from vaylix_server.telemetry.event_log import EventLog
+from vaylix_server.testing import WireClient, free_ports
+
+QUICK = Settings(
+    disable_auth=True,
+    password="only-for-peers",
+    replication_heartbeat_interval_ms=50,
+    replication_election_timeout_min_ms=500,
+    replication_election_timeout_max_ms=1000,
+)
+
+
+async def until(condition):
+    """Return the first true result of an async function."""
+    async with asyncio.timeout(60):
+        while not (result := await condition()):
+            await asyncio.sleep(0.01)
+    return result
+
+
+class LocalNode:
+    """A server that can be stopped and started again; `client` is connected while it runs."""
+
+    def __init__(self, settings: Settings, plugins) -> None:
+        self.name = settings.node_id
+        self.settings = settings
+        self._plugins = plugins
+        self._running = AsyncExitStack()
+        self.is_running = False
+
+    async def start(self) -> None:
+        self.output = io.StringIO()
+        self.server = compose(self.settings, extra_plugins=self._plugins, log=EventLog(self.output))
+        await self._running.enter_async_context(self.server)
+        self.client = await self.connect()
+        self.is_running = True
+
+    async def stop(self) -> None:
+        self.is_running = False
+        await self._running.aclose()
+
+    async def connect(self) -> WireClient:
+        loop = asyncio.get_running_loop()
+        _, client = await loop.create_connection(WireClient, "127.0.0.1", self.settings.port)
+        self._running.callback(client.close)
+        await client.say_hello()
+        return client
+
+    async def ask(self, command):
+        return await self.client.ask(command)
+
+    async def fields(self, command) -> dict[str, str]:
+        reply = await self.ask(command)
+        assert isinstance(reply, Entries), reply
+        return {key.decode(): value.decode() for key, value in reply.pairs}
+
+    async def health(self) -> dict[str, str]:
+        return await self.fields(Health())
+
+    async def wait_for(self, **expected: str) -> None:
+        """Return when HEALTH has these fields."""
+
+        async def has_them() -> bool:
+            return expected.items() <= (await self.health()).items()
+
+        await until(has_them)
+
+    async def wait_for_line(self, text: str) -> None:
+        async def has_it() -> bool:
+            return text in self.output.getvalue()
+
+        await until(has_it)
+
+
+class LocalCluster:
+    """Nodes `n1`, `n2` ...; keywords are settings."""
+
+    def __init__(self, directory, count: int = 3, plugins=(), **settings) -> None:
+        ports = {f"n{number}": port for number, port in enumerate(free_ports(count), 1)}
+        peers = ",".join(f"{name}@127.0.0.1:{port}" for name, port in ports.items())
+        shared = replace(QUICK, node_id="n1", cluster_peers=peers, **settings)
+        self.nodes = [
+            LocalNode(replace(shared, node_id=name, port=port, data_dir=directory / name), plugins)
+            for name, port in ports.items()
+        ]
+
+    async def __aenter__(self):
+        for node in self.nodes:
+            await node.start()
+        return self
+
+    async def __aexit__(self, *_) -> None:
+        await asyncio.gather(*(node.stop() for node in self.nodes))
+
+    async def roles(self) -> list[LocalNode]:
+        """Wait until all nodes that run are ready; return them, the leader first."""
+
+        async def settled():
+            found = {node: await node.health() for node in self.nodes if node.is_running}
+            nodes = sorted(found, key=lambda node: found[node]["role"] != "leader")
+            are_ready = all(health["ready"] == "true" for health in found.values())
+            return are_ready and found[nodes[0]]["role"] == "leader" and nodes
+
+        return await until(settled)
