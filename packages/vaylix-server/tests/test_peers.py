@@ -172,3 +172,19 @@ async def test_a_member_speaks_for_itself_only() -> None:
     # Its sender is the node `a`.
     wire.protocol.data_received(encode_frame(peers_module.encode_message(HEARTBEAT)))
     assert (handler.received, wire.is_closed) == ([], True)
+
+
+async def test_a_node_whose_stream_is_open_is_not_down_although_it_refuses_connections() -> None:
+    down = []
+    peers = Peers(PeerHandler(), None, lambda _: None, on_down=down.append)
+    wire = Wire(peers.accept())
+    member = PeerStream(hello("b"), lambda _: KEY, dials=True)
+    for _ in range(2):
+        data, member.to_send = member.to_send, b""
+        wire.protocol.data_received(data)
+        member.receive(wire.drain())
+    peers.on_refused("b")
+    assert down == []
+    wire.close()
+    peers.on_refused("b")
+    assert down == ["b"]

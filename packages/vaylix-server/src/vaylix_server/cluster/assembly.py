@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import asyncio
 import random
-import socket
 import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, TypeVar
 
 from vaylix_server.cluster.events import COMPONENT
 from vaylix_server.cluster.members.state import StateStore
+from vaylix_server.cluster.network.dialer import Dialer
+from vaylix_server.cluster.network.resolver import Resolver
 from vaylix_server.cluster.node import ClusterNode
 from vaylix_server.cluster.raft.clock import ClusterClock, Times
 from vaylix_server.cluster.raft.driver import Driver
@@ -116,19 +117,6 @@ def make_node(
 ) -> ClusterNode:
     """Return the node of a server."""
     timeout_ms = host.settings.replication_election_timeout_max_ms
-
-    async def dial(address: str, make_protocol: Callable[[], asyncio.Protocol]) -> None:
-        name, _, port = address.rpartition(":")
-        transport, _ = await asyncio.get_running_loop().create_connection(
-            make_protocol,
-            name.removeprefix("[").removesuffix("]"),
-            int(port),
-            ssl=certificates.dialing_context,
-        )
-        # Otherwise the kernel retransmits on a dead link for many minutes, with growing backoff.
-        transport.get_extra_info("socket").setsockopt(
-            socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, timeout_ms
-        )
-
+    dialer = Dialer(Resolver(), lambda: certificates.dialing_context, timeout_ms)
     store = StateStore(own, host.settings.data_dir, RealVfs(), host.events.warn)
-    return ClusterNode(host, store=store, driver=driver, dial=dial)
+    return ClusterNode(host, store=store, driver=driver, dial=dialer.dial)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol, cast
 
 import vaylix_protocol as vtp
@@ -14,18 +13,17 @@ if TYPE_CHECKING:
     from vaylix_server.cluster.network.handler import PeerHandler
     from vaylix_server.cluster.network.wire import Hello
 
-__all__ = ["HANDSHAKE_TIMEOUT_SECONDS", "Dial", "Link", "LinkOwner"]
+__all__ = ["HANDSHAKE_TIMEOUT_SECONDS", "Dial", "Link", "LinkOwner", "Sender", "describe_failure"]
 
 # What may wait on one link for the network. Above what the core has in flight to one follower.
 LINK_BYTES_MAX: Final = 64 * 1024 * 1024
-# Includes the time to connect.
 HANDSHAKE_TIMEOUT_SECONDS: Final = 2.0
 BACKOFF_SECONDS_MIN: Final = 0.05
 BACKOFF_SECONDS_MAX: Final = 0.5
 # Requests on a connection that is to become a stream: there is only one.
 _REQUEST_ID: Final = bytes(16)
 
-# Connects a protocol to an address; raises OSError.
+# Connects a protocol to an address, within a time limit of its own; raises OSError.
 Dial = Callable[[str, Callable[[], asyncio.Protocol]], Awaitable[object]]
 
 
@@ -33,6 +31,8 @@ class LinkOwner(Protocol):
     """What all links of a node share."""
 
     dial: Dial
+    # Returns where else to try a node, by its name.
+    fallbacks: Callable[[str], tuple[str, ...]]
     opened_count: int
     reconnect_count: int
 
@@ -43,9 +43,15 @@ class LinkOwner(Protocol):
     def warn(self, line: str) -> None:
         """Log a warning."""
 
+    def on_refused(self, name: str) -> None:
+        """Note that nothing listens at an address of a node."""
+
 
 class Link:
-    """Keeps one connection to a node, which it dials again and again."""
+    """Keeps one connection to a node, which it dials again and again.
+
+    Each round begins with `address`, and goes on with the fallback addresses of the node.
+    """
 
     def __init__(
         self, peers: LinkOwner, name: str, address: str, *, is_quiet: bool = False
@@ -54,14 +60,28 @@ class Link:
         self._is_quiet = is_quiet
         self._name = name
         self.address = address
-        self._sender: _Sender | None = None
-        self.last_reason = ""
+        # Where the node has authenticated, while that connection lasts.
+        self.connected_address: str | None = None
+        self._sender: Sender | None = None
+        # Why the addresses of the last round have failed.
+        self._reasons: dict[str, str] = {}
         self._was_open = False
         self.task = asyncio.get_running_loop().create_task(self._maintain())
+
+    @property
+    def last_reason(self) -> str:
+        """Why the node cannot be reached at `address`, "" when nothing is known."""
+        return self._reasons.get(self.address, "")
 
     def send(self, frame: bytes) -> bool:
         """Send a frame, or drop it and return False."""
         return self._sender is not None and self._sender.send(frame)
+
+    def move(self, address: str) -> None:
+        """Dial another address from now on."""
+        if address not in (self.address, self.connected_address):
+            self.restart()
+        self.address = address
 
     def restart(self) -> None:
         """End the connection, so that a new one begins."""
@@ -75,35 +95,55 @@ class Link:
     async def _maintain(self) -> None:
         backoff = BACKOFF_SECONDS_MIN
         while True:
-            self._sender = sender = _Sender(self._peers, self._name)
-            try:
-                async with asyncio.timeout(HANDSHAKE_TIMEOUT_SECONDS):
-                    await self._peers.dial(self.address, partial(cast, "asyncio.Protocol", sender))
-                    await sender.authenticated
-                self.last_reason = ""
-                backoff = BACKOFF_SECONDS_MIN
-                self._peers.opened_count += 1
-                self._peers.reconnect_count += self._was_open
-                self._was_open = True
-                await sender.closed
-            except (OSError, TimeoutError) as error:
-                self._log_failure("no answer" if isinstance(error, TimeoutError) else str(error))
-            finally:
-                self._sender = None
-                sender.end("")
+            addresses = dict.fromkeys((self.address, *self._peers.fallbacks(self._name)))
+            self._reasons = {at: why for at, why in self._reasons.items() if at in addresses}
+            for address in addresses:
+                try:
+                    await self._use(address)
+                except Exception as error:  # noqa: BLE001 - no error may end the link.
+                    self._on_failure(address, error)
+                else:
+                    backoff = BACKOFF_SECONDS_MIN
+                    break
             await asyncio.sleep(backoff)
             backoff = min(2 * backoff, BACKOFF_SECONDS_MAX)
 
-    def _log_failure(self, reason: str) -> None:
+    async def _use(self, address: str) -> None:
+        """Connect, and return when the authenticated connection has ended."""
+        peers = self._peers
+        self._sender = sender = Sender(peers, self._name)
+        try:
+            await sender.connect(address)
+            self.connected_address = address
+            self._reasons.clear()
+            peers.opened_count += 1
+            peers.reconnect_count += self._was_open
+            self._was_open = True
+            await sender.closed
+        finally:
+            self._sender = self.connected_address = None
+            sender.end("")
+
+    def _on_failure(self, address: str, error: Exception) -> None:
         """Log why a node cannot be reached, once for each reason; none if this node has hung up."""
-        if not reason or reason == self.last_reason:
-            return
-        self.last_reason = reason
-        if not self._is_quiet:
-            self._peers.warn(f"no link to {self._name} at {self.address}: {reason}; trying again")
+        reason = describe_failure(error)
+        if reason and reason != self._reasons.get(address):
+            self._reasons[address] = reason
+            if not self._is_quiet:
+                self._peers.warn(f"no link to {self._name} at {address}: {reason}; trying again")
+        if isinstance(error, ConnectionRefusedError):
+            # Not in this task, which an error of the callback would end.
+            asyncio.get_running_loop().call_soon(self._peers.on_refused, self._name)
 
 
-class _Sender:
+def describe_failure(error: Exception) -> str:
+    """Return why a connection could not be made, for an operator."""
+    if isinstance(error, TimeoutError):
+        return "no answer"
+    return str(error) if isinstance(error, OSError) else f"{type(error).__name__}: {error}"
+
+
+class Sender:
     """The dialing end of a stream, with the interface of `asyncio.Protocol`."""
 
     def __init__(self, peers: LinkOwner, name: str) -> None:
@@ -113,11 +153,18 @@ class _Sender:
         self._transport: asyncio.Transport | None = None
         settings = vtp.ConnectionSettings(client_name=PEER_NAME, compression=vtp.Compression.NONE)
         self._vtp: vtp.Connection | None = vtp.Connection(vtp.Role.CLIENT, settings)
-        self._stream = PeerStream(peers.handler.hello(), self._authorize, dials=True)
+        self.own_hello = peers.handler.hello()
+        self._stream = PeerStream(self.own_hello, self._authorize, dials=True)
         self.is_ready = False
         # Done once the other node is authenticated, or with the reason why not.
         self.authenticated: asyncio.Future[None] = loop.create_future()
         self.closed: asyncio.Future[None] = loop.create_future()
+
+    async def connect(self, address: str) -> None:
+        """Dial, and return once the other node is authenticated; raises OSError."""
+        await self._peers.dial(address, lambda: cast("asyncio.Protocol", self))
+        async with asyncio.timeout(HANDSHAKE_TIMEOUT_SECONDS):
+            await self.authenticated
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Say hello, as a client does."""
@@ -142,7 +189,8 @@ class _Sender:
         self._write(self._stream.to_send)
         self._stream.to_send = b""
         if self._stream.is_authenticated and not self.is_ready:
-            self._begin()
+            assert self._stream.peer is not None
+            self._begin(self._stream.peer)
 
     def eof_received(self) -> bool:
         """Close the connection with the other end."""
@@ -199,9 +247,7 @@ class _Sender:
                 self.end(f"it accepts no peers: {_reason_of(event)}")
                 return
 
-    def _begin(self) -> None:
-        hello = self._stream.peer
-        assert hello is not None
+    def _begin(self, hello: Hello) -> None:
         first = self._peers.handler.on_authenticated(hello, dialed=True)
         if first is not None:
             self._write(encode_frame(first))

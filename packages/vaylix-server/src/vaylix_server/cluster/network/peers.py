@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final, cast
 from vaylix_replication import encode_message
 from vaylix_replication.messages import Append, InstallSnapshot
 from vaylix_server.cluster.network.links import HANDSHAKE_TIMEOUT_SECONDS, Link
+from vaylix_server.cluster.network.probe import Probe
 from vaylix_server.cluster.network.wire import (
     AddLearner,
     InitialState,
@@ -50,10 +51,18 @@ class Peers:
         handler: PeerHandler,
         dial: Dial,
         warn: Callable[[str], None],
+        *,
+        fallbacks: Callable[[str], tuple[str, ...]] = lambda _name: (),
+        on_down: Callable[[str], None] = lambda _name: None,
     ) -> None:
+        """See `LinkOwner` for `fallbacks`. `on_down` gets the name of a node that has ended."""
         self._handler = handler
         self.dial = dial
         self._warn = warn
+        self.fallbacks = fallbacks
+        self._on_down = on_down
+        # Those under way, by the nonce of their hello.
+        self.probes: dict[bytes, Probe] = {}
         self._links: dict[str, tuple[Link, Link]] = {}
         self._streams: set[_Receiver] = set()
         self.unauthenticated_count = 0
@@ -72,9 +81,7 @@ class Peers:
         for name, address in addresses.items():
             if name in self._links:
                 for link in self._links[name]:
-                    if link.address != address:
-                        link.address = address
-                        link.restart()
+                    link.move(address)
             else:
                 # One of them is enough to say why a node cannot be reached.
                 self._links[name] = (
@@ -86,6 +93,20 @@ class Peers:
     def addresses(self) -> dict[str, str]:
         """The address of each node that is dialed."""
         return {name: links[0].address for name, links in self._links.items()}
+
+    def connected_address(self, name: str) -> str | None:
+        """Return where a node has answered, None without a link to it."""
+        links = self._links.get(name)
+        return None if links is None else links[0].connected_address
+
+    async def probe(self, name: str, directory_id: str, address: str) -> None:
+        """Return if the node of this name and directory is at an address; raises `ProbeError`."""
+        probe = Probe(self, name, directory_id)
+        self.probes[probe.own_hello.nonce] = probe
+        try:
+            await probe.run(address)
+        finally:
+            del self.probes[probe.own_hello.nonce]
 
     def send(self, messages: list[tuple[str, Message]]) -> None:
         """Send messages to the nodes named beside them, or drop them."""
@@ -154,6 +175,11 @@ class Peers:
         """Log a warning."""
         self._warn(line)
 
+    def on_refused(self, name: str) -> None:
+        """Report a node as down, unless a stream from it is open: then only the dialing fails."""
+        if all(stream.peer_name != name for stream in self._streams):
+            self._on_down(name)
+
     def log_refusal(self, line: str) -> None:
         """Log a refusal, once while the same node tries again and again."""
         if line != self._last_refusal:
@@ -181,6 +207,12 @@ class _Receiver:
         self._stream = PeerStream(self._handler.hello(), self._authorize, dials=False)
         self._is_authenticated = False
         self._timer: asyncio.TimerHandle | None = None
+
+    @property
+    def peer_name(self) -> str | None:
+        """The name of the other node, once it is authenticated."""
+        peer = self._stream.peer
+        return peer.node_id if peer is not None and self._is_authenticated else None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Wait for the hello of the other node, for a while."""
@@ -230,6 +262,8 @@ class _Receiver:
             self._transport.abort()
 
     def _authorize(self, hello: Hello) -> bytes:
+        if hello.nonce in self._peers.probes:
+            raise StreamError("this node has dialed itself")
         return self._handler.authorize(hello, dialed=None)
 
     def _on_authenticated(self) -> None:
@@ -259,6 +293,10 @@ class _Receiver:
         """Close; with a delay if the other node is unauthenticated, as it may be guessing."""
         transport, peer = self._transport, self._stream.peer
         if transport is None:
+            return
+        if peer is not None and peer.nonce in self._peers.probes:
+            self._peers.probes[peer.nonce].on_reached_self()
+            transport.close()
             return
         name = "a connection" if peer is None else f"a node that calls itself {peer.node_id}"
         self._peers.log_refusal(f"refused {name}: {error}")
