@@ -307,7 +307,9 @@ def cluster(session: nox.Session) -> None:
             with (home / f"{name}.log").open("ab") as log:
                 command = [str(commands / "vaylix"), *flags, f"--cluster-peers={peers}"]
                 command += ["--password=cluster", *others]
-                servers.append(subprocess.Popen(command, stdout=log, stderr=log))
+                # A variable, so that a flag of the caller can override it.
+                env = {"VAYLIX_LOG_TIMESTAMPS": "on", **os.environ}
+                servers.append(subprocess.Popen(command, stdout=log, stderr=log, env=env))
             print(f"  {name}  port {port}  process {servers[-1].pid}", flush=True)
         # The terminal interrupts them, too.
         with suppress(KeyboardInterrupt):

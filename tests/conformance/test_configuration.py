@@ -3,6 +3,7 @@
 import re
 
 import pytest
+import trustme
 
 from support.processes import vaylix
 
@@ -73,6 +74,17 @@ IN_INFO = {
 LINE = re.compile(r'(?:# )?(\S+) (?:= "?(.*?)"?(?:  # .*)?|is unset|comes (from \S+))')
 
 
+@pytest.fixture
+def tls_files(tmp_path, monkeypatch):
+    """The files of the table, in the working directory: `config show` reads them."""
+    authority = trustme.CA()
+    issued = authority.issue_cert("127.0.0.1")
+    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+    issued.cert_chain_pems[0].write_to_path(tmp_path / "cert.pem")
+    issued.private_key_pem.write_to_path(tmp_path / "key.pem")
+    monkeypatch.chdir(tmp_path)
+
+
 def variable(name):
     return "VAYLIX_" + name.upper().replace("-", "_")
 
@@ -89,12 +101,14 @@ def test_each_flag_has_its_default():
     assert shown() == DEFAULTS
 
 
+@pytest.mark.usefixtures("tls_files")
 def test_each_variable_wins_over_the_default():
     secrets = {name: f"from {variable(name)}" for name in VALUES if "password" in name}
     assert shown(**{variable(name): value for name, value in VALUES.items()}) == VALUES | secrets
 
 
 @pytest.mark.parametrize("between", [" ", "="])
+@pytest.mark.usefixtures("tls_files")
 def test_each_flag_wins_over_its_variable(between):
     flags = [
         f"--{name}" if value == "true" else f"--{name}{between}{value}"
@@ -106,9 +120,11 @@ def test_each_flag_wins_over_its_variable(between):
     assert found == VALUES | secrets
 
 
+@pytest.mark.usefixtures("tls_files")
 def test_ssl_takes_a_value_and_peers_may_be_repeated():
     peers = "--cluster-peers=a@a.test:1 --cluster-peers=b@b.test:2,c@c.test:3"
     words = f"--ssl true {peers} --node-id=a --password=secret".split()
+    words += ["--tls-cert=cert.pem", "--tls-key=key.pem"]
     found = shown(*words, VAYLIX_DISABLE_AUTH="false")
     assert (found["ssl"], found["disable-auth"]) == ("true", "false")
     assert found["cluster-peers"] == "a@a.test:1,b@b.test:2,c@c.test:3"
@@ -137,9 +153,9 @@ USAGE_ERRORS = """
 argument                         => argument
 --port=0 --port=0                => --port was given more than once
 --disable-auth=true              => does not take a value
-VAYLIX_DISABLE_AUTH=1            => VAYLIX_DISABLE_AUTH: expected true or false
-VAYLIX_SSL=True                  => VAYLIX_SSL: expected true or false
---wal-sync Sync                  => expected one of buffered, flush, sync
+VAYLIX_DISABLE_AUTH=2            => VAYLIX_DISABLE_AUTH: expected true or false
+VAYLIX_SSL=Sure                  => VAYLIX_SSL: expected true or false
+--wal-sync Sink                  => expected one of buffered, flush, sync
 --port 65536                     => --port: expected a whole number from 0 to 65535
 VAYLIX_MAX_KEY_BYTES=            => VAYLIX_MAX_KEY_BYTES
 --requests-per-second 0          => --requests-per-second

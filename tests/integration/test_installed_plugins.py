@@ -181,3 +181,12 @@ def test_a_hung_disk_ends_a_shutdown_with_1_and_nothing_is_lost(tmp_path: Path) 
     assert "shutdown exceeded --stop-timeout-seconds 1" in server.lines[-1]
     with ServerProcess(data) as server, server.admin() as client:
         assert client.ask(vtp.Get(b"k")) == Value(b"v")
+
+
+def test_what_a_plugin_logs_is_in_the_log_of_the_server_with_its_time(tmp_path: Path) -> None:
+    source = "import logging\nlogging.getLogger('vault').warning('token expires')"
+    environment = install(tmp_path, vault=source)
+    with ServerProcess(tmp_path / "data", "--log-timestamps=on", environment=environment) as server:
+        assert server.stop() == 0
+    assert server.lines[0].rstrip().endswith("Z [WARN] [vault] token expires")
+    assert all(line[:4].isdigit() for line in server.lines)

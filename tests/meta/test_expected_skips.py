@@ -34,7 +34,7 @@ def test_only_expected_skips_pass_in_ci(tmp_path, source, strict, fails):
             "PATH": os.environ["PATH"],
             "PYTHONPATH": str(TESTS),
             "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
-            "VAYLIX_STRICT_SKIPS": strict,
+            "STRICT_SKIPS": strict,
         },
         capture_output=True,
         text=True,

@@ -1,4 +1,4 @@
-"""With VAYLIX_STRICT_SKIPS=1, as in CI, a test fails if it skips for a reason not listed here.
+"""With STRICT_SKIPS=1, as in CI, a test fails if it skips for a reason not listed here.
 
 Tests skip where a program or a privilege is missing, so that anybody can run the rest. In CI that
 would hide a failed installation.
@@ -22,7 +22,7 @@ if os.environ.get("VAYLIX_PURE") == "1":
 
 
 def fail_unexpected_skip(report):
-    if os.environ.get("VAYLIX_STRICT_SKIPS") != "1" or not report.skipped:
+    if os.environ.get("STRICT_SKIPS") != "1" or not report.skipped:
         return report
     if hasattr(report, "wasxfail"):
         return report

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -31,9 +32,28 @@ def test_it_prints_its_version() -> None:
 def test_help_has_a_section_for_each_kind_of_settings() -> None:
     lines = run("--help").output.splitlines()
     titles = [line for line in lines if line.endswith(":") and not line.startswith(" ")]
-    assert titles[0] == "Listeners, connections and timeouts:"
-    assert titles[-2:] == ["Other options:", "Commands:"]
+    assert titles[:2] == ["Commands:", "Listeners, connections and timeouts:"]
+    assert titles[-1] == "Other options:"
     assert len(titles) == len(set(titles)) >= 8
+
+
+def test_the_short_help_fits_two_screens_and_begins_with_an_example_and_the_tools() -> None:
+    text = run("-h", COLUMNS="80").output
+    assert len(text.splitlines()) <= 2 * 24
+    assert max(map(len, text.splitlines())) <= 80
+    first_screen = "\n".join(text.splitlines()[:23])
+    assert "  vaylix --data-dir " in first_screen
+    assert all(f"\n  {tool} " in first_screen for tool in root_command().commands)
+    flags, full = set(re.findall(r"--[a-z-]+", text)), run("--help").output
+    assert "--help" in flags
+    assert flags <= set(re.findall(r"(?m)^  (--[a-z-]+)", full))
+    for flag, default in re.findall(r"(--[a-z-]+) .*\(default: (.*)\)", text):
+        assert str(getattr(Settings(), flag[2:].replace("-", "_"))) == default
+
+
+@pytest.mark.parametrize("tool", ["healthcheck", "storage", "storage verify"])
+def test_a_tool_has_one_help_for_both_flags(tool: str) -> None:
+    assert run(*tool.split(), "-h").output == run(*tool.split(), "--help").output
 
 
 def test_the_settings_are_shown_with_their_origin_as_a_file_for_the_next_start(
@@ -67,6 +87,32 @@ def test_settings_that_no_server_would_start_with_are_refused_when_shown() -> No
     result = run("--request-burst=5", "config", "show")
     assert result.exit_code == 2
     assert result.output == ("Error: --request-burst requires --requests-per-second\n")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "flags",
+    [
+        "--transport=MEMORY",
+        "--write-ack-mode=most",
+        "--key-provider=env",
+        "--ssl --tls-cert=missing.pem --tls-key=missing.key",
+        "--ssl=false --tls-cert=missing.pem",
+        "--data-engine=postgres",
+        "--data-engine=other --data-engine-url=x --password=p --node-id=a --cluster-peers=a@h:1",
+    ],
+)
+def test_config_show_refuses_what_a_start_refuses_in_the_same_words(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, flags: str
+) -> None:
+    monkeypatch.chdir(tmp_path)
+    shown = run("--port=0", *flags.split(), "config", "show")
+    assert shown.exit_code in {1, 2}
+    assert list(tmp_path.iterdir()) == []
+    # A start that gets past its settings changes the signal handlers of the process.
+    command = [sys.executable, "-m", "vaylix_server", "--port=0", *flags.split()]
+    started = subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
+    assert (started.returncode, started.stderr) == (shown.exit_code, shown.output)
 
 
 def test_the_plugins_are_listed_with_their_state_and_the_names_that_they_add() -> None:

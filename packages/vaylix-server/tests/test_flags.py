@@ -113,6 +113,7 @@ GIVEN: dict[str, tuple[str, object]] = {
     "slow_command_threshold_ms": ("0", 0),
     "http_bind": ("h:1", "h:1"),
     "log_format": ("json", "json"),
+    "log_timestamps": ("on", "on"),
     "log_requests": ("true", True),
     "disable_plugins": ("one,two", "one,two"),
     "strict_plugins": ("true", True),
@@ -243,12 +244,12 @@ def bad_texts(name: str) -> list[str]:
     if isinstance(kind, Number):
         zero = [] if name in ZERO_HAS_A_MEANING else ["0"]
         beyond = [str(kind.minimum - 1), str(kind.maximum + 1), "9" * 30]
-        return ["", "x", "-1", "+1", "1.5", " 1", "1s", *zero, *beyond]
+        return ["", "x", "-1", "+1", "1.5", "1x", *zero, *beyond]
     if isinstance(kind, Choice):
         word = kind.words[0]
-        return ["", "never", f" {word}", *{word.upper()} - {word}]
+        return ["", "never", word[:-1]]
     if isinstance(kind, Switch):
-        return ["", "1", "yes", "True", "on"]
+        return ["", "2", "y", "enabled"]
     if isinstance(kind, PathText):
         return [""]
     assert isinstance(kind, Text)
@@ -277,13 +278,13 @@ def test_a_switch_takes_no_value(command: CommandLine) -> None:
 
 
 def test_only_ssl_takes_a_value_or_none(command: CommandLine) -> None:
-    for flags, ssl in ((["--ssl"], True), (["--ssl", "true"], True), (["--ssl=false"], False)):
+    for flags, ssl in ((["--ssl"], True), (["--ssl", "true"], True), (["--ssl", "Off"], False)):
         settings = command.settings_of(*flags, "--port=1")
         assert (settings.ssl, settings.port) == (ssl, 1)
         assert "--port was given more than once" in command.refusal_of(
             *flags, "--port=1", "--port=2"
         )
-    assert "expected true or false" in command.refusal_of("--ssl=yes")
+    assert "expected true or false" in command.refusal_of("--ssl=maybe")
 
 
 def test_zero_is_taken_only_where_it_means_something() -> None:

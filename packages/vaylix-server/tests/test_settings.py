@@ -27,14 +27,14 @@ def test_defaults() -> None:
     assert settings.uses_default_credentials
 
 
-@pytest.mark.parametrize("text", ["", " 1", "1_0", "-1", "+1", "0x1", "65536", "9" * 30, "\u0661"])
+@pytest.mark.parametrize("text", ["", "1s", "1_0", "-1", "+1", "0x1", "65536", "9" * 30, "\u0661"])
 def test_numbers_are_strict(text: str) -> None:
     with pytest.raises(SettingsError, match=r"VAYLIX_PORT.*whole number from 0 to 65535"):
         settings_from_text({}, {"VAYLIX_PORT": text})
 
 
-@pytest.mark.parametrize("text", ["1", "yes", "True", "", "TRUE"])
-def test_a_switch_variable_is_exactly_true_or_false(text: str) -> None:
+@pytest.mark.parametrize("text", ["", "2", "y", "enabled"])
+def test_a_switch_variable_needs_a_word_for_true_or_false(text: str) -> None:
     with pytest.raises(SettingsError, match="VAYLIX_DISABLE_AUTH: expected true or false"):
         settings_from_text({}, {"VAYLIX_DISABLE_AUTH": text})
     assert settings_from_text({}, {"VAYLIX_DISABLE_AUTH": "true"}).disable_auth
@@ -219,10 +219,12 @@ def test_a_file_gives_settings_and_variables_and_flags_win_over_it(tmp_path: Pat
         ("port = ", "is not TOML"),
         ("prot = 1", "unknown setting 'prot'"),
         ("[network]\nport = 1", "unknown setting 'network'"),
-        ('port = "1"', "port in .* must be a whole number"),
+        ("port = 1.5", "port in .* must be a whole number"),
+        ("max_connections = 1", "did you mean max-connections"),
+        ("max-memory-bytes = 8Gi", "is not TOML.*units in quotes"),
         ("port = true", "port in .* must be a whole number"),
         ("port = 65536", "'65536' for port in .*: expected a whole number from 0 to 65535"),
-        ("disable-auth = 1", "disable-auth in .* must be true or false"),
+        ("disable-auth = 1.0", "disable-auth in .* must be true or false"),
         ("password = 1234", "password in .* must be a quoted string"),
         ('password = ""', r"invalid value \*\*\* for password in"),
         ('password = "p"\npassword-file = "f"', "are mutually exclusive"),

@@ -65,7 +65,12 @@ if TYPE_CHECKING:
     from vaylix_server.write.run_path import RunPath
     from vaylix_storage.backend import Storage
 
-__all__ = ["Composition", "Foundation"]
+__all__ = ["ENGINE_IN_CLUSTER", "Composition", "Foundation"]
+
+ENGINE_IN_CLUSTER = (
+    "--data-engine is for servers without a cluster: several of them may share one database; "
+    "choose another --data-dir, and omit the cluster flags"
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -117,10 +122,7 @@ class Foundation:
         stored = read_state(settings.data_dir, RealVfs())
         is_member = stored is not None or settings.forms_cluster
         if is_member and self.data_engine is not None:
-            raise SettingsError(
-                "--data-engine is for servers without a cluster: several of them may share one "
-                "database; choose another --data-dir, and omit the cluster flags"
-            )
+            raise SettingsError(ENGINE_IN_CLUSTER)
         # Other nodes rely on what this one has written.
         effective = replace(settings, wal_sync="sync") if is_member else settings
         storage = self.backend.open(

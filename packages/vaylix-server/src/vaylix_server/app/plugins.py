@@ -20,7 +20,9 @@ from vaylix_server.errors import EXIT_INTERRUPTED, PluginError, SettingsError
 from vaylix_server.interfaces import AckMode, DataEngine, KeySource, StorageBackend, Transport
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator, Sequence
+    from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+
+    from vaylix_server.settings import Settings
 
 
 __all__ = ["ENTRY_POINT_GROUP", "PluginInfo", "Plugins", "load_plugins"]
@@ -58,6 +60,23 @@ class Plugins:
     key_sources: dict[str, KeySource]
     data_engines: dict[str, DataEngine]
     found: tuple[PluginInfo, ...]
+
+    def with_registered_names(self, settings: Settings) -> Settings:
+        """Return the settings with each choice of a plugin spelled as it is registered."""
+        tables: dict[str, Collection[str]] = {
+            "transport": self.transports,
+            "storage_backend": self.storage_backends,
+            "write_ack_mode": self.ack_modes,
+            "key_provider": self.key_sources,
+            "data_engine": self.data_engines,
+        }
+        respelled = {
+            field: registered
+            for field, names in tables.items()
+            if (name := getattr(settings, field)) is not None
+            and (registered := _registered(name, names)) != name
+        }
+        return replace(settings, **respelled) if respelled else settings  # type: ignore[arg-type]
 
     def transport(self, name: str) -> Transport:
         """Return the transport of that name; raises `SettingsError` with the valid names."""
@@ -206,7 +225,14 @@ def _by_name(records: Iterable[Record], kind: str) -> dict[str, Record]:
     return table
 
 
+def _registered(name: str, names: Collection[str]) -> str:
+    """Return the only one of `names` that differs from `name` in case at most; else `name`."""
+    alike = [other for other in names if other.lower() == name.lower()]
+    return alike[0] if len(alike) == 1 else name
+
+
 def _choose(flag: str, name: str, table: dict[str, Record]) -> Record:
+    name = _registered(name, table)
     if name not in table:
         expected = f"expected one of {', '.join(table)}" if table else "no plugin provides one"
         raise SettingsError(f"invalid value {name!r} for {flag}: {expected}")

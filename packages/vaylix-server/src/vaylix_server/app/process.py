@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import io
 import os
 import signal
 import sys
@@ -23,7 +24,8 @@ from vaylix_server.snapshots.gc_tuning import tune_gc
 from vaylix_server.system.descriptors import provide_descriptors
 from vaylix_server.system.signals import DEFERRED_SIGNALS
 from vaylix_server.system.systemd import ServiceManager
-from vaylix_server.telemetry.event_log import BackgroundLog
+from vaylix_server.telemetry.event_log import BackgroundLog, EventLog
+from vaylix_server.telemetry.python_logging import forwarding_to
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -31,7 +33,7 @@ if TYPE_CHECKING:
 
     from vaylix_server.settings import Settings
 
-__all__ = ["run_server"]
+__all__ = ["check_settings", "run_server"]
 
 # How long a thread that returns from disk I/O waits for a busy loop to release the GIL. The default
 # of 5 ms is the time of twenty batches, and a request would wait as long for a thread.
@@ -48,21 +50,38 @@ def run_server(settings: Settings, *, notes: Sequence[str] = ()) -> int:
 
     `notes` on the configuration are logged first. Raises `ServerError` when it cannot start.
     """
-    if settings.transport == "memory":
-        raise SettingsError("--transport memory is for clients in the same process only")
-    log = BackgroundLog(sys.stdout, as_json=settings.log_format == "json")
-    server = compose(settings, log=log)
-    missing = provide_descriptors(settings.max_connections)
-    for note in (*notes, *([missing] if missing else [])):
-        log.warning("server.configuration", note)
-    sys.setswitchinterval(THREAD_SWITCH_SECONDS)
+    log = BackgroundLog(
+        sys.stdout, as_json=settings.log_format == "json", timestamps=settings.log_timestamps
+    )
     timer = _shutdown_timer(log, settings.stop_timeout_seconds)
     try:
-        with asyncio.Runner(loop_factory=_loop_factory()) as runner:
-            return runner.run(_serve(server, log, timer))
+        # Before the plugins are imported, which may log.
+        with forwarding_to(log):
+            server = _compose_for_process(settings, log)
+            missing = provide_descriptors(settings.max_connections)
+            for note in (*notes, *([missing] if missing else [])):
+                log.warning("server.configuration", note)
+            sys.setswitchinterval(THREAD_SWITCH_SECONDS)
+            with asyncio.Runner(loop_factory=_loop_factory()) as runner:
+                return runner.run(_serve(server, log, timer))
     finally:
         timer.cancel()
         log.drain(LOG_DRAIN_SECONDS)
+
+
+def check_settings(settings: Settings) -> None:
+    """Raise what `run_server` would raise for these settings, and change nothing.
+
+    Ports and the data directory are not tried, since a running server may hold them.
+    """
+    asyncio.run(_compose_for_process(settings, EventLog(io.StringIO())).check())
+
+
+def _compose_for_process(settings: Settings, log: EventLog) -> Server:
+    server = compose(settings, log=log)
+    if server.settings.transport == "memory":
+        raise SettingsError("--transport memory is for clients in the same process only")
+    return server
 
 
 def _exit_immediately(log: BackgroundLog, code: int) -> NoReturn:

@@ -11,10 +11,11 @@ import contextlib
 import errno
 from typing import TYPE_CHECKING, Self, cast
 
-from vaylix_server.app.composition import Composition, Foundation
+from vaylix_server.app.composition import ENGINE_IN_CLUSTER, Composition, Foundation
 from vaylix_server.app.housekeeping import Housekeeping
 from vaylix_server.app.plugins import Plugins, load_plugins
 from vaylix_server.app.startup_log import announce
+from vaylix_server.builtin.storage_wal import check_key_variable
 from vaylix_server.commands.caller import Caller
 from vaylix_server.connections.listeners import Listeners
 from vaylix_server.connections.local_socket import open_local_socket
@@ -28,6 +29,7 @@ from vaylix_server.telemetry.event_log import EventLog
 from vaylix_server.telemetry.histograms import Histograms
 from vaylix_server.telemetry.metrics import Metrics
 from vaylix_server.telemetry.problems import Problems
+from vaylix_server.write.engine import open_store
 from vaylix_storage.errors import StorageError
 
 if TYPE_CHECKING:
@@ -57,7 +59,7 @@ class Server:
     """
 
     def __init__(self, settings: Settings, plugins: Plugins, log: EventLog) -> None:
-        self._settings = settings
+        self.settings = self._settings = settings = plugins.with_registered_names(settings)
         self._plugins = plugins
         self.log = self._log = log
         self._transport = plugins.transport(settings.transport)
@@ -135,6 +137,17 @@ class Server:
         """Stop, whatever happened."""
         del kind, error, traceback
         await self.stop()
+
+    async def check(self) -> None:
+        """Instead of `start`: raise what it would raise for the settings and the files they name.
+
+        Opens no port and no data directory, and connects to nothing.
+        """
+        self._certificates.load()
+        if self._backend.name == "wal":
+            check_key_variable(self._settings)
+        if self._foundation.data_engine is not None:
+            await open_store(self._foundation.data_engine, self._settings).close()
 
     async def start(self) -> None:
         """Listen, recover, and accept clients. After a `StartupError` nothing is left open.
@@ -321,6 +334,8 @@ def _choose_engine(settings: Settings, plugins: Plugins) -> DataEngine | None:
             "--data-engine and --data-engine-url need each other; a file or variable holds the "
             "URL, too"
         )
+    if name is not None and settings.forms_cluster:
+        raise SettingsError(ENGINE_IN_CLUSTER)
     return None if name is None else plugins.data_engine(name)
 
 
@@ -336,5 +351,5 @@ def compose(
         strict=settings.strict_plugins, disabled=settings.disabled_plugins, extra=extra_plugins
     )
     if log is None:
-        log = EventLog(as_json=settings.log_format == "json")
+        log = EventLog(as_json=settings.log_format == "json", timestamps=settings.log_timestamps)
     return Server(settings, plugins, log)

@@ -36,6 +36,7 @@ if TYPE_CHECKING:
 __all__ = [
     "KEY_FILE_NAME",
     "KEY_VARIABLE",
+    "check_key_variable",
     "key_provider",
     "open_wal",
     "vaylix_key_providers",
@@ -76,6 +77,15 @@ def key_provider(name: str, key_file: Path, vfs: Vfs) -> KeyProvider:
     if name == "env":
         return EnvKeyProvider(KEY_VARIABLE, environment=os.environ)
     return FileKeyProvider(key_file, vfs=vfs)
+
+
+def check_key_variable(settings: Settings) -> None:
+    """Raise `StartupError`, as `open_wal` does, if the key must be in a variable and is not."""
+    if settings.key_provider == "env":
+        try:
+            EnvKeyProvider(KEY_VARIABLE, environment=os.environ).prepare()
+        except StorageError as error:
+            raise refusal(error) from error
 
 
 def _options(settings: Settings, *, keeps_history: bool) -> EngineOptions:

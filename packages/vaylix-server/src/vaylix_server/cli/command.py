@@ -17,7 +17,13 @@ import click
 
 from vaylix_server.app.process import run_server
 from vaylix_server.cli.healthcheck import healthcheck
-from vaylix_server.cli.options import EXIT_FAILURE, ServerCommand, server_options
+from vaylix_server.cli.options import (
+    DESCRIPTION,
+    EPILOG,
+    EXIT_FAILURE,
+    ServerCommand,
+    server_options,
+)
 from vaylix_server.cli.tools import (
     OutputError,
     audit,
@@ -89,9 +95,10 @@ def root_command() -> click.Group:
         commands={str(tool.name): tool for tool in tools},
         invoke_without_command=True,
         subcommand_metavar="[COMMAND ...]",
-        help="Run a Vaylix server: a durable, encrypted key/value store that speaks VTP2. "
-        "With a COMMAND, run one of the administration tools instead.",
-        context_settings={"max_content_width": 100},
+        help=DESCRIPTION,
+        epilog=EPILOG,
+        # The server has its own `-h`; for the tools it is the same as `--help`.
+        context_settings={"max_content_width": 100, "help_option_names": ["--help", "-h"]},
     )
 
 

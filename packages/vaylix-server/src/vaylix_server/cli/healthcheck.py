@@ -6,6 +6,7 @@ Containers run this every few seconds, so it imports little.
 from __future__ import annotations
 
 import os
+import re
 import socket
 import sys
 from collections import deque
@@ -158,7 +159,7 @@ class _Probe:
                 raise _failed(f"the server rejected the handshake: {event}")
 
 
-@click.command()
+@click.command(context_settings={"help_option_names": ["--help", "-h"]})
 @click.option(
     "--kind",
     type=click.Choice(("liveness", "readiness")),
@@ -263,7 +264,7 @@ def _probe(options: _Options) -> None:
 def _server_variables() -> Mapping[str, str]:
     """Return the environment, extended by the settings in the server's configuration files."""
     if "VAYLIX_CONFIG" not in os.environ and "VAYLIX_PASSWORD_FILE" not in os.environ:
-        return os.environ
+        return _environment()
     # Slow to import.
     from vaylix_server.settings.reading import settings_from_text, variable_of  # noqa: PLC0415
 
@@ -272,12 +273,24 @@ def _server_variables() -> Mapping[str, str]:
     except ServerError as error:
         # They may be complete only with the flags of the server.
         click.echo(f"ignoring the configuration of the server: {error}", err=True)
-        return os.environ
+        return _environment()
     names = ["data_dir", "local_socket", "port"]
     if not settings.uses_default_credentials:
         names += ["user", "password"]
     values = {variable_of(name): getattr(settings, name) for name in names}
     return os.environ | {name: str(value) for name, value in values.items() if value is not None}
+
+
+def _environment() -> Mapping[str, str]:
+    """Return the environment, with what locates the server read as the server reads it."""
+    environ = dict(os.environ)
+    for name in ("VAYLIX_DATA_DIR", "VAYLIX_LOCAL_SOCKET", "VAYLIX_PORT"):
+        if not re.fullmatch(r"[\w./:-]*", environ.get(name, "")):
+            # Slow to import.
+            from vaylix_server.settings.quoting import read_path  # noqa: PLC0415
+
+            environ[name] = read_path(environ[name], name).text
+    return environ
 
 
 def _local_socket(environ: Mapping[str, str]) -> Path:

@@ -20,17 +20,45 @@ from vaylix_server.settings import (
     flag_of,
     variable_of,
 )
+from vaylix_server.settings.kinds import switch_value
+from vaylix_server.settings.units import unit_of
 from vaylix_server.status.info import SERVER_VERSION
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["EXIT_FAILURE", "ServerCommand", "server_options"]
+__all__ = ["DESCRIPTION", "EPILOG", "EXIT_FAILURE", "ServerCommand", "server_options"]
 
 EXIT_FAILURE = 1
 EXIT_USAGE = 2
-# What may follow `--ssl`, the one flag whose value can be left out.
-_WORDS = (["true"], ["false"])
+# `\b` keeps click from wrapping the lines of a paragraph.
+DESCRIPTION = """Run a Vaylix server: a durable, encrypted key/value store that speaks VTP2.
+With a COMMAND, run one of the administration tools instead.
+
+\b
+Example:
+  vaylix --data-dir data                         # listens on 127.0.0.1:9173
+  vaylix-client --data-dir data set greeting hi  # in another terminal
+"""
+# What `-h` lists, each in one line of an 80-column terminal.
+_COMMON_FLAGS = {
+    "--data-dir PATH": "Directory for all data (default: default.vaylix).",
+    "--bind HOST": "Addresses to listen on (default: 127.0.0.1).",
+    "--port NUMBER": "Port to listen on (default: 9173).",
+    "--password-file PATH": "File with the administrator's password.",
+    "--ssl": "Serve TLS; needs --tls-cert and --tls-key.",
+    "--backup-dir PATH": "Directory that BACKUP TO writes to.",
+    "--max-memory-bytes SIZE": "Refuse new data at this much memory, such as 8Gi.",
+    "--http-bind HOST:PORT": "Serve /metrics, /livez and /readyz.",
+    "--cluster-peers LIST": "ID@HOST:PORT of each node; needs --node-id.",
+    "--config PATH": "TOML file with settings.",
+    "--version": "Show the version.",
+    "--help": "Show all flags, their defaults and variables.",
+}
+EPILOG = (
+    "Each flag is also a variable (VAYLIX_DATA_DIR) and a line of the --config file. Sizes and "
+    "times may have a unit: 64MB, 8Gi, 30s. `vaylix COMMAND --help` describes a tool."
+)
 
 
 class ServerCommand(click.Group):
@@ -56,7 +84,9 @@ class ServerCommand(click.Group):
                 if name in seen and not option.multiple and not ctx.resilient_parsing:
                     raise click.UsageError(f"{name} was given more than once", ctx)
                 seen.add(name)
-                if args[position] == "--ssl" and args[position + 1 : position + 2] not in _WORDS:
+                # The one flag whose value can be left out.
+                following = "".join(args[position + 1 : position + 2])
+                if args[position] == "--ssl" and switch_value(following) is None:
                     args[position], equals = "--ssl=true", "="
                 position += not option.is_flag and not equals
             position += 1
@@ -74,7 +104,8 @@ class ServerCommand(click.Group):
             sys.exit(EXIT_FAILURE)
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """Write the options by section, then the tools."""
+        """Write the tools, then the options by section."""
+        self.format_commands(ctx, formatter)
         sections: dict[str, list[tuple[str, str]]] = {}
         for param in self.get_params(ctx):
             record = param.get_help_record(ctx)
@@ -85,7 +116,21 @@ class ServerCommand(click.Group):
         for title, records in sections.items():
             with formatter.section(title):
                 formatter.write_dl(records)
-        self.format_commands(ctx, formatter)
+
+
+def _show_summary(ctx: click.Context, _param: click.Parameter, is_given: bool) -> None:  # noqa: FBT001
+    if not is_given or ctx.resilient_parsing:
+        return
+    command, formatter = ctx.command, ctx.make_formatter()
+    assert isinstance(command, ServerCommand)
+    command.format_usage(ctx, formatter)
+    command.format_help_text(ctx, formatter)
+    command.format_commands(ctx, formatter)
+    with formatter.section("Common flags"):
+        formatter.write_dl(list(_COMMON_FLAGS.items()))
+    command.format_epilog(ctx, formatter)
+    click.echo(formatter.getvalue().rstrip("\n"))
+    ctx.exit()
 
 
 def _sections() -> dict[str, str]:
@@ -102,7 +147,7 @@ _SECTIONS = _sections()
 
 
 def server_options() -> list[click.Parameter]:
-    """Return an option for each setting, plus `--config` and `--version`."""
+    """Return an option for each setting, plus `--config`, `--version` and `-h`."""
     return [
         *(_option(setting) for setting in dataclasses.fields(Settings)),
         click.Option(
@@ -120,6 +165,14 @@ def server_options() -> list[click.Parameter]:
             callback=_show_version,
             help="Show the version and exit.",
         ),
+        click.Option(
+            ["-h"],
+            is_flag=True,
+            is_eager=True,
+            expose_value=False,
+            callback=_show_summary,
+            help="Show the tools and the common flags only.",
+        ),
     ]
 
 
@@ -134,19 +187,20 @@ def _option(setting: dataclasses.Field[Any]) -> click.Option:
         default=None,
         # The setting's kind validates the value, so flag and variable share one error message.
         type=click.Path() if isinstance(kind, PathText) else None,
-        metavar=None if is_flag else _metavar(kind),
+        metavar=None if is_flag else _metavar(kind, setting.name),
         shell_complete=_complete(kind.words) if isinstance(kind, Choice) else None,
         help=f"{setting.metadata['help']}{default} ({variable_of(setting.name)})",
     )
 
 
-def _metavar(kind: object) -> str:
+def _metavar(kind: object, name: str) -> str:
     if isinstance(kind, Choice):
         return f"[{'|'.join(kind.words)}]"
     if isinstance(kind, Switch):
         return "[true|false]"
     if isinstance(kind, Number):
-        return "NUMBER"
+        unit = unit_of(name)
+        return "NUMBER" if unit is None else "SIZE" if unit.name == "bytes" else "TIME"
     return "PATH" if isinstance(kind, PathText) else "TEXT"
 
 

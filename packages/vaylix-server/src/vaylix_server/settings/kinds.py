@@ -4,12 +4,31 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from pathlib import Path
+from typing import TYPE_CHECKING
 
-__all__ = ["U16", "U32", "U64", "Choice", "Kind", "Number", "PathText", "Switch", "Text", "setting"]
+if TYPE_CHECKING:
+    from vaylix_server.settings.units import Unit
+
+__all__ = [
+    "U16",
+    "U32",
+    "U64",
+    "Choice",
+    "Kind",
+    "Number",
+    "PathText",
+    "Switch",
+    "Text",
+    "setting",
+    "switch_value",
+]
 
 U16 = 2**16 - 1
 U32 = 2**32 - 1
 U64 = 2**64 - 1
+_SWITCH_WORDS = dict.fromkeys(("true", "yes", "on", "1"), True) | dict.fromkeys(
+    ("false", "no", "off", "0"), False
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,48 +66,59 @@ class Number:
     minimum: int
     maximum: int
 
-    def parse(self, text: str) -> object:
+    def parse(self, text: str, unit: Unit | None = None) -> object:
         """Return the value of `text`; ValueError says what would be accepted."""
-        expected = f"expected a whole number from {self.minimum} to {self.maximum}"
+        value = None if unit is None else unit.convert(text)
         # int() alone would take spaces, underscores and digits of other scripts.
-        if not (text.isascii() and text.isdigit()) or len(text) > len(str(U64)):
-            raise ValueError(expected)
-        value = int(text)
-        if not self.minimum <= value <= self.maximum:
-            raise ValueError(expected)
+        if text.isascii() and text.isdigit() and len(text) <= len(str(U64)):
+            value = int(text)
+        if value is None or not self.minimum <= value <= self.maximum:
+            counted = "" if unit is None else f" {unit.name}, or with a unit as in {unit.examples}"
+            raise ValueError(
+                f"expected a whole number from {self.minimum} to {self.maximum}{counted}"
+            )
         return value
 
 
 @dataclass(frozen=True, slots=True)
 class Choice:
-    """One of a few lower-case words."""
+    """One of a few lower-case words, written in any case."""
 
     words: tuple[str, ...]
 
     def parse(self, text: str) -> object:
         """Return the value of `text`; ValueError says what would be accepted."""
-        if text not in self.words:
+        word, is_on = text.lower(), switch_value(text)
+        if word not in self.words and is_on is not None:
+            word = "on" if is_on else "off"
+        if word not in self.words:
             raise ValueError(f"expected one of {', '.join(self.words)}")
-        return text
+        return word
 
 
 @dataclass(frozen=True, slots=True)
 class Switch:
-    """On or off: a bare flag, or a variable that is exactly `true` or `false`.
+    """On or off: a bare flag, or a variable with one of the words of `switch_value`.
 
-    With `takes_value` the flag can be followed by either word, too.
+    With `takes_value` the flag can be followed by such a word, too.
     """
 
     takes_value: bool = False
 
     def parse(self, text: str) -> object:
         """Return the value of `text`; ValueError says what would be accepted."""
-        if text not in {"true", "false"}:
+        value = switch_value(text)
+        if value is None:
             raise ValueError("expected true or false")
-        return text == "true"
+        return value
 
 
 Kind = Text | PathText | Number | Choice | Switch
+
+
+def switch_value(text: str) -> bool | None:
+    """Return what `true`, `yes`, `on`, `1` and their opposites mean, in any case; else None."""
+    return _SWITCH_WORDS.get(text.lower())
 
 
 def setting(kind: Kind, help_text: str) -> dict[str, object]:

@@ -38,6 +38,13 @@ class Operations:
         default="text",
         metadata=setting(Choice(("text", "json")), "Format of the log on standard output."),
     )
+    log_timestamps: str = field(
+        default="auto",
+        metadata=setting(
+            Choice(("auto", "on", "off")),
+            "Begin each text line of the log with its time; `auto` does so on a terminal only.",
+        ),
+    )
     log_requests: bool = field(
         default=False,
         metadata=setting(Switch(), "Log every accepted request."),

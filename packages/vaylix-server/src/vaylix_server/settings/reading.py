@@ -8,7 +8,6 @@ the environment over the file, the file over the default.
 from __future__ import annotations
 
 import dataclasses
-import re
 import tomllib
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
@@ -16,7 +15,14 @@ from typing import TYPE_CHECKING, NamedTuple
 from vaylix_protocol.text_files import TextFileError, decode_text
 from vaylix_server.errors import SettingsError
 from vaylix_server.settings._settings import Settings
-from vaylix_server.settings.kinds import Number, Switch
+from vaylix_server.settings.kinds import Choice, Number, PathText, Switch, Text
+from vaylix_server.settings.quoting import has_stray_ends, read_path, unwrapped
+from vaylix_server.settings.units import unit_of
+from vaylix_server.settings.unknown_names import (
+    is_kubernetes_port,
+    nearest_name,
+    unknown_variables,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -24,6 +30,7 @@ if TYPE_CHECKING:
 __all__ = ["Configuration", "flag_of", "read_configuration", "settings_from_text", "variable_of"]
 
 CONFIG_VARIABLE = "VAYLIX_CONFIG"
+_KEPT = "begins or ends with whitespace or quotes, which are part of it"
 # Rejected with the `memory` backend, where they would suggest durability.
 _DISK_SETTINGS = (
     "wal_sync",
@@ -37,6 +44,16 @@ _DISK_SETTINGS = (
     "key_provider",
     "key_file",
 )
+# Names that are stored, or that other nodes compare: a change would make another user or node.
+_VERBATIM_SETTINGS = ("user", "node_id", "replication_group_id", "replication_user")
+_TOML_TYPES: dict[type, tuple[tuple[type, ...], str]] = {
+    Number: ((int, str), "a whole number"),
+    Switch: ((bool, int, str), "true or false"),
+    Choice: ((str, bool), "a quoted string"),
+    Text: ((str,), "a quoted string"),
+    PathText: ((str,), "a quoted string"),
+}
+_FIELDS = {setting.name: setting for setting in dataclasses.fields(Settings)}
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -81,15 +98,18 @@ def read_configuration(
     `config` is the path of a TOML file, by default that of the variable `VAYLIX_CONFIG`. Raises
     `SettingsError` naming the flag, variable or file, the value, and what would be accepted.
     """
-    notes: list[str] = []
+    notes = list(unknown_variables(environ, _FIELDS))
     port = environ.get("VAYLIX_PORT", "")
-    if re.match(r"(tcp|udp|sctp)://", port):
+    if is_kubernetes_port(port):
         environ = {name: text for name, text in environ.items() if name != "VAYLIX_PORT"}
         notes.append(f"VAYLIX_PORT={port} comes from a Kubernetes service and is ignored")
-    config = environ.get(CONFIG_VARIABLE) if config is None else config
+    if config is not None:
+        config = _path_text(config, "--config", notes)
+    elif CONFIG_VARIABLE in environ:
+        config = _path_text(environ[CONFIG_VARIABLE], CONFIG_VARIABLE, notes)
     file = {} if config is None else _read_file(Path(config))
     given: dict[str, _Given] = {}
-    for setting in dataclasses.fields(Settings):
+    for setting in _FIELDS.values():
         variable = variable_of(setting.name)
         sources = (
             (file, setting.name, f"{flag_of(setting.name)[2:]} in {config}"),
@@ -98,7 +118,8 @@ def read_configuration(
         )
         for rank, (texts, key, source) in reversed(tuple(enumerate(sources))):
             if key in texts:
-                given[setting.name] = _Given(_parse(setting, texts[key], source), source, rank)
+                value = _parse(setting, texts[key], source, notes)
+                given[setting.name] = _Given(value, source, rank)
                 break
     _refuse_disk_settings_in_memory(given)
     _read_secret_file(given, notes, "password", "password")
@@ -115,12 +136,40 @@ def read_configuration(
     return Configuration(settings=settings, origins=origins, notes=tuple(notes))
 
 
-def _parse(setting: dataclasses.Field[object], text: str, source: str) -> object:
+def _parse(setting: dataclasses.Field[object], text: str, source: str, notes: list[str]) -> object:
+    kind, meant = setting.metadata["kind"], _meant_text(setting, text, source, notes)
     try:
-        return setting.metadata["kind"].parse(text)
+        if isinstance(kind, Number):
+            return kind.parse(meant, unit_of(setting.name))
+        return kind.parse(meant)
     except ValueError as error:
         shown = repr(text) if setting.repr else "***"
         raise SettingsError(f"invalid value {shown} for {source}: {error}") from None
+
+
+def _meant_text(
+    setting: dataclasses.Field[object], text: str, source: str, notes: list[str]
+) -> str:
+    """Return the text without what surrounds it by accident; secrets and names stay as they are."""
+    if not setting.repr:
+        # One quote at an end is common in a generated password.
+        if text != unwrapped(text):
+            notes.append(f"the value of {source} {_KEPT}")
+        return text
+    if setting.name in _VERBATIM_SETTINGS:
+        if has_stray_ends(text):
+            notes.append(f"{source}: the name {text!r} {_KEPT}")
+        return text
+    if isinstance(setting.metadata["kind"], PathText) or setting.name == "local_socket":
+        return _path_text(text, source, notes)
+    return unwrapped(text)
+
+
+def _path_text(text: str, source: str, notes: list[str]) -> str:
+    path = read_path(text, source)
+    if path.warning is not None:
+        notes.append(path.warning)
+    return path.text
 
 
 def _read_text(path: Path, what: str) -> str:
@@ -137,33 +186,31 @@ def _read_file(path: Path) -> dict[str, str]:
     try:
         table = tomllib.loads(_read_text(path, "the configuration file"))
     except tomllib.TOMLDecodeError as error:
-        raise SettingsError(f"the configuration file {path} is not TOML: {error}") from None
-    kinds = {
-        flag_of(setting.name)[2:]: (setting.name, setting.metadata["kind"])
-        for setting in dataclasses.fields(Settings)
-    }
+        raise SettingsError(
+            f"the configuration file {path} is not TOML: {error}; each line is `name = value`, "
+            'with text and units in quotes: `max-memory-bytes = "8Gi"`'
+        ) from None
+    names = {flag_of(name)[2:]: name for name in _FIELDS}
     texts = {}
     for key, value in table.items():
-        if key not in kinds:
+        if key not in names:
+            nearest = nearest_name(key, _FIELDS)
+            hint = "" if nearest is None else f"; did you mean {flag_of(nearest)[2:]}?"
             raise SettingsError(
                 f"unknown setting {key!r} in {path}; settings are named like their flags, "
-                "without the leading --"
+                f"without the leading --{hint}"
             )
-        name, kind = kinds[key]
-        type_, expected = {
-            Number: (int, "a whole number"),
-            Switch: (bool, "true or false"),
-        }.get(type(kind), (str, "a quoted string"))
-        # A bool is an int, too.
-        if type(value) is not type_:
+        types, expected = _TOML_TYPES[type(_FIELDS[names[key]].metadata["kind"])]
+        # Not isinstance: a bool is an int, too.
+        if type(value) not in types:
             raise SettingsError(f"{key} in {path} must be {expected}")
-        texts[name] = str(value).lower() if type_ is bool else str(value)
+        texts[names[key]] = str(value).lower() if isinstance(value, bool) else str(value)
     return texts
 
 
 def _refuse_disk_settings_in_memory(given: Mapping[str, _Given]) -> None:
     backend = given.get("storage_backend")
-    if backend is None or backend.value != "memory":
+    if backend is None or str(backend.value).lower() != "memory":
         return
     for name in _DISK_SETTINGS:
         if name in given:
@@ -187,6 +234,6 @@ def _read_secret_file(given: dict[str, _Given], notes: list[str], name: str, wha
     text = _read_text(path, f"the {what} file").split("\n", 1)[0].rstrip("\r")
     if not text:
         raise SettingsError(f"the {what} file {path} is empty")
-    if text != text.strip():
-        notes.append(f"the {what} in {path} begins or ends with whitespace, which is part of it")
+    if text != unwrapped(text):
+        notes.append(f"the {what} in {path} {_KEPT}")
     given[name] = file._replace(value=text)

@@ -1,6 +1,7 @@
 """The event log: one event a line, as text or as JSON.
 
 [WARN] [server.security] authentication is disabled
+2026-11-24T07:30:00.125Z [WARN] [server.security] authentication is disabled
 {"time": "2026-11-24T07:30:00.125Z", "level": "WARN", "component": "server.security", ...}
 """
 
@@ -30,10 +31,16 @@ class Level(enum.StrEnum):
 
 
 class EventLog:
-    """Writes each line synchronously, by default to standard output."""
+    """Writes each line synchronously, by default to standard output.
 
-    def __init__(self, stream: TextIO | None = None, *, as_json: bool = False) -> None:
+    `timestamps` is `on`, `off`, or `auto` for a terminal only; JSON always has the time.
+    """
+
+    def __init__(
+        self, stream: TextIO | None = None, *, as_json: bool = False, timestamps: str = "off"
+    ) -> None:
         self._stream = sys.stdout if stream is None else stream
+        self._has_time = self._stream.isatty() if timestamps == "auto" else timestamps == "on"
         self._as_json = as_json
         self._dropped = 0
 
@@ -61,12 +68,12 @@ class EventLog:
 
     def _line(self, level: Level, component: str, text: str) -> str:
         if self._as_json:
-            time = datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
-            event = {"time": time, "level": level, "component": component, "message": text}
+            event = {"time": _now(), "level": level, "component": component, "message": text}
             return json.dumps(event) + "\n"
         # Text from clients may have line ends; escaped, it cannot look like another line.
         escaped = "".join(c if c.isprintable() else repr(c)[1:-1] for c in text)
-        return f"[{level}] [{component}] {escaped}\n"
+        line = f"[{level}] [{component}] {escaped}\n"
+        return f"{_now()} {line}" if self._has_time else line
 
     def _write(self, text: str) -> bool:
         """Write lines; return False when they had to be dropped."""
@@ -85,8 +92,8 @@ class BackgroundLog(EventLog):
     Any thread may use it, and so may signal handlers.
     """
 
-    def __init__(self, stream: TextIO, *, as_json: bool = False) -> None:
-        super().__init__(stream, as_json=as_json)
+    def __init__(self, stream: TextIO, *, as_json: bool = False, timestamps: str = "off") -> None:
+        super().__init__(stream, as_json=as_json, timestamps=timestamps)
         # Not through the stream itself: its lock would be held for as long as a write blocks, and
         # the interpreter could not end.
         self._descriptor = _descriptor_of(stream)
@@ -131,6 +138,10 @@ class BackgroundLog(EventLog):
             with self._changed:
                 self._pending_characters -= len(text)
                 self._changed.notify_all()
+
+
+def _now() -> str:
+    return datetime.now(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 def _descriptor_of(stream: TextIO) -> int | None:

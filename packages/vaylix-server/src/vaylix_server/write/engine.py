@@ -19,7 +19,7 @@ from vaylix_storage import fetch_count, scan_position
 if TYPE_CHECKING:
     from vaylix_protocol import ErrorReply
     from vaylix_server.access import AccessState
-    from vaylix_server.interfaces import DataEngine
+    from vaylix_server.interfaces import DataEngine, EngineStore
     from vaylix_server.settings import Settings
     from vaylix_server.telemetry.event_log import EventLog
     from vaylix_server.telemetry.metrics import Metrics
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from vaylix_storage import ScanPage
     from vaylix_storage.commands import Scan
 
-__all__ = ["Engine"]
+__all__ = ["Engine", "open_store"]
 
 _PROBLEM: Final = "data_engine"
 MAINTAIN_SECONDS: Final = 5.0
@@ -35,6 +35,20 @@ RETRY_SECONDS: Final = 1.0
 # At once: each may take a connection, of which a database has fewer than a server has clients.
 _SCANS_MAX: Final = 4
 _EXPECTED: Final = (EngineUnavailableError, OutcomeUnknownError, TimeoutError)
+
+
+def open_store(record: DataEngine, settings: Settings) -> EngineStore:
+    """Return the store, which is not connected yet; raises `SettingsError`."""
+    assert settings.data_engine_url is not None
+    if settings.max_key_bytes > record.key_bytes_max:
+        raise SettingsError(
+            f"--data-engine {record.name} limits keys to {record.key_bytes_max} bytes; "
+            f"set --max-key-bytes to that or less"
+        )
+    try:
+        return record.open(settings.data_engine_url)
+    except ValueError as error:
+        raise SettingsError(f"invalid value *** for --data-engine-url: {error}") from None
 
 
 class Engine:
@@ -50,16 +64,7 @@ class Engine:
         problems: Problems,
         log: EventLog,
     ) -> None:
-        assert settings.data_engine_url is not None
-        if settings.max_key_bytes > record.key_bytes_max:
-            raise SettingsError(
-                f"--data-engine {record.name} limits keys to {record.key_bytes_max} bytes; "
-                f"set --max-key-bytes to that or less"
-            )
-        try:
-            self._store = record.open(settings.data_engine_url)
-        except ValueError as error:
-            raise SettingsError(f"invalid value *** for --data-engine-url: {error}") from None
+        self._store = open_store(record, settings)
         self.record = record
         self._problems = problems
         self._log = log

@@ -21,6 +21,7 @@ from vaylix_protocol import ErrorCode
 from vaylix_server.app.plugins import load_plugins
 from vaylix_server.builtin.storage_wal import KEY_FILE_NAME, KEY_VARIABLE, vaylix_key_providers
 from vaylix_server.errors import refusal
+from vaylix_server.settings.quoting import read_path, unwrapped
 from vaylix_storage.errors import CorruptionError, LostKeyringError, StorageError
 from vaylix_storage.offline import RateLimited
 
@@ -48,6 +49,7 @@ __all__ = [
     "output_option",
     "progress",
     "provider_for",
+    "provider_name",
     "provider_of",
 ]
 
@@ -73,7 +75,7 @@ class OutputError(Exception):
 
 
 class PathOption(click.Path):
-    """A path; an empty one is refused, since it would mean the working directory."""
+    """A path, read as the server reads it. An empty one would mean the working directory."""
 
     def __init__(self) -> None:
         super().__init__(path_type=Path)
@@ -85,9 +87,12 @@ class PathOption(click.Path):
         ctx: click.Context | None,
     ) -> str | bytes | os.PathLike[str]:
         """Return the path; BadParameter for an empty one."""
-        if not os.fspath(value):
+        path = read_path(os.fspath(value), "a path" if param is None else param.opts[0])
+        if not path.text:
             self.fail("expected a path", param, ctx)
-        return super().convert(value, param, ctx)
+        if path.warning is not None and not (ctx is not None and ctx.resilient_parsing):
+            click.echo(f"warning: {path.warning}", err=True)
+        return super().convert(path.text, param, ctx)
 
 
 def emit(result: str | bytes) -> None:
@@ -124,8 +129,15 @@ def key_options(command: _F) -> _F:
         default="file",
         show_default=True,
         envvar="VAYLIX_KEY_PROVIDER",
+        callback=provider_name,
         help=f"Source of the wrapping key: `file`, `env` ({KEY_VARIABLE}), or a plugin.",
     )(command)
+
+
+def provider_name(_ctx: click.Context, _param: click.Parameter, text: str) -> str:
+    """Return the name of a key provider as the server reads it; a callback for options."""
+    name = unwrapped(text)
+    return name.lower() if name.lower() in {"file", "env"} else name
 
 
 def output_option(command: _F) -> _F:

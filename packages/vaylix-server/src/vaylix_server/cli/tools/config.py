@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 import click
 
+from vaylix_server.app.process import check_settings
 from vaylix_server.cli.tools._common import emit
 from vaylix_server.settings import flag_of
 
@@ -33,8 +34,10 @@ def show(read: Callable[[], Configuration]) -> None:
     """Print each setting and its source.
 
     Defaults are commented out and secrets omitted. The output is a valid file for --config.
+    Settings that a start would refuse are refused; ports and the data directory are not tried.
     """
     configuration = read()
+    check_settings(configuration.settings)
     for note in configuration.notes:
         emit(f"# {note}")
     for setting in dataclasses.fields(configuration.settings):

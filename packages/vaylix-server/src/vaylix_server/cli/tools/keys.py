@@ -20,6 +20,7 @@ from vaylix_server.cli.tools._common import (
     now_ms,
     output_option,
     provider_for,
+    provider_name,
     provider_of,
 )
 from vaylix_storage import EnvKeyProvider, FileKeyProvider, RealVfs
@@ -123,6 +124,7 @@ def rotate_command(
 @key_options
 @click.option(
     "--new-key-provider",
+    callback=provider_name,
     metavar="[file|env|NAME]",
     default="file",
     show_default=True,

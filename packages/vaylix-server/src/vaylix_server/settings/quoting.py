@@ -1,0 +1,54 @@
+"""Quotes, whitespace and `~` that no shell has dealt with.
+
+`docker --env-file` keeps quotes, a file from Windows adds a CR, and a TOML file or `--flag=~/path`
+keeps the tilde. Earlier releases took all of these literally, so whatever they may have created
+under the literal text keeps it.
+"""
+
+from __future__ import annotations
+
+import os.path
+from typing import Final, NamedTuple
+
+__all__ = ["ReadPath", "has_stray_ends", "read_path", "unwrapped"]
+
+_QUOTES: Final = ("'", '"')
+
+
+class ReadPath(NamedTuple):
+    """A path, and what an operator should know about how it was read."""
+
+    text: str
+    warning: str | None = None
+
+
+def unwrapped(text: str) -> str:
+    """Return the text without the whitespace and the pairs of quotes around it."""
+    text = text.strip()
+    while len(text) > 1 and text[0] in _QUOTES and text[0] == text[-1]:
+        text = text[1:-1].strip()
+    return text
+
+
+def has_stray_ends(text: str) -> bool:
+    """Return whether the text begins or ends with whitespace or a quote."""
+    return text != text.strip() or text.startswith(_QUOTES) or text.endswith(_QUOTES)
+
+
+def read_path(text: str, source: str) -> ReadPath:
+    """Return the path that was meant, or the literal one if that exists."""
+    bare = unwrapped(text)
+    meant = os.path.expanduser(bare)  # noqa: PTH111 - that of Path raises without a home
+    if meant != text and os.path.lexists(text):
+        return ReadPath(
+            text,
+            f"{source}: the literal path {text!r} exists and is used; to use {meant!r}, move it "
+            "there",
+        )
+    if has_stray_ends(meant):
+        return ReadPath(meant, f"{source}: the unmatched quote in {meant!r} is part of the path")
+    if meant.startswith("~"):
+        return ReadPath(meant, f"{source}: {meant!r} names no home directory, so `~` is literal")
+    if bare != text:
+        return ReadPath(meant, f"{source}: the quotes or whitespace around {text!r} are ignored")
+    return ReadPath(meant)

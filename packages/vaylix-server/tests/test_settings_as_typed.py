@@ -1,0 +1,171 @@
+"""Settings as people and their tools write them: with units, quotes, a tilde, or a typo."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import re
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from vaylix_server.app.server import compose
+from vaylix_server.cli.command import root_command
+from vaylix_server.errors import SettingsError
+from vaylix_server.settings import Settings, read_configuration, settings_from_text, variable_of
+from vaylix_server.telemetry.event_log import EventLog
+
+ROOT = Path(__file__).resolve().parents[3]
+
+
+@pytest.fixture(autouse=True)
+def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    (tmp_path / "home").mkdir()
+    return tmp_path / "home"
+
+
+def read(name: str, text: str) -> tuple[object, tuple[str, ...]]:
+    configuration = read_configuration({}, {variable_of(name): text})
+    return getattr(configuration.settings, name), configuration.notes
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "value"),
+    [
+        *(("disable_auth", word, True) for word in ("TRUE", "yes", "On", "1", '"true"')),
+        *(("disable_auth", word, False) for word in ("False", "NO", "off", "0", "false\r")),
+        ("wal_sync", "SYNC", "sync"),
+        ("log_timestamps", "true", "on"),
+        ("port", " '9000'\r", 9000),
+        ("bind", '"0.0.0.0"', "0.0.0.0"),
+        ("local_socket", '"off"', "off"),
+        ("max_memory_bytes", "64MB", 64_000_000),
+        ("max_memory_bytes", "64 MiB", 64 * 2**20),
+        ("max_memory_bytes", "8Gi", 8 * 2**30),
+        ("max_memory_bytes", "1.5gb", 1_500_000_000),
+        ("idle_timeout_seconds", "30s", 30),
+        ("idle_timeout_seconds", "5m", 300),
+        ("idle_timeout_seconds", "2000ms", 2),
+        ("wal_retain_seconds", "7d", 604_800),
+        ("slow_command_threshold_ms", "1.5s", 1500),
+    ],
+)
+def test_a_value_with_one_meaning_is_accepted(name: str, text: str, value: object) -> None:
+    assert read(name, text)[0] == value
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "said"),
+    [
+        ("max_memory_bytes", "64M", "64MB .decimal. or 64MiB"),
+        ("max_memory_bytes", "30s", "bytes"),
+        ("max_key_bytes", "1MB", "from 1 to 65535 bytes"),
+        ("idle_timeout_seconds", "1500ms", "whole number"),
+        ("idle_timeout_seconds", "1M", "30s, 5m"),
+        ("max_connections", "1KB", "from 1 to 65536$"),
+        ("wal_sync", "on", "one of buffered"),
+        ("data_dir", '""', "expected a path"),
+    ],
+)
+def test_a_value_with_no_or_several_meanings_is_refused(name: str, text: str, said: str) -> None:
+    with pytest.raises(SettingsError, match=said):
+        read(name, text)
+
+
+def test_the_file_takes_units_words_and_the_home_directory(home: Path) -> None:
+    lines = 'max-memory-bytes = "8Gi"\nlog-requests = "yes"\ndata-dir = "~/data"'
+    (home / "vaylix.toml").write_text(lines, encoding="utf-8")
+    configuration = read_configuration({}, {"VAYLIX_CONFIG": "~/vaylix.toml"})
+    assert configuration.settings == Settings(
+        max_memory_bytes=8 * 2**30, log_requests=True, data_dir=home / "data"
+    )
+    assert configuration.notes == ()
+
+
+def test_the_name_of_a_plugin_may_have_any_case() -> None:
+    given = settings_from_text({"write_ack_mode": "ALL", "storage_backend": "Memory"}, {})
+    settings = compose(given, log=EventLog(io.StringIO())).settings
+    assert (settings.write_ack_mode, settings.storage_backend) == ("all", "memory")
+
+
+@pytest.mark.parametrize("text", ['"data"', "'data'", " data ", "data\r", '"data"\r'])
+def test_what_surrounds_a_path_is_dropped_unless_the_literal_path_exists(text: str) -> None:
+    path, (note,) = read("data_dir", text)
+    assert (path, note.endswith("are ignored")) == (Path("data"), True)
+    Path(text).mkdir()
+    Path("data").mkdir()
+    path, (note,) = read("data_dir", text)
+    assert path == Path(text)
+    assert note.startswith(f"VAYLIX_DATA_DIR: the literal path {text!r} exists and is used")
+
+
+def test_a_directory_that_an_earlier_release_named_tilde_stays_in_use(home: Path) -> None:
+    assert read("local_socket", "~/data") == (str(home / "data"), ())
+    Path("~/data").mkdir(parents=True)
+    path, (note,) = read("data_dir", "~/data")
+    assert path == Path("~/data")
+    assert str(home / "data") in note
+
+
+@pytest.mark.parametrize("text", ['"data', "~no-such-user/data"])
+def test_a_path_that_keeps_a_quote_or_a_tilde_gets_a_warning(text: str) -> None:
+    path, (note,) = read("data_dir", text)
+    assert (path, repr(text) in note) == (Path(text), True)
+
+
+@pytest.mark.parametrize("text", ['"secret"', "secret\r", " secret"])
+@pytest.mark.parametrize("name", ["user", "node_id", "password", "replication_password"])
+def test_names_and_passwords_stay_as_they_are_with_a_warning(name: str, text: str) -> None:
+    value, (note,) = read(name, text)
+    assert value == text
+    assert variable_of(name) in note
+    assert ("secret" in note) is ("password" not in name)
+
+
+@pytest.mark.parametrize("text", ["~/data", '"~/data"\r'])
+async def test_the_tools_find_the_directory_that_the_server_uses(home: Path, text: str) -> None:
+    variables = {"VAYLIX_DATA_DIR": text, "VAYLIX_KEY_PROVIDER": "FILE", "VAYLIX_PORT": "0"}
+    async with compose(settings_from_text({}, variables), log=EventLog(io.StringIO())):
+        assert (home / "data/node.json").exists()
+        for words in (["healthcheck"], ["storage", "verify", "--live"]):
+            result = await asyncio.to_thread(
+                CliRunner().invoke, root_command(), words, env=variables
+            )
+            assert result.exit_code == 0, result.output
+
+
+@pytest.mark.parametrize(
+    ("variable", "hint"),
+    [
+        ("VAYLIX_TLS", "did you mean VAYLIX_SSL?"),
+        ("VAYLIX_BACKUPDIR", "did you mean VAYLIX_BACKUP_DIR?"),
+        ("VAYLIX_PASWORD", "did you mean VAYLIX_PASSWORD?"),
+        ("VAYLIX_HTTP_PORT", "did you mean VAYLIX_"),
+        ("VAYLIX_XYZZY", "see `vaylix --help`"),
+    ],
+)
+def test_an_unknown_variable_is_named_with_the_nearest_but_without_its_value(
+    variable: str, hint: str
+) -> None:
+    (note,) = read_configuration({}, {variable: "secret"}).notes
+    assert note.startswith(f"the variable {variable} is not a setting of the server; {hint}")
+    assert "secret" not in note
+
+
+def test_the_variables_of_kubernetes_get_no_warning() -> None:
+    ends = ("SERVICE_HOST", "SERVICE_PORT", "SERVICE_PORT_VTP", "PORT_9173_TCP", "PORT_1_UDP_ADDR")
+    variables = {f"{name}_{end}": "1" for name in ("VAYLIX", "VAYLIX_PEERS") for end in ends}
+    variables["VAYLIX_PEERS_PORT"] = "tcp://10.96.0.7:9173"
+    assert read_configuration({}, variables).notes == ()
+
+
+def test_the_variables_of_our_other_commands_get_no_warning() -> None:
+    files = [*ROOT.glob("packages/*/src/**/*.py"), ROOT / "deploy/vaylix-init"]
+    text = "\n".join(file.read_text(encoding="utf-8") for file in files)
+    settings = set(map(variable_of, vars(Settings()))) | {"VAYLIX_CONFIG"}
+    others = set(re.findall(r"\bVAYLIX_[A-Z_]*[A-Z]\b", text)) - settings
+    assert {"VAYLIX_URL", "VAYLIX_STORAGE_KEY", "VAYLIX_RUNTIME_UID"} <= others
+    assert read_configuration({}, dict.fromkeys(others, "1")).notes == ()
