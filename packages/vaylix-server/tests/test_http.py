@@ -15,11 +15,11 @@ from vaylix_server.testing import serve_in_memory
 HTTP = Settings(http_bind="127.0.0.1:0")
 
 
-async def fetch(server, path, method="GET"):
+async def fetch(server, path, method="GET", accept="*/*"):
     """Return status and body."""
     host, _, port = server.server.http.address.rpartition(":")
     reader, writer = await asyncio.open_connection(host, int(port))
-    writer.write(f"{method} {path} HTTP/1.1\r\nHost: x\r\n\r\n".encode())
+    writer.write(f"{method} {path} HTTP/1.1\r\nHost: x\r\nAccept: {accept}\r\n\r\n".encode())
     answer = await reader.read()
     writer.close()
     head, _, body = answer.decode().partition("\r\n\r\n")
@@ -77,6 +77,50 @@ async def test_what_is_no_request_is_dropped(tmp_path):
         assert await reader.read() == b""
         writer.close()
         assert (await fetch(server, "/livez"))[0] == 200
+
+
+async def test_head_has_the_status_of_get_and_no_body(tmp_path):
+    async with serve_in_memory(tmp_path, HTTP) as server:
+        for path, status in (("/livez", 200), ("/readyz", 200), ("/metrics", 200), ("/", 404)):
+            assert await fetch(server, path, "HEAD") == (status, "")
+
+
+async def test_the_oldest_idle_connection_makes_room_for_a_probe(tmp_path):
+    async with serve_in_memory(tmp_path, HTTP) as server:
+        host, _, port = server.server.http.address.rpartition(":")
+        idle = [await asyncio.open_connection(host, int(port)) for _ in range(16)]
+        assert await fetch(server, "/livez") == (200, "ok\n")
+        for _, writer in idle[1:]:
+            writer.write(b"GET /livez HTTP/1.1\r\n\r\n")
+        answers = [await reader.read() for reader, _ in idle]
+        for _, writer in idle:
+            writer.close()
+    assert answers[0] == b""
+    assert all(answer.endswith(b"ok\n") for answer in answers[1:])
+
+
+async def test_any_accept_header_gets_the_metrics(tmp_path):
+    async with serve_in_memory(tmp_path, HTTP) as server:
+        for kind in ("text/plain", "application/openmetrics-text"):
+            for version in ('"0.0.4"', "x", "1.x", "", "\xe9", "1;escaping=x", "="):
+                status, body = await fetch(server, "/metrics", accept=f"{kind}; version={version}")
+                assert (status, "vaylix_server_ready 1" in body) == (200, True), version
+        quoted = 'application/openmetrics-text; version="1.0.0"'
+        assert (await fetch(server, "/metrics", accept=quoted))[1].endswith("# EOF\n")
+
+
+async def test_a_defect_in_one_request_is_logged_and_reaches_no_other_part(tmp_path, monkeypatch):
+    def fail(_accept):
+        raise RuntimeError("a defect")
+
+    unhandled = []
+    asyncio.get_running_loop().set_exception_handler(lambda _, context: unhandled.append(context))
+    monkeypatch.setattr("vaylix_server.status.http.choose_encoder", fail)
+    async with serve_in_memory(tmp_path, HTTP) as server:
+        assert (await fetch(server, "/metrics"))[0] == 500
+        assert await fetch(server, "/livez") == (200, "ok\n")
+        assert "[server.http] a request failed" in server.output.getvalue()
+    assert not unhandled
 
 
 @pytest.mark.parametrize("address", ["localhost", "127.0.0.1:http", "127.0.0.1:99999"])

@@ -1,13 +1,13 @@
 """An HTTP listener for monitoring: `/metrics`, `/livez` and `/readyz`.
 
-It answers one GET a connection, to anyone who reaches it, and shows no keys, values or names of
-users. So it belongs on an address that only the monitoring can reach.
+It answers one GET or HEAD a connection, to anyone who reaches it, and shows no keys, values or
+names of users. So it belongs on an address that only the monitoring can reach.
 """
 
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from prometheus_client import CollectorRegistry, ProcessCollector
 from prometheus_client.exposition import choose_encoder
@@ -19,12 +19,14 @@ from prometheus_client.metrics_core import (
 )
 
 from vaylix_server.errors import StartupError
+from vaylix_server.telemetry.event_log import trace_of
 from vaylix_server.telemetry.metrics import MetricKind
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
 
     from vaylix_server.status.info import Diagnostics
+    from vaylix_server.telemetry.event_log import EventLog
     from vaylix_server.telemetry.histograms import Histogram
     from vaylix_server.telemetry.metrics import Metrics
 
@@ -33,20 +35,22 @@ __all__ = ["HttpListener"]
 _REQUEST_BYTES_MAX: Final = 8 * 1024
 _REQUEST_SECONDS_MAX: Final = 5.0
 _CONNECTIONS_MAX: Final = 16
-_TEXT: Final = "text/plain; charset=utf-8"
+_METHODS: Final = ("GET", "HEAD")
 
 
 class HttpListener:
     """Serves from `start` to `stop`, on the event loop."""
 
-    def __init__(self, diagnostics: Diagnostics) -> None:
+    def __init__(self, diagnostics: Diagnostics, log: EventLog) -> None:
         self._diagnostics = diagnostics
+        self._log = log
         self._registry = CollectorRegistry(auto_describe=False)
         self._registry.register(_Collector(diagnostics))
         # Memory, descriptors and processor time of the process.
         ProcessCollector(registry=self._registry)
         self._server: asyncio.Server | None = None
-        self._open = 0
+        # The oldest first. Answering takes no pause, so each of them waits for its client.
+        self._connections: dict[asyncio.StreamWriter, None] = {}
 
     @property
     def address(self) -> str:
@@ -77,47 +81,80 @@ class HttpListener:
             await self._server.wait_closed()
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self._open += 1
+        if len(self._connections) >= _CONNECTIONS_MAX:
+            # Refusing the new one would let idle connections fail the liveness probe.
+            oldest = next(iter(self._connections))
+            del self._connections[oldest]
+            oldest.close()
+        self._connections[writer] = None
         try:
-            if self._open <= _CONNECTIONS_MAX:
-                async with asyncio.timeout(_REQUEST_SECONDS_MAX):
-                    head = await reader.readuntil(b"\r\n\r\n")
-                    writer.write(self._answer(head.decode("latin-1")))
+            async with asyncio.timeout(_REQUEST_SECONDS_MAX):
+                head = await reader.readuntil(b"\r\n\r\n")
+                if not writer.is_closing():
+                    writer.write(self._respond(head.decode("latin-1")))
                     await writer.drain()
         except (TimeoutError, OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
             # The client is too slow, has left, or speaks another protocol.
             pass
+        except Exception as error:  # noqa: BLE001 - nothing here is worth ending the server.
+            self._report(error)
         finally:
-            self._open -= 1
+            self._connections.pop(writer, None)
             writer.close()
 
-    def _answer(self, head: str) -> bytes:
-        line, _, rest = head.partition("\r\n")
+    def _respond(self, head: str) -> bytes:
+        line, _, fields = head.partition("\r\n")
         method, _, target = line.partition(" ")
-        path = target.partition(" ")[0].partition("?")[0]
-        if method != "GET":
-            return _response("405 Method Not Allowed", _TEXT, b"only GET\n")
+        if method not in _METHODS:
+            response = _Response("405 Method Not Allowed", b"only GET and HEAD\n")
+        else:
+            try:
+                response = self._get(target.partition(" ")[0].partition("?")[0], fields)
+            except Exception as error:  # noqa: BLE001 - a defect here changes no data.
+                self._report(error)
+                response = _Response("500 Internal Server Error", b"the server's log says why\n")
+        return response.head if method == "HEAD" else response.head + response.body
+
+    def _get(self, path: str, fields: str) -> _Response:
         if path == "/metrics":
-            fields = (field.partition(":") for field in rest.split("\r\n"))
-            headers = {name.strip().lower(): value.strip() for name, _, value in fields}
-            encode, kind = choose_encoder(headers.get("accept", ""))
-            return _response("200 OK", kind, encode(self._registry))
+            encode, kind = _negotiate(fields)
+            return _Response("200 OK", encode(self._registry), kind)
         if path == "/livez":
-            return _response("200 OK", _TEXT, b"ok\n")
+            return _Response("200 OK", b"ok\n")
         if path == "/readyz":
             health = dict(self._diagnostics.health(extensions=()).pairs)
             status = "200 OK" if self._diagnostics.is_ready else "503 Service Unavailable"
-            text = b"%s: %s\n" % (health[b"status"], health[b"reason"])
-            return _response(status, _TEXT, text)
-        return _response("404 Not Found", _TEXT, b"there are /metrics, /livez and /readyz\n")
+            return _Response(status, b"%s: %s\n" % (health[b"status"], health[b"reason"]))
+        return _Response("404 Not Found", b"there are /metrics, /livez and /readyz\n")
+
+    def _report(self, error: Exception) -> None:
+        self._log.error("server.http", f"a request failed: {trace_of(error)}")
 
 
-def _response(status: str, kind: str, body: bytes) -> bytes:
-    head = (
-        f"HTTP/1.1 {status}\r\nContent-Type: {kind}\r\nContent-Length: {len(body)}\r\n"
-        f"Connection: close\r\n\r\n"
-    )
-    return head.encode() + body
+class _Response(NamedTuple):
+    status: str
+    body: bytes
+    kind: str = "text/plain; charset=utf-8"
+
+    @property
+    def head(self) -> bytes:
+        return (
+            f"HTTP/1.1 {self.status}\r\nContent-Type: {self.kind}\r\n"
+            f"Content-Length: {len(self.body)}\r\nAllow: {', '.join(_METHODS)}\r\n"
+            f"Connection: close\r\n\r\n"
+        ).encode()
+
+
+def _negotiate(fields: str) -> tuple[Callable[[CollectorRegistry], bytes], str]:
+    """Return the encoder and the media type that the Accept header asks for, or the default."""
+    pairs = (field.partition(":") for field in fields.splitlines())
+    accept = ",".join(value for name, _, value in pairs if name.strip().lower() == "accept")
+    try:
+        # HTTP allows quotes around a parameter; prometheus-client does not know them.
+        return choose_encoder(accept.replace('"', ""))
+    except (TypeError, ValueError):
+        # Some of its releases raise these for a version that is no number.
+        return choose_encoder("")
 
 
 class _Collector:
