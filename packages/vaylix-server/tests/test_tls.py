@@ -52,8 +52,8 @@ class Files:
         AUTHORITY.cert_pem.write_to_path(self.ca)
         self.issue()
 
-    def issue(self, authority: trustme.CA = AUTHORITY, expires: datetime | None = None) -> None:
-        issued = authority.issue_cert("127.0.0.1", not_after=expires)
+    def issue(self, authority=AUTHORITY, expires=None, begins=None) -> None:
+        issued = authority.issue_cert("127.0.0.1", not_before=begins, not_after=expires)
         self.cert.write_bytes(b"".join(pem.bytes() for pem in issued.cert_chain_pems))
         issued.private_key_pem.write_to_path(self.key)
 
@@ -129,8 +129,8 @@ def encrypt_key(files: Files) -> None:
     )
 
 
-def swap_key(files: Files) -> None:
-    AUTHORITY.issue_cert("127.0.0.1").private_key_pem.write_to_path(files.key)
+def swap_key(files: Files, key_type=trustme.KeyType.ECDSA) -> None:
+    AUTHORITY.issue_cert("127.0.0.1", key_type=key_type).private_key_pem.write_to_path(files.key)
 
 
 def mark_bytes(files: Files) -> None:
@@ -151,12 +151,17 @@ def mark_bytes(files: Files) -> None:
         (lambda files: files.key.write_bytes(b"x"), r"SRV-010\] .*key without a password"),
         (encrypt_key, r"SRV-010\] .*key is encrypted"),
         (swap_key, r"SRV-010\] .*key does not belong to the first certificate"),
+        (
+            lambda files: swap_key(files, trustme.KeyType.RSA),
+            r"SRV-010\] .*key does not belong .*: its type is RSA, .* for the type EC; put",
+        ),
         (mark_bytes, r"SRV-010\] .*byte order mark"),
         (lambda files: files.issue(expires=datetime.now(UTC)), r"SRV-010\] .*cert expired on"),
     ],
     ids=[
         *("no certificate", "no key", "no authority", "bad certificate", "bad authority"),
-        *("bad key", "encrypted key", "another key", "byte order mark", "expired"),
+        *("bad key", "encrypted key", "another key", "another type of key"),
+        *("byte order mark", "expired"),
     ],
 )
 async def test_bad_files_are_refused_in_one_line_before_anything_is_touched(
@@ -344,3 +349,32 @@ async def test_changed_files_are_loaded_without_a_signal(
         while serial_of(await running.connect()) == serial:
             await asyncio.sleep(0.05)
         assert "files changed: the certificate is valid" in running.output.getvalue()
+
+
+async def test_a_certificate_replaces_the_old_one_only_once_it_is_valid(files, monkeypatch):
+    class Calendar(datetime):
+        behind = timedelta(days=2)
+
+        @classmethod
+        def now(cls, tz=None):
+            return datetime.now(tz) - cls.behind
+
+    monkeypatch.setattr(tls, "POLL_SECONDS", 0.0)
+    monkeypatch.setattr(tls, "datetime", Calendar)
+    async with serve(files.settings()) as running:
+        serial = serial_of(await running.connect())
+        files.issue(begins=datetime.now(UTC) - timedelta(days=1))
+        running.server.reload()
+        client = await running.connect()
+        assert serial_of(client) == serial
+        assert "cert is not valid before" in (await facts(client))["reason"]
+        Calendar.behind = timedelta()
+        while (await facts(client))["status"] != "ready":
+            await asyncio.sleep(0.05)
+        assert serial_of(await running.connect()) != serial
+
+
+async def test_a_start_with_a_certificate_that_is_not_valid_yet_warns(files):
+    files.issue(begins=SOON)
+    async with serve(files.settings()) as running:
+        assert "clients refuse it until then" in running.output.getvalue()

@@ -9,6 +9,8 @@ from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Final
 
 from cryptography import x509
+from cryptography.exceptions import UnsupportedAlgorithm
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from vaylix_server.errors import StartupError
 
@@ -77,7 +79,7 @@ class Certificates:
     """The certificate in service, if TLS is on. Used on the loop's thread only.
 
     It is reloaded on demand and when its files change. Open connections keep the old one, and so
-    do new ones while the new certificate is invalid.
+    do new ones while the new certificate is invalid, or not valid yet.
     """
 
     def __init__(
@@ -103,6 +105,8 @@ class Certificates:
         self._loaded_state: list[tuple[int, int, int] | None] = []
         self._last_state = self._loaded_state
         self._next_poll_at = 0.0
+        # When the certificate in the files becomes valid, if that is why it is not in service.
+        self._pending_from: datetime | None = None
         self._warned_of_days: int | None = None
 
     @property
@@ -153,7 +157,8 @@ class Certificates:
         state = self._state_of_files()
         # They are written one after the other: wait until they stay as they are.
         is_settled, self._last_state = state == self._last_state, state
-        if is_settled and state != self._loaded_state:
+        is_due = self._pending_from is not None and self._pending_from <= datetime.now(UTC)
+        if is_settled and (is_due or state != self._loaded_state):
             try:
                 self._log.info("server.tls", f"files changed: {self.reload()}")
             except StartupError:
@@ -166,9 +171,18 @@ class Certificates:
 
     def _load(self) -> None:
         self._loaded_state = self._last_state = self._state_of_files()
+        self._pending_from = None
         context, dialing = server_context(self._settings), client_context(self._settings)
         assert self._settings.tls_cert is not None
-        self.expires_at = _leaf(self._settings.tls_cert).not_valid_after_utc
+        leaf = _leaf(self._settings.tls_cert)
+        if leaf.not_valid_before_utc > datetime.now(UTC):
+            early = f"{self._settings.tls_cert} is not valid before {leaf.not_valid_before_utc}"
+            if self.context is not None:
+                self._pending_from = leaf.not_valid_before_utc
+                raise _invalid(early, "it will be loaded then; check the clock if that is past")
+            # There is no other one, and the clocks of the clients decide.
+            self._log.warning("server.tls", f"{early}; clients refuse it until then")
+        self.expires_at = leaf.not_valid_after_utc
         self.context, self.dialing_context = context, dialing
 
     @property
@@ -207,23 +221,39 @@ def _load_identity(context: ssl.SSLContext, certificate: Path, key: Path) -> Non
     def refuse() -> str:
         raise _invalid(f"the key {key} is encrypted", "decrypt it with `openssl pkey`")
 
-    expires_at = _leaf(certificate).not_valid_after_utc
+    leaf = _leaf(certificate)
+    expires_at = leaf.not_valid_after_utc
     if expires_at <= datetime.now(UTC):
         raise _invalid(f"the certificate {certificate} expired on {expires_at}", "renew it")
-    _read(key, code="SRV-004", name="Filesystem I/O Failure")
+    key_pem = _read(key, code="SRV-004", name="Filesystem I/O Failure")
     try:
         context.load_cert_chain(certificate, key, password=refuse)
     except OSError as error:
-        reason = _reason_of(error)
-        if reason == "KEY_VALUES_MISMATCH":
+        mismatch = _mismatch(leaf, key_pem)
+        if mismatch is not None:
             raise _invalid(
-                f"the key {key} does not belong to the first certificate in {certificate}",
+                f"the key {key} does not belong to the first certificate in {certificate}: "
+                f"{mismatch}",
                 "put the server's own certificate first, and give its key",
             ) from None
         raise _invalid(
-            f"OpenSSL refuses {certificate} or {key}: {reason}",
+            f"OpenSSL refuses {certificate} or {key}: {_reason_of(error)}",
             "both must be PEM files, the key without a password",
         ) from None
+
+
+def _mismatch(certificate: x509.Certificate, key_pem: bytes) -> str | None:
+    """Return how a key differs from that of the certificate; None if equal or unreadable."""
+    try:
+        given = load_pem_private_key(key_pem, password=None).public_key()
+        wanted = certificate.public_key()
+    except (TypeError, ValueError, UnsupportedAlgorithm):
+        return None
+    # Such as RSAPublicKey and ECPublicKey.
+    kinds = [type(key).__name__.removesuffix("PublicKey") for key in (given, wanted)]
+    if kinds[0] != kinds[1]:
+        return f"its type is {kinds[0]}, and the certificate is for the type {kinds[1]}"
+    return None if given == wanted else f"the certificate is for another {kinds[0]} key"
 
 
 def _trust(context: ssl.SSLContext, authorities: Path) -> None:
