@@ -8,6 +8,7 @@ import pytest
 from vaylix_server.access import (
     AccessState,
     Grant,
+    GrantPermission,
     Permission,
     ReconcileAdmin,
     Rights,
@@ -205,3 +206,21 @@ def test_what_is_not_a_section_is_refused() -> None:
     for junk in (b"", b"\x90", b"junk"):
         with pytest.raises(msgspec.MsgspecError):
             decode_access_state(junk)
+
+
+def test_rights_are_computed_once_for_a_set_of_roles_until_one_of_them_changes():
+    roles = {name: Role(frozenset({Grant(Permission.READ, f"{name}:*")})) for name in "ab"}
+    users = {"ann": "a", "bob": "a", "cy": "b"}
+    state = AccessState(
+        users={name: User("", frozenset(held)) for name, held in users.items()},
+        roles=roles,
+        revision=1,
+    )
+    before = {name: state.rights(name) for name in users}
+    assert before["ann"] is before["bob"]
+    grant = GrantPermission(principal="", role="a", permission=Permission.READ, pattern="x")
+    assert state.apply([grant]) == [None]
+    assert state.rights("cy") is before["cy"]
+    assert state.rights("ann") is state.rights("bob")
+    assert state.rights("ann").permits_keys(Permission.READ, [b"x"])
+    assert not before["ann"].permits_keys(Permission.READ, [b"x"])

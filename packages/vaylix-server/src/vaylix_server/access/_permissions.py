@@ -7,7 +7,8 @@ A grant is a permission on a pattern. Commands ask in one of three ways:
 * *pattern*: a SCAN pattern must be covered as a whole by some grant.
 
 `admin` on exactly `*` passes every check; `admin` on any narrower pattern gives nothing. Grant
-patterns know one `*` only, the first; this is not the language of SCAN patterns.
+patterns know one `*` only, the first; this is not the language of SCAN patterns, so the keys that a
+SCAN finds are checked, too.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ class Grant(NamedTuple):
 class Rights:
     """What one user may do, resolved from the grants of all its roles. Immutable."""
 
-    __slots__ = ("_covers", "_patterns", "global_permissions", "is_admin")
+    __slots__ = ("__weakref__", "_covers", "_patterns", "global_permissions", "is_admin")
 
     def __init__(self, grants: Iterable[Grant]) -> None:
         by_permission: dict[Permission, list[str]] = {}

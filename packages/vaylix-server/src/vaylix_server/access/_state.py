@@ -13,6 +13,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from typing import TYPE_CHECKING
+from weakref import WeakValueDictionary
 
 from vaylix_protocol import ErrorCode, ErrorReply, error_reply
 from vaylix_server.access._changes import CHANGES
@@ -50,6 +51,9 @@ class AccessState:
         self.cluster_secret = cluster_secret
         # At which revision a user was created since this process began.
         self._created_at: dict[str, int] = {}
+        # The rights of each set of roles that a session holds. Roles are immutable, so no entry is
+        # ever outdated, and a change costs only the sets that it concerns, once each.
+        self._rights: WeakValueDictionary[frozenset[Role], Rights] = WeakValueDictionary()
         # Who may do everything while no entry has been applied: the configured administrator of a
         # node whose cluster is still bootstrapping. Belongs to this node, not to the state.
         self.interim_admin: tuple[str, User] | None = None
@@ -96,8 +100,11 @@ class AccessState:
         user = self._users.get(username)
         if user is None or user.disabled:
             return None
-        roles = (self._roles.get(name) for name in user.roles)
-        return Rights(grant for role in roles if role is not None for grant in role.grants)
+        roles = frozenset(self._roles[name] for name in user.roles if name in self._roles)
+        rights = self._rights.get(roles)
+        if rights is None:
+            rights = self._rights[roles] = Rights(grant for role in roles for grant in role.grants)
+        return rights
 
     def apply(self, commands: Iterable[AccessCommand]) -> list[ErrorReply | None]:
         """Apply committed commands in order; return for each None, or why it changed nothing."""
