@@ -85,6 +85,26 @@ def try_packages(work: Path, dist: Path) -> None:
         print(f"{package} works alone", flush=True)
 
 
+def try_oldest(work: Path, dist: Path) -> None:
+    """Install each wheel alone with the oldest dependencies that it allows, and use it.
+
+    In a shared environment, other packages' bounds and the test tools would hide a wrong one.
+    """
+    for package in sorted(PACKAGES, key=lambda name: name != "vaylix-server"):
+        home, folder = work / f"oldest-{package}", ROOT / "packages" / package
+        run("uv", "venv", f"--python={sys.executable}", home)
+        run(
+            *("uv", "pip", "install", f"--python={home}", f"--find-links={dist}", "--no-sources"),
+            *("--resolution=lowest-direct", f"--requirements={folder / 'pyproject.toml'}", package),
+        )
+        run(home / "bin" / "python", "-c", f"import {package.replace('-', '_')}")
+        if "```python" in (folder / "README.md").read_text(encoding="utf-8"):
+            do_main_job(home, folder / "README.md", work / "oldest-vaylix-server/bin/vaylix")
+        elif package in COMMANDS:
+            run(home / "bin" / package, "--help")
+        print(f"{package} works with its oldest dependencies", flush=True)
+
+
 def try_git(work: Path) -> None:
     """Install the repository with pip, as most users do."""
     home = work / "git"
@@ -164,8 +184,9 @@ def main() -> None:
             try_git(work)
             return
         dist = Path(sys.argv[1]).resolve()
+        from_dist = (try_everything, try_packages, try_oldest, try_plugins)
         trials = [
-            *(pool.submit(way, work, dist) for way in (try_everything, try_packages, try_plugins)),
+            *(pool.submit(way, work, dist) for way in from_dist),
             *(pool.submit(way, work) for way in (try_option, try_tool)),
         ]
         for trial in trials:
