@@ -12,7 +12,7 @@ from msgspec import msgpack
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorReply, Ok
 from vaylix_server.settings import Settings
-from vaylix_server.testing import serve_in_memory
+from vaylix_server.testing import MemoryEngine, serve_in_memory
 from vaylix_storage import BatchKind, Engine
 
 PASSWORD = "correct horse 1"
@@ -190,3 +190,42 @@ async def test_a_container_with_other_credentials_rotates_the_administrator(tmp_
     async with serve_in_memory(tmp_path, Settings(user="boss", password="third")) as server:
         admin = await log_in(server, "boss", "third")
         assert set(await shown(admin, vtp.ShowUsers())) == {"ann", "boss"}
+
+
+KEYS = (b"page:/a?id=1", b"page:/a/id=2", b"t:7:public:x", b"t:7:public:*", b"session:*", b"s")
+
+
+@pytest.mark.parametrize(
+    ("pattern", "readable"),
+    [
+        ("page:/a?*", {b"page:/a?id=1"}),
+        ("t:*:public:*", {b"t:7:public:*"}),
+        ("**", {b"t:7:public:*", b"session:*"}),
+        ("?", set()),
+    ],
+)
+async def test_scan_lists_only_keys_that_get_would_return(tmp_path, pattern, readable):
+    scan = vtp.Scan(0, pattern, 100)
+    async with serve_in_memory(tmp_path) as server:
+        admin = await server.login()
+        await admin.ask_all([vtp.Set(key, b"v") for key in KEYS])
+        await prepare(admin, ("read", pattern), ("write", "w"))
+        ann = await log_in(server)
+        assert {key for key in KEYS if await ann.ask(vtp.Get(key)) == vtp.Value(b"v")} == readable
+        pages = [await ann.ask(scan), (await ann.ask_all([vtp.Set(b"w", b"v"), scan]))[1]]
+        for queued in ([scan], [vtp.Set(b"w", b"v"), scan]):
+            for command in (vtp.Multi(), *queued):
+                await ann.ask(command)
+            pages.append((await ann.ask(vtp.Exec())).results[-1])
+        assert [set(page.keys) for page in pages] == [readable] * 4
+        assert set((await admin.ask(scan)).keys) > readable
+
+
+async def test_scan_of_a_data_engine_lists_only_keys_that_get_would_return(tmp_path):
+    settings = Settings(data_engine="in-memory", data_engine_url="anywhere")
+    async with serve_in_memory(tmp_path, settings, extra_plugins=[MemoryEngine()]) as server:
+        admin = await server.login()
+        await admin.ask_all([vtp.Set(key, b"v") for key in KEYS])
+        await prepare(admin, ("read", "page:/a?*"))
+        page = await (await log_in(server)).ask(vtp.Scan(0, "page:/a?*", 100))
+    assert page.keys == (b"page:/a?id=1",)

@@ -55,6 +55,8 @@ class Caller:
         # The keys for which runs need no dispatcher; None if there are none.
         self.fast_path_gets: KeyCover | None = None
         self.fast_path_sets: KeyCover | None = None
+        # The keys that listings may name; None if there are none.
+        self.readable: KeyCover | None = None
         self._choose_path()
 
     @property
@@ -136,6 +138,7 @@ class Caller:
             and limits.key_bytes_max + limits.value_bytes_max + _SET_OVERHEAD_BYTES_MAX
             <= settings.max_request_payload_bytes
         )
+        self.readable = None if rights is None else rights.cover(Permission.READ)
         served = rights if has_fast_path else None
-        self.fast_path_gets = None if served is None else served.cover(Permission.READ)
+        self.fast_path_gets = None if served is None else self.readable
         self.fast_path_sets = None if served is None else served.cover(Permission.WRITE)

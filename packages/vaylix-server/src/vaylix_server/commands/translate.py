@@ -19,11 +19,14 @@ from vaylix_storage import commands as log
 from vaylix_storage.operations import OPERATIONS, returns_data
 
 if TYPE_CHECKING:
+    from vaylix_server.access import KeyCover
     from vaylix_server.state.machine import Outcome
     from vaylix_server.telemetry.metrics import Metrics
 
 __all__ = [
     "bounded",
+    "readable_page",
+    "readable_part",
     "reply_of",
     "send_result",
     "value_bytes_max_of",
@@ -41,6 +44,31 @@ def bounded(command: log.Command, frame_bytes_max: int) -> log.Command:
     return log.Bounded(
         cast("log.ReturningWrite", command), max(0, frame_bytes_max - _REPLY_HEAD_BYTES)
     )
+
+
+def readable_page(page: ScanPage, readable: KeyCover | None) -> ScanPage:
+    """Return a page without the keys that the user may not read.
+
+    A grant that covers the pattern of a SCAN is not enough: `?` and a second `*` are wildcards in
+    that pattern, and plain characters in the grant.
+    """
+    if readable is not None and readable.is_everything:
+        return page
+    keys = [key for key in page.keys if readable is not None and readable.has_all((key,))]
+    return ScanPage(page.cursor, keys)
+
+
+def readable_part(result: Outcome, readable: KeyCover | None) -> Outcome:
+    """Return a result with `readable_page` applied to its pages."""
+    if readable is not None and readable.is_everything:
+        return result
+    if isinstance(result, ExecResult):
+        parts = [
+            readable_page(part, readable) if isinstance(part, ScanPage) else part
+            for part in result.results
+        ]
+        return ExecResult(tuple(parts))
+    return readable_page(result, readable) if isinstance(result, ScanPage) else result
 
 
 def reply_of(command: log.Command, result: Result) -> vtp.Reply:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 import vaylix_protocol as vtp
 from vaylix_protocol import Event, GetRun, LocalProtocolError, SetRun
-from vaylix_server.commands.translate import bounded, send_result
+from vaylix_server.commands.translate import bounded, readable_part, send_result
 from vaylix_server.connections.fast_path import (
     GETS_PER_STEP_MAX,
     OUT_BYTES_MAX,
@@ -228,7 +228,8 @@ class DataPath:
         result = self._keyspace.apply((command,), now_ms, want_results=True)[0]
         if action.watch is not None:
             action.watch(result)
-        frame = send_result(self._connection, self._metrics, request_id, command, result)
+        shown = readable_part(result, self._caller.readable)
+        frame = send_result(self._connection, self._metrics, request_id, command, shown)
         self._replies.put(frame)
 
     def _answer_gets(self, run: GetRun, now_ms: int) -> None:
@@ -288,6 +289,7 @@ class DataPath:
             assert self._owner is not None
             run = self.run = Run(self._owner, self._caller.principal)
             run.username = self._caller.username
+            run.readable = self._caller.readable
             self._replies.waiting.append(run)
         elif run.native is not None:
             run.spell_out()

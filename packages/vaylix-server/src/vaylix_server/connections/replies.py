@@ -18,7 +18,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final, cast
 
 from vaylix_protocol import ErrorCode, ErrorReply, LocalProtocolError, error_reply
-from vaylix_server.commands.translate import send_result, value_bytes_max_of
+from vaylix_server.commands.translate import readable_part, send_result, value_bytes_max_of
 from vaylix_server.connections.flow_control import frame_weight
 from vaylix_storage import Answer
 from vaylix_storage.commands import Exec, Get
@@ -121,7 +121,8 @@ class ReplyQueue:
                 elif result is _NOT_FOUND:
                     frame = connection.send_not_found(request_id)
                 else:
-                    frame = send_result(connection, self._metrics, request_id, command, result)
+                    shown = readable_part(result, run.readable)
+                    frame = send_result(connection, self._metrics, request_id, command, shown)
                 self.out.append(frame)
         except LocalProtocolError:
             self.is_muted = True

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from vaylix_protocol import ErrorReply, SetRun
-    from vaylix_server.access import AccessCommand, Principal
+    from vaylix_server.access import AccessCommand, KeyCover, Principal
     from vaylix_server.plain_requests import PlainRun
     from vaylix_server.state.machine import Outcome
     from vaylix_storage.commands import Command
@@ -57,6 +57,7 @@ class Run:
         "owner",
         "payload_bytes",
         "principal",
+        "readable",
         "request_ids",
         "set_run",
         "started",
@@ -70,6 +71,8 @@ class Run:
         self.principal = principal
         # For the audit log, which also names users whose rights no role gives.
         self.username: str | None = None
+        # The keys that its listings may name; None if there are none.
+        self.readable: KeyCover | None = None
         self.request_ids: list[bytes] = []
         self.commands: list[Command] = []
         self.logged: list[Command] = self.commands

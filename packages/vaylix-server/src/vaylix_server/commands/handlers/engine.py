@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import ErrorCode, ErrorReply, Reply
 from vaylix_server.commands.actions import Action, Start
-from vaylix_server.commands.translate import reply_of
+from vaylix_server.commands.translate import readable_page, reply_of
 from vaylix_storage import commands as log
 
 if TYPE_CHECKING:
@@ -65,8 +65,12 @@ def scan(caller: Caller, command: log.SimpleCommand, _payload_bytes: int) -> Act
     if caller.transaction is not None:
         return _unsupported(f"not in a transaction with --data-engine {engine.record.name}")
 
+    readable = caller.readable
+
     async def fetch() -> Reply:
         page = await engine.scan(command)
-        return page if isinstance(page, ErrorReply) else reply_of(command, page)
+        if isinstance(page, ErrorReply):
+            return page
+        return reply_of(command, readable_page(page, readable))
 
     return Start(lambda answer: services.tasks.start(fetch(), answer))
