@@ -18,6 +18,11 @@ A voter rejects a request, without adopting the newer term:
   member. Dissertation 4.1 requires that it can be elected, or a group could lose its majority in
   the middle of a change. Equal logs contain equal memberships, so a candidate whose log is not
   ahead is no member.
+
+A driver that knows that the leader is down may say so (`report_down`). The follower then stops
+rejecting requests and campaigns within a heartbeat interval. For one minimum election timeout it
+also retries early, since the first attempt may split the votes, or reach voters that do not know
+yet. A wrong report deposes no leader that a majority hears, but it would break a lease.
 """
 
 from __future__ import annotations
@@ -26,7 +31,7 @@ from vaylix_replication._configuration import Configuration, MemberKind
 from vaylix_replication._leader import become_leader
 from vaylix_replication._quorum import majority_size
 from vaylix_replication._state import NodeState, Role
-from vaylix_replication.errors import LeaderHeardError, MembershipRefusedError
+from vaylix_replication.errors import LeaderHeardError, MembershipRefusedError, SettingsError
 from vaylix_replication.messages import PreVote, PreVoteReply, TimeoutNow, Vote, VoteReply
 
 __all__ = [
@@ -39,6 +44,7 @@ __all__ = [
     "on_vote",
     "on_vote_reply",
     "reject_vote",
+    "report_down",
     "tick_follower",
 ]
 
@@ -64,6 +70,18 @@ def campaign(state: NodeState) -> None:
     if is_sticky(state):
         raise LeaderHeardError("a leader was active within the minimum election timeout")
     _start_pre_vote(state)
+
+
+def report_down(state: NodeState, node_id: str) -> None:
+    """Follower: forget a leader that is down, and campaign soon."""
+    if state.settings.allows_leases:
+        raise SettingsError("report_down would break leases; it needs allows_leases=False")
+    if state.leading is not None or node_id != state.leader_id:
+        return
+    state.become_follower(state.term, None)
+    state.end_stickiness()
+    state.failover_end_tick = state.tick + state.settings.election_ticks_min
+    state.election_timeout = state.draw(1, state.failover_ticks)
 
 
 def may_campaign(state: NodeState) -> bool:

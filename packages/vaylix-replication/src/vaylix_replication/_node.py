@@ -26,7 +26,7 @@ from vaylix_replication._progress import Progress, ProgressMode
 from vaylix_replication._ready import Ready, Write
 from vaylix_replication._settings import Restored, Settings
 from vaylix_replication._state import NodeState, Role
-from vaylix_replication.errors import ForeignMessageError
+from vaylix_replication.errors import ForeignMessageError, SettingsError
 from vaylix_replication.messages import (
     Append,
     AppendReply,
@@ -160,6 +160,8 @@ class RaftNode:
         `time_ms` is the time of the state machine, which heartbeats carry.
         """
         state = self._state
+        if lease_deadline is not None and not state.settings.allows_leases:
+            raise SettingsError("a lease needs allows_leases=True")
         state.tick += 1
         state.time_ms = max(state.time_ms, time_ms)
         if state.leading is not None:
@@ -230,6 +232,14 @@ class RaftNode:
     def campaign(self) -> None:
         """Start an election now. Raises `LeaderHeardError` while there is a leader."""
         _elections.campaign(self._state)
+
+    def report_down(self, node_id: str) -> None:
+        """Report that a node has ended, as a refused connection shows; only the leader matters.
+
+        This node then votes for others, and starts a pre-vote after a short random delay. A wrong
+        report is safe. Raises `SettingsError` unless `Settings.allows_leases` is False.
+        """
+        _elections.report_down(self._state, node_id)
 
     # -- Output -------------------------------------------------------------------------------
 

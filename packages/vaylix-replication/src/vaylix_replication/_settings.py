@@ -32,6 +32,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     `reads_waiting_max`: how many reads may wait for the confirmation of leadership.
     `semantics_version_max`: the newest version of the state machine that this node supports.
     `identity`: see `Member`. A member of this name with another identity is a predecessor.
+    `allows_leases`: the same on every node of a group. False forbids leases, and in return allows
+    `RaftNode.report_down`, and votes without delay in a group that has never had a term.
     """
 
     cluster_id: str
@@ -48,6 +50,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     reads_waiting_max: int = 65_536
     semantics_version_max: int = 1
     identity: str = ""
+    allows_leases: bool = True
 
     def validate(self) -> None:
         """Raise `SettingsError` for invalid settings."""

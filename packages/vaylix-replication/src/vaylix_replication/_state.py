@@ -162,6 +162,7 @@ class NodeState:
         "dropped_reads",
         "election_elapsed",
         "election_timeout",
+        "failover_end_tick",
         "handed_out",
         "incoming",
         "incoming_bytes",
@@ -237,6 +238,10 @@ class NodeState:
         # Ticks since the last message from a leader. A restarted node may have just acknowledged a
         # heartbeat that confirmed a lease, so it begins as if it had heard one now.
         self.contact_elapsed = 0
+        if not settings.allows_leases and not self.term:
+            self.end_stickiness()
+        # Election timeouts are short before this tick; see `_elections.report_down`.
+        self.failover_end_tick = 0
         self.election_elapsed = 0
         self.election_timeout = 0
         self.reset_election_timer()
@@ -287,7 +292,9 @@ class NodeState:
         if self.leading is not None:
             # A former leader has acknowledged no heartbeat, so no lease depends on it, and it may
             # vote immediately. Its own lease ended with its leadership.
-            self.contact_elapsed = self.settings.election_ticks_min + 1
+            self.end_stickiness()
+        if leader_id is not None:
+            self.failover_end_tick = 0
         if term > self.term:
             self.term = term
             self.vote = None
@@ -304,10 +311,22 @@ class NodeState:
         self.contact_elapsed = 0
         self.election_elapsed = 0
 
+    def end_stickiness(self) -> None:
+        """Consider requests for votes from now on, until a leader is heard."""
+        self.contact_elapsed = self.settings.election_ticks_min + 1
+
+    @property
+    def failover_ticks(self) -> int:
+        """The longest delay before a node campaigns whose leader is down; at least two values."""
+        return max(2, self.settings.heartbeat_ticks)
+
     def reset_election_timer(self) -> None:
         """Draw a new timeout: above the minimum, within which voters refuse, up to the maximum."""
         self.election_elapsed = 0
         settings = self.settings
+        if self.tick < self.failover_end_tick:
+            self.election_timeout = self.draw(self.failover_ticks + 1, 2 * self.failover_ticks)
+            return
         self.election_timeout = self.draw(
             settings.election_ticks_min + 1, settings.election_ticks_max
         )

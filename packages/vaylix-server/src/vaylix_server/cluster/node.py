@@ -83,7 +83,7 @@ class ClusterNode:
         self._store = store
         self.driver = driver
         self.serving = Serving(host.write_path.read_gate, host.problems)
-        self.peers = peers = Peers(self, dial, events.warn)
+        self.peers = peers = Peers(self, dial, events.warn, on_down=driver.report_down)
         self.membership = Membership(
             store=store,
             driver=driver,

@@ -36,6 +36,7 @@ class EventKind(StrEnum):
     LEASE_READ = "read under the lease"
     CAMPAIGN = "candidacy by request"
     TRANSFER = "leadership handed over"
+    REPORTED_DOWN = "leader reported as down"
     CHANGE = "change of the membership"
     LEARNER = "learner joined"
     UPGRADE = "node upgraded"

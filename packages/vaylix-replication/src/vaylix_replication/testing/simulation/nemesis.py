@@ -45,6 +45,7 @@ class Nemesis:
         self._repeat(options.clock_jump_interval_ms, self._jump_clock)
         self._repeat(options.campaign_interval_ms, self._campaign)
         self._repeat(options.semantics_interval_ms, self._raise_semantics)
+        self._repeat(options.report_down_interval_ms, self._report_down)
 
     def _repeat(self, interval_ms: int, action: Callable[[], None]) -> None:
         """Repeat an action at random times."""
@@ -267,6 +268,17 @@ class Nemesis:
                 continue
             self._events[EventKind.CAMPAIGN] += 1
             process.pump()
+
+    def _report_down(self) -> None:
+        """Tell followers that their leader is down: all if it is, and some if it is not."""
+        for process in list(self._processes.values()):
+            leader = process.raft.leader_id
+            if leader is None or not process.reachable or process.is_leader:
+                continue
+            if not self._processes[leader].alive or self._random.random() < 0.3:
+                self._events[EventKind.REPORTED_DOWN] += 1
+                process.raft.report_down(leader)
+                process.pump()
 
     def _raise_semantics(self) -> None:
         """Raise the state machine version, or upgrade a node if a member does not support it."""

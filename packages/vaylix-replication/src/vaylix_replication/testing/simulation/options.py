@@ -17,6 +17,7 @@ class SimulationOptions(msgspec.Struct, frozen=True, kw_only=True):
     `sync_failure`: the share of syncs that fail, which ends the process. Half of them lose their
     data, although a second sync would succeed.
     `semantics_interval_ms`: how often the state machine version is raised, or a node upgraded.
+    `report_down_interval_ms`: how often leaders are reported as down, rightly or not; no lease.
     `append_bytes`, `chunk_bytes`: the size of one message.
     `leader_trouble`: the share of new leaders that crash or lose their links immediately.
     `cut_trouble`: the share of nodes that crash while they replace the end of their log.
@@ -68,11 +69,14 @@ class SimulationOptions(msgspec.Struct, frozen=True, kw_only=True):
     lease: bool = False
     wire: bool = False
     power_cut: bool = False
+    report_down_interval_ms: int = 0
 
     @classmethod
     def draw(cls, seed: int) -> Self:
         """Return the options of a seed: each kind of fault is there in about half of all runs."""
         draw = _Draw(seed)
+        lease = draw.whether("lease", 0.5)
+        reports = not lease and draw.whether("report_down_interval_ms", 0.3)
         return cls(
             seed=seed,
             voters=draw.choice("voters", 1, 2, 3, 3, 3, 4, 4, 5, 5),
@@ -106,9 +110,10 @@ class SimulationOptions(msgspec.Struct, frozen=True, kw_only=True):
             snapshot_entries=draw.choice("snapshot_entries", 0, 3, 10, 30),
             append_bytes=draw.choice("append_bytes", 1, 256, 4096),
             chunk_bytes=draw.choice("chunk_bytes", 16, 64, 1024),
-            lease=draw.whether("lease", 0.5),
+            lease=lease,
             wire=draw.whether("wire", 0.1),
             power_cut=draw.whether("power_cut", 0.3),
+            report_down_interval_ms=draw.choice("report_down", 20, 100, 400) if reports else 0,
         )
 
 

@@ -85,6 +85,7 @@ class Process:
             inflight_bytes_max=1024,
             window_bytes_max=512,
             apply_bytes_max=256,
+            allows_leases=not options.report_down_interval_ms,
             semantics_version_max=self.semantics_version_max,
         )
         restored = disk.restore()

@@ -185,6 +185,7 @@ class Driver:
             uncommitted_bytes_max=_UNCOMMITTED_BYTES_MAX,
             chunk_bytes_max=CHUNK_BYTES,
             semantics_version_max=SEMANTICS_VERSION,
+            allows_leases=False,
         )
         assert self._pipeline is not None
         applied = self._pipeline.commit_index
@@ -422,6 +423,12 @@ class Driver:
         assert self._node is not None
         self._node.campaign()
         self._wake()
+
+    def report_down(self, name: str) -> None:
+        """Elect another leader soon, if this node, which has ended, was the leader."""
+        if self._node is not None and not self._has_stopped:
+            self._node.report_down(name)
+            self._wake()
 
     # The loop around the core
 
