@@ -15,6 +15,7 @@ from pathlib import Path
 from types import SimpleNamespace
 from unittest import mock
 
+from support.simulated_clocks import Clocks
 from vaylix_protocol import ErrorReply, Set
 from vaylix_protocol.testing import ConnectedPair
 from vaylix_replication import Join, Leave, decode_message, encode_message
@@ -265,8 +266,9 @@ class World:
         self.names = [f"n{number}" for number in range(count)]
         self.initial_members = tuple(self.names)
         self.changes = 0
+        self.clocks = Clocks(self, seed)
         # One clock is a year ahead or behind, all others differ by seconds.
-        self.offsets = {name: self.chance.randint(-3000, 3000) for name in self.names}
+        self.offsets = {name: self.clocks.draw_offset_ms() for name in self.names}
         self.offsets[self.chance.choice(self.names)] += self.chance.choice((-YEAR_MS, YEAR_MS))
         self.cut: set[tuple[str, str]] = set()
         self.loss = 0.02
@@ -340,7 +342,7 @@ class World:
         driver = self.nodes[name].driver
         message = decode_message(data)
         if driver is not None and not self.drops(name, message):
-            driver.receive(message)
+            self.clocks.deliver(driver, message)
             status = driver.status
             if status.role.name == "LEADER":
                 assert self.led.setdefault(status.term, name) == name, "two leaders in a term"
@@ -407,6 +409,8 @@ class World:
             )
             (fault,) = chance.choices(kinds, weights=(1, 3, 2, 2, 6, 1, 3, 2))
             await fault(node)
+            if chance.random() < 0.5:
+                self.clocks.step(self.nodes[chance.choice(self.names)])
 
     async def fail_disk(self, node) -> None:
         node.fail_disk()
@@ -437,7 +441,7 @@ class World:
     async def add_member(self, _node) -> None:
         """Let an empty node join, at once or when the leader is ready."""
         name = f"n{len(self.names)}"
-        self.offsets[name] = self.chance.randint(-3000, 3000)
+        self.offsets[name] = self.clocks.draw_offset_ms()
         self.nodes[name] = Node(self, name, self.offsets[name])
         self.names.append(name)
         await self.change(Join(name, f"{name}:1", f"dir-{name}"))

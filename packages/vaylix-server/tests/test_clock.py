@@ -56,7 +56,7 @@ def test_starts_at_the_newest_time_of_the_log_when_the_wall_clock_is_behind() ->
     assert keeper.now() == 5_000_100
 
 
-def test_goes_on_at_rate_one_while_the_wall_clock_is_set_back() -> None:
+def test_goes_on_at_rate_one_while_the_wall_clock_is_set_far_back() -> None:
     clocks = Clocks()
     keeper = clocks.keeper()
     clocks.advance(1000, wall=-500_000)
@@ -65,11 +65,20 @@ def test_goes_on_at_rate_one_while_the_wall_clock_is_set_back() -> None:
     assert keeper.now() == 1_002_000
 
 
-def test_follows_a_forward_step_of_up_to_a_minute() -> None:
+@pytest.mark.parametrize("step_ms", [60_000, 45_000, -45_000, -60_000])
+@pytest.mark.parametrize("pause_ms", [1, 250, 10_000])
+def test_slews_by_one_percent_towards_a_step_of_up_to_a_minute(step_ms: int, pause_ms: int) -> None:
     clocks = Clocks()
     keeper = clocks.keeper()
-    clocks.wall += 60_000
-    assert keeper.now() == 1_060_000
+    clocks.wall += step_ms
+    assert keeper.now() == 1_000_000
+    assert keeper.offset_ms == step_ms
+    for _ in range(10_000 // pause_ms):
+        clocks.advance(pause_ms)
+        keeper.now()
+    assert keeper.now() == (1_010_100 if step_ms > 0 else 1_009_900)
+    clocks.advance(7_000_000)
+    assert keeper.now() == clocks.wall, "it stops at the wall clock"
 
 
 def test_ignores_a_longer_step_until_it_has_lasted_five_minutes() -> None:
@@ -100,7 +109,9 @@ def test_forgets_a_step_that_was_taken_back() -> None:
     assert keeper.now() == 1_400_000, "the second jump has its own five minutes"
 
 
-@pytest.mark.parametrize(("behind_ms", "is_far_off"), [(60_000, False), (60_001, True)])
+@pytest.mark.parametrize(
+    ("behind_ms", "is_far_off"), [(2_000, False), (2_001, True), (60_001, True)]
+)
 def test_says_how_far_the_wall_clock_is_behind_the_log_from_the_start_on(
     behind_ms: int, *, is_far_off: bool
 ) -> None:
@@ -109,7 +120,7 @@ def test_says_how_far_the_wall_clock_is_behind_the_log_from_the_start_on(
     for _ in range(2):
         assert keeper.offset_ms == -behind_ms
         assert keeper.is_far_off == is_far_off
-        clocks.advance(100)
+        clocks.advance(10)
         keeper.now()
     clocks.wall += behind_ms
     keeper.now()
@@ -117,25 +128,32 @@ def test_says_how_far_the_wall_clock_is_behind_the_log_from_the_start_on(
     assert not keeper.is_far_off
 
 
-def test_a_step_that_is_followed_leaves_no_offset() -> None:
+@given(st.lists(st.tuples(st.integers(0, 100_000), st.integers(-29_000, 29_000)), max_size=40))
+def test_gains_at_most_one_percent_whatever_small_steps_the_wall_clock_makes(
+    steps: list[tuple[int, int]],
+) -> None:
     clocks = Clocks()
     keeper = clocks.keeper()
-    clocks.wall += 60_000
-    keeper.now()
-    assert keeper.offset_ms == 0
+    before = keeper.now()
+    for elapsed, offset in steps:
+        clocks.advance(elapsed)
+        clocks.wall = 1_000_000 + clocks.elapsed + offset
+        now = keeper.now()
+        assert now <= before + elapsed + elapsed // 100 + 1
+        before = now
 
 
 @given(
     st.lists(st.tuples(st.integers(0, 400_000), st.integers(-10_000_000, 10_000_000)), max_size=40)
 )
-def test_never_goes_back_and_never_falls_behind_elapsed_time(steps: list[tuple[int, int]]) -> None:
+def test_never_goes_back_and_loses_at_most_one_percent(steps: list[tuple[int, int]]) -> None:
     clocks = Clocks(wall=100_000_000)
     keeper = clocks.keeper()
     before = keeper.now()
     for elapsed, wall in steps:
         clocks.advance(elapsed, wall=wall)
         now = keeper.now()
-        assert now >= before + elapsed
+        assert now >= before + max(0, elapsed - elapsed // 100 - 1)
         before = now
 
 
@@ -193,8 +211,18 @@ async def test_a_log_that_is_ahead_of_the_wall_clock_is_reported_everywhere(tmp_
     assert b"\nvaylix_server_clock_offset_ms 3153" in prom.data
 
 
+async def test_an_offset_below_a_minute_is_reported_and_needs_no_new_log(tmp_path: Path) -> None:
+    ahead = written_at(wall_ms() + 59_000)
+    async with serve_in_memory(tmp_path, OF_TEST, extra_plugins=[ahead]) as server:
+        assert "approaches it" in server.output.getvalue()
+        assert "BACKUP TO" not in server.output.getvalue()
+        client = await server.login()
+        assert (await entries(client, vtp.Health()))["reason"].startswith("clock_offset_ms: -")
+        assert 2_000 < int((await entries(client, vtp.Metrics()))[METRIC]) < 60_000
+
+
 async def test_a_log_that_is_slightly_ahead_is_not_reported(tmp_path: Path) -> None:
-    ahead = written_at(wall_ms() + 50_000)
+    ahead = written_at(wall_ms() + 1_500)
     async with serve_in_memory(tmp_path, OF_TEST, extra_plugins=[ahead]) as server:
         assert "clock" not in server.output.getvalue()
         client = await server.login()

@@ -24,6 +24,8 @@ def test_no_acknowledged_write_is_lost_and_every_history_is_linearizable(seed) -
         async with asyncio.TaskGroup() as tasks:
             for number in range(5):
                 tasks.create_task(world.client(number))
+            for number in range(2):
+                tasks.create_task(world.clocks.watch_lifetimes(number))
             tasks.create_task(world.inject_faults())
             await asyncio.sleep(30)
             await world.heal()
@@ -35,6 +37,7 @@ def test_no_acknowledged_write_is_lost_and_every_history_is_linearizable(seed) -
     if seed < 8:
         answered = sum(operation.end is not None for operation in world.history)
         assert answered > 300, "the cluster was hardly ever there"
+        assert world.clocks.checked_lifetimes, "no key was seen to expire"
         assert world.shortened_logs, "no log was shortened"
 
 

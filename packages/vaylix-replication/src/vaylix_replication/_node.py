@@ -171,6 +171,10 @@ class RaftNode:
             if state.remote_reads:
                 _read_index.drop_overdue_reads(state)
 
+    def advance_time(self, time_ms: int) -> None:
+        """Pass the time as with `tick`, without a tick; an earlier time changes nothing."""
+        self._state.time_ms = max(self._state.time_ms, time_ms)
+
     def step(self, message: Message) -> None:
         """Handle a message from a peer.
 

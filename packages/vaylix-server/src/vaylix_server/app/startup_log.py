@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from vaylix_server.app.build_info import ALL_IS_COMPILED
 from vaylix_server.commands.handlers.engine import REFUSED_NAMES
 from vaylix_server.status.info import SERVER_VERSION
+from vaylix_server.system.clock import JUMP_MS_MAX
 
 if TYPE_CHECKING:
     from vaylix_server.app.composition import Composition
@@ -93,13 +94,19 @@ def _log_engine(services: Services, engine: Engine) -> None:
 def _warn_of_clock(composition: Composition) -> None:
     services = composition.services
     problem = services.diagnostics.clock_problem
-    if problem is not None:
-        services.log.warning(
-            "server.startup",
-            f"{problem}, which decides key expiry. If the wall clock is wrong, correct it. If it "
-            f"is right, it was wrong when the log was written: run BACKUP TO, then RESTORE FROM "
-            f"that dump in a new --data-dir",
+    if problem is None:
+        return
+    remedy = "the time of the log approaches it by 0.6 s each minute"
+    if services.diagnostics.measured().clock_offset_ms > JUMP_MS_MAX:
+        remedy = (
+            "it was wrong when the log was written: run BACKUP TO, then RESTORE FROM that dump in "
+            "a new --data-dir"
         )
+    services.log.warning(
+        "server.startup",
+        f"{problem}, which decides key expiry. If the wall clock is wrong, correct it. If it is "
+        f"right, {remedy}",
+    )
 
 
 def _warn_of_risks(composition: Composition, listeners: Listeners) -> None:

@@ -17,6 +17,7 @@ from vaylix_replication.messages import Append, Heartbeat, InstallSnapshot, PreV
 from vaylix_server.access import ReconcileAdmin
 from vaylix_server.cluster.members.administrator import Administrator
 from vaylix_server.cluster.members.bootstrap import Bootstrap
+from vaylix_server.cluster.members.clocks import ClockExchange
 from vaylix_server.cluster.members.handshake import Handshake
 from vaylix_server.cluster.members.leadership import Leadership
 from vaylix_server.cluster.members.membership import Membership
@@ -25,6 +26,7 @@ from vaylix_server.cluster.members.state import NewNode
 from vaylix_server.cluster.network.peers import Peers
 from vaylix_server.cluster.network.wire import (
     AddLearner,
+    ClockReading,
     Leave,
     MemberRequest,
     MinMatchIndex,
@@ -93,6 +95,7 @@ class ClusterNode:
         )
         self._handshake = Handshake(store, driver, settings.peer_credentials)
         self._secret = SecretKeeper(store, driver, host.access)
+        self._clocks = ClockExchange(store, driver.clock, peers)
         self._leadership = Leadership(
             store.node_id, settings=settings, driver=driver, peers=peers, events=events
         )
@@ -159,6 +162,7 @@ class ClusterNode:
         """Do the periodic work; called about once a second."""
         self._leadership.tick()
         self.driver.end_transfers()
+        self._clocks.tick()
         self._log_upgrade()
         self._secret.reconcile(may_log=self.driver.is_active_leader)
         if self._replace_snapshot is not None and self.driver.is_active_leader:
@@ -182,7 +186,7 @@ class ClusterNode:
 
     def on_authenticated(self, hello: Hello, *, dialed: bool) -> InitialState | AddLearner | None:
         """Register an authenticated peer; return the first message for it."""
-        self.driver.clock.observe(hello.node_id, hello.wall_ms)
+        self._clocks.on_authenticated(hello, dialed=dialed)
         own = self._store.own
         if isinstance(own, NewNode):
             return self._bootstrap.on_authenticated(own, hello, dialed=dialed)
@@ -230,6 +234,8 @@ class ClusterNode:
                     self._administrator.write(ReconcileAdmin(username, password_hash))
             case TransferLeader():
                 self._leadership.handle_transfer(sender)
+            case ClockReading():
+                self._clocks.receive(sender, request)
             case _:
                 assert_never(request)
 

@@ -7,17 +7,21 @@ Expiry is decided by the time that is written into each batch, so that every nod
 decides alike. That time is made here, by the node that proposes. It must
 
 * never go back, or a key that a client saw expire would live again;
-* advance at rate one even while the wall clock is behind, or timeouts would freeze;
+* never step forward because a clock was set, or a lock would end before its holder expects it;
+* advance even while the wall clock is behind, or timeouts would freeze;
 * not follow a wall clock that jumps far ahead by mistake, or every key with an expiry would die at
   once and for good, since the time cannot be taken back.
 
-So the time is `max(wall, last + elapsed)`, where `elapsed` comes from a clock that no one sets and
-that goes on while the machine sleeps (CLOCK_BOOTTIME). A wall clock that is suddenly more than
-`jump_ms_max` ahead of that is accepted only if it is still ahead `jump_confirm_ms` later.
+So the time is `last + elapsed`, where `elapsed` comes from a clock that no one sets and that goes
+on while the machine sleeps (CLOCK_BOOTTIME). What the wall clock does to it depends on the offset:
+
+    within `jump_ms_max`    the time slews towards it: it runs 1 % faster or slower
+    further ahead           the time jumps, if the offset is still there `jump_confirm_ms` later
+    further behind          nothing
 
 The drawback: a log once written with a clock that was ahead stays ahead. It serves as before,
 but keys with an absolute expiry, such as the entries of a RESTORE, expire early. To explain that,
-`offset_ms` is shown by a metric, and by HEALTH and the startup log when it is large.
+`offset_ms` is shown by a metric, and by HEALTH and the startup log when it is unusual.
 
 Reads use the same time as writes. Every later batch is stamped at or after the time of every
 earlier read, because there is only one `now`, and it does not go back.
@@ -25,12 +29,18 @@ earlier read, because there is only one `now`, and it does not go back.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["Clock", "TimeKeeper"]
+__all__ = ["JUMP_MS_MAX", "REPORTED_OFFSET_MS", "SLEW_PERIOD_MS", "Clock", "TimeKeeper"]
+
+JUMP_MS_MAX: Final = 60_000
+# The time gains or loses at most one millisecond in this period.
+SLEW_PERIOD_MS: Final = 100
+# Synchronised clocks differ by less.
+REPORTED_OFFSET_MS: Final = 2_000
 
 
 class Clock(Protocol):
@@ -53,6 +63,8 @@ class TimeKeeper:
 
     `wall_ms` and `elapsed_ms` are read at every call: the first is Unix time, the second counts
     from anywhere but is never set. `start_ms` is the newest time already written in the log.
+    The time begins at the wall clock if that is later, unless `is_running` says that `start_ms` is
+    the present time of a cluster.
     """
 
     def __init__(
@@ -61,7 +73,8 @@ class TimeKeeper:
         wall_ms: Callable[[], int],
         elapsed_ms: Callable[[], int],
         start_ms: int = 0,
-        jump_ms_max: int = 60_000,
+        is_running: bool = False,
+        jump_ms_max: int = JUMP_MS_MAX,
         jump_confirm_ms: int = 300_000,
     ) -> None:
         self._wall_ms = wall_ms
@@ -69,9 +82,8 @@ class TimeKeeper:
         self._jump_ms_max = jump_ms_max
         self._jump_confirm_ms = jump_confirm_ms
         self._elapsed = elapsed_ms()
-        # Nothing has been observed in this process yet, so the wall clock is trusted once.
         wall = wall_ms()
-        self._last = max(start_ms, wall)
+        self._last = start_ms if is_running else max(start_ms, wall)
         self._ahead_since: int | None = None
         self._offset_ms = wall - self._last
 
@@ -82,17 +94,21 @@ class TimeKeeper:
 
     @property
     def is_far_off(self) -> bool:
-        """Whether the wall clock was more than `jump_ms_max` ahead or behind."""
-        return abs(self._offset_ms) > self._jump_ms_max
+        """Whether the wall clock was more than `REPORTED_OFFSET_MS` ahead or behind."""
+        return abs(self._offset_ms) > REPORTED_OFFSET_MS
 
     def now(self) -> int:
         """Return the current time in milliseconds, at least as large as every earlier answer."""
-        elapsed = self._elapsed_ms()
-        steady = self._last + max(0, elapsed - self._elapsed)
+        elapsed = max(self._elapsed_ms(), self._elapsed)
+        steady = self._last + elapsed - self._elapsed
         wall = self._wall_ms()
         if wall - steady <= self._jump_ms_max:
             self._ahead_since = None
-            now = max(wall, steady)
+            now = steady
+            # Counted in whole periods, so that frequent calls round nothing away.
+            slew = elapsed // SLEW_PERIOD_MS - self._elapsed // SLEW_PERIOD_MS
+            if slew and steady - wall <= self._jump_ms_max:
+                now += max(-slew, min(slew, wall - steady))
         else:
             now = self._confirm_jump(wall, steady, elapsed)
         assert now >= self._last, "time must not go back"

@@ -65,6 +65,7 @@ class Handshake:
             address="" if member is None else member.advertise_addr,
             log_end=self._driver.log_end,
             logs_secret=True,
+            heard=self._driver.clock.heard,
         )
 
     def key_for(self, hello: Hello, *, dialed: str | None, invited: str | None) -> bytes:

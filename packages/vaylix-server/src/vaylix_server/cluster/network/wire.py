@@ -47,6 +47,7 @@ __all__ = [
     "PEER_NAME",
     "STREAM_VERSION",
     "AddLearner",
+    "ClockReading",
     "Hello",
     "InitialState",
     "Leave",
@@ -110,6 +111,8 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag=1, kw_only=True):
     log_end: tuple[int, int] = (0, 0)
     # Whether it keeps the cluster secret when the log brings it.
     logs_secret: bool = False
+    # See `ClockReading`.
+    heard: tuple[int, int, int] | None = None
 
 
 class Proof(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -171,8 +174,20 @@ class AddLearner(msgspec.Struct, frozen=True, array_like=True, tag=10):
     directory_id: _Name
 
 
+class ClockReading(msgspec.Struct, frozen=True, array_like=True, tag=31):
+    """The wall clock of the sender, and the latest time that it has heard of a leader.
+
+    `heard` is the term of that leader, its time, and how many milliseconds ago it had that time.
+    """
+
+    wall_ms: int
+    heard: tuple[int, int, int] | None
+
+
 # What members send each other besides Raft messages.
-MemberRequest = TransferLeader | WriteAdmin | MinMatchIndex | Leave | Removed | AddLearner
+MemberRequest = (
+    TransferLeader | WriteAdmin | MinMatchIndex | Leave | Removed | AddLearner | ClockReading
+)
 Request = InitialState | MemberRequest
 _Control = Hello | Proof | Refusal | Request
 _Received = Message | Request

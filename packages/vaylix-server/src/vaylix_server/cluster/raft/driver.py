@@ -24,7 +24,7 @@ import vaylix_replication
 from vaylix_protocol import ErrorCode, ErrorReply, error_reply
 from vaylix_replication import BatchKind, RaftNode, Restored, Role, Settings, SnapshotMeta
 from vaylix_replication.errors import CorruptionError, RefusedError
-from vaylix_replication.messages import InstallSnapshot
+from vaylix_replication.messages import Append, Heartbeat, InstallSnapshot
 from vaylix_server.cluster.raft.backlog import Backlog
 from vaylix_server.cluster.raft.log import to_replication, to_storage
 from vaylix_server.cluster.raft.read_index import ReadIndexRequests
@@ -264,7 +264,7 @@ class Driver:
         assert node is not None
         if clock is None:
             # Reads of a follower; no batch can begin here.
-            return Position(node.next_index, node.term, node.time_ms)
+            return Position(node.next_index, node.term, max(self.clock.now(), node.time_ms))
         return Position(node.next_index, node.term, max(clock.now(), node.time_ms))
 
     def is_worth_starting(self, gathered_seconds: float) -> bool:
@@ -440,6 +440,8 @@ class Driver:
             # The leader sends the next one when this one is answered.
             self._deferred_chunk = message
             return
+        if isinstance(message, (Append, Heartbeat, InstallSnapshot)):
+            self.clock.hear(message.term, message.time_ms)
         try:
             self._node.step(message)
         except CorruptionError as error:
@@ -574,7 +576,9 @@ class Driver:
         if leads and not self._led_term:
             self._led_term = node.term
             self.is_following.clear()
-            self._lead_clock = self.clock.lead(node.time_ms)
+            self._lead_clock = self.clock.lead(node.term, node.time_ms)
+            # Before its first message, from which the others take the time.
+            node.advance_time(self._lead_clock.now())
             assert self._pipeline is not None
             self._pipeline.read_gate.close(self._confirm)
 
@@ -582,6 +586,7 @@ class Driver:
         self.is_following.set()
         self._led_term = 0
         self._lead_clock = None
+        self.clock.follow()
         self._has_begun = False
         self.backlog.clear()
         assert self._pipeline is not None
