@@ -64,7 +64,7 @@ def test_a_single_initial_member_awaits_nobody() -> None:
 def test_the_state_file_keeps_its_published_keys() -> None:
     assert list(msgspec.json.decode(bootstrap().encode())) == [
         "format", "group_name", "group_id", "secret", "is_secret_logged", "node_id", "members",
-        "founders", "awaited", "administrator",
+        "founders", "awaited", "administrator", "began_empty", "former_members",
     ]  # fmt: skip
 
 

@@ -182,15 +182,15 @@ class Server:
                 raise self._listening_failure(error) from error
             opened.pop_all()
         self._listener = listener
+        if self._composition.cluster is not None:
+            # The others can reach this node by now, and it refuses them until this call.
+            self._composition.cluster.start()
         has_directory = self._backend.is_durable and self._settings.data_dir.exists()
         local = await open_local_socket(services, self.registry, has_directory=has_directory)
         if local is not None:
             listener.add(local)
         self._housekeeping = Housekeeping(services, self._certificates)
         self._housekeeping.start()
-        if self._composition.cluster is not None:
-            # The others can reach this node by now.
-            self._composition.cluster.start()
         announce(self._composition, listener, self._plugins, self._backend)
 
     async def stop(self) -> None:

@@ -12,6 +12,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, TypeVar
 
 from vaylix_server.cluster.events import COMPONENT
+from vaylix_server.cluster.members.fence import FenceFile
 from vaylix_server.cluster.members.state import StateStore
 from vaylix_server.cluster.network.dialer import Dialer
 from vaylix_server.cluster.network.resolver import Resolver
@@ -119,4 +120,5 @@ def make_node(
     timeout_ms = host.settings.replication_election_timeout_max_ms
     dialer = Dialer(Resolver(), lambda: certificates.dialing_context, timeout_ms)
     store = StateStore(own, host.settings.data_dir, RealVfs(), host.events.warn)
-    return ClusterNode(host, store=store, driver=driver, dial=dialer.dial)
+    fence_file = FenceFile(host.settings.data_dir, RealVfs())
+    return ClusterNode(host, store=store, fence_file=fence_file, driver=driver, dial=dialer.dial)

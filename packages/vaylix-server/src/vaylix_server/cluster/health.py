@@ -39,7 +39,6 @@ def _when(name: str, applies: Callable[[NodeView], object]) -> _Rule:
 
 # Why clients should use another node, so that `ready` is false. The first that applies counts.
 _UNAVAILABLE: Final[tuple[_Rule, ...]] = (
-    _when("removed_from_cluster", lambda v: not v.node.membership.is_member),
     _when("upgrade_needed", lambda v: v.status and v.status.semantics_barrier is not None),
     _when("replication_paused", lambda v: v.node.driver.is_paused),
     _when(

@@ -18,7 +18,9 @@ from vaylix_server.access import ReconcileAdmin
 from vaylix_server.cluster.members.administrator import Administrator
 from vaylix_server.cluster.members.bootstrap import Bootstrap
 from vaylix_server.cluster.members.clocks import ClockExchange
+from vaylix_server.cluster.members.fence import Reason
 from vaylix_server.cluster.members.handshake import Handshake
+from vaylix_server.cluster.members.identity import IdentityGuard
 from vaylix_server.cluster.members.leadership import Leadership
 from vaylix_server.cluster.members.membership import Membership
 from vaylix_server.cluster.members.secret import SecretKeeper
@@ -44,9 +46,10 @@ if TYPE_CHECKING:
     from vaylix_replication import Message
     from vaylix_server.access import AccessState, User
     from vaylix_server.cluster.events import Events
+    from vaylix_server.cluster.members.fence import FenceFile
     from vaylix_server.cluster.members.state import ClusterState, StateStore
     from vaylix_server.cluster.network.links import Dial
-    from vaylix_server.cluster.network.wire import Hello, InitialState
+    from vaylix_server.cluster.network.wire import Hello, InitialState, Notice
     from vaylix_server.cluster.raft.driver import Driver
     from vaylix_server.settings import Settings
     from vaylix_server.telemetry.problems import Problems
@@ -79,7 +82,9 @@ class Host:
 class ClusterNode:
     """One node of a cluster, and the `PeerHandler` of its links. Used on the loop's thread only."""
 
-    def __init__(self, host: Host, *, store: StateStore, driver: Driver, dial: Dial) -> None:
+    def __init__(
+        self, host: Host, *, store: StateStore, fence_file: FenceFile, driver: Driver, dial: Dial
+    ) -> None:
         settings, events = host.settings, host.events
         self._host = host
         self._store = store
@@ -118,6 +123,16 @@ class ClusterNode:
             inform=events.inform,
             on_done=self._on_bootstrapped,
         )
+        self._identity = IdentityGuard(
+            store=store,
+            file=fence_file,
+            driver=driver,
+            peers=peers,
+            handshake=self._handshake,
+            serving=self.serving,
+            events=events,
+            on_fenced=self._on_fenced,
+        )
         self._replace_snapshot = host.replace_snapshot
         self._min_match_index = 0
         self._semantics_version = 0
@@ -143,23 +158,26 @@ class ClusterNode:
         """Take part in the cluster, or begin the bootstrap."""
         if self._administrator is not None:
             self._administrator.reconcile()
-        own = self._store.own
-        if isinstance(own, NewNode):
-            self._bootstrap.start(own)
-        else:
-            # In a thread and in advance, so that clients do not wait for it when a node joins.
-            asyncio.get_running_loop().run_in_executor(None, self._handshake.credentials_key)
-            self._start_raft(own)
+        # In a thread and in advance, so that clients do not wait for it when a node joins.
+        asyncio.get_running_loop().run_in_executor(None, self._handshake.credentials_key)
+        if self._store.state is not None:
+            self._start_raft(self._store.state)
+        self._identity.start()
+        if isinstance(self._store.own, NewNode):
+            self._bootstrap.start(self._store.own)
 
     async def stop(self) -> None:
         """Hand leadership over, and close all connections to peers."""
         if self._administrator is not None:
             self._administrator.stop()
+        self._bootstrap.stop()
+        await self._identity.stop()
         await self._leadership.step_down()
         await self.peers.close()
 
     def tick(self) -> None:
         """Do the periodic work; called about once a second."""
+        self._identity.tick()
         self._leadership.tick()
         self.driver.end_transfers()
         self._clocks.tick()
@@ -182,6 +200,8 @@ class ClusterNode:
 
     def authorize(self, hello: Hello, *, dialed: str | None) -> bytes:
         """Return the key that a peer must know; raises `StreamError` to refuse it."""
+        if (key := self._identity.screen(hello, dialed=dialed)) is not None:
+            return key
         return self._handshake.key_for(hello, dialed=dialed, invited=self.membership.invited)
 
     def on_authenticated(self, hello: Hello, *, dialed: bool) -> InitialState | AddLearner | None:
@@ -193,6 +213,10 @@ class ClusterNode:
         if hello.cluster_id:
             self._secret.on_authenticated(hello)
         return self.membership.on_authenticated(own, hello, dialed=dialed)
+
+    def on_notice(self, notice: Notice, own_hello: Hello, *, dialed: str | None) -> None:
+        """Verify and obey a notice with which a peer has refused a hello of this node."""
+        self._identity.on_notice(notice, own_hello, dialed=dialed)
 
     def accept_state(self, received: InitialState) -> None:
         """Join the cluster whose state a member has sent; raises `StreamError`."""
@@ -226,7 +250,7 @@ class ClusterNode:
             case Leave():
                 self.membership.handle_leave(sender)
             case Removed():
-                self.membership.handle_removed()
+                self._identity.set_fence(Reason.REMOVED, sender)
             case AddLearner():
                 self.membership.add_learner(request)
             case WriteAdmin(username, password_hash):
@@ -241,7 +265,17 @@ class ClusterNode:
 
     # Raft
 
+    def _on_fenced(self) -> None:
+        if self._store.state is None:
+            self._bootstrap.stop()
+            self._store.forget_initial_members()
+        else:
+            self.driver.leave()
+            self.membership.leave()
+            self.peers.reconnect()
+
     def _on_bootstrapped(self, state: ClusterState) -> None:
+        self._identity.on_joined()
         self._leadership.on_bootstrapped()
         self._start_raft(state)
 

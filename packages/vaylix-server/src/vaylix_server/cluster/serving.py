@@ -21,10 +21,13 @@ class Serving:
         self._gate = gate
         self._problems = problems
 
-    def stop(self, name: str, text: str) -> None:
-        """Refuse reads, writes and backups; replies, HEALTH and the log give `name: text`."""
+    def stop(self, name: str, text: str, *, name_only: bool = False) -> None:
+        """Refuse reads, writes and backups; replies, HEALTH and the log give `name: text`.
+
+        With `name_only`, HEALTH omits the text.
+        """
         self._gate.refuse(name, text)
-        self._problems.report(name, text, stops_service=True)
+        self._problems.report(name, text, stops_service=True, name_only=name_only)
 
     def resume(self, name: str) -> None:
         """End the reason of this name, if there is one."""

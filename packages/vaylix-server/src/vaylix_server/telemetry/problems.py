@@ -24,7 +24,8 @@ __all__ = ["Problems"]
 
 @dataclass(frozen=True, slots=True)
 class _Problem:
-    text: str
+    # As HEALTH shows it.
+    reason: str
     stops_service: bool
 
 
@@ -36,16 +37,19 @@ class Problems:
         self._metrics = metrics
         self._by_name: dict[str, _Problem] = {}
 
-    def report(self, name: str, text: str, *, stops_service: bool = False) -> None:
+    def report(
+        self, name: str, text: str, *, stops_service: bool = False, name_only: bool = False
+    ) -> None:
         """Report a problem: `name` for programs, `text` with cause and remedy for operators.
 
         `stops_service` is for what makes this node useless to clients: HEALTH answers `ready`
-        with false, and a load balancer turns to other nodes.
+        with false, and a load balancer turns to other nodes. `name_only` keeps the text out of
+        HEALTH, for a reason that programs compare as a whole.
         """
         if name not in self._by_name:
             write = self._log.error if stops_service else self._log.warning
             write("server.health", f"{name}: {text}")
-        self._by_name[name] = _Problem(text, stops_service)
+        self._by_name[name] = _Problem(name if name_only else f"{name}: {text}", stops_service)
         self._metrics.problems_reported += 1
         self._metrics.problems_active = len(self._by_name)
 
@@ -66,4 +70,4 @@ class Problems:
         if not self._by_name:
             return None
         first = sorted(self._by_name.items(), key=lambda item: not item[1].stops_service)
-        return "; ".join(f"{name}: {problem.text}" for name, problem in first)
+        return "; ".join(problem.reason for _, problem in first)

@@ -17,6 +17,7 @@ from vaylix_server.cli.tools._common import (
     progress,
     provider_of,
 )
+from vaylix_server.cluster.members.fence import FenceFile
 from vaylix_server.cluster.members.recovery import describe_losses, recover
 from vaylix_server.cluster.members.state import STATE_NAME, read_state
 from vaylix_server.errors import StartupError
@@ -65,9 +66,13 @@ def recover_command(
         recovered = recover(
             data_dir, data_dir / STATE_NAME, state, provider=provider, vfs=vfs, now_ms=now_ms()
         )
+        FenceFile(data_dir, vfs).remove()
         if standalone:
             vfs.unlink(data_dir / STATE_NAME)
             vfs.sync_directory(data_dir)
+    if len(state.members) > 1:
+        warning = "; a standalone server cannot tell them to stop" if standalone else ""
+        click.echo(f"now destroy the directories of all other old members{warning}", err=True)
     if standalone:
         emit(f"{recovered.node_id} is a standalone server now; start it without cluster flags")
     else:

@@ -7,6 +7,9 @@ CLUSTER JOIN    The node waits. The leader logs it as a member, dials it and sen
 read replica    The node dials `--replication-upstream` and asks to be added as a learner. The rest
                 is as with CLUSTER JOIN.
 
+An empty node that is the only initial member listens for a while first. It may be the first node of
+a grown cluster that has lost its directory; then the members dial it and say so, see `identity`.
+
 The log of a node that is added later begins without members.
 
 The checks are in three places: `check_startup` for the node's own directory, `handshake.authorize`
@@ -15,11 +18,13 @@ for the other nodes, and `join_cluster` for the state that it is sent.
 
 from __future__ import annotations
 
+import asyncio
 import secrets
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from vaylix_server.cluster.members.copies import check_name, refuse_data
 from vaylix_server.cluster.members.recovery import log_members
 from vaylix_server.cluster.members.state import (
     SECRET_BYTES,
@@ -31,6 +36,7 @@ from vaylix_server.cluster.members.state import (
     startup_error,
 )
 from vaylix_server.cluster.network.wire import AddLearner, StreamError
+from vaylix_storage.errors import StorageError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -42,6 +48,9 @@ if TYPE_CHECKING:
     from vaylix_storage.backend import Storage
 
 __all__ = ["Bootstrap", "check_startup", "create_cluster", "join_cluster"]
+
+# How long an empty node listens before it bootstraps alone; less with a shorter election timeout.
+LISTEN_SECONDS_MAX: Final = 3.0
 
 
 def check_startup(
@@ -59,16 +68,12 @@ def check_startup(
                 f"{settings.data_dir / STATE_NAME} belongs to another data directory",
                 "start the node with the directory that it joined the cluster with",
             )
+        check_name(stored, settings)
         return stored
     assert settings.node_id is not None
     # A single-node cluster can begin with data: no other log can conflict with it.
     if len(settings.initial_members) != 1 and storage.log.last_index:
-        raise startup_error(
-            f"{settings.data_dir} holds the data of a standalone server, but a node must be empty "
-            "to bootstrap a cluster with others or to join one",
-            "start this one with --replication-role leader and without --cluster-peers, and let "
-            "new nodes join it",
-        )
+        raise refuse_data(settings, storage)
     return NewNode(
         cluster_name=settings.replication_group_id,
         node_id=settings.node_id,
@@ -136,6 +141,9 @@ class Bootstrap:
         self._administrator = administrator
         self._inform = inform
         self._on_done = on_done
+        election_seconds = settings.replication_election_timeout_max_ms / 1000
+        self._listen_seconds = min(election_seconds, LISTEN_SECONDS_MAX)
+        self._timer: asyncio.TimerHandle | None = None
         # Of the initial members that have authenticated, by name.
         self._directory_ids = {store.node_id: store.own.directory_id}
 
@@ -146,14 +154,23 @@ class Bootstrap:
             self._peers.set_members({"": self._upstream})
         elif not own.initial_members:
             self._inform(f"waiting until CLUSTER JOIN {own.node_id} is called at a leader")
-        elif self._has_all(own):
+        elif self._has_all(own) and self._storage.log.last_index:
             self._create(own)
+        elif self._has_all(own):
+            seconds = self._listen_seconds
+            self._inform(f"bootstrap: listening for {seconds:g} s for a cluster that has this node")
+            self._timer = asyncio.get_running_loop().call_later(seconds, self._create_alone, own)
         else:
             names = ", ".join(own.initial_names)
             self._inform(f"bootstrap: waiting for all initial members of the cluster: {names}")
             if own.is_coordinator:
                 others = own.initial_names[1:]
                 self._peers.set_members({name: own.initial_members[name] for name in others})
+
+    def stop(self) -> None:
+        """Do not bootstrap alone any more."""
+        if self._timer is not None:
+            self._timer.cancel()
 
     def on_authenticated(self, own: NewNode, hello: Hello, *, dialed: bool) -> AddLearner | None:
         """Register an authenticated peer; return the first message for it."""
@@ -175,6 +192,17 @@ class Bootstrap:
     def _has_all(self, own: NewNode) -> bool:
         return self._directory_ids.keys() >= own.initial_members.keys()
 
+    def _create_alone(self, own: NewNode) -> None:
+        state = create_cluster(own, self._directory_ids)
+        try:
+            self._finish(msgspec.structs.replace(state, began_empty=True))
+        except (OSError, StorageError) as error:
+            if self._store.state is not None:
+                raise
+            self._inform(f"bootstrap: {STATE_NAME} cannot be written: {error}; trying again")
+            loop = asyncio.get_running_loop()
+            self._timer = loop.call_later(LISTEN_SECONDS_MAX, self._create_alone, own)
+
     def _create(self, own: NewNode) -> None:
         state, storage = create_cluster(own, self._directory_ids), self._storage
         if storage.log.last_index:
@@ -184,6 +212,7 @@ class Bootstrap:
         self._finish(state)
 
     def _finish(self, state: ClusterState) -> None:
+        self.stop()
         if self._administrator is not None:
             # The first leader logs its administrator, and those of the others count as reconciled.
             # A former standalone server has users: there the configured one applies, as before.

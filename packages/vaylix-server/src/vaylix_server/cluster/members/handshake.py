@@ -158,8 +158,9 @@ def _authorize_as_member(state: ClusterState, hello: Hello, dialed: str | None) 
     if hello.cluster_id and hello.cluster_id != state.cluster_id:
         raise StreamError(f"{hello.node_id} belongs to another cluster than {state.node_id}")
     member = state.find(hello.node_id)
-    if member is None and not hello.cluster_id and dialed is None and not hello.initial_members:
-        # It wants to become a read replica.
+    may_be_replica = member is None or not (member.voter or state.has(hello))
+    if may_be_replica and not hello.cluster_id and dialed is None and not hello.initial_members:
+        # It wants to become a read replica, or to be one again after losing its directory.
         return Key.CREDENTIALS
     if member is None:
         raise StreamError(f"{hello.node_id} is not a member of the cluster {state.cluster_name!r}")

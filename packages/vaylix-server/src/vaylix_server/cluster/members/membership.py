@@ -18,6 +18,7 @@ from vaylix_replication import Join, JoinAsLearner, MemberKind
 from vaylix_replication import Leave as RemoveMember
 from vaylix_replication.errors import ChangeInProgressError, NotReadyError, RefusedError
 from vaylix_server.cluster.members.leadership import transfer_to_best
+from vaylix_server.cluster.members.notices import with_removals
 from vaylix_server.cluster.network.wire import Leave, Removed
 
 if TYPE_CHECKING:
@@ -74,6 +75,8 @@ class Membership:
         self._contact_timeout_ms = contact_timeout_ms
         self._pending: _Pending | None = None
         self.is_member = True
+        # The directories that the log has named since its members were last committed, with those.
+        self._directory_ids: set[str] = set()
         # Nodes whose log was newer at their handshake: their own address is the more recent one.
         self._ahead: dict[str, Hello] = {}
 
@@ -247,6 +250,9 @@ class Membership:
         """Add a read replica, or forward the request to the leader; return the outcome."""
         driver, name = self._driver, request.node_id
         if driver.is_active_leader:
+            known = self._find(name)
+            if known is not None and known.identity != request.directory_id:
+                return self._remove_lost_replica(known)
             try:
                 driver.change_members(JoinAsLearner(name, request.address, request.directory_id))
             except RefusedError as error:
@@ -258,13 +264,38 @@ class Membership:
         self._peers.request(leader[0], request)
         return f"{leader[0]} was asked to add {name}"
 
-    def handle_removed(self) -> None:
-        """Stop dialing: the leader says that this node is no longer a member."""
-        self._events.warn("this node was removed from the cluster; it receives no more updates")
+    def _remove_lost_replica(self, known: Member) -> str:
+        """Remove a read replica whose name a new node claims; that one asks again, and is added.
+
+        A replica has neither votes nor acknowledgements that the cluster relies on.
+        """
+        driver, name = self._driver, known.node_id
+        status = driver.status
+        assert status is not None
+        if known.kind is not MemberKind.LEARNER:
+            return f"{name} is no read replica; remove it from the cluster first"
+        idle_ticks = next((p.contact_ticks for p in status.peers if p.node_id == name), 0)
+        # A paused replica is idle, too, but keeps its links.
+        if idle_ticks * driver.tick_ms <= self._contact_timeout_ms or not self._peers.failure(name):
+            return (
+                f"a read replica {name} with another directory is still in contact; if that is "
+                "not the former self of this node, choose another --node-id"
+            )
+        try:
+            driver.change_members(RemoveMember(name))
+        except RefusedError as error:
+            return f"{name} cannot be replaced yet: {error}"
+        self._events.warn(f"the read replica {name} has lost its directory, and is added anew")
+        return f"{name} is being replaced by this node"
+
+    def leave(self) -> None:
+        """Stop dialing, and answer a pending command: this node is no longer a member."""
         self.is_member = False
         self.update_links()
-        if self._pending is not None and self._pending.name == self._store.node_id:
-            self._end(Ok())
+        pending = self._pending
+        if pending is not None:
+            is_done = pending.name == self._store.node_id and pending.address is None
+            self._end(Ok() if is_done else _refuse("this node has stopped serving; see HEALTH"))
 
     # Events from the log
 
@@ -273,6 +304,11 @@ class Membership:
         state = self._store.state
         assert state is not None
         updated = state.with_members(configuration)
+        named = {member.identity for member in configuration.members}
+        self._directory_ids |= named
+        if is_committed:
+            updated = with_removals(updated, self._directory_ids - named - {""})
+            self._directory_ids = named
         if updated is not state:
             self._store.update(updated)
             for member in updated.members:

@@ -2,30 +2,38 @@
 
 No quorum can say any more what was committed. So the log of this node counts as it is, and a
 configuration of only this node is its next entry. The new cluster has its own id and secret, so it
-and the members of the old one refuse each other.
+and the members of the old one refuse each other. Those that dial it get a notice, and stop serving.
+It never dials them: a drill on a copy must not stop the original cluster.
 """
 
 from __future__ import annotations
 
 import secrets
+from contextlib import closing
 from typing import TYPE_CHECKING
 
 import msgspec
 
 from vaylix_replication import Configuration
+from vaylix_server.cluster.members.notices import with_former_cluster
+from vaylix_server.cluster.members.secret import with_secret
 from vaylix_server.cluster.members.state import (
     SECRET_BYTES,
     ClusterState,
     StoredMember,
     new_cluster_id,
 )
+from vaylix_server.errors import StartupError
+from vaylix_server.state.machine import StateMachine
+from vaylix_server.state.sections import KEYSPACE, StateLoader
 from vaylix_storage import Batch, BatchKind, Engine, HardState, replace_file_durably
+from vaylix_storage.backend import wal_storage
 
 if TYPE_CHECKING:
     from pathlib import Path
 
     from vaylix_storage import KeyProvider, SnapshotMeta, Vfs
-    from vaylix_storage.backend import GroupLogPort
+    from vaylix_storage.backend import GroupLogPort, Storage
     from vaylix_storage.offline import Verification
 
 __all__ = ["describe_losses", "log_members", "recover"]
@@ -48,8 +56,16 @@ def describe_losses(state: ClusterState, found: Verification) -> list[str]:
             "was reported as unknown"
         )
     lines.append(
-        f"{', '.join(others)} cannot come back with their data: give them empty directories "
-        "and let them join"
+        f"{', '.join(others)} cannot come back with their data: destroy their directories before "
+        "they start again, and let them join with empty ones"
+    )
+    lines.append(
+        "with their old directories they continue as a second cluster; they stop serving only "
+        f"once they reach the recovered cluster at {_address(state)}"
+    )
+    lines.append(
+        "do not recover while the cluster still has its majority: to add a node, let an empty one "
+        "join; for a drill, use a copy at another address"
     )
     return lines
 
@@ -70,12 +86,13 @@ def recover(
         assert own is not None
         single = Configuration((own.as_voter(),))
         state = msgspec.structs.replace(
-            state.with_members(single),
+            with_former_cluster(_with_old_secret(state, wal_storage(engine))).with_members(single),
             cluster_id=new_cluster_id(state.cluster_name),
             secret=secrets.token_bytes(SECRET_BYTES),
             is_secret_logged=False,
             members=(StoredMember(own.node_id, own.advertise_addr, own.directory_id),),
             awaited=(),
+            began_empty=False,
         )
         # First, so that the old members never accept a log that continues without them.
         replace_file_durably(vfs, state_path, state.encode())
@@ -85,6 +102,30 @@ def recover(
     finally:
         engine.abandon()
     return state
+
+
+def _address(state: ClusterState) -> str:
+    own = state.find(state.node_id)
+    assert own is not None
+    return own.advertise_addr
+
+
+def _with_old_secret(state: ClusterState, storage: Storage) -> ClusterState:
+    """Return the state with its secret, if the log still has that; loads no keys."""
+    machine, reader = StateMachine(storage.keyspace), storage.snapshots.open_current()
+    try:
+        if reader is not None:
+            with closing(reader):
+                loader = StateLoader(machine, reader.meta)
+                for section, plain in reader.chunks():
+                    if section == KEYSPACE:
+                        break
+                    loader.add(section, plain)
+                loader.finish()
+        return with_secret(state, machine, storage)
+    except (StartupError, msgspec.MsgspecError):
+        # Recovery is also the remedy for a lost secret. Old members are then only refused.
+        return state
 
 
 def log_members(log: GroupLogPort, snapshot: SnapshotMeta | None, members: Configuration) -> None:

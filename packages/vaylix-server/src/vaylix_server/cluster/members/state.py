@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -36,6 +36,7 @@ __all__ = [
     "SECRET_BYTES",
     "STATE_NAME",
     "ClusterState",
+    "FormerMember",
     "NewNode",
     "StateStore",
     "StoredMember",
@@ -86,6 +87,17 @@ class StoredMember(msgspec.Struct, frozen=True):
         return Member(self.node_id, self.advertise_addr, identity=self.directory_id)
 
 
+class FormerMember(msgspec.Struct, frozen=True):
+    """A removed directory, with the keys that prove its removal to it; see `notices`.
+
+    Without `directory_id` it stands for all members of a cluster that a recovery has replaced.
+    """
+
+    cluster_id: str
+    directory_id: str
+    keys: tuple[bytes, ...]
+
+
 class ClusterState(
     msgspec.Struct,
     frozen=True,
@@ -98,6 +110,8 @@ class ClusterState(
     `members`, empty on a node that was added later. `awaited` are the members that have not shown
     yet that they have stored the state, too. `administrator` is the configured user and password
     hash when they were last reconciled with the log. The file omits `secret` once the log holds it.
+    `began_empty` marks a cluster that one node has bootstrapped without data, as a member that has
+    lost its directory would.
     """
 
     format: int = _FORMAT
@@ -110,6 +124,8 @@ class ClusterState(
     initial_members: tuple[StoredMember, ...] | None = None
     awaited: tuple[str, ...] = ()
     administrator: tuple[str, str] | None = None
+    began_empty: bool = False
+    former_members: tuple[FormerMember, ...] = ()
 
     @property
     def directory_id(self) -> str:
@@ -225,6 +241,11 @@ class StateStore:
     def node_id(self) -> str:
         """The name of this node."""
         return self._own.node_id
+
+    def forget_initial_members(self) -> None:
+        """Let a new node wait until it is added, whatever its flags say."""
+        assert isinstance(self._own, NewNode)
+        self._own = replace(self._own, initial_members={})
 
     def create(self, state: ClusterState) -> None:
         """Store the first state durably: only then may this node vote, or others rely on it."""

@@ -6,7 +6,13 @@ from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
     from vaylix_replication import Message
-    from vaylix_server.cluster.network.wire import AddLearner, Hello, InitialState, MemberRequest
+    from vaylix_server.cluster.network.wire import (
+        AddLearner,
+        Hello,
+        InitialState,
+        MemberRequest,
+        Notice,
+    )
 
 __all__ = ["PeerHandler"]
 
@@ -22,6 +28,9 @@ class PeerHandler(Protocol):
 
     def on_authenticated(self, hello: Hello, *, dialed: bool) -> InitialState | AddLearner | None:
         """Register an authenticated peer; return the first message for it."""
+
+    def on_notice(self, notice: Notice, own_hello: Hello, *, dialed: str | None) -> None:
+        """Verify and obey a notice with which a peer has refused a hello of this node."""
 
     def accept_state(self, received: InitialState) -> None:
         """Join the cluster whose state a member has sent; raises `StreamError`."""

@@ -7,7 +7,13 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final, Protocol, cast
 
 import vaylix_protocol as vtp
-from vaylix_server.cluster.network.wire import PEER_NAME, PeerStream, StreamError, encode_frame
+from vaylix_server.cluster.network.wire import (
+    PEER_NAME,
+    NoticeError,
+    PeerStream,
+    StreamError,
+    encode_frame,
+)
 
 if TYPE_CHECKING:
     from vaylix_server.cluster.network.handler import PeerHandler
@@ -185,6 +191,8 @@ class Sender:
         except StreamError as error:
             self._write(error.refusal_frame)
             self.end(str(error))
+            if isinstance(error, NoticeError):
+                self._peers.handler.on_notice(error.received, error.own_hello, dialed=self._name)
             return
         self._write(self._stream.to_send)
         self._stream.to_send = b""

@@ -22,6 +22,7 @@ from vaylix_server.cluster.network.wire import (
     AddLearner,
     InitialState,
     MemberRequest,
+    NoticeError,
     PeerStream,
     StreamError,
     encode_frame,
@@ -238,6 +239,8 @@ class _Receiver:
                 self._handle(message)
         except StreamError as error:
             self._refuse(error)
+            if isinstance(error, NoticeError):
+                self._handler.on_notice(error.received, error.own_hello, dialed=None)
 
     def eof_received(self) -> bool:
         """Close the connection with the other end."""
@@ -306,7 +309,8 @@ class _Receiver:
                 transport.write(error.refusal_frame)
                 transport.close()
 
-        if self._is_authenticated:
+        # A notice answers no guess, and its recipient must not get the time for an election.
+        if self._is_authenticated or error.notice is not None:
             close()
             return
         transport.pause_reading()

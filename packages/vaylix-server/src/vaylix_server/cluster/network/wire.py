@@ -44,6 +44,7 @@ __all__ = [
     "FRAME_BYTES_MAX",
     "HANDSHAKE_BYTES_MAX",
     "NONCE_BYTES",
+    "NOTICE_CODES_MAX",
     "PEER_NAME",
     "STREAM_VERSION",
     "AddLearner",
@@ -53,6 +54,8 @@ __all__ = [
     "Leave",
     "MemberRequest",
     "MinMatchIndex",
+    "Notice",
+    "NoticeError",
     "PeerStream",
     "Refusal",
     "Removed",
@@ -65,6 +68,7 @@ __all__ = [
 
 STREAM_VERSION: Final = 1
 NONCE_BYTES: Final = 32
+NOTICE_CODES_MAX: Final = 16
 # How nodes call themselves in the hello of VTP2.
 PEER_NAME: Final = "vaylix-peer"
 # The largest frame of an unauthenticated connection.
@@ -80,11 +84,26 @@ _Nonce = Annotated[bytes, msgspec.Meta(min_length=NONCE_BYTES, max_length=NONCE_
 
 
 class StreamError(Exception):
-    """The stream cannot continue. `refusal_frame` is what to send before it is closed."""
+    """The stream cannot continue. `refusal_frame` is what to send before it is closed.
 
-    def __init__(self, reason: str, refusal_frame: bytes = b"") -> None:
+    `notice` goes to the other node with the refusal of its hello.
+    """
+
+    def __init__(
+        self, reason: str, refusal_frame: bytes = b"", *, notice: Notice | None = None
+    ) -> None:
         super().__init__(reason)
         self.refusal_frame = refusal_frame
+        self.notice = notice
+
+
+class NoticeError(StreamError):
+    """The other node has refused `own_hello` with a notice, which is not verified yet."""
+
+    def __init__(self, reason: str, received: Notice, own_hello: Hello) -> None:
+        super().__init__(reason)
+        self.received = received
+        self.own_hello = own_hello
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True, tag=1, kw_only=True):
@@ -121,10 +140,20 @@ class Proof(msgspec.Struct, frozen=True, array_like=True, tag=2):
     code: bytes
 
 
+class Notice(msgspec.Struct, frozen=True, array_like=True, tag=11):
+    """Proof that the recipient must stop serving; see `members.notices`. Part of a `Refusal`."""
+
+    kind: _Name
+    sender: _Name
+    codes: Annotated[tuple[bytes, ...], msgspec.Meta(max_length=NOTICE_CODES_MAX)]
+
+
 class Refusal(msgspec.Struct, frozen=True, array_like=True, tag=3):
     """Why the sender closes the stream, for the log of the other node."""
 
     reason: Annotated[str, msgspec.Meta(max_length=4096)]
+    # Older releases skip it.
+    notice: Notice | None = None
 
 
 class InitialState(msgspec.Struct, frozen=True, array_like=True, tag=4, kw_only=True):
@@ -214,6 +243,7 @@ class PeerStream:
         "_expected",
         "_hello",
         "_key",
+        "_own_hello",
         "_transcript",
         "is_authenticated",
         "peer",
@@ -221,6 +251,7 @@ class PeerStream:
     )
 
     def __init__(self, hello: Hello, authorize: Callable[[Hello], bytes], *, dials: bool) -> None:
+        self._own_hello = hello
         self._hello = encode_frame(hello)
         self._authorize = authorize
         self._dials = dials
@@ -269,7 +300,10 @@ class PeerStream:
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
             raise _refuse(f"the handshake cannot be read: {error}") from None
         if isinstance(control, Refusal):
-            raise StreamError(f"refused by the other node: {control.reason}")
+            reason = f"refused by the other node: {control.reason}"
+            if control.notice is not None:
+                raise NoticeError(reason, control.notice, self._own_hello)
+            raise StreamError(reason)
         if isinstance(control, Request) and self.is_authenticated and not self._dials:
             received.append(control)
         elif self.is_authenticated or type(control) is not self._expected:
@@ -290,7 +324,7 @@ class PeerStream:
         try:
             self._key = self._authorize(hello)
         except StreamError as error:
-            raise _refuse(str(error)) from None
+            raise _refuse(str(error), error.notice) from None
         own, other = self._hello[_HEADER.size :], body
         first, second = (own, other) if self._dials else (other, own)
         self._transcript = sha256(first).digest() + sha256(second).digest()
@@ -315,5 +349,5 @@ class PeerStream:
         return hmac.digest(self._key, role + self._transcript, "sha256")
 
 
-def _refuse(reason: str) -> StreamError:
-    return StreamError(reason, encode_frame(Refusal(reason[:4096])))
+def _refuse(reason: str, notice: Notice | None = None) -> StreamError:
+    return StreamError(reason, encode_frame(Refusal(reason[:4096], notice)), notice=notice)

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
+from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar, cast
 
@@ -211,6 +212,15 @@ class Driver:
         self._writes.stop()
         if self._ticker is not None:
             self._ticker.cancel()
+
+    def leave(self) -> None:
+        """Stop taking part although nothing has failed; writes in flight end as unknown."""
+        self.stop()
+        self._read_requests.drop()
+        if self._led_term:
+            self._step_down()
+        assert self._pipeline is not None
+        self._pipeline.time_out(inf)
 
     def _fail(self, error: Exception) -> None:
         """Stop for good: only the next start can find out what is on the disk."""

@@ -1,0 +1,222 @@
+"""Keeps a node from serving as something that it is not: sends notices, and obeys them.
+
+A node is fenced only on proof: by a notice, see `notices`, or by a member's word on an
+authenticated stream. Each kind of notice counts on one kind of connection only. Otherwise a
+stranger could take the hello with which a node answers him, and have it signed by dialing with it.
+"""
+
+from __future__ import annotations
+
+import secrets
+from typing import TYPE_CHECKING
+
+from vaylix_server.cluster.members.copies import AddressProbe
+from vaylix_server.cluster.members.fence import Fence, Reason
+from vaylix_server.cluster.members.notices import (
+    Kind,
+    derive_keys,
+    is_proven,
+    make_notice,
+    notice_for_former_member,
+)
+from vaylix_server.cluster.members.state import SECRET_BYTES, ClusterState, NewNode
+from vaylix_server.cluster.network.wire import StreamError
+from vaylix_storage.errors import StorageError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from vaylix_server.cluster.events import Events
+    from vaylix_server.cluster.members.fence import FenceFile
+    from vaylix_server.cluster.members.handshake import Handshake
+    from vaylix_server.cluster.members.state import StateStore
+    from vaylix_server.cluster.network.peers import Peers
+    from vaylix_server.cluster.network.wire import Hello, Notice
+    from vaylix_server.cluster.raft.driver import Driver
+    from vaylix_server.cluster.serving import Serving
+
+__all__ = ["IdentityGuard"]
+
+
+class IdentityGuard:
+    """Decides whether this node may serve. Used on the loop's thread only.
+
+    `on_fenced` takes the node out of its cluster; `start` calls it for a stored fence.
+    Raises `StartupError` for a stored fence that cannot be read.
+    """
+
+    def __init__(
+        self,
+        *,
+        store: StateStore,
+        file: FenceFile,
+        driver: Driver,
+        peers: Peers,
+        handshake: Handshake,
+        serving: Serving,
+        events: Events,
+        on_fenced: Callable[[], None],
+    ) -> None:
+        self._store = store
+        self._file = file
+        self._driver = driver
+        self._handshake = handshake
+        self._serving = serving
+        self._events = events
+        self._on_fenced = on_fenced
+        self._probe = AddressProbe(peers, handshake.hello, self._on_probe_answered)
+        self._is_started = False
+        self.fence = file.read(store.own)
+        if self.fence is not None:
+            # Clients may come before `start`.
+            self._stop_serving(self.fence)
+
+    def start(self) -> None:
+        """Admit peers from now on, and obey a stored fence."""
+        self._is_started = True
+        if self.fence is not None:
+            self._on_fenced()
+
+    async def stop(self) -> None:
+        """End the search for another process with this directory."""
+        await self._probe.close()
+
+    def tick(self) -> None:
+        """Look for another process with this directory until a leader has reached this one."""
+        state = self._store.state
+        if state is None:
+            return
+        own = state.find(state.node_id)
+        assert own is not None
+        if self.fence is None and self._driver.leader is None:
+            self._probe.begin(own.node_id, own.advertise_addr)
+        else:
+            self._probe.end()
+
+    def on_joined(self) -> None:
+        """Lift the fence of a new node: it has become a member."""
+        if self.fence is not None:
+            self._serving.resume(self.fence.reason)
+            self.fence = None
+            self._file.remove()
+
+    def screen(self, hello: Hello, *, dialed: str | None) -> bytes | None:
+        """Look at a hello before the handshake does; raises `StreamError` to refuse the peer.
+
+        Returns a key that nobody knows where the peer is only to see the hello of this node, and
+        None where the handshake decides.
+        """
+        own = self._store.own
+        if not self._is_started:
+            raise StreamError(f"{own.node_id} is still starting")
+        if isinstance(own, NewNode):
+            return None
+        if self.fence is not None:
+            raise StreamError(f"{own.node_id} has stopped serving: {self.fence.reason}")
+        if dialed is not None:
+            if hello.node_id == dialed:
+                self._refuse_second_cluster(own, hello)
+            return None
+        if self._probe.recognize(hello):
+            return secrets.token_bytes(SECRET_BYTES)
+        self._refuse_former_member(own, hello)
+        if self._may_be_second_cluster and _is_of_namesake_cluster(own, hello):
+            # The caller refuses that hello, with a notice if it knows the name.
+            return secrets.token_bytes(SECRET_BYTES)
+        return None
+
+    def on_notice(self, notice: Notice, own_hello: Hello, *, dialed: str | None) -> None:
+        """Stop serving if a notice is proven, and made for this kind of connection."""
+        state = self._store.state
+        if dialed is None:
+            is_expected = notice.kind == Kind.NAME_TAKEN and self._may_be_second_cluster
+            if is_expected and is_proven(notice, [self._handshake.credentials_key()], own_hello):
+                reason = Reason.DIRECTORY_LOST if state is None else Reason.SECOND_CLUSTER
+                self.set_fence(reason, notice.sender)
+        elif dialed == notice.sender:
+            if self._proves(notice, Kind.REMOVED, own_hello):
+                self.set_fence(Reason.REMOVED, notice.sender)
+            elif self._proves(notice, Kind.RECOVERED, own_hello):
+                self.set_fence(Reason.SUPERSEDED, notice.sender)
+
+    def set_fence(self, reason: Reason, witness: str) -> None:
+        """Stop serving, also after a restart; the first reason stays."""
+        if self.fence is not None:
+            return
+        self.fence = fence = Fence.of(self._store.own, reason, witness)
+        self._stop_serving(fence)
+        self._on_fenced()
+        self._events.audit("node_fenced", {"reason": reason.value, "witness": witness})
+        try:
+            self._file.write(fence)
+        except (OSError, StorageError) as error:
+            self._events.warn(f"{self._file.path} cannot be written: {error}; do not restart")
+
+    def _stop_serving(self, fence: Fence) -> None:
+        self._probe.end()
+        name = fence.reason.value
+        self._serving.stop(name, fence.explanation, name_only=fence.reason is Reason.REMOVED)
+        self._events.warn(
+            "this node refuses reads, writes and backups, also after a restart; if the reason "
+            f"{name} does not hold, delete {self._file.path} and restart it"
+        )
+
+    @property
+    def _may_be_second_cluster(self) -> bool:
+        """Whether this node is a cluster by itself that began empty, or is about to become one."""
+        own = self._store.own
+        if isinstance(own, NewNode):
+            return own.initial_names == (own.node_id,)
+        return own.began_empty and len(own.members) == 1
+
+    def _proves(self, notice: Notice, kind: Kind, own_hello: Hello) -> bool:
+        state = self._store.state
+        return (
+            state is not None
+            and notice.kind == kind
+            and is_proven(notice, derive_keys(state, kind, state.directory_id), own_hello)
+        )
+
+    def _on_probe_answered(self, notice: Notice, own_hello: Hello) -> None:
+        if self._proves(notice, Kind.COPIED, own_hello):
+            self.set_fence(Reason.COPIED, notice.sender)
+
+    def _refuse_second_cluster(self, state: ClusterState, hello: Hello) -> None:
+        """Refuse what answers in the place of a member, if it is or would be a second cluster."""
+        is_alone = hello.initial_members == (hello.node_id,)
+        if state.find(hello.node_id) is None or state.has(hello):
+            return
+        if hello.cluster_name == state.cluster_name and (
+            is_alone or _is_of_namesake_cluster(state, hello)
+        ):
+            what = "belongs to another cluster, and " if hello.cluster_id else ""
+            keys = [self._handshake.credentials_key()]
+            raise StreamError(
+                f"{hello.node_id} {what}is known with another data directory; a node that has lost "
+                "its own must be removed from the cluster and added again",
+                notice=make_notice(Kind.NAME_TAKEN, state.node_id, keys, hello),
+            )
+
+    def _refuse_former_member(self, state: ClusterState, hello: Hello) -> None:
+        """Refuse a caller that was a member once, or is a copy of this node."""
+        if (hello.cluster_id, hello.directory_id) == (state.cluster_id, state.directory_id):
+            keys = derive_keys(state, Kind.COPIED, state.directory_id)
+            raise StreamError(
+                f"it runs on a copy of the data directory of {state.node_id}",
+                notice=make_notice(Kind.COPIED, state.node_id, keys, hello),
+            )
+        notice = notice_for_former_member(state, hello)
+        if notice is not None and notice.kind == Kind.REMOVED:
+            raise StreamError(f"{hello.node_id} was removed from the cluster", notice=notice)
+        if notice is not None:
+            raise StreamError(
+                f"{hello.node_id} belongs to another cluster than {state.node_id}: the one that "
+                "the recovery has replaced",
+                notice=notice,
+            )
+
+
+def _is_of_namesake_cluster(state: ClusterState, hello: Hello) -> bool:
+    """Return whether a peer is a member of another cluster that has the name of this one."""
+    is_other = hello.cluster_id not in {"", state.cluster_id}
+    return is_other and hello.cluster_name == state.cluster_name
