@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import os
 import time
+from functools import partial
 from typing import TYPE_CHECKING
 
+from vaylix_server.builtin.snapshot_link import update_snapshot_link
 from vaylix_server.errors import refusal
 from vaylix_server.hookspecs import hookimpl
 from vaylix_server.interfaces import KeySource, StorageBackend, StorageRequest
@@ -69,7 +71,9 @@ def open_wal(request: StorageRequest) -> Storage:
         ]
     except StorageError as error:
         raise refusal(error) from error
-    return wal_storage(engine, notes)
+    if (note := update_snapshot_link(engine)) is not None:
+        notes.append(note)
+    return wal_storage(engine, notes, on_snapshot=partial(update_snapshot_link, engine))
 
 
 def key_provider(name: str, key_file: Path, vfs: Vfs) -> KeyProvider:

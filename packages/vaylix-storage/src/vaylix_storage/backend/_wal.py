@@ -11,7 +11,7 @@ from vaylix_storage.snapshot._snapshot import SnapshotInfo
 from vaylix_storage.snapshot._transfer import SnapshotReceiver, SnapshotSender
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from vaylix_storage._vfs import DiskSpace
     from vaylix_storage.backend._interface import IncomingSnapshot
@@ -22,9 +22,15 @@ if TYPE_CHECKING:
 __all__ = ["wal_storage"]
 
 
-def wal_storage(engine: Engine, notes: Sequence[str] = ()) -> Storage:
-    """Return an opened engine as a backend, which then is its only user."""
-    snapshots = _Snapshots(engine)
+def wal_storage(
+    engine: Engine, notes: Sequence[str] = (), *, on_snapshot: Callable[[], object] | None = None
+) -> Storage:
+    """Return an opened engine as a backend, which then is its only user.
+
+    `on_snapshot` is called when a snapshot has become the current one, before older ones are
+    removed. It must not raise.
+    """
+    snapshots = _Snapshots(engine, on_snapshot or (lambda: None))
     return Storage(
         log=engine.log,
         snapshots=snapshots,
@@ -44,8 +50,9 @@ def wal_storage(engine: Engine, notes: Sequence[str] = ()) -> Storage:
 class _Snapshots:
     """The snapshots of an engine, and the disk space that they and the log use."""
 
-    def __init__(self, engine: Engine) -> None:
+    def __init__(self, engine: Engine, on_snapshot: Callable[[], object]) -> None:
         self._engine = engine
+        self._on_snapshot = on_snapshot
         # A local snapshot may begin on one thread while another thread receives one from a peer.
         self._lock = Lock()
         self._writer: SnapshotWriter | None = None
@@ -73,6 +80,7 @@ class _Snapshots:
         assert self._writer.info is not None, "the snapshot has not been finished"
         with self._lock:
             self._engine.commit_snapshot(self._writer.info)
+            self._on_snapshot()
             self._plan = self._engine.plan_retention(None, now_ms, needed_from=self._needed_from)
 
     @property
@@ -99,6 +107,7 @@ class _Snapshots:
             # What it would remove may be gone.
             self._plan = None
             self._engine.commit_snapshot(incoming.info, installed=True)
+            self._on_snapshot()
 
     @property
     def freed_bytes(self) -> int:
