@@ -24,7 +24,8 @@ set k 1; setnx k 1; getdel k; getex k persist; getex k ex 1; mset k 1; del k; in
 expire k 1; persist k; rename k l; renamenx k l; clear; restore {json.dumps(DUMP)};
 restore from own.json; create user u password twelve-bytes-1; alter user u password twelve-bytes-1;
 drop user u; create role r; drop role r; grant role r to u; revoke role r from u;
-grant permission read to r; revoke permission read from r; cluster remove a
+grant permission read to r; revoke permission read from r; cluster remove a;
+restore from missing.json; restore nonsense
 """
 SERVED = f"""
 ping; get k; getex k; exists k; ttl k; mget k; scan 0; dbsize; count; list; info; metrics;

@@ -22,6 +22,14 @@ def test_the_status_names_file_and_reason(maintained):
     assert maintained.entries("info")["runtime.maintenance_mode"] == "true"
 
 
+def test_backups_and_snapshots_can_be_taken(maintained):
+    maintained.check("""
+        backup to before.json => OK
+        save                  => OK
+        snapshot              => OK
+    """)
+
+
 def test_it_can_be_ended_twice_but_not_begun_twice(admin):
     admin.check("""
         maintenance off => OK
@@ -51,7 +59,7 @@ def test_an_open_transaction_waits_for_its_end_or_is_discarded(admin, node, line
         client.say("multi")
         client.say("set maintained 1")
         admin.say("maintenance on")
-        replies = [client.say(each) for each in ("save", "maintenance off", line)]
+        replies = [client.say(each) for each in ("drop role r", "maintenance off", line)]
         admin.say("maintenance off")
         assert replies == ["SRV-033", "SRV-016", reply]
         client.say("exec")

@@ -186,7 +186,9 @@ class Backups:
 
     async def restore(self, command: vtp.Command, principal: Principal) -> Reply:
         """Write the dump into the log, chunk by chunk; the last entry makes it count."""
-        if (refusal := await self._refuse_reading(command)) is not None:
+        # The role comes first: a client that gets another error does not try the leader.
+        refusal = self._write_path.refusal() or await self._refuse_reading(command)
+        if refusal is not None:
             return refusal
         document = await self._read(command)
         content_bytes = await self._in_thread(

@@ -98,9 +98,9 @@ def _described(backup: StoredBackup) -> bytes:
     ).encode()
 
 
-def _reading(handle: Handler, *values: str, in_maintenance: bool) -> ServerCommand:
+def _reading(handle: Handler, *values: str) -> ServerCommand:
     """Return the record of a command that reads all keys or a dump, and changes none."""
-    record = unlogged(handle, values=values, in_maintenance=in_maintenance)
+    record = unlogged(handle, values=values, in_maintenance=True)
     return replace(record, handle_with_engine=engine.refuse_backup)
 
 
@@ -118,7 +118,7 @@ def _restore(source: str) -> ServerCommand:
 
 
 _SAVE: Final = replace(
-    unlogged(_save, in_maintenance=False),
+    unlogged(_save, in_maintenance=True),
     handle_with_engine=engine.refuse_save,
 )
 _VERIFY: Final = _as_task(Backups.verify)
@@ -127,12 +127,12 @@ _CHECK: Final = _as_task(Backups.check)
 COMMANDS: Final[Records] = {
     vtp.Save: _SAVE,
     vtp.Snapshot: _SAVE,
-    vtp.Backup: _reading(_at_leader(Backups.backup), in_maintenance=True),
-    vtp.BackupTo: _reading(_at_leader(Backups.backup_to), "path", in_maintenance=False),
-    vtp.BackupVerify: _reading(_VERIFY, "dump", in_maintenance=True),
-    vtp.BackupVerifyFrom: _reading(_VERIFY, "path", in_maintenance=True),
-    vtp.RestoreCheck: _reading(_CHECK, "dump", in_maintenance=True),
-    vtp.RestoreCheckFrom: _reading(_CHECK, "path", in_maintenance=True),
+    vtp.Backup: _reading(_at_leader(Backups.backup)),
+    vtp.BackupTo: _reading(_at_leader(Backups.backup_to), "path"),
+    vtp.BackupVerify: _reading(_VERIFY, "dump"),
+    vtp.BackupVerifyFrom: _reading(_VERIFY, "path"),
+    vtp.RestoreCheck: _reading(_CHECK, "dump"),
+    vtp.RestoreCheckFrom: _reading(_CHECK, "path"),
     vtp.Restore: _restore("dump"),
     vtp.RestoreFrom: _restore("path"),
     vtp.ShowBackups: unlogged(_show_backups, in_maintenance=True),
