@@ -12,10 +12,12 @@ import pytest
 import trustme
 from click.testing import CliRunner, Result
 
+import vaylix_protocol as vtp
 from vaylix_server.app.server import Server, compose
 from vaylix_server.cli.command import root_command
 from vaylix_server.settings import Settings
 from vaylix_server.telemetry.event_log import EventLog
+from vaylix_server.testing import SocketClient
 
 UNSET = dict.fromkeys(
     ("VAYLIX_DATA_DIR", "VAYLIX_LOCAL_SOCKET", "VAYLIX_PORT", "VAYLIX_USER", "VAYLIX_PASSWORD")
@@ -95,6 +97,48 @@ async def test_over_tls_with_and_without_a_certificate(directory: Path) -> None:
         port = f"--port={port_of(server)}"
         assert (await check(port, *tls, *identity)).exit_code == 0
         assert (await check(port, *tls)).exit_code == 1
+
+
+async def test_the_readiness_probe_passes_the_lowest_rate_limit() -> None:
+    async with serve(requests_per_second=1, request_burst=1) as server:
+        login = ("--user=vaylix", "--password=vaylix", "--timeout-ms=60000")
+        result = await check("--kind=readiness", f"--port={port_of(server)}", *login)
+        assert (result.exit_code, result.output) == (0, "")
+
+
+async def test_the_name_of_the_probe_gains_one_health_check_only() -> None:
+    async with serve(requests_per_second=1, request_burst=1, disable_auth=True) as server:
+        reader, writer = await asyncio.open_connection("127.0.0.1", port_of(server))
+        settings = vtp.ConnectionSettings(client_name="vaylix-healthcheck")
+        connection, replies = vtp.Connection(vtp.Role.CLIENT, settings), []
+        writer.write(connection.hello())
+        while not list(connection.receive_data(await reader.read(4096))):
+            pass
+        commands = [vtp.Ping(), vtp.Ping(), vtp.Health(), vtp.Health()]
+        writer.write(
+            b"".join(connection.send_request(bytes([n]) * 16, c) for n, c in enumerate(commands))
+        )
+        while len(replies) < len(commands):
+            replies += [event.reply for event in connection.receive_data(await reader.read(4096))]
+        writer.close()
+    assert [getattr(reply, "code", None) for reply in replies] == [None, "SRV-012", None, "SRV-012"]
+
+
+async def test_an_http_reply_and_a_full_server_are_named() -> None:
+    def answer(_reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        writer.write(b"HTTP/1.1 400 Bad Request\r\n\r\n")
+        writers.append(writer)
+
+    writers: list[asyncio.StreamWriter] = []
+    async with await asyncio.start_server(answer, "127.0.0.1", 0) as http:
+        result = await check(f"--port={http.sockets[0].getsockname()[1]}", "--timeout-ms=60000")
+        writers.pop().close()
+    assert result.output.startswith("[SRV-039] Healthcheck Failed: the reply is not VTP2: [TRN-")
+    async with serve(max_connections=1, disable_auth=True) as server:
+        with await asyncio.to_thread(SocketClient, ("127.0.0.1", int(port_of(server)))):
+            result = await check(f"--port={port_of(server)}", "--timeout-ms=60000")
+    assert result.exit_code == 1
+    assert "Healthcheck Failed: the server rejected the handshake: [SRV-003] " in result.output
 
 
 async def test_a_server_that_is_not_ready_is_alive() -> None:

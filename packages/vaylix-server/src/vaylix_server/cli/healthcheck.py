@@ -154,9 +154,16 @@ class _Probe:
             elif isinstance(event, ServerHello) and event.error_code is None:
                 self._is_handshake_done = True
             elif isinstance(event, ConnectionBroken):
-                raise _failed(event.error.message.replace("response id", "healthcheck response id"))
+                why = event.error.message.replace("response id", "healthcheck response id")
+                if not self._is_handshake_done:
+                    code = event.error.error_code.code
+                    raise _failed(f"the reply is not VTP2: [{code}] {why}", "check the port")
+                raise _failed(why)
+            elif isinstance(event, ServerHello):
+                detail = f"[{event.error_code}] {event.error_message}"
+                raise _failed(f"the server rejected the handshake: {detail}")
             else:
-                raise _failed(f"the server rejected the handshake: {event}")
+                raise _failed("the server has closed the connection")
 
 
 @click.command(context_settings={"help_option_names": ["--help", "-h"]})
@@ -305,5 +312,5 @@ def _server_port(environ: Mapping[str, str]) -> int:
     return int(port) if port.isdecimal() and int(port) <= PORT_MAX else DEFAULT_PORT
 
 
-def _failed(what: str) -> StartupError:
-    return StartupError("SRV-039", "Healthcheck Failed", what, "see the log of the server")
+def _failed(what: str, remedy: str = "see the log of the server") -> StartupError:
+    return StartupError("SRV-039", "Healthcheck Failed", what, remedy)

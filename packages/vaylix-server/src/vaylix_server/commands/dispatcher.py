@@ -39,6 +39,9 @@ class Dispatcher:
         self._has_engine = services.engine is not None
         self._payload_bytes_max = services.settings.max_request_payload_bytes
         self._bucket: TokenBucket | None = None
+        # Set for the readiness probe, whose login may take the only token. Anybody can claim to be
+        # the probe, so it holds for one request.
+        self.has_free_health_check = False
         rate = services.settings.requests_per_second
         if rate is not None:
             self._bucket = TokenBucket(
@@ -119,7 +122,9 @@ class Dispatcher:
                 detail="pipelined requests are not supported inside transactions",
             )
         if self._bucket is not None and not self._bucket.take(self._services.loop.time()):
-            return error_reply(ErrorCode.RATE_LIMITED)
+            if not (self.has_free_health_check and isinstance(request.command, vtp.Health)):
+                return error_reply(ErrorCode.RATE_LIMITED)
+            self.has_free_health_check = False
         return None
 
     def _refuse_session(self, *, needs_login: bool) -> ErrorReply | None:

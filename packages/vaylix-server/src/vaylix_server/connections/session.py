@@ -29,6 +29,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorReply, Event, GetRun, LocalProtocolError, Reply, Request, SetRun
+from vaylix_protocol.error_text import describe_exception
 from vaylix_server.access.authenticator import Presence
 from vaylix_server.cluster.network.wire import PEER_NAME
 from vaylix_server.commands.actions import Action, End, HandOver, Read, Start, Submit
@@ -365,7 +366,7 @@ class Session:
     def _on_error(self, event: Event | PlainRun, error: Exception) -> Sequence[Event]:
         """Let a programming error end one request, not the connection; return what is left."""
         if isinstance(error, LocalProtocolError):
-            self.end(error.described)
+            self.end(describe_exception(error))
         elif isinstance(event, PlainRun):
             return event.runs()
         elif isinstance(event, GetRun):
@@ -383,7 +384,7 @@ class Session:
         elif isinstance(event, vtp.ConnectionBroken):
             # Clients often leave in the middle of a frame; that is not logged.
             left = event.error.error_code is vtp.ErrorCode.UNEXPECTED_END_OF_FRAME
-            self.end("" if left else event.error.described)
+            self.end("" if left else describe_exception(event.error))
         else:
             assert isinstance(event, vtp.ConnectionClosed)
             self.end("")
@@ -403,6 +404,7 @@ class Session:
         if self._connection.is_rejected:
             self.end("refused: unsupported protocol version")
             return
+        self._dispatcher.has_free_health_check = hello.client_name == "vaylix-healthcheck"
         if services.cluster is not None and hello.capabilities & vtp.Capabilities.LEADER_READS:
             self._caller.reads_at_leader = True
             self._data_path.read_at_leader()
@@ -576,7 +578,7 @@ class Session:
         try:
             frame = self.replies.encode(request_id, reply)
         except LocalProtocolError as error:
-            self.end(error.described)
+            self.end(describe_exception(error))
             return
         self.replies.put(frame)
 
@@ -614,7 +616,7 @@ class Session:
         try:
             self.replies.settle(run, results)
         except LocalProtocolError as error:
-            self.end(error.described)
+            self.end(describe_exception(error))
 
     def fail(self, run: Run, reply: ErrorReply) -> None:
         """Answer every write of the oldest run with an error."""
