@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 
 import pytest
 
@@ -97,6 +98,8 @@ async def test_a_dump_beyond_the_memory_limit_is_refused_and_changes_nothing(tmp
         ("0::/\n", {}, None),
         ("0::/\n", {"sys/fs/cgroup/memory.max": "1000\n"}, 900),
         ("0::/\n", {"sys/fs/cgroup/memory.max": "max\n"}, None),
+        ("0::/caf\u00e9.slice\n", {"sys/fs/cgroup/caf\u00e9.slice/memory.max": "1000"}, 900),
+        ("0::/caf\udce9\x1c\n", {"sys/fs/cgroup/caf\udce9\x1c/memory.max": "1000"}, 900),
         (
             "0::/a/b\n",
             {"sys/fs/cgroup/a/b/memory.max": "max", "sys/fs/cgroup/a/memory.max": "2000"},
@@ -117,7 +120,7 @@ async def test_a_dump_beyond_the_memory_limit_is_refused_and_changes_nothing(tmp
 def test_the_limit_of_the_container_is_the_default(tmp_path, cgroup, files, expected):
     for name, text in {"proc/self/cgroup": cgroup, **files}.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / name).write_text(text)
+        (tmp_path / name).write_bytes(os.fsencode(text))
     assert container_limit(tmp_path) == expected
 
 

@@ -162,6 +162,8 @@ def test_what_may_be_there_before_the_first_start(tmp_path: Path) -> None:
     (tmp_path / "LOCK").touch()
     (tmp_path / "node.json.tmp").touch()
     (tmp_path / "maintenance.mode").touch()
+    (tmp_path / "stdout.log").touch()
+    (tmp_path / "stderr.log").touch()
     (tmp_path / "keys").mkdir()
     for name in ("lost+found", "backups", "archive"):
         (tmp_path / name).mkdir(mode=0o755)

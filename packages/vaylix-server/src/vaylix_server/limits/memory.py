@@ -100,12 +100,12 @@ def container_limit(root: Path = Path("/")) -> int | None:
     The groups above count, too. `root` is where `proc` and `sys` are.
     """
     try:
-        lines = (root / "proc/self/cgroup").read_text(encoding="ascii").splitlines()
+        lines = (root / "proc/self/cgroup").read_bytes().splitlines()
     except OSError:
         return None
     limits: list[int] = []
     for line in lines:
-        _, controllers, group = line.split(":", 2)
+        _, controllers, group = os.fsdecode(line).split(":", 2)
         if controllers == "":
             top, name = root / "sys/fs/cgroup", "memory.max"
         elif "memory" in controllers.split(","):

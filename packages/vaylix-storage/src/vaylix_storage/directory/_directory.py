@@ -79,6 +79,9 @@ _EARLY_NAMES: Final = frozenset(
         "backups",
         "lost+found",
         "maintenance.mode",
+        # Whoever starts the server may redirect its output there, as the load generator does.
+        "stderr.log",
+        "stdout.log",
         "storage.key",
         "storage.key.new",
         "storage.key.tmp",
