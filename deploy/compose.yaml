@@ -4,9 +4,8 @@
 #   vaylix://127.0.0.1:9173,127.0.0.1:9174,127.0.0.1:9175
 x-node: &node
   image: vaylix
-  build:
-    context: ..
-    dockerfile: deploy/Containerfile
+  # Service a builds it; it is in no registry.
+  pull_policy: never
   restart: unless-stopped
   stop_grace_period: 15s
 
@@ -17,6 +16,10 @@ x-environment: &environment
 services:
   a:
     <<: *node
+    pull_policy: build
+    build:
+      context: ..
+      dockerfile: deploy/Containerfile
     environment:
       <<: *environment
       VAYLIX_NODE_ID: a

@@ -52,6 +52,16 @@ def test_every_node_has_valid_settings_and_is_in_its_peer_list():
         assert f"{settings.node_id}@" in settings.cluster_peers
 
 
+def test_one_service_builds_the_image_and_none_pulls_it():
+    services = COMPOSE["services"].values()
+    assert sorted(("build" in one, one["pull_policy"]) for one in services) == [
+        (False, "never"),
+        (False, "never"),
+        (True, "build"),
+    ]
+    assert len({one["image"] for one in services}) == 1
+
+
 def entry_point(*command, **variables):
     return subprocess.run(
         [DEPLOY / "vaylix-init", *command],
@@ -81,3 +91,13 @@ def test_the_entry_point_gives_data_and_backups_to_the_user_that_serves(tmp_path
     ended = entry_point("id", **directories, VAYLIX_RUNTIME_UID="nobody")
     assert ended.returncode == 1
     assert "must be numbers" in ended.stderr
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give files away")
+@pytest.mark.parametrize("text", ['"data"\r', " 'data' ", "~/data"])
+def test_the_entry_point_prepares_the_directory_that_the_server_uses(tmp_path, monkeypatch, text):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("HOME", str(tmp_path))
+    assert entry_point("true", VAYLIX_DATA_DIR=text).returncode == 0
+    used = settings_from_text({}, {"VAYLIX_DATA_DIR": text}).data_dir
+    assert list(tmp_path.iterdir()) == [used.absolute()] == [tmp_path / "data"]

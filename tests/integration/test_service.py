@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 import signal
 import socket
@@ -67,3 +68,26 @@ def test_the_unit_starts_a_server_with_settings_that_exist(tmp_path: Path) -> No
     result = CliRunner().invoke(root_command(), [*flags, "config", "show"])
     assert result.exit_code == 0, result.output
     assert 'data-dir = "/var/lib/vaylix"  # --data-dir' in result.output.splitlines()
+
+
+def test_the_unit_lets_the_server_write_where_the_recipes_tell_it_to() -> None:
+    unit = dict(re.findall(r"(?m)^(\w+)=(.*)$", UNIT.read_text()))
+    assert "DynamicUser" not in unit, "it turns the data directory into a link"
+    writable = [
+        f"/var/lib/{unit['StateDirectory']}",
+        f"/var/log/{unit['LogsDirectory']}",
+        *(path.removeprefix("-") for path in unit["ReadWritePaths"].split()),
+    ]
+    manual = (UNIT.parents[1] / "docs/operations.md").read_text(encoding="utf-8")
+    flags = "data-dir|backup-dir|wal-archive-dir|audit-log-path"
+    # Lines that start a server, and rows of flags; tools run outside the unit.
+    lines = re.findall(r"(?m)(?:^ *vaylix |\| `)--.*", manual)
+    written = set(re.findall(rf"--(?:{flags}) (/[\w/.]+)", "\n".join(lines)))
+    # The section on systemd moves it to the usual place.
+    written.remove("/var/lib/restored")
+    assert len(written) >= 4
+    for path in written:
+        assert any(Path(path).is_relative_to(allowed) for allowed in writable), path
+    section = manual.partition("## Run as a systemd service")[2].partition("\n## ")[0]
+    assert f"--user-group {unit['User']}" in section
+    assert all(path in section for path in (*writable, "/var/lib/restored"))
