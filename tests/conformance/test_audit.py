@@ -189,7 +189,7 @@ FAULTS = [
     ("previous_hash", "1" * 64, "previous hash mismatch"),
     ("status", "ok", "event hash mismatch"),
 ]
-BROKEN = "SRV-028.*audit log hash chain verification failed: line 2: "
+BROKEN = "SRV-028.*: line 2: "
 REFUSED = {"blank": (b"", BROKEN + "empty audit log line"), "no text": (b"\xff", "SRV-004")} | {
     field: (compact(SECOND | {name: value for name, value, _ in FAULTS[first:]}), BROKEN + reason)
     for first, (field, _, reason) in enumerate(FAULTS)

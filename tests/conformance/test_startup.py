@@ -26,7 +26,7 @@ def test_a_port_in_use_is_one_line_and_nothing_is_created(refused, tmp_path):
         holder.listen()
         port = holder.getsockname()[1]
         errors = refused(tmp_path / "data", f"--port={port}")
-    assert errors.startswith("[SRV-001] Listener Bind Failure: failed to bind TCP listener")
+    assert errors.startswith("[SRV-001] Listener Bind Failure: 127.0.0.1, port ")
     assert "--port" in errors
     assert not (tmp_path / "data").exists()
 

@@ -114,7 +114,10 @@ def test_names_are_taken_as_they_are_and_sorted_by_code_point(admin):
 
 
 def test_the_first_refusal_of_a_change_names_its_reason(admin):
-    weak = "password does not satisfy the configured policy"
+    weak = (
+        "password does not satisfy the configured policy: "
+        "it needs at least 12 bytes, with an ASCII letter and a digit"
+    )
     for line, message in {
         "create user vaylix password elevenbyte1": weak,
         "alter user nobody password éééééé1": weak,

@@ -25,7 +25,7 @@ pytestmark = pytest.mark.long
 SECONDS_MAX = 60
 VAYLIX = [sys.executable, "-m", "vaylix_server"]
 FULL = (
-    "[CLI-003] Filesystem I/O Failure: filesystem I/O failed: standard output cannot be written: "
+    "[CLI-003] Filesystem I/O Failure: standard output cannot be written: "
     "No space left on device; free up space, or redirect it elsewhere\n"
 )
 

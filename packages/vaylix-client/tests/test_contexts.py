@@ -48,7 +48,7 @@ def test_without_a_file_there_are_no_contexts(tmp_path):
         ('[contexts.a]\nurls = "vaylix://db"', "urls must be a list"),
         ('[contexts.a]\nurls = ["redis://db"]', "unsupported URL scheme"),
         ("[context.a]", "must consist of"),
-        ("context = ", "Invalid value"),
+        ("context = ", r"^\[CLI-003\] Unusable File: \S+ is not TOML: Invalid value"),
     ],
 )
 def test_what_would_be_misunderstood_is_refused(tmp_path, text, cause):

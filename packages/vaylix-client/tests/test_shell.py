@@ -157,17 +157,14 @@ def test_a_bare_ssl_flag_turns_tls_on(server: ToyServer) -> None:
     result = _run(server, b"", "--ssl")
     assert f"connecting to 127.0.0.1:{server.port} ssl=true\n" in result.stdout
     assert result.exit_code == 1
-    assert result.stderr.startswith("[TRN-013] Transport I/O Failure: transport failure: i/o error")
+    assert result.stderr.startswith("[TRN-013] Transport I/O Failure: ")
 
 
 def test_a_bad_url_is_one_line_on_stderr_with_exit_1() -> None:
     result = CliRunner().invoke(main, ["--url", "http://127.0.0.1:0"])
     assert result.exit_code == 1
     assert result.stdout == ""
-    assert result.stderr == (
-        "[CLI-008] Invalid Client Configuration: "
-        "invalid client configuration: unsupported URL scheme\n"
-    )
+    assert result.stderr == ("[CLI-008] Invalid Client Configuration: unsupported URL scheme\n")
 
 
 @pytest.mark.parametrize(
@@ -181,7 +178,7 @@ def test_a_bad_url_is_one_line_on_stderr_with_exit_1() -> None:
             Fault.HALF_ANSWER,
             "[TRN-007] Unexpected End Of Frame: transport failure: unexpected end of input\n",
         ),
-        (Fault.WRONG_ID, "[CLI-006] Response Id Mismatch: mismatched response id: expected "),
+        (Fault.WRONG_ID, "[CLI-006] Response Id Mismatch: expected "),
     ],
 )
 def test_a_lost_connection_ends_the_session_with_exit_1(
@@ -270,9 +267,7 @@ def test_an_interrupt_while_waiting_ends_the_session(server: ToyServer) -> None:
         process.send_signal(signal.SIGINT)
         _, stderr = process.communicate(timeout=30)
     assert process.returncode == 1
-    assert stderr == (
-        "[TRN-013] Transport I/O Failure: transport failure: i/o error: interrupted\n"
-    )
+    assert stderr == ("[TRN-013] Transport I/O Failure: interrupted\n")
 
 
 def test_an_interrupt_behind_the_answer_ends_the_session_as_one_before_it(
@@ -287,9 +282,7 @@ def test_an_interrupt_behind_the_answer_ends_the_session_as_one_before_it(
     monkeypatch.setattr(SocketLink, "exchange_all", interrupted)
     result = _run(server, b"ping\n")
     assert result.exit_code == 1
-    assert result.stderr == (
-        "[TRN-013] Transport I/O Failure: transport failure: i/o error: interrupted\n"
-    )
+    assert result.stderr == ("[TRN-013] Transport I/O Failure: interrupted\n")
 
 
 def test_a_server_that_never_answers_the_hello_is_given_up(

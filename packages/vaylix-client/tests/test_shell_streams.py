@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 SECONDS_MAX = 30
 CLIENT = [sys.executable, "-c", "from vaylix_client._entry import main; main()"]
-CLI_003 = "[CLI-003] Filesystem I/O Failure: filesystem I/O failed: "
+CLI_003 = "[CLI-003] Filesystem I/O Failure: "
 FULL = (
     f"{CLI_003}standard output cannot be written: No space left on device (os error 28); "
     "free some space, or send it somewhere else\n"

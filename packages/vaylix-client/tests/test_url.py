@@ -129,10 +129,7 @@ def test_a_url_from_a_file_may_have_a_mark_and_a_line_end() -> None:
 def test_another_scheme_is_cli_008() -> None:
     with pytest.raises(ConfigurationError) as caught:
         parse_url("redis://db")
-    assert str(caught.value) == (
-        "[CLI-008] Invalid Client Configuration: "
-        "invalid client configuration: unsupported URL scheme"
-    )
+    assert str(caught.value) == ("[CLI-008] Invalid Client Configuration: unsupported URL scheme")
 
 
 @pytest.mark.parametrize(

@@ -278,7 +278,7 @@ async def test_a_broken_record_closes_only_that_connection(files: Files) -> None
     async with serve(files.settings()) as running:
         other = await running.connect()
         await asyncio.to_thread(talk, running.address)
-        assert "TLS failed: " in running.output.getvalue()
+        assert "after the handshake: " in running.output.getvalue()
         assert await other.ask(Set(b"k", b"v")) == Ok()
 
 
@@ -295,7 +295,7 @@ async def test_wrong_and_half_finished_handshakes_do_not_affect_others(files: Fi
             # An alert at most, which is shorter than the header of a frame.
             assert len(await reader.read()) < 14
             writer.close()
-        assert "TLS handshake failed: http request" in running.output.getvalue()
+        assert "TLS Handshake Failure: http request" in running.output.getvalue()
         assert await client.ask(Set(b"k", b"v")) == Ok()
 
 

@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from vaylix_client._os_errors import describe_os_error
-from vaylix_client.errors import configuration_error, unusable_file
+from vaylix_client.errors import configuration_error, invalid_file, unusable_file
 from vaylix_client.url import parse_url
 from vaylix_protocol.text_files import TextFileError, decode_text
 
@@ -100,13 +100,13 @@ def read_contexts(file: Path | None = None) -> Contexts:
     try:
         content = tomllib.loads(decode_text(data, str(file)))
     except TextFileError as error:
-        raise unusable_file(str(error)) from None
+        raise invalid_file(str(error)) from None
     except tomllib.TOMLDecodeError as error:
-        raise unusable_file(f"{file}: {error}") from None
+        raise invalid_file(f"{file} is not TOML: {error}") from None
     tables = content.pop("contexts", {})
     default = content.pop("context", None)
     if content or not isinstance(tables, dict) or not isinstance(default, str | None):
-        raise unusable_file(f'{file} must consist of context = "NAME" and tables [contexts.NAME]')
+        raise invalid_file(f'{file} must consist of context = "NAME" and tables [contexts.NAME]')
     by_name = {name: _context(file, name, table) for name, table in tables.items()}
     return Contexts(file=file, by_name=by_name, default=default)
 
@@ -114,21 +114,21 @@ def read_contexts(file: Path | None = None) -> Contexts:
 def _context(file: Path, name: str, table: object) -> Context:
     where = f"{file}, context {name}"
     if not isinstance(table, dict):
-        raise unusable_file(f"{where}: it must be a table [contexts.{name}]")
+        raise invalid_file(f"{where}: it must be a table [contexts.{name}]")
     known = {entry.name for entry in fields(Context)} - {"name"}
     if not table.keys() <= known:
         unknown = ", ".join(sorted(table.keys() - known))
-        raise unusable_file(f"{where}: unknown {unknown}; known are {', '.join(sorted(known))}")
+        raise invalid_file(f"{where}: unknown {unknown}; known are {', '.join(sorted(known))}")
     urls = table.get("urls")
     if not isinstance(urls, list) or not urls or not all(isinstance(url, str) for url in urls):
-        raise unusable_file(f'{where}: urls must be a list such as ["vaylix://db1:9173"]')
+        raise invalid_file(f'{where}: urls must be a list such as ["vaylix://db1:9173"]')
     for url in urls:
         parse_url(url)
     secret = table.get("password_file")
     if not isinstance(secret, str | None):
-        raise unusable_file(f"{where}: password_file must be a path in quotes")
+        raise invalid_file(f"{where}: password_file must be a path in quotes")
     switches = {key: table.get(key, False) for key in ("critical", "read_only")}
     if not all(isinstance(value, bool) for value in switches.values()):
-        raise unusable_file(f"{where}: critical and read_only must be true or false")
+        raise invalid_file(f"{where}: critical and read_only must be true or false")
     path = None if secret is None else file.parent / Path(secret).expanduser()
     return Context(name=name, urls=tuple(urls), password_file=path, **switches)

@@ -17,6 +17,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, Self
 
 from vaylix_protocol import ErrorCode, LocalProtocolError
+from vaylix_protocol.error_text import describe_error
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -77,7 +78,7 @@ class ClientError(Exception):
     def __str__(self) -> str:
         # Spelled out because TimeoutError, a base of two classes below, formats errors in its own
         # way.
-        return f"[{self.code}] {self.name}: {self.message}"
+        return describe_error(self.code, self.name, self.message)
 
     def __reduce__(
         self,
@@ -301,6 +302,11 @@ def unusable_file(what: str, remedy: str | None = None) -> ConfigurationError:
     return ConfigurationError.of(
         ErrorCode.CLIENT_IO_FAILED, ErrorCode.CLIENT_IO_FAILED.message(err=why)
     )
+
+
+def invalid_file(why: str) -> ConfigurationError:
+    """CLI-003 for a file that was read, but whose content is wrong."""
+    return ConfigurationError(ErrorCode.CLIENT_IO_FAILED.code, "Unusable File", why)
 
 
 def connect_error(address: str, why: str, remedy: str) -> ConnectError:

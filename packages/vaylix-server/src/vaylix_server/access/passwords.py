@@ -15,6 +15,7 @@ from cryptography.hazmat.primitives.kdf.argon2 import Argon2id
 __all__ = [
     "CREDENTIALS_BYTES_MAX",
     "DUMMY_HASH",
+    "POLICY",
     "hash_password",
     "is_acceptable",
     "verify_password",
@@ -26,6 +27,7 @@ _SALT_BYTES = 16
 _TAG_BYTES = 32
 _ITERATIONS = 2
 _PASSWORD_BYTES_MIN = 12
+POLICY = f"it needs at least {_PASSWORD_BYTES_MIN} bytes, with an ASCII letter and a digit"
 _LANES = 1
 _MEMORY_KIB = 19_456
 

@@ -357,7 +357,7 @@ def _make_backup_directory(path: Path) -> None:
         raise StartupError(
             "SRV-004",
             "Filesystem I/O Failure",
-            f"filesystem I/O failed: backups cannot be written: {error}",
+            f"backups cannot be written: {error}",
             "let the user of the server write there, or choose another --backup-dir",
         ) from error
 

@@ -16,6 +16,7 @@ from vaylix_server.app.housekeeping import Housekeeping
 from vaylix_server.app.plugins import Plugins, load_plugins
 from vaylix_server.app.startup_log import announce
 from vaylix_server.builtin.storage_wal import check_key_variable
+from vaylix_server.cluster.members.bootstrap import unfit_backend
 from vaylix_server.commands.caller import Caller
 from vaylix_server.connections.listeners import Listeners
 from vaylix_server.connections.local_socket import open_local_socket
@@ -144,6 +145,8 @@ class Server:
         Opens no port and no data directory, and connects to nothing.
         """
         self._certificates.load()
+        if self._backend.name == "memory" and self._settings.forms_cluster:
+            raise unfit_backend(self._settings)
         if self._backend.name == "wal":
             check_key_variable(self._settings)
         if self._foundation.data_engine is not None:
@@ -267,7 +270,7 @@ class Server:
         return StartupError(
             "SRV-001",
             "Listener Bind Failure",
-            f"failed to bind TCP listener: {error}",
+            f"{settings.bind}, port {settings.port}: {error}",
             f"free port {settings.port} or choose another one with --port"
             if in_use
             else f"check --bind {settings.bind} and --port {settings.port}",

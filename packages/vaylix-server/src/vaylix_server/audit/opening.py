@@ -53,7 +53,7 @@ def open_trail(
             blocks=settings.audit_fail_policy == "block",
         )
     except AuditError as error:
-        what = error.message if error.path is None else f"{error.path}: {error.message}"
+        what = error.what if error.path is None else f"{error.path}: {error.what}"
         remedy = error.remedy
         if remedy is None or isinstance(error, FileSystemError):
             remedy = "repair the disk, or choose another file with --audit-log-path"

@@ -233,8 +233,8 @@ class TlsStream:
         reason = (error.reason or str(error)).replace("_", " ").lower()
         if isinstance(error, ssl.SSLCertVerificationError):
             reason = f"{reason}: {error.verify_message}"
-        what = "TLS failed" if self._is_established else "TLS handshake failed"
-        self._session.end(ErrorCode.TLS_HANDSHAKE_FAILED.describe(f"{what}: {reason}"))
+        when = "after the handshake: " if self._is_established else ""
+        self._session.end(ErrorCode.TLS_HANDSHAKE_FAILED.describe(when + reason))
         if self._transport is not None:
             self._transport.close()
 

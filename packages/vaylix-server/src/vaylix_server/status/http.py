@@ -70,7 +70,7 @@ class HttpListener:
             raise StartupError(
                 "SRV-001",
                 "Listener Bind Failure",
-                f"failed to bind the HTTP listener: {error}",
+                f"HTTP at {address}: {error}",
                 f"check --http-bind {address}, which is host:port",
             ) from error
 

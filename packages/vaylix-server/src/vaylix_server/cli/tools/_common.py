@@ -24,6 +24,7 @@ from vaylix_server.errors import refusal
 from vaylix_server.settings.quoting import read_path, unwrapped
 from vaylix_storage.errors import CorruptionError, LostKeyringError, StorageError
 from vaylix_storage.offline import RateLimited
+from vaylix_storage.offline.verify import LIVE_REMEDY
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -69,7 +70,7 @@ class OutputError(Exception):
             f"standard output cannot be written: {cause.strerror}; "
             "free up space, or redirect it elsewhere"
         )
-        super().__init__(code.describe(code.message(err=what)))
+        super().__init__(code.describe(what))
         self.is_closed_pipe = cause.errno == errno.EPIPE
         self.exit_code = _EXIT_CLOSED_PIPE if self.is_closed_pipe else EXIT_FAILURE
 
@@ -188,12 +189,20 @@ def errors_reported() -> Iterator[None]:
     """Turn a storage error into one line on standard error and an exit code."""
     try:
         yield
-    except (CorruptionError, LostKeyringError) as error:
-        click.echo(str(refusal(error)), err=True)
-        sys.exit(EXIT_CORRUPT)
     except (StorageError, OSError) as error:
+        if isinstance(error, StorageError):
+            error.remedy = _remedy_for_this_command(error)
         click.echo(str(refusal(error)), err=True)
-        sys.exit(EXIT_FAILURE)
+        is_corrupt = isinstance(error, CorruptionError | LostKeyringError)
+        sys.exit(EXIT_CORRUPT if is_corrupt else EXIT_FAILURE)
+
+
+def _remedy_for_this_command(error: StorageError) -> str:
+    """Return the remedy without the flags that only the server, or only other tools, have."""
+    params = click.get_current_context().command.params
+    if error.remedy == LIVE_REMEDY and not any("--live" in param.opts for param in params):
+        return "stop or close what uses it"
+    return error.remedy or "repair that, or choose another directory"
 
 
 def progress() -> RateLimited:

@@ -25,7 +25,7 @@ from vaylix_server.cli.tools._common import (
 from vaylix_server.cli.tools._migrated_state import migrated_sections
 from vaylix_server.state.machine import describe_batch
 from vaylix_storage import RealVfs
-from vaylix_storage.format3 import MigrationHooks, migrate
+from vaylix_storage.format3 import MigrationHooks, MigrationOutcome, migrate
 from vaylix_storage.offline import (
     DumpDamage,
     State,
@@ -167,13 +167,19 @@ def migrate_command(data_dir: Path, key_provider: str, key_file: Path | None, ou
             provider=provider_of(key_provider, key_file, data_dir),
             progress=progress(),
         )
+    is_current = report.outcome is MigrationOutcome.CURRENT
     if output == "json":
-        emit(msgspec.json.encode({"migration": report, "values": found.report.values()}))
+        migration = msgspec.to_builtins(report)
+        if is_current:
+            # Nothing was counted.
+            migration |= dict.fromkeys(("last_sequence", "key_count", "user_count", "role_count"))
+        emit(msgspec.json.encode({"migration": migration, "values": found.report.values()}))
         return
     for line in found.report.lines():
         emit(line)
     original = "" if report.original is None else f"; the original is kept in {report.original}"
-    click.echo(f"{report.outcome.value}: {report.key_count} keys{original}", err=True)
+    what = "nothing to convert" if is_current else f"{report.key_count} keys{original}"
+    click.echo(f"{report.outcome.value}: {what}", err=True)
 
 
 @storage.command("dump")

@@ -44,13 +44,22 @@ if TYPE_CHECKING:
     from vaylix_server.cluster.members.state import StateStore
     from vaylix_server.cluster.network.peers import Peers
     from vaylix_server.cluster.network.wire import Hello, InitialState
+    from vaylix_server.errors import StartupError
     from vaylix_server.settings import Settings
     from vaylix_storage.backend import Storage
 
-__all__ = ["Bootstrap", "check_startup", "create_cluster", "join_cluster"]
+__all__ = ["Bootstrap", "check_startup", "create_cluster", "join_cluster", "unfit_backend"]
 
 # How long an empty node listens before it bootstraps alone; less with a shorter election timeout.
 LISTEN_SECONDS_MAX: Final = 3.0
+
+
+def unfit_backend(settings: Settings) -> StartupError:
+    """Return the error for a storage backend that a member of a cluster cannot use."""
+    return startup_error(
+        f"--storage-backend {settings.storage_backend} cannot keep the log of a cluster",
+        "choose `wal`",
+    )
 
 
 def check_startup(
@@ -58,10 +67,7 @@ def check_startup(
 ) -> NewNode | ClusterState:
     """Return what a node with this storage starts as; raises `StartupError` if it may not."""
     if storage.group_log is None or storage.group_snapshots is None:
-        raise startup_error(
-            f"--storage-backend {settings.storage_backend} cannot keep the log of a cluster",
-            "choose `wal`",
-        )
+        raise unfit_backend(settings)
     if stored is not None:
         if stored.directory_id != storage.node_id:
             raise startup_error(

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final, Protocol, cast
 
 import vaylix_protocol as vtp
+from vaylix_protocol.error_text import describe_exception
 from vaylix_server.cluster.network.wire import (
     PEER_NAME,
     NoticeError,
@@ -274,5 +275,5 @@ def _reason_of(event: vtp.Event) -> str:
     if isinstance(event, vtp.Response) and isinstance(event.reply, vtp.ErrorReply):
         return f"{event.reply.code} {event.reply.message}"
     if isinstance(event, vtp.ConnectionBroken):
-        return event.error.described
+        return describe_exception(event.error)
     return "it is not a Vaylix server"

@@ -13,7 +13,12 @@ import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply, Reply, Request, error_reply
 from vaylix_server import access
 from vaylix_server.access import Permission
-from vaylix_server.access.passwords import CREDENTIALS_BYTES_MAX, hash_password, is_acceptable
+from vaylix_server.access.passwords import (
+    CREDENTIALS_BYTES_MAX,
+    POLICY,
+    hash_password,
+    is_acceptable,
+)
 from vaylix_server.commands.actions import Action, Start
 from vaylix_server.commands.spec import Records, ServerCommand, unlogged
 from vaylix_server.write.run import FutureOwner, Run
@@ -79,7 +84,7 @@ def _with_password(principal: Principal, command: vtp.Command) -> UserCommand | 
     assert isinstance(command, vtp.CreateUser | vtp.AlterUserPassword)
     refusal = error_reply(ErrorCode.PASSWORD_POLICY_VIOLATED)
     if not is_acceptable(command.password):
-        return refusal
+        return ErrorReply(refusal.code, refusal.name, f"{refusal.message}: {POLICY}")
     if len((command.username + command.password).encode()) > CREDENTIALS_BYTES_MAX:
         why = f"user name and password have more than {CREDENTIALS_BYTES_MAX} bytes"
         return ErrorReply(refusal.code, refusal.name, f"{refusal.message}: {why}")

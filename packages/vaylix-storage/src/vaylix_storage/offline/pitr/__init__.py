@@ -68,8 +68,8 @@ __all__ = [
 
 _ATTEMPTS_MAX: Final = 5
 _COPY_REMEDY: Final = (
-    "take a consistent copy with `vaylix storage copy`, and use that; only inspect can read it "
-    "as it is, with --live"
+    "take a consistent copy with `vaylix storage copy`, and use that; only "
+    "`vaylix pitr inspect --live` can read it as it is"
 )
 # Bytes of a new directory beside its contents, and more: a segment of the log must be able to grow.
 _SPARE_BYTES: Final = 16 * 1024 * 1024
