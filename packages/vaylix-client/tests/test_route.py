@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import pytest
 
-from vaylix_client._route import Route, leads
+from vaylix_client._route import NodeStatus, Route
 from vaylix_client._settings import resolve
 from vaylix_client.errors import ConfigurationError, NotLeaderError
 from vaylix_client.url import parse_url
@@ -27,21 +27,33 @@ def test_each_of_them_must_be_a_host(hosts):
         parse_url(f"vaylix://{hosts}")
 
 
+def hosts(route):
+    return [node.host for node in route.candidates()]
+
+
 def test_all_nodes_are_tried_in_order_with_a_share_of_the_time():
     route = Route(resolve(URL, {"connect_timeout_seconds": 9.0}))
-    nodes = [route.next(9.0) for _ in range(4)]
-    assert [node.host for node in nodes] == ["n1", "n2", "::1", "n1"]
+    nodes = [route.limited(node, 9.0) for node in route.candidates()]
+    assert [node.tls_name for node in nodes] == ["n1", "n2", "::1"]
     assert {node.connect_timeout_seconds for node in nodes} == {3.0}
-    assert {node.tls_name for node in nodes} == {"n1", "n2", "::1"}
-    assert route.next(0.2).connect_timeout_seconds == 0.2
+    assert route.limited(nodes[0], 0.2).connect_timeout_seconds == 0.2
+    route.note_connected(route.nodes[0])
+    assert hosts(route) == ["n2", "::1", "n1"]
 
 
 def test_a_refused_write_goes_on_to_the_leader_for_as_long_as_a_connection_may_take():
     route = Route(resolve(URL, {"connect_timeout_seconds": 9.0}))
-    assert route.pause_seconds(refusal("; the leader is b at n2:9173"), 0.0) is not None
-    assert route.next(9.0).host == "n2"
+    assert route.pause_seconds(refusal("; the leader is b at [::1]:3"), 0.0) is not None
+    assert hosts(route) == ["::1", "n1", "n2"]
     assert route.pause_seconds(refusal("; there is no leader now"), 8.9) is not None
     assert route.pause_seconds(refusal(), 9.0) is None
+
+
+@pytest.mark.parametrize(("address", "more"), [("n4:4", ["n4"]), ("n4:99999", []), ("[:4", [])])
+def test_a_leader_outside_the_url_is_tried_last(address, more):
+    route = Route(resolve(URL, {}))
+    route.pause_seconds(refusal(f"; the leader is d at {address}"), 0.0)
+    assert hosts(route) == ["n1", "n2", "::1", *more]
 
 
 def test_a_url_with_one_host_is_taken_as_it_is():
@@ -50,8 +62,8 @@ def test_a_url_with_one_host_is_taken_as_it_is():
     assert route.pause_seconds(refusal("; the leader is b at n2:9173"), 0.0) is None
 
 
-def test_a_node_leads_unless_it_says_otherwise():
-    assert leads(ErrorReply("SRV-007", "", ""))
-    assert leads(Entries(((b"status", b"ready"),)))
+def test_a_node_accepts_writes_unless_it_says_otherwise():
+    assert NodeStatus.of(ErrorReply("SRV-007", "", "")).accepts_writes
+    assert NodeStatus.of(Entries(((b"status", b"ready"),))).accepts_writes
     for role, expected in (("leader", True), ("standalone", True), ("follower", False)):
-        assert leads(Entries(((b"role", role.encode()),))) is expected
+        assert NodeStatus.of(Entries(((b"role", role.encode()),))).accepts_writes is expected

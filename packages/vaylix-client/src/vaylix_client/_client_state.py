@@ -24,14 +24,14 @@ LinkT = TypeVar("LinkT", bound=_AnyLink)
 class ClientState(Generic[LinkT]):
     """The connection, the login of the next connections, and whether the client is closed."""
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: Settings, route: Route | None) -> None:
         self._settings = settings
         self._configured_login = (
             (settings.user, settings.password) if settings.authenticate else None
         )
         self._login = self._configured_login
         self._link: LinkT | None = None
-        self._route = Route(settings)
+        self._route = route or Route(settings)
         self._is_closed = False
 
     @property

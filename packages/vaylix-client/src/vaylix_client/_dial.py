@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING
+from functools import partial
+from typing import TYPE_CHECKING, Final
 
+from vaylix_client._leader_watch import LeaderWatch
 from vaylix_client._link import Link
-from vaylix_client._route import PAUSE_SECONDS, Route, concerns_one_node, leads
+from vaylix_client._route import PAUSE_SECONDS, NodeStatus, Route, concerns_one_node
 from vaylix_client._session import Cause
 from vaylix_client._wire import (
     check_login,
@@ -22,9 +24,13 @@ from vaylix_protocol import Auth, Health
 if TYPE_CHECKING:
     import ssl
 
+    from vaylix_client._session import Outcome
     from vaylix_client._settings import Settings
+    from vaylix_protocol import Reply
 
 __all__ = ["dial", "dial_leader"]
+
+_GIVEN_UP: Final = Cause.io_error("given up while connecting")
 
 
 async def dial(settings: Settings, login: tuple[str, str] | None) -> Link:
@@ -53,19 +59,52 @@ async def dial_leader(route: Route, login: tuple[str, str] | None) -> Link:
     loop = asyncio.get_running_loop()
     deadline = loop.time() + route.connect_seconds
     failure: ClientError = route.no_leader()
-    while (left := deadline - loop.time()) > 0:
-        try:
-            link = await dial(route.next(left), login)
-            if leads(await link.exchange(Health(), reads_only=True)):
+    while loop.time() < deadline:
+        for node in route.candidates():
+            if (left := deadline - loop.time()) <= 0:
+                break
+            try:
+                link, health = await _dial_for_health(route.limited(node, left), login)
+            except ClientError as error:
+                if not concerns_one_node(error):
+                    raise
+                failure = error
+                continue
+            status = NodeStatus.of(health)
+            if status.accepts_writes:
+                route.note_connected(node)
+                link.watch_leader(LeaderWatch(route, node, status), partial(_health_of, login))
                 return link
+            route.note_leader(status.leader_address)
             await link.close()
-        except ClientError as error:
-            if not concerns_one_node(error):
-                raise
-            failure = error
-        if route.is_at_start:
-            await asyncio.sleep(PAUSE_SECONDS)
+        await asyncio.sleep(PAUSE_SECONDS)
     raise failure
+
+
+async def _dial_for_health(settings: Settings, login: tuple[str, str] | None) -> tuple[Link, Reply]:
+    """Return a connection and its answer to HEALTH. Raise `ClientError`."""
+    link = await dial(settings, login)
+    try:
+        async with asyncio.timeout(settings.connect_timeout_seconds):
+            health = await link.exchange(Health(), reads_only=True)
+    except TimeoutError as error:
+        health = dial_error(error, settings)
+    except BaseException:
+        link.abort(_GIVEN_UP)
+        raise
+    if isinstance(health, ClientError):
+        link.abort(_GIVEN_UP)
+        raise health
+    return link, health
+
+
+async def _health_of(login: tuple[str, str] | None, node: Settings) -> Outcome:
+    try:
+        link, health = await _dial_for_health(node, login)
+    except ClientError as error:
+        return error
+    await link.close()
+    return health
 
 
 async def _open(
@@ -89,7 +128,7 @@ async def _open(
         if login is not None:
             await _log_in(link, login)
     except BaseException:
-        link.abort(Cause.io_error("given up while connecting"))
+        link.abort(_GIVEN_UP)
         raise
     return link
 

@@ -10,12 +10,15 @@ from __future__ import annotations
 import asyncio
 import socket
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Final, cast
 
 from vaylix_client._gate import Gate
+from vaylix_client._leader_watch import REPLACED
 from vaylix_client._os_errors import describe_os_error
 from vaylix_client._request_limit import depends_on_server
 from vaylix_client._session import Cause, Session
+from vaylix_client._watchdog import Watchdog
 from vaylix_client.errors import ClientError
 from vaylix_protocol import Health, Info
 
@@ -24,9 +27,11 @@ if TYPE_CHECKING:
 
     from vaylix_client._call import Call
     from vaylix_client._ids import RequestIds
+    from vaylix_client._leader_watch import LeaderWatch
     from vaylix_client._session import Outcome, Ticket
     from vaylix_client._settings import Settings
     from vaylix_client._transaction import TransactionPlan
+    from vaylix_client._watchdog import AskHealth
     from vaylix_protocol import Command, Connection, Reply
 
 __all__ = ["Link"]
@@ -60,6 +65,7 @@ class Link(asyncio.Protocol):
         self._is_writable = True
         self._flush_is_scheduled = False
         self._late_timer: asyncio.TimerHandle | None = None
+        self._watchdog: Watchdog | None = None
         self._transaction_tasks: set[asyncio.Task[None]] = set()
         self.ready: asyncio.Future[Cause | None] = self._loop.create_future()
         """Resolved by the server's hello, or by what came instead of it."""
@@ -70,7 +76,8 @@ class Link(asyncio.Protocol):
     @property
     def is_usable(self) -> bool:
         """Whether calls can be submitted, in the event loop that made the connection."""
-        return self._session.lost is None
+        watchdog = self._watchdog
+        return self._session.lost is None and (watchdog is None or not watchdog.watch.is_replaced)
 
     @property
     def is_of_this_loop(self) -> bool:
@@ -84,6 +91,10 @@ class Link(asyncio.Protocol):
         A transport that is left would stay open, since it cannot be closed without its loop.
         """
         await anext(self._until_loop_ends)
+
+    def watch_leader(self, watch: LeaderWatch, ask: AskHealth) -> None:
+        """Give the connection up if its node stops answering and another one leads."""
+        self._watchdog = Watchdog(watch, ask, partial(self.abort, REPLACED))
 
     async def exchange(self, command: Command, *, reads_only: bool) -> Outcome:
         """Send one command and return its outcome. Errors are returned, not raised."""
@@ -152,6 +163,8 @@ class Link(asyncio.Protocol):
         """Close the connection. Calls without an answer end as interrupted."""
         self._end(Cause.io_error("connection closed by this client"))
         tasks = set(self._transaction_tasks)
+        if self._watchdog is not None and self._watchdog.task is not None:
+            tasks.add(self._watchdog.task)
         if tasks:
             await asyncio.wait(tasks)
         if self._transport is not None:
@@ -179,6 +192,9 @@ class Link(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         """Resolve the calls whose replies have come."""
         self._session.receive_data(data)
+        if self._watchdog is not None:
+            is_waiting = self._session.unanswered > 0
+            self._watchdog.watch.on_input(self._loop.time(), is_waiting=is_waiting)
         self._after_input()
 
     def eof_received(self) -> bool:
@@ -253,6 +269,8 @@ class Link(asyncio.Protocol):
 
     def _flush(self) -> None:
         self._flush_is_scheduled = False
+        if self._watchdog is not None and self._session.unanswered:
+            self._watchdog.on_request()
         while self._is_writable and self._session.has_waiting:
             assert self._transport is not None
             output = self._session.pop_output(_WRITE_BYTES_MAX)
@@ -344,5 +362,7 @@ class Link(asyncio.Protocol):
         if self._late_timer is not None:
             self._late_timer.cancel()
             self._late_timer = None
+        if self._watchdog is not None:
+            self._watchdog.stop()
         if self._transport is not None:
             self._transport.close()

@@ -4,58 +4,106 @@ Only the leader accepts writes, and its reads are never stale. So a connection i
 leads or is standalone. A node that does not lead any more refuses writes with SRV-037, and reads as
 well, since the hello asks for that. Such a call has certainly not happened; it is repeated at the
 leader, which the refusal names if it is known.
+
+A leader that the URL does not name is tried after all nodes that it does name: it may be one of
+them, under an address that only the cluster can reach.
 """
 
 from __future__ import annotations
 
 import re
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING, Final
 
 from vaylix_client.errors import ConnectError, NotLeaderError, NotSentError, OutcomeUnknownError
+from vaylix_client.url import split_address
 from vaylix_protocol import Entries, ErrorCode
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterator
 
-    from vaylix_client._session import Outcome
     from vaylix_client._settings import Settings
     from vaylix_client.errors import ClientError
+    from vaylix_protocol import Reply
 
-__all__ = ["PAUSE_SECONDS", "Route", "concerns_one_node", "leads", "named_leader"]
+__all__ = ["PAUSE_SECONDS", "NodeStatus", "Route", "concerns_one_node", "named_leader"]
 
 # Between two rounds through all nodes, and before a call is repeated.
 PAUSE_SECONDS: Final = 0.05
-_LEADER: Final = re.compile(r"the leader is .+ at (\S+):(\d+)")
+_LEADER: Final = re.compile(r"the leader is .+ at (\S+:\d+)")
+
+
+@dataclass(frozen=True, slots=True)
+class NodeStatus:
+    """What HEALTH says about leadership. Older servers name neither term nor leader."""
+
+    role: str
+    term: int | None
+    leader_address: str | None
+
+    @classmethod
+    def of(cls, health: Reply) -> NodeStatus:
+        """Read a reply to HEALTH; a server that names no role counts as standalone."""
+        fields = dict(health.pairs) if isinstance(health, Entries) else {}
+        term = fields.get(b"current_term", b"")
+        address = fields.get(b"leader_advertise_addr", b"none").decode(errors="replace")
+        return cls(
+            role=fields.get(b"role", b"standalone").decode(errors="replace"),
+            term=int(term) if term.isdigit() else None,
+            leader_address=None if address == "none" else address,
+        )
+
+    @property
+    def accepts_writes(self) -> bool:
+        """Whether the node leads or is standalone."""
+        return self.role in {"leader", "standalone"}
 
 
 class Route:
-    """The nodes of a cluster, tried in round-robin order."""
+    """The nodes of a cluster, and which of them leads as far as is known.
+
+    The clients of a pool share one, also across threads: a lost update costs an attempt at most.
+    """
 
     def __init__(self, settings: Settings) -> None:
         self.only = settings
         self.connect_seconds = settings.connect_timeout_seconds
-        self._nodes = [settings]
-        for host, port in settings.other_hosts:
-            self._nodes.append(replace(settings, host=host, port=port, other_hosts=()))
-        self._position = 0
+        addresses = ((settings.host, settings.port), *settings.other_hosts)
+        self.nodes = [_node_at(settings, host, port) for host, port in addresses]
+        # How often an unresponsive leader was found replaced, and the address of the latest.
+        self.replaced = (0, "")
+        self._first = 0
+        self._leader: Settings | None = None
 
     @property
     def is_single(self) -> bool:
         """Whether the URL names one server, whose role is then not checked."""
-        return len(self._nodes) == 1
+        return len(self.nodes) == 1
 
-    @property
-    def is_at_start(self) -> bool:
-        """Whether all nodes have been tried."""
-        return self._position == 0
+    def candidates(self) -> Iterator[Settings]:
+        """Yield each node once. One that is named as the leader meanwhile comes next."""
+        untried = self.nodes[self._first :] + self.nodes[: self._first]
+        while untried:
+            leader = self._leader
+            yield untried.pop(untried.index(leader) if leader and leader in untried else 0)
+        leader = self._leader
+        if leader is not None and leader not in self.nodes:
+            yield leader
 
-    def next(self, seconds: float) -> Settings:
-        """Return the next node; its share of the time that is left keeps it from holding us up."""
-        node = self._nodes[self._position]
-        self._position = (self._position + 1) % len(self._nodes)
-        share = min(seconds, max(0.5, self.connect_seconds / len(self._nodes)))
+    def limited(self, node: Settings, seconds: float) -> Settings:
+        """Give a node its share of the time that is left, so that it cannot hold up the others."""
+        share = min(seconds, max(0.5, self.connect_seconds / len(self.nodes)))
         return replace(node, connect_timeout_seconds=max(0.001, share), reads_at_leader=True)
+
+    def note_leader(self, address: str | None) -> None:
+        """Record where a node says that the leader is, if it says so."""
+        self._leader = _node_of(address, self.only) or self._leader
+
+    def note_connected(self, node: Settings) -> None:
+        """Try this node last when its connection is replaced."""
+        self._leader = None
+        if node in self.nodes:
+            self._first = (self.nodes.index(node) + 1) % len(self.nodes)
 
     def pause_seconds(self, error: ClientError, waited_seconds: float) -> float | None:
         """Return how long to wait before a call is repeated at the leader; `None` lets it fail."""
@@ -63,25 +111,20 @@ class Route:
             return None
         if waited_seconds >= self.connect_seconds:
             return None
-        position = named_leader(error.message, self._nodes)
-        if position is not None:
-            self._position = position
+        self._leader = named_leader(error.message, self.only) or self._leader
         return PAUSE_SECONDS
 
     def no_leader(self) -> ConnectError:
         """Return the error for a cluster in which no node leads."""
         code = ErrorCode.NOT_LEADER
-        names = ", ".join(node.address for node in self._nodes)
+        names = ", ".join(node.address for node in self.nodes)
         return ConnectError.of(code, f"none of {names} leads the cluster", retryable=True)
 
 
-def named_leader(message: str, nodes: Sequence[Settings]) -> int | None:
-    """Return the position of the node that a refusal calls the leader, None if it is not there."""
+def named_leader(message: str, settings: Settings) -> Settings | None:
+    """Return the settings, TLS included, for the node that a refusal calls the leader, if any."""
     named = _LEADER.search(message)
-    if named is None:
-        return None
-    found = [(node.host, node.port) == (named[1], int(named[2])) for node in nodes]
-    return found.index(True) if True in found else None
+    return None if named is None else _node_of(named[1], settings)
 
 
 def concerns_one_node(error: ClientError) -> bool:
@@ -90,8 +133,12 @@ def concerns_one_node(error: ClientError) -> bool:
     return is_lost or error.code == ErrorCode.CONNECTION_SLOTS_CLOSED.code
 
 
-def leads(health: Outcome) -> bool:
-    """Whether a node accepts writes, by its answer to HEALTH; assumed if that names no role."""
-    if not isinstance(health, Entries):
-        return True
-    return dict(health.pairs).get(b"role", b"leader") in {b"leader", b"standalone"}
+def _node_of(address: str | None, settings: Settings) -> Settings | None:
+    try:
+        return None if address is None else _node_at(settings, *split_address(address))
+    except ValueError:
+        return None
+
+
+def _node_at(settings: Settings, host: str, port: int) -> Settings:
+    return replace(settings, host=host, port=port, other_hosts=())

@@ -15,6 +15,7 @@ from vaylix_client._command import AsyncExecutor
 from vaylix_client._data_commands import DataCommands
 from vaylix_client._dial import dial_leader
 from vaylix_client._forks import watch_forks
+from vaylix_client._leader_watch import REPLACED
 from vaylix_client._link import Link
 from vaylix_client._retry import retry_pause_seconds
 from vaylix_client._session import Cause
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
     from typing import Unpack
 
     from vaylix_client._call import Call
+    from vaylix_client._route import Route
 
 __all__ = ["AsyncCommands", "Client", "Pipeline", "Transaction", "connect"]
 
@@ -174,8 +176,8 @@ class Client(ClientState[Link], AsyncCommands):
     It belongs to the process that connected it: in a forked one its calls raise `NotSentError`.
     """
 
-    def __init__(self, settings: Settings) -> None:
-        super().__init__(settings)
+    def __init__(self, settings: Settings, route: Route | None = None) -> None:
+        super().__init__(settings, route)
         self._dialling: _PendingDial | None = None
         self._is_inherited = False
         watch_forks(self)
@@ -297,6 +299,9 @@ class Client(ClientState[Link], AsyncCommands):
         return outcome
 
     async def _dial(self) -> Link | ClientError:
+        if self._link is not None and self._link.is_of_this_loop:
+            # It is still open if another client of the pool has found its node replaced.
+            self._link.abort(REPLACED)
         try:
             link = await dial_leader(self._route, self._login)
         except ClientError as error:

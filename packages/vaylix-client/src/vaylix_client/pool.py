@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Self, TypeVar
 
 from vaylix_client._forks import watch_forks
+from vaylix_client._route import Route
 from vaylix_client._session import Cause
 from vaylix_client._settings import ConnectOptions, resolve
 from vaylix_client.aio import AsyncCommands, Client, Pipeline, Transaction
@@ -52,6 +53,7 @@ class Pool(AsyncCommands):
         if size_max < 1:
             raise configuration_error("size_max must be at least 1")
         self._settings = resolve(url, options)
+        self._route = Route(self._settings)
         self._idle_check_seconds = idle_check_seconds
         self._size_max = size_max
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -132,7 +134,7 @@ class Pool(AsyncCommands):
     async def _checkout(self) -> Client:
         self._check_open()
         # The one that was used last is the one most likely to be alive.
-        client, idle_since = self._idle.pop() if self._idle else (Client(self._settings), None)
+        client, idle_since = self._idle.pop() if self._idle else (self._new_client(), None)
         self._lent.add(client)
         try:
             if idle_since is not None and self._is_stale(idle_since) and client.is_connected:
@@ -144,6 +146,9 @@ class Pool(AsyncCommands):
             await client.close()
             raise
         return client
+
+    def _new_client(self) -> Client:
+        return Client(self._settings, self._route)
 
     def _check_open(self) -> None:
         if self._is_closed:
@@ -159,7 +164,7 @@ class Pool(AsyncCommands):
         except (ClientError, TimeoutError):
             self._lent.discard(client)
             await client.close()
-            client = Client(self._settings)
+            client = self._new_client()
             self._lent.add(client)
         return client
 

@@ -71,7 +71,7 @@ def parse_url(text: str) -> ConnectionUrl:
         is_local = parts.scheme == "vaylix+unix"
         if _is_cut_short(parts, query):
             raise url_error(f"invalid URL: {_ENCODE}")
-        other_hosts = tuple(map(_address_of, others))
+        other_hosts = tuple(map(split_address, others))
         host, port = parts.hostname, parts.port
         user = _decoded(parts.username)
         password = _decoded(parts.password)
@@ -110,8 +110,8 @@ def _separate_hosts(text: str) -> tuple[str, list[str]]:
     return text[: found.start(1)] + first + text[found.end() :], others
 
 
-def _address_of(text: str) -> tuple[str, int]:
-    """Return host and port; ValueError for what is no host."""
+def split_address(text: str) -> tuple[str, int]:
+    """Return host and port of `host[:port]`; ValueError for what is no host."""
     parts = urlsplit(f"//{text}")
     if not parts.hostname:
         raise ValueError("an empty host")

@@ -16,7 +16,8 @@ from vaylix_client._retry import retry_pause_seconds
 from vaylix_client._session import Cause
 from vaylix_client._settings import ConnectOptions, Settings, resolve
 from vaylix_client._wire import check_login, is_login_decided
-from vaylix_client.blocking._link import RawCommand, SocketLink, dial_leader
+from vaylix_client.blocking._dial import dial_leader
+from vaylix_client.blocking._link import RawCommand, SocketLink
 from vaylix_client.blocking._semaphore import FairSemaphore, Waiter
 from vaylix_client.errors import ClientError, NotLeaderError
 from vaylix_protocol import Auth
@@ -27,6 +28,7 @@ if TYPE_CHECKING:
     from typing import Unpack
 
     from vaylix_client._call import Call
+    from vaylix_client._route import Route
     from vaylix_client._session import Outcome
 
 __all__ = ["BlockingCommands", "Client", "Pipeline", "Transaction", "connect"]
@@ -139,8 +141,8 @@ class Client(ClientState[SocketLink], BlockingCommands):
     (Ctrl-C, the handler of a signal) reaches the caller and costs the connection.
     """
 
-    def __init__(self, settings: Settings) -> None:
-        super().__init__(settings)
+    def __init__(self, settings: Settings, route: Route | None = None) -> None:
+        super().__init__(settings, route)
         self._semaphore = FairSemaphore(1)
         watch_forks(self)
 

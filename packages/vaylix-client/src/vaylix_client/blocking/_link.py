@@ -7,47 +7,35 @@ large pipeline cannot lock up with a server that stops reading until its replies
 from __future__ import annotations
 
 import selectors
-import socket
 import ssl
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from math import inf
 from typing import TYPE_CHECKING, Final
 
+from vaylix_client._leader_watch import REPLACED
 from vaylix_client._os_errors import describe_os_error, is_from_system
 from vaylix_client._request_limit import depends_on_server
-from vaylix_client._route import PAUSE_SECONDS, Route, concerns_one_node, leads
 from vaylix_client._session import Cause, Session
-from vaylix_client._wire import (
-    check_login,
-    dial_error,
-    login_failure,
-    new_connection,
-    new_request_ids,
-    tls_context,
-)
-from vaylix_client.blocking._lookup import look_up
-from vaylix_client.errors import (
-    CallTimeoutError,
-    ClientError,
-    NotSentTimeoutError,
-)
-from vaylix_protocol import Auth, Health, Info
+from vaylix_client._wire import new_connection, new_request_ids
+from vaylix_protocol import Health, Info
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    import socket
+    from collections.abc import Callable, Sequence
 
     from vaylix_client._call import Call
+    from vaylix_client._leader_watch import LeaderWatch
     from vaylix_client._session import Outcome, Ticket
     from vaylix_client._settings import Settings
     from vaylix_client._transaction import TransactionPlan
+    from vaylix_client.errors import ClientError
     from vaylix_protocol import Command, Reply
 
-__all__ = ["RawCommand", "SocketLink", "dial", "dial_leader"]
+__all__ = ["RawCommand", "SocketLink"]
 
 _READ_BYTES: Final = 1 << 16
 _WRITE_BYTES_MAX: Final = 1 << 18
-# How much earlier than asked for the system may end a wait.
-_CLOCK_SECONDS: Final = 0.01
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +56,7 @@ class _Slot:
 
 
 class SocketLink:
-    """For one thread at a time. Create it with `dial`.
+    """For one thread at a time. Create it with `_dial.dial`.
 
     An exception from outside (KeyboardInterrupt, the handler of a signal) ends the connection: it
     is not known how far a read or write had come. Timeouts of calls do not; see `exchange_all`.
@@ -85,6 +73,8 @@ class SocketLink:
         self._selector.register(sock, selectors.EVENT_READ)
         # Stays true when an exception from outside ends an exchange at any point.
         self._is_amid_exchange = False
+        self._watch: LeaderWatch | None = None
+        self._ask: Callable[[Settings], Outcome] | None = None
 
     @property
     def is_usable(self) -> bool:
@@ -104,6 +94,13 @@ class SocketLink:
             if not self._step(deadline):
                 raise TimeoutError
 
+    def watch_leader(self, watch: LeaderWatch, ask: Callable[[Settings], Outcome]) -> None:
+        """Give the connection up if its node stops answering and another one leads.
+
+        `ask` returns the answer of a node to HEALTH, on a connection of its own.
+        """
+        self._watch, self._ask = watch, ask
+
     def poll(self) -> None:
         """Handle what has arrived since the last call: late replies, or the end of the connection.
 
@@ -111,6 +108,8 @@ class SocketLink:
         """
         if self._is_amid_exchange:
             self.abort(Cause.io_error("interrupted"))
+        if self._session.lost is None and self._watch is not None and self._watch.is_replaced:
+            self.abort(REPLACED)
         if self._session.lost is not None:
             return
         self._is_amid_exchange = True
@@ -228,10 +227,32 @@ class SocketLink:
             self._session.is_ready and not self._session.unanswered
         ):
             return True
-        if not self._wait(deadline):
-            return False
-        self._read()
-        return True
+        watch, due_at = self._watch, None
+        if watch is not None:
+            watch.on_request(time.monotonic())
+            due_at = watch.due_at
+        asks_first = due_at is not None and (deadline is None or due_at < deadline)
+        if self._wait(due_at if asks_first else deadline):
+            self._read()
+            return True
+        if asks_first:
+            self._ask_others(deadline)
+        return asks_first
+
+    def _ask_others(self, deadline: float | None) -> None:
+        """Give the connection up if another node leads; an answer that arrives meanwhile wins."""
+        watch, ask = self._watch, self._ask
+        assert watch is not None
+        assert ask is not None
+        for node in watch.nodes_to_ask():
+            now = time.monotonic()
+            seconds = min(node.connect_timeout_seconds, inf if deadline is None else deadline - now)
+            if seconds <= 0 or self._wait(now):
+                break
+            watch.on_health(node, ask(replace(node, connect_timeout_seconds=seconds)))
+        watch.on_round_end(time.monotonic())
+        if watch.is_replaced and not self._wait(time.monotonic()):
+            self.abort(REPLACED)
 
     def _wait(self, deadline: float | None) -> bool:
         if isinstance(self._socket, ssl.SSLSocket) and self._socket.pending():
@@ -274,6 +295,8 @@ class SocketLink:
             self._session.receive_data(data)
         else:
             self._session.receive_eof()
+        if self._watch is not None:
+            self._watch.on_input(time.monotonic(), is_waiting=self._session.unanswered > 0)
         if self._session.lost is None:
             self._deliver()
         else:
@@ -282,142 +305,6 @@ class SocketLink:
     def _deliver(self) -> None:
         for slot, outcome in self._session.pop_settled():
             slot.outcome = outcome
-
-
-def dial(settings: Settings, login: tuple[str, str] | None) -> SocketLink:
-    """Return a connection that is ready for calls: name, TCP, TLS, hello, login in one timeout.
-
-    Raise `ConnectError`, a `ServerError` when the login is refused, `InvalidCallError` when it
-    cannot be put on the wire, and `ConfigurationError` for unusable names and files.
-    """
-    deadline = time.monotonic() + settings.connect_timeout_seconds
-    try:
-        sock = _open_socket(settings, deadline)
-        try:
-            link = SocketLink(sock, settings)
-        except BaseException:
-            sock.close()
-            raise
-        try:
-            link.handshake(deadline)
-            if login is not None:
-                _log_in(link, login, deadline)
-        except BaseException:
-            link.abort(Cause.io_error("given up while connecting"))
-            raise
-    except ClientError:
-        raise
-    except (OSError, ValueError) as error:
-        if _is_interruption(error, deadline):
-            raise
-        raise dial_error(error, settings) from error
-    return link
-
-
-def dial_leader(route: Route, login: tuple[str, str] | None) -> SocketLink:
-    """Return a connection to the one server of a route, or to the node that leads the cluster.
-
-    Raise the same as `dial`.
-    """
-    if route.is_single:
-        return dial(route.only, login)
-    deadline = time.monotonic() + route.connect_seconds
-    failure: ClientError = route.no_leader()
-    while (left := deadline - time.monotonic()) > 0:
-        try:
-            link = dial(route.next(left), login)
-            (health,) = link.exchange_all([RawCommand(Health())], left)
-            if leads(health):
-                return link
-            link.abort(Cause.io_error("its node does not lead the cluster"))
-        except ClientError as error:
-            if not concerns_one_node(error):
-                raise
-            failure = error
-        if route.is_at_start:
-            time.sleep(PAUSE_SECONDS)
-    raise failure
-
-
-def _is_interruption(error: Exception, deadline: float) -> bool:
-    """Whether the handler of a signal raised a TimeoutError, before the time given was over."""
-    return (
-        isinstance(error, TimeoutError)
-        and not is_from_system(error)
-        and time.monotonic() < deadline - _CLOCK_SECONDS
-    )
-
-
-def _open_socket(settings: Settings, deadline: float) -> socket.socket:
-    if settings.socket_path is not None:
-        return _local_socket(settings.socket_path, deadline)
-    context = None if settings.tls is None else tls_context(settings.tls)
-    sock = _connected_socket(settings.host, settings.port, deadline)
-    try:
-        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        if context is not None:
-            sock.settimeout(max(0.001, deadline - time.monotonic()))
-            sock = context.wrap_socket(sock, server_hostname=settings.tls_name)
-        sock.setblocking(False)  # noqa: FBT003 - the name of the method says what it means
-    except BaseException:
-        sock.close()
-        raise
-    return sock
-
-
-def _local_socket(path: str, deadline: float) -> socket.socket:
-    sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-    try:
-        # It waits where the server's queue of connections is full.
-        sock.settimeout(max(0.001, deadline - time.monotonic()))
-        sock.connect(path)
-        sock.setblocking(False)  # noqa: FBT003 - as above
-    except BaseException:
-        sock.close()
-        raise
-    return sock
-
-
-def _connected_socket(host: str, port: int, deadline: float) -> socket.socket:
-    """Try the addresses of the host in turn. Raise the error of the last one.
-
-    Each may take its share of the time that is left, so that one that does not answer neither
-    holds up the caller beyond the deadline nor keeps the others from being tried.
-    """
-    failure: OSError | None = None
-    addresses = look_up(host, port, max(0.0, deadline - time.monotonic()))
-    for tried, (family, kind, protocol, _, address) in enumerate(addresses):
-        left_seconds = deadline - time.monotonic()
-        if left_seconds <= 0:
-            raise TimeoutError from failure
-        sock = socket.socket(family, kind, protocol)
-        share_seconds = left_seconds / (len(addresses) - tried)
-        try:
-            sock.settimeout(share_seconds)
-            sock.connect(address)
-        except OSError as error:
-            sock.close()
-            if _is_interruption(error, deadline - left_seconds + share_seconds):
-                raise
-            failure = error
-        except BaseException:
-            sock.close()
-            raise
-        else:
-            return sock
-    raise failure or OSError("the name of the host has no address")
-
-
-def _log_in(link: SocketLink, login: tuple[str, str], deadline: float) -> None:
-    auth = RawCommand(Auth(*login))
-    (outcome,) = link.exchange_all([auth], max(0.0, deadline - time.monotonic()))
-    if isinstance(outcome, CallTimeoutError | NotSentTimeoutError):
-        # Report the whole time to connect, not the part that was left for the login.
-        raise TimeoutError from outcome
-    failure = login_failure(outcome)
-    if failure is not None:
-        raise failure
-    check_login(outcome)
 
 
 def _outcome(ticket: Ticket[_Slot]) -> Outcome:

@@ -7,6 +7,7 @@ from contextlib import contextmanager
 from typing import TYPE_CHECKING, Self, TypeVar
 
 from vaylix_client._forks import watch_forks
+from vaylix_client._route import Route
 from vaylix_client._session import Cause
 from vaylix_client._settings import ConnectOptions, resolve
 from vaylix_client.blocking._client import BlockingCommands, Client, Pipeline, Transaction
@@ -43,6 +44,7 @@ class Pool(BlockingCommands):
         if size_max < 1:
             raise configuration_error("size_max must be at least 1")
         self._settings = resolve(url, options)
+        self._route = Route(self._settings)
         self._semaphore = FairSemaphore(size_max)
         # Without a lock, for the reason that `_semaphore` gives.
         self._idle: deque[Client] = deque()
@@ -115,7 +117,7 @@ class Pool(BlockingCommands):
             raise Cause.timeout(seconds).not_sent()
         if self._is_closed:
             raise Cause.io_error("this pool is closed").not_sent()
-        return self._pop_idle() or Client(self._settings)
+        return self._pop_idle() or Client(self._settings, self._route)
 
     def _pop_idle(self) -> Client | None:
         try:

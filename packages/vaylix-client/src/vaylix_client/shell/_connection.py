@@ -7,7 +7,8 @@ from typing import TYPE_CHECKING
 
 from vaylix_client._route import PAUSE_SECONDS, named_leader
 from vaylix_client._session import Cause
-from vaylix_client.blocking._link import RawCommand, dial
+from vaylix_client.blocking._dial import dial
+from vaylix_client.blocking._link import RawCommand
 from vaylix_client.contexts import reads_only
 from vaylix_client.errors import ClientError, ConnectError, InvalidCallError
 from vaylix_protocol import Auth, ErrorCode, ErrorReply, Ok
@@ -130,8 +131,8 @@ class ShellConnection:
             and reply.code == ErrorCode.NOT_LEADER.code
             and time.monotonic() < end
         ):
-            position = named_leader(reply.message, nodes)
-            if position is None or not self._move_to(nodes[position]):
+            leader = named_leader(reply.message, nodes[0])
+            if leader is None or not self._move_to(leader):
                 time.sleep(PAUSE_SECONDS)
             reply = self.exchange(command)
         return reply

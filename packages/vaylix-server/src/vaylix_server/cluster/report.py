@@ -102,6 +102,12 @@ class ClusterReport:
             return "stale"
         return "catching_up" if _lag(status) else "streaming"
 
+    def leadership(self) -> _Pairs:
+        """Return the fields of HEALTH by which any user finds the leader; none if standalone."""
+        if self._status is None:
+            return []
+        return [("current_term", self._status.term), *self._leader_pairs()]
+
     def cluster(self) -> _Pairs:
         """Return SHOW CLUSTER."""
         return [

@@ -88,6 +88,7 @@ class Diagnostics:
         if report.phase is not None:
             pairs.append(("follower_phase", report.phase))
         pairs.append(("extensions", ",".join(opcode.name.lower() for opcode in extensions)))
+        pairs += report.leadership()
         return _entries(pairs)
 
     @property

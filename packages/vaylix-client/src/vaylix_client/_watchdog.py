@@ -1,0 +1,66 @@
+"""Drives a `LeaderWatch` under asyncio: one timer, and a task while other nodes are asked."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, TypeAlias
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable
+
+    from vaylix_client._leader_watch import LeaderWatch
+    from vaylix_client._session import Outcome
+    from vaylix_client._settings import Settings
+
+__all__ = ["AskHealth", "Watchdog"]
+
+# Returns the answer of a node to HEALTH, on a connection of its own.
+AskHealth: TypeAlias = "Callable[[Settings], Awaitable[Outcome]]"
+
+
+class Watchdog:
+    """Calls `give_up` when the node of a connection does not answer and another one leads."""
+
+    def __init__(self, watch: LeaderWatch, ask: AskHealth, give_up: Callable[[], None]) -> None:
+        self._loop = asyncio.get_running_loop()
+        self.watch = watch
+        self._ask = ask
+        self._give_up = give_up
+        # Not moved for each answer, which would cost every call; it checks the time when it fires.
+        self._timer: asyncio.TimerHandle | None = None
+        self.task: asyncio.Task[None] | None = None
+
+    def on_request(self) -> None:
+        """Record that a request waits for its answer."""
+        self.watch.on_request(self._loop.time())
+        self._schedule()
+
+    def stop(self) -> None:
+        """Ask no more; `task` ends soon."""
+        if self._timer is not None:
+            self._timer.cancel()
+        if self.task is not None:
+            self.task.cancel()
+
+    def _schedule(self) -> None:
+        due_at = self.watch.due_at
+        if self._timer is None and self.task is None and due_at is not None:
+            self._timer = self._loop.call_at(due_at, self._on_timer, due_at)
+
+    def _on_timer(self, due_at: float) -> None:
+        self._timer = None
+        if self.watch.due_at == due_at:
+            self.task = self._loop.create_task(self._ask_others(due_at))
+        self._schedule()
+
+    async def _ask_others(self, due_at: float) -> None:
+        for node in self.watch.nodes_to_ask():
+            self.watch.on_health(node, await self._ask(node))
+        self.task = None
+        # Otherwise the node has answered meanwhile.
+        if self.watch.due_at == due_at:
+            if self.watch.is_replaced:
+                self._give_up()
+                return
+            self.watch.on_round_end(self._loop.time())
+        self._schedule()

@@ -1,0 +1,191 @@
+"""Open one blocking connection: name lookup, TCP, TLS, hello, login, all within one timeout."""
+
+from __future__ import annotations
+
+import socket
+import time
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from vaylix_client._leader_watch import LeaderWatch
+from vaylix_client._os_errors import is_from_system
+from vaylix_client._route import PAUSE_SECONDS, NodeStatus, Route, concerns_one_node
+from vaylix_client._session import Cause
+from vaylix_client._wire import check_login, dial_error, login_failure, tls_context
+from vaylix_client.blocking._link import RawCommand, SocketLink
+from vaylix_client.blocking._lookup import look_up
+from vaylix_client.errors import CallTimeoutError, ClientError, NotSentTimeoutError
+from vaylix_protocol import Auth, Health
+
+if TYPE_CHECKING:
+    from vaylix_client._session import Outcome
+    from vaylix_client._settings import Settings
+    from vaylix_protocol import Reply
+
+__all__ = ["dial", "dial_leader"]
+
+# How much earlier than asked for the system may end a wait.
+_CLOCK_SECONDS: Final = 0.01
+_GIVEN_UP: Final = Cause.io_error("given up while connecting")
+
+
+def dial(settings: Settings, login: tuple[str, str] | None) -> SocketLink:
+    """Return a connection that is ready for calls: name, TCP, TLS, hello, login in one timeout.
+
+    Raise `ConnectError`, a `ServerError` when the login is refused, `InvalidCallError` when it
+    cannot be put on the wire, and `ConfigurationError` for unusable names and files.
+    """
+    deadline = time.monotonic() + settings.connect_timeout_seconds
+    try:
+        sock = _open_socket(settings, deadline)
+        try:
+            link = SocketLink(sock, settings)
+        except BaseException:
+            sock.close()
+            raise
+        try:
+            link.handshake(deadline)
+            if login is not None:
+                _log_in(link, login, deadline)
+        except BaseException:
+            link.abort(_GIVEN_UP)
+            raise
+    except ClientError:
+        raise
+    except (OSError, ValueError) as error:
+        if _is_interruption(error, deadline):
+            raise
+        raise dial_error(error, settings) from error
+    return link
+
+
+def dial_leader(route: Route, login: tuple[str, str] | None) -> SocketLink:
+    """Return a connection to the one server of a route, or to the node that leads the cluster.
+
+    Raise the same as `dial`.
+    """
+    if route.is_single:
+        return dial(route.only, login)
+    deadline = time.monotonic() + route.connect_seconds
+    failure: ClientError = route.no_leader()
+    while time.monotonic() < deadline:
+        for node in route.candidates():
+            if (left := deadline - time.monotonic()) <= 0:
+                break
+            try:
+                link, health = _dial_for_health(route.limited(node, left), login)
+            except ClientError as error:
+                if not concerns_one_node(error):
+                    raise
+                failure = error
+                continue
+            status = NodeStatus.of(health)
+            if status.accepts_writes:
+                route.note_connected(node)
+                link.watch_leader(LeaderWatch(route, node, status), partial(_health_of, login))
+                return link
+            route.note_leader(status.leader_address)
+            link.abort(_GIVEN_UP)
+        time.sleep(PAUSE_SECONDS)
+    raise failure
+
+
+def _dial_for_health(settings: Settings, login: tuple[str, str] | None) -> tuple[SocketLink, Reply]:
+    """Return a connection and its answer to HEALTH. Raise `ClientError`."""
+    link = dial(settings, login)
+    (health,) = link.exchange_all([RawCommand(Health())], settings.connect_timeout_seconds)
+    if isinstance(health, ClientError):
+        link.abort(_GIVEN_UP)
+        is_late = isinstance(health, CallTimeoutError)
+        raise dial_error(TimeoutError(), settings) if is_late else health
+    return link, health
+
+
+def _health_of(login: tuple[str, str] | None, node: Settings) -> Outcome:
+    try:
+        link, health = _dial_for_health(node, login)
+    except ClientError as error:
+        return error
+    link.abort(_GIVEN_UP)
+    return health
+
+
+def _is_interruption(error: Exception, deadline: float) -> bool:
+    """Whether the handler of a signal raised a TimeoutError, before the time given was over."""
+    return (
+        isinstance(error, TimeoutError)
+        and not is_from_system(error)
+        and time.monotonic() < deadline - _CLOCK_SECONDS
+    )
+
+
+def _open_socket(settings: Settings, deadline: float) -> socket.socket:
+    if settings.socket_path is not None:
+        return _local_socket(settings.socket_path, deadline)
+    context = None if settings.tls is None else tls_context(settings.tls)
+    sock = _connected_socket(settings.host, settings.port, deadline)
+    try:
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if context is not None:
+            sock.settimeout(max(0.001, deadline - time.monotonic()))
+            sock = context.wrap_socket(sock, server_hostname=settings.tls_name)
+        sock.setblocking(False)  # noqa: FBT003 - the name of the method says what it means
+    except BaseException:
+        sock.close()
+        raise
+    return sock
+
+
+def _local_socket(path: str, deadline: float) -> socket.socket:
+    sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    try:
+        # It waits where the server's queue of connections is full.
+        sock.settimeout(max(0.001, deadline - time.monotonic()))
+        sock.connect(path)
+        sock.setblocking(False)  # noqa: FBT003 - as above
+    except BaseException:
+        sock.close()
+        raise
+    return sock
+
+
+def _connected_socket(host: str, port: int, deadline: float) -> socket.socket:
+    """Try the addresses of the host in turn. Raise the error of the last one.
+
+    Each may take its share of the time that is left, so that one that does not answer neither
+    holds up the caller beyond the deadline nor keeps the others from being tried.
+    """
+    failure: OSError | None = None
+    addresses = look_up(host, port, max(0.0, deadline - time.monotonic()))
+    for tried, (family, kind, protocol, _, address) in enumerate(addresses):
+        left_seconds = deadline - time.monotonic()
+        if left_seconds <= 0:
+            raise TimeoutError from failure
+        sock = socket.socket(family, kind, protocol)
+        share_seconds = left_seconds / (len(addresses) - tried)
+        try:
+            sock.settimeout(share_seconds)
+            sock.connect(address)
+        except OSError as error:
+            sock.close()
+            if _is_interruption(error, deadline - left_seconds + share_seconds):
+                raise
+            failure = error
+        except BaseException:
+            sock.close()
+            raise
+        else:
+            return sock
+    raise failure or OSError("the name of the host has no address")
+
+
+def _log_in(link: SocketLink, login: tuple[str, str], deadline: float) -> None:
+    auth = RawCommand(Auth(*login))
+    (outcome,) = link.exchange_all([auth], max(0.0, deadline - time.monotonic()))
+    if isinstance(outcome, CallTimeoutError | NotSentTimeoutError):
+        # Report the whole time to connect, not the part that was left for the login.
+        raise TimeoutError from outcome
+    failure = login_failure(outcome)
+    if failure is not None:
+        raise failure
+    check_login(outcome)
