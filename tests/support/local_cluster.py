@@ -107,11 +107,11 @@ class LocalCluster:
     async def __aexit__(self, *_) -> None:
         await asyncio.gather(*(node.stop() for node in self.nodes))
 
-    async def roles(self) -> list[LocalNode]:
+    async def roles(self, among=None) -> list[LocalNode]:
         """Wait until all nodes that run are ready; return them, the leader first."""
 
         async def settled():
-            found = {node: await node.health() for node in self.nodes if node.is_running}
+            found = {node: await node.health() for node in among or self.nodes if node.is_running}
             nodes = sorted(found, key=lambda node: found[node]["role"] != "leader")
             are_ready = all(health["ready"] == "true" for health in found.values())
             return are_ready and found[nodes[0]]["role"] == "leader" and nodes

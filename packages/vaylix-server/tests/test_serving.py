@@ -1,10 +1,16 @@
-"""A node whose data must not be used refuses clients, and says why."""
+"""A node whose data must not be used refuses clients; one that is behind is not ready."""
 
 from __future__ import annotations
 
+import json
+import shutil
+
 import vaylix_protocol as vtp
-from support.local_cluster import LocalCluster
+from support.local_cluster import LocalCluster, until
 from vaylix_protocol import ErrorReply, Get, Ok, Set, Value
+from vaylix_replication.messages import Append, PreVoteReply, ReadIndexReply
+from vaylix_server.cluster import catch_up
+from vaylix_server.cluster.raft.driver import Driver
 
 READS = [
     Get(b"k"),
@@ -43,3 +49,111 @@ async def test_a_node_that_is_out_of_service_refuses_data_in_every_role(tmp_path
             serving.resume("wrong_data")
         assert await leader.ask(Get(b"k")) == Value(b"v")
         assert await follower.ask(vtp.BackupTo("latest.json")) == Ok()
+
+
+def lose_messages(monkeypatch, node, is_lost) -> list:
+    """Let a node miss messages, also after a restart; return a list that collects them."""
+    receive, lost = Driver.receive, []
+
+    def filtered(driver, message) -> None:
+        if driver is node.server.services.cluster.driver and is_lost(message):
+            lost.append(message)
+        else:
+            receive(driver, message)
+
+    monkeypatch.setattr(Driver, "receive", filtered)
+    return lost
+
+
+async def test_a_wiped_node_refuses_reads_and_keeps_the_last_backup(tmp_path) -> None:
+    async with LocalCluster(tmp_path, backup_dir=tmp_path / "backups") as cluster:
+        leader, wiped, _ = await cluster.roles()
+        assert (
+            await leader.client.ask_all([Set(b"k", b"v"), vtp.BackupTo("latest.json")])
+            == [Ok()] * 2
+        )
+        dump = (tmp_path / "backups" / "latest.json").read_bytes()
+        await wiped.stop()
+        shutil.rmtree(wiped.settings.data_dir)
+        await wiped.start()
+        await assert_refuses_reads(wiped, "this node serves no data")
+        assert (tmp_path / "backups" / "latest.json").read_bytes() == dump
+
+
+async def test_a_node_with_part_of_the_data_refuses_reads_until_it_has_caught_up_once(
+    tmp_path, monkeypatch
+) -> None:
+    cluster = LocalCluster(tmp_path)
+    late = cluster.nodes[2]
+    # It gets entries, but never learns whether those are all, and it cannot be elected.
+    lose_messages(monkeypatch, late, lambda m: isinstance(m, ReadIndexReply | PreVoteReply))
+    async with cluster:
+        await late.wait_for(reason="catching_up")
+        leader, _ = await cluster.roles(among=cluster.nodes[:2])
+        for _ in range(3):
+            assert await leader.ask(Set(b"k", b"v")) == Ok()
+
+        async def has_applied() -> bool:
+            return late.server.services.keyspace.key_count(0) == 1
+
+        await until(has_applied)
+        await assert_refuses_reads(late, "never_caught_up")
+        await late.stop()
+        await late.start()
+        await assert_refuses_reads(late, "never_caught_up")
+        monkeypatch.undo()
+        await late.wait_for(ready="true")
+        assert await late.ask(Get(b"k")) == Value(b"v")
+
+
+async def test_a_restarted_node_is_ready_only_with_what_was_written_meanwhile(
+    tmp_path, monkeypatch
+) -> None:
+    monkeypatch.setattr(catch_up, "REQUESTS_MAX", 3)
+    async with LocalCluster(tmp_path) as cluster:
+        leader, behind, _ = await cluster.roles()
+        await behind.stop()
+        assert await leader.ask(Set(b"k", b"v")) == Ok()
+        answers = set()
+
+        def is_lost(message) -> bool:
+            if isinstance(message, ReadIndexReply):
+                answers.add(message.question)
+            return isinstance(message, Append)
+
+        lost = lose_messages(monkeypatch, behind, is_lost)
+        await behind.start()
+
+        async def has_asked_long() -> bool:
+            return len(answers) >= 3 and len(lost) > 15
+
+        await until(has_asked_long)
+        assert len(answers) == 3, "the requests that wait are bounded"
+        await behind.wait_for(ready="false", reason="catching_up", follower_phase="catching_up")
+        assert await behind.ask(Get(b"k")) == vtp.NotFound(), "old data is served, as always"
+        monkeypatch.undo()
+        await behind.wait_for(ready="true")
+        assert await behind.ask(Get(b"k")) == Value(b"v")
+
+
+async def test_a_backup_without_a_leader_says_that_it_may_be_old(tmp_path) -> None:
+    async with LocalCluster(tmp_path, count=2) as cluster:
+        leader, alone = await cluster.roles()
+        assert await leader.ask(Set(b"k", b"v")) == Ok()
+        assert "warning" not in json.loads((await alone.ask(vtp.Backup())).data)
+        await alone.stop()
+        await leader.stop()
+        await alone.start()
+        dump = (await alone.ask(vtp.Backup())).data.decode()
+        assert "may be old" in json.loads(dump)["warning"]
+        assert "may be old" in alone.output.getvalue()
+        assert await alone.ask(vtp.BackupTo("old.json")) == Ok()
+        reformatted = json.dumps(json.loads(dump), indent=1)
+        for verify in (vtp.BackupVerifyFrom("old.json"), vtp.BackupVerify(reformatted)):
+            report = await alone.fields(verify)
+            assert list(report) == ["status", "entries", "entry_count", "sha256", "warning"]
+            assert report["status"] == "ok"
+            assert "may be old" in report["warning"]
+        await leader.start()
+        leader, _ = await cluster.roles()
+        assert isinstance(await leader.ask(vtp.Restore(dump)), vtp.CountReply)

@@ -290,3 +290,10 @@ def test_the_journal_accepts_any_replies(views):
         journal.observe(facts, float(moment), float(moment))
         assert journal.leaderless_seconds(float(moment)) >= 0
     assert all(line.text for line in journal.lines)
+
+
+def test_a_node_that_catches_up_after_a_start_is_behind_and_has_not_failed():
+    said = {"ready": "false", "status": "degraded", "reason": "catching_up"}
+    verdict = assess(cluster(*HEALTHY[:2], node("node-3", said=said)))
+    assert (verdict.grade, verdict.headline) == (Grade.WARNING, "node-3 is behind")
+    assert verdict.consequence == "Writes continue. No node may fail until node-3 has caught up."

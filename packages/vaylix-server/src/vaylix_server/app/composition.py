@@ -206,6 +206,7 @@ class Foundation:
         start = self._start_facts(started)
         cluster = _ClusterWiring(wire_node, lambda: driver.compact_before(snapshots.removes_before))
         services = self._wire(storage, machine, driver.clock, driver, start, cluster)
+        services.backups.stale_reason = services.diagnostics.cluster_reason
         return Composition(
             storage=storage, services=services, is_password_current=True, cluster=services.cluster
         )
@@ -343,6 +344,7 @@ class Foundation:
             memory=memory,
             wall_ms=wall_ms,
             new_id=lambda: secrets.token_bytes(16),
+            log=self.log,
         )
         return snapshotter, backups
 

@@ -47,6 +47,7 @@ _UNAVAILABLE: Final[tuple[_Rule, ...]] = (
     ),
     _when("awaiting_leader", lambda v: v.role == "follower" and not v.has_leader),
     _when("replication_stale", lambda v: v.role == "follower" and v.is_stale),
+    _when("catching_up", lambda v: v.role == "follower" and not v.node.catch_up.is_current),
 )
 
 # What needs an operator while `ready` stays true. All that apply are listed.

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final, assert_never
 
 from vaylix_replication.messages import Append, Heartbeat, InstallSnapshot, PreVote, Vote
 from vaylix_server.access import ReconcileAdmin
+from vaylix_server.cluster.catch_up import CatchUp
 from vaylix_server.cluster.members.administrator import Administrator
 from vaylix_server.cluster.members.bootstrap import Bootstrap
 from vaylix_server.cluster.members.clocks import ClockExchange
@@ -133,6 +134,10 @@ class ClusterNode:
             events=events,
             on_fenced=self._on_fenced,
         )
+        self.catch_up = CatchUp(
+            settings=settings, store=store, driver=driver, write_path=host.write_path
+        )
+        driver.on_progress = self._on_progress
         self._replace_snapshot = host.replace_snapshot
         self._min_match_index = 0
         self._semantics_version = 0
@@ -288,6 +293,9 @@ class ClusterNode:
             on_configuration=self.membership.on_configuration,
         )
         self.membership.update_links()
+
+    def _on_progress(self) -> None:
+        self.catch_up.observe()
 
     def _on_elected(self) -> None:
         self._leadership.on_elected()

@@ -100,7 +100,8 @@ class ClusterReport:
             return "snapshot_sync"
         if self._leader is None or self._is_stale:
             return "stale"
-        return "catching_up" if _lag(status) else "streaming"
+        is_current = self._node is not None and self._node.catch_up.is_current
+        return "streaming" if is_current and not _lag(status) else "catching_up"
 
     def leadership(self) -> _Pairs:
         """Return the fields of HEALTH by which any user finds the leader; none if standalone."""
@@ -183,14 +184,8 @@ class ClusterReport:
 
     @property
     def _is_stale(self) -> bool:
-        """Whether the leader is unresponsive; a read replica starts no election to show it."""
-        if self._status is None or self._node is None:
-            return False
-        settings = self._settings
-        return self._status.contact_ticks * self._node.driver.tick_ms > max(
-            1000 * settings.replication_stale_after_seconds,
-            settings.replication_election_timeout_max_ms,
-        )
+        node, status = self._node, self._status
+        return node is not None and status is not None and node.catch_up.is_stale(status)
 
     @property
     def _is_paused(self) -> bool:

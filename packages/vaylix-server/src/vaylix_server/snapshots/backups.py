@@ -12,6 +12,8 @@ from contextlib import closing
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
+import msgspec
+
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply, Reply, error_reply
 from vaylix_server.write.run import FutureOwner, Run
@@ -35,6 +37,7 @@ if TYPE_CHECKING:
     from vaylix_server.limits.memory import MemoryLimit
     from vaylix_server.snapshots.iteration_lock import IterationLock
     from vaylix_server.state.machine import Outcome, StateMachine
+    from vaylix_server.telemetry.event_log import EventLog
     from vaylix_server.write.run_path import RunPath
     from vaylix_server.write.write_path import WritePath
     from vaylix_storage.commands import Command
@@ -54,7 +57,7 @@ _RESTORE_BATCH_BYTES = 1024 * 1024
 class Backups:
     """Writes, verifies and restores dumps. All methods run on the loop's thread."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - one for each source
         self,
         *,
         machine: StateMachine,
@@ -65,6 +68,7 @@ class Backups:
         memory: MemoryLimit,
         wall_ms: Callable[[], int],
         new_id: Callable[[], bytes],
+        log: EventLog,
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._machine = machine
@@ -75,6 +79,9 @@ class Backups:
         self._memory = memory
         self._wall_ms = wall_ms
         self._new_id = new_id
+        self._log = log
+        # Why this node may lack writes of its cluster; set once the server can tell.
+        self.stale_reason: Callable[[], str | None] = lambda: None
         # Another restore would replace one that is being built.
         self._restore_lock = asyncio.Lock()
 
@@ -145,6 +152,11 @@ class Backups:
     def _begin_dump(self) -> tuple[DocumentWriter, Generator[bytes, None, None]]:
         machine, now_ms = self._machine, self._write_path.read_time_ms()
         header = BackupHeader(created_at_ms=self._wall_ms(), source_sequence=machine.last_applied)
+        if (reason := self.stale_reason()) is not None:
+            name = reason.partition(":")[0]
+            warning = f"this backup may be old: its node was not up to date with a leader ({name})"
+            self._log.warning("server.backup", f"{warning}; take another on the leader")
+            header = msgspec.structs.replace(header, warning=warning)
         writer = DocumentWriter(header)
         chunks = backup_pieces(writer, SortedWalk(machine.keyspace.begin_iteration(), now_ms))
         return writer, self._while_current(chunks, machine.last_applied)

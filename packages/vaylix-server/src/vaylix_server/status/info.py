@@ -96,6 +96,10 @@ class Diagnostics:
         """Whether clients can use the server."""
         return self._problems.is_serving and self._report().unavailable_reason is None
 
+    def cluster_reason(self) -> str | None:
+        """Return why this node is not up to date with its cluster, None if it is."""
+        return self._report().unavailable_reason
+
     def follower_lags(self) -> dict[str, int]:
         """Return how many entries of this leader each follower has not confirmed."""
         return self._report().lags()

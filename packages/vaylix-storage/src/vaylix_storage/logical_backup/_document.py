@@ -10,7 +10,7 @@ from hashlib import sha256
 from typing import TYPE_CHECKING, Final
 
 import msgspec
-from msgspec import UNSET
+from msgspec import UNSET, UnsetType
 
 from vaylix_storage.errors import BackupEncodingError
 from vaylix_storage.logical_backup._sidecar import Sidecar
@@ -75,12 +75,16 @@ def _too_long(entry: BackupEntry, what: str, size_bytes: int, bytes_max: int) ->
 
 
 class BackupHeader(msgspec.Struct, frozen=True, gc=False, kw_only=True):
-    """Everything in a document but its entries; `source_sequence` is an index of the log."""
+    """Everything in a document but its entries; `source_sequence` is an index of the log.
+
+    `warning` is what its writer wants a reader to know, such as that the data may be old.
+    """
 
     version: int = VERSION_WRITTEN
     created_at_ms: int
     source_engine_version: int = SOURCE_ENGINE_VERSION
     source_sequence: int
+    warning: str | UnsetType = UNSET
 
 
 class BackupDocument(msgspec.Struct, frozen=True):

@@ -60,7 +60,9 @@ _NOT_BASE64: Final = "is not padded standard base64"
 _WRITTEN_HEAD: Final = re.compile(
     rb'\{"version":2,"created_at_ms":(0|[1-9][0-9]{0,19}),'
     rb'"source_engine_version":(0|[1-9][0-9]{0,9}),'
-    rb'"source_sequence":(0|[1-9][0-9]{0,19}),"entries":\['
+    rb'"source_sequence":(0|[1-9][0-9]{0,19}),'
+    # Printable ASCII that needs no escape.
+    rb'(?:"warning":"([ !#-\[\]-~]{1,1000})",)?"entries":\['
 )
 _WRITTEN_TAIL: Final = b"]}"
 # Inside a string the second quote would be escaped, so in JSON this is always between two objects.
@@ -83,11 +85,12 @@ _ENCODER: Final = msgspec.json.Encoder()
 
 
 class VerifyReport(msgspec.Struct, frozen=True):
-    """The answer to VERIFY: live entries, all entries, and the digest of the bytes."""
+    """The answer to VERIFY: live entries, all entries, digest, and the writer's warning."""
 
     entries: int
     entry_count: int
     sha256: str
+    warning: str | None = None
 
     def pairs(self) -> list[tuple[str, str]]:
         """Return the lines of the answer, in their order."""
@@ -96,6 +99,7 @@ class VerifyReport(msgspec.Struct, frozen=True):
             ("entries", str(self.entries)),
             ("entry_count", str(self.entry_count)),
             ("sha256", self.sha256),
+            *([] if self.warning is None else [("warning", self.warning)]),
         ]
 
 
@@ -158,7 +162,10 @@ def verify_document(
             Sidecar.parse(sidecar).verify(describe(data, header, len(values)))
         document = _read_entries(header, values)
     return VerifyReport(
-        check_document(document, now_ms, limits), len(document.entries), sha256(data).hexdigest()
+        check_document(document, now_ms, limits),
+        len(document.entries),
+        sha256(data).hexdigest(),
+        document.header.warning or None,
     )
 
 
@@ -188,6 +195,7 @@ def _read_written(data: bytes) -> BackupDocument | None:
         created_at_ms=int(head[1]),
         source_engine_version=int(head[2]),
         source_sequence=int(head[3]),
+        warning=msgspec.UNSET if head[4] is None else head[4].decode(),
     )
     if max(header.created_at_ms, header.source_sequence) > U64_MAX:
         return None
@@ -245,6 +253,7 @@ def _header(fields: Fields) -> tuple[BackupHeader, list[JsonValue]]:
         created_at_ms=fields.number("created_at_ms"),
         source_engine_version=fields.number("source_engine_version", U32_MAX),
         source_sequence=fields.number("source_sequence"),
+        warning=fields.text_or_none("warning") or msgspec.UNSET,
     )
     return header, fields.array("entries")
 

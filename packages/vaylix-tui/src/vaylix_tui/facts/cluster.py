@@ -203,7 +203,9 @@ class ClusterFacts:
         return node.state(self.lag(node))
 
     def is_joining(self, node: NodeFacts) -> bool:
-        """Whether a node reports `awaiting_leader` while the leader already replicates to it."""
+        """Whether a node catches up: it says so, or awaits a leader that replicates to it."""
+        if node.answers and node.reason == "catching_up":
+            return True
         if self.leader is None or not node.answers or node.reason != "awaiting_leader":
             return False
         idle_ms = as_number(self.leader.replication.get(f"follower.{node.name}.lag_ms"))

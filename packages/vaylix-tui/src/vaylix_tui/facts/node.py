@@ -15,8 +15,8 @@ __all__ = ["BEHIND_ENTRIES", "REPLICATION", "NodeFacts", "as_number"]
 REPLICATION: Final = "SHOW REPLICATION"
 # The lag from which a follower counts as behind; a smaller one is normal under writes.
 BEHIND_ENTRIES: Final = 1000
-# Reasons that concern the cluster, not the node itself.
-_ELECTING: Final = frozenset(("election_in_progress", "awaiting_leader"))
+# Reasons that are no fault of the node itself.
+_TRANSIENT: Final = frozenset(("election_in_progress", "awaiting_leader", "catching_up"))
 
 
 def as_number(text: str | None) -> int | None:
@@ -101,7 +101,7 @@ class NodeFacts:
     @property
     def problem(self) -> str | None:
         """Its local problem with the server's explanation; a missing leader is not one."""
-        return None if self.reason in _ELECTING else self.reason
+        return None if self.reason in _TRANSIENT else self.reason
 
     @property
     def is_ready(self) -> bool:

@@ -237,7 +237,7 @@ def _behind(cluster: ClusterFacts) -> Verdict | None:
         return None
     node = max(cluster.behind, key=lambda each: cluster.lag(each) or 0)
     lag = cluster.lag(node)
-    headline = f"{node.name} is behind" + ("" if lag is None else f" by {number(lag)} entries")
+    headline = f"{node.name} is behind" + (f" by {number(lag)} entries" if lag else "")
     if not (node.is_ready or cluster.is_joining(node)):
         headline = f"{node.name} does not follow the leader yet"
     return Verdict(Grade.WARNING, headline, _writes(cluster))

@@ -126,6 +126,8 @@ class ClusterState(
     administrator: tuple[str, str] | None = None
     began_empty: bool = False
     former_members: tuple[FormerMember, ...] = ()
+    # Until this node has caught up with its cluster for the first time.
+    is_new: bool = False
 
     @property
     def directory_id(self) -> str:
@@ -201,6 +203,8 @@ class ClusterState(
     def encode(self) -> bytes:
         """Return the content of the file."""
         fields = msgspec.to_builtins(self)
+        if not self.is_new:
+            del fields["is_new"]
         if self.is_secret_logged:
             # Omitted, not empty: a version that does not read it from the log would accept that.
             del fields["secret"]

@@ -140,6 +140,8 @@ class Driver:
         self._has_begun = False
         self.backlog = Backlog()
         self.tick_count = 0
+        # Called after the output of the core was processed, so at least once a tick.
+        self.on_progress: Callable[[], None] = _nothing
         self._writes = WriteQueue(
             log,
             disk,
@@ -231,6 +233,7 @@ class Driver:
                 self._step_down()
             assert self._pipeline is not None
             self._pipeline.failed(error)
+            self.on_progress()
 
     # The `Persister` of the write path
 
@@ -416,6 +419,17 @@ class Driver:
         node.propose(batch)
         self._wake()
 
+    def read_index(self, done: Callable[[int | None], None]) -> bool:
+        """Call `done` once all that is committed now is applied here, with None if that failed.
+
+        Return False, and never call it, without a leader to ask.
+        """
+        node = self._node
+        if node is None or self._has_stopped or not self._read_requests.submit(node, 0, done):
+            return False
+        self._wake()
+        return True
+
     def transfer_to(self, name: str) -> None:
         """Hand leadership to another voter; raises `RefusedError`."""
         assert self._node is not None
@@ -507,6 +521,7 @@ class Driver:
             self._members = members
             self._on_configuration(*members)
         self.clock.time_ms = node.time_ms
+        self.on_progress()
         if self._led_term:
             assert self._pipeline is not None
             self._pipeline.progressed()
