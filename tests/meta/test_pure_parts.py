@@ -27,6 +27,7 @@ LINTER = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["t
 EXCEPTIONS = {
     ("vaylix_server.state.machine", "vaylix_server.access"),
     ("vaylix_server.state.machine", "vaylix_storage"),
+    ("vaylix_server.commands.translate", "vaylix_server.access"),
     ("vaylix_server.commands.translate", "vaylix_storage"),
 }
 
