@@ -164,7 +164,7 @@ def recover(recipe: Recipe) -> None:
         assert machines.client(1).ask(vtp.Get(b"kept")) == vtp.Value(b"1")
         machines.start(2, line.replace("--node-id a", "--node-id b"))
         old = machines.servers[2]
-        until(lambda: any("belongs to another cluster" in text for text in old.lines))
+        until(lambda: any("superseded_by_recovery" in text for text in old.lines))
         machines.lose(2)
         machines.start(2, line.replace("--node-id a", "--node-id b"))
         client = machines.client(1)

@@ -9,6 +9,7 @@
 | `cluster_join`, `cluster_remove` | each change of the members |
 | `maintenance_mode` | each change of it |
 | `tls_reload`, `leader_elected`, `replication_promote` | each, by `AuditTrail.runtime` |
+| `node_fenced` | a node of a cluster stops serving |
 | `slow_command` | a request that took `--slow-command-threshold-ms` or longer |
 
 Passwords, values and dumps never get into an event.
