@@ -48,6 +48,7 @@ GIVEN: dict[str, tuple[str, object]] = {
     "tls_cert": ("cert.pem", Path("cert.pem")),
     "tls_key": ("key.pem", Path("key.pem")),
     "tls_client_ca": ("ca.pem", Path("ca.pem")),
+    "tls_peer_ca": ("peers.pem", Path("peers.pem")),
     "tls_min_version": ("1.3", "1.3"),
     "data_dir": ("some where", Path("some where")),
     "storage_backend": ("other", "other"),
@@ -81,6 +82,7 @@ GIVEN: dict[str, tuple[str, object]] = {
     "audit_fail_policy": ("block", "block"),
     "audit_rotate_bytes": ("4096", 4096),
     "audit_retain_files": ("1", 1),
+    "replication_password_file": ("password.txt", Path("password.txt")),
     "write_ack_mode": ("other", "other"),
     "replication_ack_timeout_ms": ("1", 1),
     "replication_poll_interval_ms": ("1", 1),
@@ -124,6 +126,7 @@ COMPANIONS = {
     "tls_cert": ["--ssl"],
     "tls_key": ["--ssl"],
     "tls_client_ca": ["--ssl"],
+    "tls_peer_ca": ["--ssl"],
     "cluster_peers": ["--node-id=n1", "--replication-password=p"],
     "replication_role": [
         "--node-id=n1",
@@ -211,7 +214,7 @@ def test_a_flag_and_its_variable_give_the_same(command: CommandLine, name: str) 
     usual = command.settings_of(*companions)
     assert value != getattr(usual, name)
     expected = {name: value}
-    if name in {"password_file", "data_engine_url_file"}:
+    if name in {"password_file", "replication_password_file", "data_engine_url_file"}:
         expected[name.removesuffix("_file")] = "from the file"
     by_flag = command.settings_of(argument(name, text), *companions)
     by_variable = command.settings_of(*companions, variables={variable: text})

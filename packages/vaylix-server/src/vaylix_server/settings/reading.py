@@ -123,6 +123,7 @@ def read_configuration(
                 break
     _refuse_disk_settings_in_memory(given)
     _read_secret_file(given, notes, "password", "password")
+    _read_secret_file(given, notes, "replication_password", "replication password")
     _read_secret_file(given, notes, "data_engine_url", "URL")
     settings = Settings(
         **{name: one.value for name, one in given.items()}  # type: ignore[arg-type]  # As parsed.

@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from vaylix_server.errors import SettingsError
 from vaylix_server.settings.kinds import (
     U32,
     Choice,
     Number,
+    PathText,
     Text,
     setting,
 )
+
+if TYPE_CHECKING:
+    from pathlib import Path
 
 __all__ = ["NODE_ID_BYTES_MAX", "Replication"]
 
@@ -75,6 +79,10 @@ class Replication:
         metadata=setting(
             Text(1), "Password of --replication-user; the administrator's password when unset."
         ),
+    )
+    replication_password_file: Path | None = field(
+        default=None,
+        metadata=setting(PathText(), "File whose first line is the replication password."),
     )
     write_ack_mode: str = field(
         default="majority",

@@ -40,6 +40,14 @@ class Tls:
             "one of them (mutual TLS).",
         ),
     )
+    tls_peer_ca: Path | None = field(
+        default=None,
+        metadata=setting(
+            PathText(),
+            "PEM file with the CAs that issue the certificates of the other cluster nodes; "
+            "--tls-client-ca, or else the system's, when unset.",
+        ),
+    )
     tls_min_version: str = field(
         default="1.2",
         metadata=setting(Choice(("1.2", "1.3")), "Minimum TLS version."),
@@ -47,7 +55,7 @@ class Tls:
 
     def check(self) -> None:
         """Reject TLS files unless `--ssl` is given, as either true or false."""
-        for name in ("tls_cert", "tls_key", "tls_client_ca"):
+        for name in ("tls_cert", "tls_key", "tls_client_ca", "tls_peer_ca"):
             if self.ssl is None and getattr(self, name) is not None:
                 flag = "--" + name.replace("_", "-")
                 raise SettingsError(f"{flag} requires --ssl")

@@ -50,10 +50,11 @@ def server_context(settings: Settings) -> ssl.SSLContext:
 def client_context(settings: Settings) -> ssl.SSLContext:
     """Return the context for a connection to another node. Raises `StartupError`.
 
-    This node presents its own certificate, and trusts the CAs of `--tls-client-ca`, or else those
-    of the system.
+    This node presents its own certificate, and trusts the CAs of `--tls-peer-ca`, or else those
+    of `--tls-client-ca`, or else those of the system.
     """
-    context = dialing_context(settings.tls_client_ca, settings.tls_cert, settings.tls_key)
+    authorities = settings.tls_peer_ca or settings.tls_client_ca
+    context = dialing_context(authorities, settings.tls_cert, settings.tls_key)
     context.minimum_version = _VERSIONS[settings.tls_min_version]
     return context
 
@@ -97,11 +98,8 @@ class Certificates:
         self.record: Callable[[str, Mapping[str, str]], None] | None = None
         self.reloaded_ms: int | None = None
         self.failed_ms: int | None = None
-        self._files = [
-            path
-            for path in (settings.tls_cert, settings.tls_key, settings.tls_client_ca)
-            if path is not None
-        ]
+        files = (settings.tls_cert, settings.tls_key, settings.tls_client_ca, settings.tls_peer_ca)
+        self._files = [path for path in files if path is not None]
         self._loaded_state: list[tuple[int, int, int] | None] = []
         self._last_state = self._loaded_state
         self._next_poll_at = 0.0

@@ -44,6 +44,8 @@ class Dialer:
         for ip in await self._resolver.resolve(host):
             try:
                 await self._connect(host, (ip, port), make_protocol)
+            except ssl.SSLCertVerificationError as error:
+                raise OSError(_describe_distrust(host, error)) from None
             except ssl.SSLError:
                 raise
             except OSError as error:
@@ -65,3 +67,10 @@ class Dialer:
         transport.get_extra_info("socket").setsockopt(
             socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, self._user_timeout_ms
         )
+
+
+def _describe_distrust(host: str, error: ssl.SSLCertVerificationError) -> str:
+    return (
+        f"its certificate is not accepted ({error.verify_message}): it must be valid for {host}, "
+        "and come from an authority that --tls-peer-ca names on this node"
+    )
