@@ -195,6 +195,7 @@ class Foundation:
                 access=machine.access,
                 write_path=write_path,
                 events=Events(self.log, audit),
+                metrics=self.metrics,
                 problems=self.problems,
                 restored_entry=restored_entry,
                 replace_snapshot=snapshotter.request if has_standalone_snapshot else None,

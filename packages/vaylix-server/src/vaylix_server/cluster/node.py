@@ -17,8 +17,10 @@ from vaylix_replication.messages import Append, Heartbeat, InstallSnapshot, PreV
 from vaylix_server.access import ReconcileAdmin
 from vaylix_server.cluster.catch_up import CatchUp
 from vaylix_server.cluster.members.administrator import Administrator
+from vaylix_server.cluster.members.admission import Admission
 from vaylix_server.cluster.members.bootstrap import Bootstrap
 from vaylix_server.cluster.members.clocks import ClockExchange
+from vaylix_server.cluster.members.credentials import Credentials
 from vaylix_server.cluster.members.fence import Reason
 from vaylix_server.cluster.members.handshake import Handshake
 from vaylix_server.cluster.members.identity import IdentityGuard
@@ -30,6 +32,7 @@ from vaylix_server.cluster.network.peers import Peers
 from vaylix_server.cluster.network.wire import (
     AddLearner,
     ClockReading,
+    HasSecret,
     Leave,
     MemberRequest,
     MinMatchIndex,
@@ -39,6 +42,7 @@ from vaylix_server.cluster.network.wire import (
     WriteAdmin,
 )
 from vaylix_server.cluster.serving import Serving
+from vaylix_server.system.system_time import boot_ms
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -53,6 +57,7 @@ if TYPE_CHECKING:
     from vaylix_server.cluster.network.wire import Hello, InitialState, Notice
     from vaylix_server.cluster.raft.driver import Driver
     from vaylix_server.settings import Settings
+    from vaylix_server.telemetry.metrics import Metrics
     from vaylix_server.telemetry.problems import Problems
     from vaylix_server.write.write_path import WritePath
     from vaylix_storage.backend import Storage
@@ -73,6 +78,7 @@ class Host:
     write_path: WritePath
     events: Events
     problems: Problems
+    metrics: Metrics
     # See `Driver.join`.
     restored_entry: bytes
     # Set where the newest snapshot is that of a standalone server, which no other node can use:
@@ -99,8 +105,14 @@ class ClusterNode:
             events=events,
             contact_timeout_ms=settings.replication_election_timeout_max_ms,
         )
-        self._handshake = Handshake(store, driver, settings.peer_credentials)
-        self._secret = SecretKeeper(store, driver, host.access)
+        self._handshake = Handshake(store, driver, Credentials(settings, host.access))
+        self.secret = SecretKeeper(
+            store=store, driver=driver, peers=peers, access=host.access, events=events
+        )
+        self.admission = Admission(
+            settings, store=store, events=events, metrics=host.metrics, now_ms=boot_ms
+        )
+        peers.on_proof = self.admission.on_proof
         self._clocks = ClockExchange(store, driver.clock, peers)
         self._leadership = Leadership(
             store.node_id, settings=settings, driver=driver, peers=peers, events=events
@@ -187,7 +199,7 @@ class ClusterNode:
         self.driver.end_transfers()
         self._clocks.tick()
         self._log_upgrade()
-        self._secret.reconcile(may_log=self.driver.is_active_leader)
+        self.secret.reconcile(may_log=self.driver.is_active_leader)
         if self._replace_snapshot is not None and self.driver.is_active_leader:
             self._replace_snapshot()
             self._replace_snapshot = None
@@ -203,20 +215,24 @@ class ClusterNode:
         """Return the hello of this node, with a new nonce."""
         return self._handshake.hello()
 
-    def authorize(self, hello: Hello, *, dialed: str | None) -> bytes:
+    def authorize(self, hello: Hello, *, dialed: str | None, sent: Hello) -> bytes:
         """Return the key that a peer must know; raises `StreamError` to refuse it."""
         if (key := self._identity.screen(hello, dialed=dialed)) is not None:
             return key
-        return self._handshake.key_for(hello, dialed=dialed, invited=self.membership.invited)
+        return self._handshake.key_for(
+            hello, dialed=dialed, invited=self.membership.invited, sent=sent
+        )
 
     def on_authenticated(self, hello: Hello, *, dialed: bool) -> InitialState | AddLearner | None:
         """Register an authenticated peer; return the first message for it."""
         self._clocks.on_authenticated(hello, dialed=dialed)
+        if dialed:
+            self.admission.on_authenticated(hello, self.peers.addresses.get(hello.node_id, ""))
         own = self._store.own
         if isinstance(own, NewNode):
             return self._bootstrap.on_authenticated(own, hello, dialed=dialed)
         if hello.cluster_id:
-            self._secret.on_authenticated(hello)
+            self.secret.on_authenticated(hello)
         return self.membership.on_authenticated(own, hello, dialed=dialed)
 
     def on_notice(self, notice: Notice, own_hello: Hello, *, dialed: str | None) -> None:
@@ -261,6 +277,8 @@ class ClusterNode:
             case WriteAdmin(username, password_hash):
                 if self._administrator is not None:
                     self._administrator.write(ReconcileAdmin(username, password_hash))
+            case HasSecret():
+                self.secret.on_report(sender, request)
             case TransferLeader():
                 self._leadership.handle_transfer(sender)
             case ClockReading():
@@ -299,7 +317,7 @@ class ClusterNode:
 
     def _on_elected(self) -> None:
         self._leadership.on_elected()
-        self._secret.reconcile(may_log=True)
+        self.secret.reconcile(may_log=True)
         if self._administrator is not None:
             self._administrator.reconcile()
 

@@ -124,6 +124,7 @@ class ClusterReport:
             ("sync_policy", self._mode),
             ("health", self.health),
             *self._member_pairs(),
+            *self._secret_pairs(),
         ]
 
     def replication(self) -> _Pairs:
@@ -218,6 +219,15 @@ class ClusterReport:
     def _leader_pairs(self) -> _Pairs:
         name, address = (None, None) if self._leader is None else self._leader
         return [("leader_node_id", name), ("leader_advertise_addr", address)]
+
+    def _secret_pairs(self) -> _Pairs:
+        if self._node is None:
+            return []
+        secret = self._node.secret
+        return [
+            ("cluster_secret", secret.phase),
+            ("cluster_secret_awaits", ",".join(secret.awaited) or None),
+        ]
 
     def _members(self) -> list[tuple[str, str, bool]]:
         if self._status is None:

@@ -24,6 +24,7 @@ from vaylix_server.access import (
     may_apply,
 )
 from vaylix_server.errors import StartupError
+from vaylix_server.state.cluster_secret import after_configuration, after_entry
 from vaylix_storage import Answer, Batch, BatchKind, Keyspace, Result
 from vaylix_storage.commands import Command
 
@@ -149,11 +150,13 @@ class StateMachine:
         elif batch.kind == BatchKind.SEMANTICS:
             self.adopt_semantics(int.from_bytes(batch.payload, "big"))
         elif batch.kind == BatchKind.NOOP and batch.payload:
-            self.access.cluster_secret = batch.payload
+            self.access.cluster_secret = after_entry(self.access.cluster_secret, batch.payload)
+        elif batch.kind == BatchKind.CONFIGURATION:
+            secret = self.access.cluster_secret
+            self.access.cluster_secret = after_configuration(secret, batch.payload)
         else:
-            # Other no-ops and configuration entries belong to replication and change no part.
-            is_known = batch.kind in (BatchKind.NOOP, BatchKind.CONFIGURATION)
-            assert is_known, f"no entry has the kind {batch.kind} here"
+            # Other no-ops belong to replication and change no part.
+            assert batch.kind == BatchKind.NOOP, f"no entry has the kind {batch.kind} here"
         self.advance(batch)
 
     def _replay_keyspace(self, batch: Batch) -> None:

@@ -134,8 +134,9 @@ class AddressProbe:
         self._nonce = hello.nonce
         return hello
 
-    def authorize(self, hello: Hello, *, dialed: str | None) -> bytes:
+    def authorize(self, hello: Hello, *, dialed: str | None, sent: Hello) -> bytes:
         """Refuse whatever else answers."""
+        del sent
         self.end()
         raise StreamError(f"{hello.node_id} answers at the address of {dialed}")
 

@@ -1,7 +1,7 @@
 """Which peers this node accepts, and with which key they must authenticate.
 
 Members authenticate with the secret of their cluster. A new node does not have it yet, and uses
-`--replication-user` and `--replication-password`. A known name with another data directory is
+a password; see `credentials`. A known name with another data directory is
 refused until it is removed from the cluster and added again.
 
 A member that was offline may not know the current leader. So it accepts a *guest*: any node that
@@ -13,19 +13,20 @@ from __future__ import annotations
 
 import secrets
 from enum import Enum, auto
-from hashlib import scrypt
 from importlib.metadata import version
 from typing import TYPE_CHECKING, Final
 
+from vaylix_server.cluster.members.secret import secret_id
 from vaylix_server.cluster.members.state import ClusterState
 from vaylix_server.cluster.network.wire import NONCE_BYTES, Hello, StreamError
 from vaylix_server.state.machine import SEMANTICS_VERSION
 
 if TYPE_CHECKING:
+    from vaylix_server.cluster.members.credentials import Credentials
     from vaylix_server.cluster.members.state import NewNode, StateStore
     from vaylix_server.cluster.raft.driver import Driver
 
-__all__ = ["Handshake", "Key", "authorize", "authorize_invited"]
+__all__ = ["Handshake", "Key", "authorize", "authorize_invited", "shared_secret"]
 
 _PROGRAM: Final = version("vaylix-server")
 
@@ -35,18 +36,17 @@ class Key(Enum):
 
     # The random secret of their cluster.
     SECRET = auto()
-    # `--replication-user` and `--replication-password`, while one of them is new.
+    # A user and a password, while one of them is new.
     CREDENTIALS = auto()
 
 
 class Handshake:
     """This node's side of every handshake: its hello, and the keys."""
 
-    def __init__(self, store: StateStore, driver: Driver, credentials: tuple[str, str]) -> None:
+    def __init__(self, store: StateStore, driver: Driver, credentials: Credentials) -> None:
         self._store = store
         self._driver = driver
         self._credentials = credentials
-        self._credentials_key = b""
 
     def hello(self) -> Hello:
         """Return the hello of this node, with a new nonce."""
@@ -65,13 +65,18 @@ class Handshake:
             address="" if member is None else member.advertise_addr,
             log_end=self._driver.log_end,
             logs_secret=True,
+            secret_ids=tuple(map(secret_id, own.secrets)) if isinstance(own, ClusterState) else (),
+            password_salt=self._credentials.salt if isinstance(own, ClusterState) else b"",
             heard=self._driver.clock.heard,
         )
 
-    def key_for(self, hello: Hello, *, dialed: str | None, invited: str | None) -> bytes:
+    def key_for(
+        self, hello: Hello, *, dialed: str | None, invited: str | None, sent: Hello
+    ) -> bytes:
         """Return the key that a peer must know; raises `StreamError` to refuse it.
 
-        `invited` is the name of the node that CLUSTER JOIN is adding, if any.
+        `invited` is the name of the node that CLUSTER JOIN is adding, if any. `sent` is the hello
+        of this node, by which the peer chooses the same key.
         """
         own, is_ahead = self._store.own, hello.log_end > self._driver.log_end
         if invited is not None and dialed == invited:
@@ -79,18 +84,31 @@ class Handshake:
             authorize_invited(own, hello, invited)
         elif authorize(own, hello, dialed=dialed, is_ahead=is_ahead) is Key.SECRET:
             assert isinstance(own, ClusterState)
-            return own.secret
-        return self.credentials_key()
+            return shared_secret(own, hello, sent, dials=dialed is not None)
+        if isinstance(own, ClusterState):
+            return self._credentials.key_of_member(hello, sent.password_salt)
+        return self._credentials.key_of_new_node(hello)
 
     def credentials_key(self) -> bytes:
-        """Return the key of the credentials. The first call is slow, and may be in a thread."""
-        if not self._credentials_key:
-            user, password = self._credentials
-            # Slow on purpose: whoever has seen a proof can guess passwords offline.
-            self._credentials_key = scrypt(
-                password.encode(), salt=b"vaylix peer " + user.encode(), n=2**14, r=8, p=1
-            )
-        return self._credentials_key
+        """Return the key of the flags. The first call is slow, and may be in a thread."""
+        return self._credentials.configured_key()
+
+
+def shared_secret(state: ClusterState, hello: Hello, sent: Hello, *, dials: bool) -> bytes:
+    """Return the secret that two members use; raises `StreamError` if they share no valid one."""
+    if not hello.secret_ids:
+        # An older version, with which the secret never changes.
+        return state.secret
+    valid = {secret_id(secret): secret for secret in state.secrets}
+    dialer, acceptor = (sent, hello) if dials else (hello, sent)
+    chosen = next((one for one in dialer.secret_ids if one in acceptor.secret_ids), b"")
+    if chosen not in valid:
+        raise StreamError(
+            f"{hello.node_id} and {state.node_id} share no valid cluster secret. That passes while "
+            "a new member catches up; a node with a directory from before the last change of the "
+            "secret must be removed from the cluster and added again, with an empty one"
+        )
+    return valid[chosen]
 
 
 def authorize(

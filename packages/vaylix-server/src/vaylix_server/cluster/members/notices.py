@@ -61,7 +61,7 @@ def derive_keys(state: ClusterState, kind: Kind, directory_id: str) -> tuple[byt
     label = msgspec.msgpack.encode(
         ("vaylix notice", kind, "" if kind is Kind.RECOVERED else directory_id)
     )
-    secrets = [secret for secret in (state.secret,) if secret]
+    secrets = [secret for secret in state.secrets if secret]
     return tuple(hmac.digest(secret, label, "sha256") for secret in secrets[:NOTICE_CODES_MAX])
 
 

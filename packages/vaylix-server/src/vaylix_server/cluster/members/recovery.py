@@ -90,6 +90,7 @@ def recover(
             cluster_id=new_cluster_id(state.cluster_name),
             secret=secrets.token_bytes(SECRET_BYTES),
             is_secret_logged=False,
+            other_secrets=(),
             members=(StoredMember(own.node_id, own.advertise_addr, own.directory_id),),
             awaited=(),
             began_empty=False,

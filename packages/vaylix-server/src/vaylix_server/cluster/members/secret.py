@@ -1,83 +1,257 @@
-"""Keeps the cluster secret in the log, where it is encrypted like the data that it gives access to.
+"""Keeps the cluster secret in the encrypted log, and replaces it after a member was removed.
 
 A node authenticates before it receives any log, so at first it keeps the secret in
 `cluster-state.json`. The leader logs it as the payload of a no-op, snapshots carry it with the
 users, and each node removes it from its file once it has applied that entry.
 
-    payload    secret, 32 bytes | cluster id, UTF-8
+    a removal is applied -> the leader logs a new secret beside the old one
+                         -> each member that has applied this says so
+                         -> the leader logs the new one alone; streams with the old one are closed
 
-Data can outlive their cluster, by a recovery or a restore. The id says whose secret an entry holds.
+The new secret is logged only while no change of the members is open, so no removed node is sent it.
+The next rotation waits for the end of this one: it would lock nobody out while the oldest secret is
+still valid. So at most two are valid, and a member has one of them however long it was down.
 """
 
 from __future__ import annotations
 
+import hmac
+import secrets
 from contextlib import suppress
-from itertools import chain
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from vaylix_replication.errors import RefusedError
-from vaylix_server.cluster.members.state import SECRET_BYTES, startup_error
+from vaylix_server.cluster.members.state import startup_error
+from vaylix_server.cluster.network.wire import SECRET_ID_BYTES, HasSecret
+from vaylix_server.state.cluster_secret import SECRET_BYTES, ClusterSecret, after_entry
 from vaylix_storage import BatchKind
 
 if TYPE_CHECKING:
     from vaylix_server.access import AccessState
+    from vaylix_server.cluster.events import Events
     from vaylix_server.cluster.members.state import ClusterState, StateStore
+    from vaylix_server.cluster.network.peers import Peers
     from vaylix_server.cluster.network.wire import Hello
     from vaylix_server.cluster.raft.driver import Driver
     from vaylix_server.state.machine import StateMachine
     from vaylix_storage.backend import Storage
 
-__all__ = ["SecretKeeper", "with_secret"]
+__all__ = ["SecretKeeper", "secret_id", "with_secret"]
+
+_ROTATES_SINCE: Final = 4
+
+
+def secret_id(secret: bytes) -> bytes:
+    """Return a name for a secret that reveals nothing about it."""
+    return hmac.digest(secret, b"vaylix secret id", "sha256")[:SECRET_ID_BYTES]
 
 
 class SecretKeeper:
-    """Moves the secret from the file into the log. Used on the loop's thread only."""
+    """Follows the secret in the log; on a leader, changes it. Used on the loop's thread only."""
 
-    def __init__(self, store: StateStore, driver: Driver, access: AccessState) -> None:
+    def __init__(
+        self,
+        *,
+        store: StateStore,
+        driver: Driver,
+        peers: Peers,
+        access: AccessState,
+        events: Events,
+    ) -> None:
         self._store = store
         self._driver = driver
+        self._peers = peers
         self._access = access
-        # `Hello.logs_secret` of each member, by name.
-        self._logs_secret = {store.node_id: True}
+        self._events = events
+        # The last hello of each member, by name.
+        self._hellos: dict[str, Hello] = {}
+        # The id of the secret that each member has reported, by directory.
+        self._reported: dict[str, bytes] = {}
         self._has_applied_secret = False
+        self._was_rotating = False
+
+    @property
+    def phase(self) -> str:
+        """One of "current", "rotation_pending" and "rotating", in which the old one is valid."""
+        applied = self._applied()
+        if self._was_rotating or (applied is not None and applied.previous):
+            return "rotating"
+        is_exposed = applied is not None and applied.is_exposed
+        return "rotation_pending" if is_exposed or self._may_be_exposed else "current"
+
+    @property
+    def awaited(self) -> list[str]:
+        """The members that are not known to have the new secret, during a rotation."""
+        applied, state = self._applied(), self._store.state
+        if applied is None or state is None or not applied.previous:
+            return []
+        wanted = secret_id(applied.current)
+        return [
+            member.node_id
+            for member in state.members
+            if member.node_id != state.node_id and self._reported.get(member.directory_id) != wanted
+        ]
 
     def on_authenticated(self, hello: Hello) -> None:
-        """Record whether a member keeps a secret that the log brings."""
-        self._logs_secret[hello.node_id] = hello.logs_secret
+        """Record what a member supports."""
+        self._hellos[hello.node_id] = hello
+
+    def on_report(self, sender: str, report: HasSecret) -> None:
+        """Record which secret a member has applied."""
+        state = self._store.state
+        member = None if state is None else state.find(sender)
+        if member is not None:
+            self._reported[member.directory_id] = report.secret_id
 
     def reconcile(self, *, may_log: bool) -> None:
-        """Have the secret in the log, and in the file only while log and snapshot lack it."""
-        state = self._store.state
-        if state is None:
+        """Use the secrets that the log names, and take the next step of a rotation."""
+        if self._store.state is None:
             return
-        entry = state.secret + state.cluster_id.encode()
-        is_logged = self._access.cluster_secret == entry
-        # After a start the log may hold it beyond the commit point.
-        self._has_applied_secret |= is_logged
-        if self._has_applied_secret and is_logged != state.is_secret_logged:
-            self._store.update(msgspec.structs.replace(state, is_secret_logged=is_logged))
-        # A member of an older version would drop it, and might later send a snapshot without it.
-        all_keep_it = all(self._logs_secret.get(member.node_id) for member in state.members)
-        if may_log and all_keep_it and not is_logged:
+        applied = self._applied()
+        state = self._adopt(self._store.state, applied)
+        directories = {member.directory_id for member in state.members}
+        self._reported = {key: one for key, one in self._reported.items() if key in directories}
+        self._hellos = {name: one for name, one in self._hellos.items() if state.find(name)}
+        if applied is not None and applied.previous:
+            # To all, so that the next leader knows it, too.
+            for name, hello in self._hellos.items():
+                if hello.semantics_version >= _ROTATES_SINCE:
+                    self._peers.request(name, HasSecret(secret_id(applied.current)))
+        entry = self._next_entry(state, applied) if may_log else None
+        if entry is not None:
             # The next tick retries.
             with suppress(RefusedError):
-                self._driver.log_noop(entry)
+                self._driver.log_noop(entry.encode())
+
+    @property
+    def _may_be_exposed(self) -> bool:
+        """Whether a node may have been removed before version 4, which records no removals."""
+        applied, status = self._applied(), self._driver.status
+        is_recorded = applied is not None and applied.serial > 0
+        return not is_recorded and status is not None and status.configuration_index > 0
+
+    def _applied(self) -> ClusterSecret | None:
+        state = self._store.state
+        return None if state is None else _secret_of(state, self._access.cluster_secret)
+
+    def _adopt(self, state: ClusterState, applied: ClusterSecret | None) -> ClusterState:
+        """Have the secret in the file only while log and snapshot lack it."""
+        is_logged = _is_meant_for(state, applied)
+        # After a start the log may hold it beyond the commit point.
+        self._has_applied_secret |= is_logged
+        updated = _with_logged(state, applied, state.unapplied_secret)
+        if self._has_applied_secret:
+            updated = msgspec.structs.replace(updated, is_secret_logged=is_logged)
+        if updated != state:
+            self._store.update(updated)
+        for secret in set(state.secrets) - set(updated.secrets):
+            self._peers.revoke(secret)
+        if is_logged and applied is not None:
+            self._announce(is_rotating=bool(applied.previous))
+        return updated
+
+    def _announce(self, *, is_rotating: bool) -> None:
+        if is_rotating == self._was_rotating:
+            return
+        self._was_rotating = is_rotating
+        self._events.inform(
+            "the cluster has a new secret; the old one is valid until every member has the new one"
+            if is_rotating
+            else "every member has the new cluster secret; the old one is no longer valid"
+        )
+        self._events.audit("cluster_secret", {"step": "issued" if is_rotating else "old_retired"})
+
+    def _next_entry(
+        self, state: ClusterState, applied: ClusterSecret | None
+    ) -> ClusterSecret | None:
+        status = self._driver.status
+        assert status is not None
+        members = tuple(member.identity for member in status.configuration.members)
+        if applied is None or not applied.serial:
+            return self._first_entry(state, members, is_logged=_is_meant_for(state, applied))
+        if status.configuration_index > status.commit:
+            return None
+        following = msgspec.structs.replace(applied, serial=applied.serial + 1, members=members)
+        if applied.previous:
+            wanted = secret_id(applied.current)
+            others = set(members) - {state.directory_id}
+            has_all = all(self._reported.get(directory) == wanted for directory in others)
+            return msgspec.structs.replace(following, previous=b"") if has_all else None
+        if not applied.is_exposed:
+            return None
+        return msgspec.structs.replace(
+            following,
+            current=secrets.token_bytes(SECRET_BYTES),
+            previous=applied.current,
+            is_exposed=False,
+        )
+
+    def _first_entry(
+        self, state: ClusterState, members: tuple[str, ...], *, is_logged: bool
+    ) -> ClusterSecret | None:
+        """Return the entry of the secret that the cluster began with, in the newest form."""
+        others = [member.node_id for member in state.members if member.node_id != state.node_id]
+        # A member of an older version would drop it, and might later send a snapshot without it.
+        if not all(name in self._hellos and self._hellos[name].logs_secret for name in others):
+            return None
+        entry = ClusterSecret(cluster_id=state.cluster_id, current=state.secret)
+        if self._driver.logged_version < _ROTATES_SINCE:
+            return None if is_logged else entry
+        is_exposed = self._may_be_exposed
+        return msgspec.structs.replace(entry, serial=1, members=members, is_exposed=is_exposed)
 
 
 def with_secret(state: ClusterState, machine: StateMachine, storage: Storage) -> ClusterState:
-    """Return a stored state with its secret; raises `StartupError`, StorageError."""
-    if state.secret:
-        return state
-    # The commit point on the disk can lie before an entry that was applied.
-    later = storage.log.read(machine.last_applied + 1)
-    payloads = (batch.payload for batch in later if batch.kind == BatchKind.NOOP)
-    for payload in chain((machine.access.cluster_secret,), payloads):
-        if payload[SECRET_BYTES:] == state.cluster_id.encode():
-            return msgspec.structs.replace(state, secret=payload[:SECRET_BYTES])
-    raise startup_error(
-        f"the log of {state.node_id} has lost entries, and the secret of its cluster with them",
-        "remove the node from the cluster and let it join with an empty directory; if no other "
-        "node is left, run `vaylix cluster recover`",
+    """Return a stored state with its secrets; raises `StartupError`, StorageError."""
+    # The commit point on the disk can lie before an entry that was applied, and reported.
+    ahead = machine.access.cluster_secret
+    for batch in storage.log.read(machine.last_applied + 1):
+        if batch.kind == BatchKind.NOOP and _secret_of(state, batch.payload) is not None:
+            ahead = after_entry(ahead, batch.payload)
+    applied, last = _secret_of(state, machine.access.cluster_secret), _secret_of(state, ahead)
+    if not state.secret:
+        if last is None:
+            raise startup_error(
+                f"the log of {state.node_id} has lost entries, and the secret of its cluster with "
+                "them",
+                "remove the node from the cluster and let it join with an empty directory; if no "
+                "other node is left, run `vaylix cluster recover`",
+            )
+        state = msgspec.structs.replace(state, secret=_committed_secret(last))
+    return _with_logged(state, applied, last)
+
+
+def _secret_of(state: ClusterState, payload: bytes) -> ClusterSecret | None:
+    """Return the secret in a payload, if it is that of this cluster."""
+    found = ClusterSecret.decode(payload)
+    return found if found.cluster_id == state.cluster_id else None
+
+
+def _is_meant_for(state: ClusterState, applied: ClusterSecret | None) -> bool:
+    """Return False while a new member replays secrets from before the one that it was given."""
+    return applied is not None and (
+        state.secret in applied.valid or state.directory_id in applied.members
+    )
+
+
+def _committed_secret(entry: ClusterSecret) -> bytes:
+    """Return the newest secret that is committed even if this entry is not."""
+    return entry.previous or entry.current
+
+
+def _with_logged(
+    state: ClusterState, applied: ClusterSecret | None, unapplied: ClusterSecret | None
+) -> ClusterState:
+    """Return the state with the secrets of the applied entry, and of a later one in the log."""
+    if applied is not None and unapplied is not None and unapplied.serial <= applied.serial:
+        unapplied = None
+    secret, valid = state.secret, () if unapplied is None else unapplied.valid
+    if applied is not None and _is_meant_for(state, applied):
+        secret = applied.current if unapplied is None else _committed_secret(unapplied)
+        valid += applied.valid
+    others = tuple(other for other in dict.fromkeys(valid) if other != secret)
+    return msgspec.structs.replace(
+        state, secret=secret, other_secrets=others, unapplied_secret=unapplied
     )

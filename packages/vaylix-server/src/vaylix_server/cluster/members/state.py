@@ -23,6 +23,7 @@ import msgspec
 from vaylix_replication import Configuration, Member, MemberKind
 from vaylix_server.cluster.network.wire import InitialState
 from vaylix_server.errors import StartupError
+from vaylix_server.state.cluster_secret import SECRET_BYTES, ClusterSecret
 from vaylix_storage import replace_file_durably
 
 if TYPE_CHECKING:
@@ -46,7 +47,6 @@ __all__ = [
 ]
 
 STATE_NAME: Final = "cluster-state.json"
-SECRET_BYTES: Final = 32
 _FORMAT: Final = 1
 
 
@@ -119,6 +119,9 @@ class ClusterState(
     cluster_id: str
     secret: bytes = b""
     is_secret_logged: bool = False
+    # Never in the file: further valid secrets, and the last entry not yet applied at the start.
+    other_secrets: tuple[bytes, ...] = ()
+    unapplied_secret: ClusterSecret | None = None
     node_id: str
     members: tuple[StoredMember, ...]
     initial_members: tuple[StoredMember, ...] | None = None
@@ -135,6 +138,11 @@ class ClusterState(
         own = self.find(self.node_id)
         assert own is not None
         return own.directory_id
+
+    @property
+    def secrets(self) -> tuple[bytes, ...]:
+        """All secrets that authenticate a member; several while the cluster changes its secret."""
+        return (self.secret, *self.other_secrets)
 
     @property
     def configuration(self) -> Configuration:
@@ -205,6 +213,7 @@ class ClusterState(
         fields = msgspec.to_builtins(self)
         if not self.is_new:
             del fields["is_new"]
+        del fields["other_secrets"], fields["unapplied_secret"]
         if self.is_secret_logged:
             # Omitted, not empty: a version that does not read it from the log would accept that.
             del fields["secret"]

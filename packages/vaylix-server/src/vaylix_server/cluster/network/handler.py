@@ -23,8 +23,11 @@ class PeerHandler(Protocol):
     def hello(self) -> Hello:
         """Return the hello of this node, with a new nonce."""
 
-    def authorize(self, hello: Hello, *, dialed: str | None) -> bytes:
-        """Return the key that the other node must know; raises `StreamError` to refuse it."""
+    def authorize(self, hello: Hello, *, dialed: str | None, sent: Hello) -> bytes:
+        """Return the key that the other node must know; raises `StreamError` to refuse it.
+
+        `sent` is the hello of this node on that connection.
+        """
 
     def on_authenticated(self, hello: Hello, *, dialed: bool) -> InitialState | AddLearner | None:
         """Register an authenticated peer; return the first message for it."""

@@ -95,6 +95,10 @@ class Link:
         if self._sender is not None:
             self._sender.end("")
 
+    def uses(self, key: bytes) -> bool:
+        """Return whether the connection is authenticated with this key."""
+        return self._sender is not None and self._sender.uses(key)
+
     def close(self) -> None:
         """End for good."""
         self.task.cancel()
@@ -228,6 +232,10 @@ class Sender:
         transport.write(frame)
         return True
 
+    def uses(self, key: bytes) -> bool:
+        """Return whether the handshake has chosen this key."""
+        return self._stream.uses(key)
+
     def end(self, reason: str) -> None:
         """Close the connection."""
         self.is_ready = False
@@ -241,7 +249,7 @@ class Sender:
             self._transport.close()
 
     def _authorize(self, hello: Hello) -> bytes:
-        return self._peers.handler.authorize(hello, dialed=self._name)
+        return self._peers.handler.authorize(hello, dialed=self._name, sent=self.own_hello)
 
     def _handle_vtp(self, connection: vtp.Connection, data: bytes) -> None:
         """Ask for a stream once the server has said hello, and begin it when that is granted."""

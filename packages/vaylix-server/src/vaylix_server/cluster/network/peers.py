@@ -68,6 +68,8 @@ class Peers:
         self._streams: set[_Receiver] = set()
         self.unauthenticated_count = 0
         self._last_refusal = ""
+        # Gets the hello, the address and whether the proof is correct; see `PeerStream.on_proof`.
+        self.on_proof: Callable[[Hello, str, bool], None] | None = None
         self.opened_count = 0
         self.reconnect_count = 0
         # Messages that were not sent: batches and snapshots, and all others.
@@ -133,9 +135,16 @@ class Peers:
         links = self._links.get(name)
         return links is not None and links[0].send(encode_frame(request))
 
-    def accept(self) -> asyncio.Protocol:
-        """Return the receiving end for a connection that another node has dialed."""
-        return cast("asyncio.Protocol", _Receiver(self))
+    def accept(self, address: str = "unknown") -> asyncio.Protocol:
+        """Return the receiving end for a connection that another node has dialed from there."""
+        return cast("asyncio.Protocol", _Receiver(self, address))
+
+    def revoke(self, key: bytes) -> None:
+        """End all connections that were authenticated with a key; members then dial again."""
+        for stream in [stream for stream in self._streams if stream.uses(key)]:
+            stream.abort()
+        for link in [link for pair in self._links.values() for link in pair if link.uses(key)]:
+            link.restart()
 
     def restart(self, name: str) -> None:
         """Reconnect to a node, which needs a new handshake to receive the cluster state."""
@@ -201,11 +210,14 @@ class Peers:
 class _Receiver:
     """The receiving end of a stream, with the interface of `asyncio.Protocol`."""
 
-    def __init__(self, peers: Peers) -> None:
+    def __init__(self, peers: Peers, address: str) -> None:
         self._peers = peers
+        self._address = address
         self._handler = peers.handler
         self._transport: asyncio.Transport | None = None
-        self._stream = PeerStream(self._handler.hello(), self._authorize, dials=False)
+        self._hello = self._handler.hello()
+        self._stream = PeerStream(self._hello, self._authorize, dials=False)
+        self._stream.on_proof = self._on_proof
         self._is_authenticated = False
         self._timer: asyncio.TimerHandle | None = None
 
@@ -264,10 +276,18 @@ class _Receiver:
         if self._transport is not None:
             self._transport.abort()
 
+    def uses(self, key: bytes) -> bool:
+        """Return whether the handshake has chosen this key."""
+        return self._stream.uses(key)
+
+    def _on_proof(self, hello: Hello, is_correct: bool) -> None:  # noqa: FBT001
+        if self._peers.on_proof is not None:
+            self._peers.on_proof(hello, self._address, is_correct)
+
     def _authorize(self, hello: Hello) -> bytes:
         if hello.nonce in self._peers.probes:
             raise StreamError("this node has dialed itself")
-        return self._handler.authorize(hello, dialed=None)
+        return self._handler.authorize(hello, dialed=None, sent=self._hello)
 
     def _on_authenticated(self) -> None:
         self._is_authenticated = True

@@ -46,9 +46,11 @@ __all__ = [
     "NONCE_BYTES",
     "NOTICE_CODES_MAX",
     "PEER_NAME",
+    "SECRET_ID_BYTES",
     "STREAM_VERSION",
     "AddLearner",
     "ClockReading",
+    "HasSecret",
     "Hello",
     "InitialState",
     "Leave",
@@ -69,6 +71,7 @@ __all__ = [
 STREAM_VERSION: Final = 1
 NONCE_BYTES: Final = 32
 NOTICE_CODES_MAX: Final = 16
+SECRET_ID_BYTES: Final = 8
 # How nodes call themselves in the hello of VTP2.
 PEER_NAME: Final = "vaylix-peer"
 # The largest frame of an unauthenticated connection.
@@ -130,6 +133,10 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag=1, kw_only=True):
     log_end: tuple[int, int] = (0, 0)
     # Whether it keeps the cluster secret when the log brings it.
     logs_secret: bool = False
+    # Of the secrets that a member accepts; the two use the dialer's first that both have.
+    secret_ids: Annotated[tuple[bytes, ...], msgspec.Meta(max_length=16)] = ()
+    # Set by a member that admits new nodes by the administrator's password in its log.
+    password_salt: bytes = b""
     # See `ClockReading`.
     heard: tuple[int, int, int] | None = None
 
@@ -213,9 +220,22 @@ class ClockReading(msgspec.Struct, frozen=True, array_like=True, tag=31):
     heard: tuple[int, int, int] | None
 
 
+class HasSecret(msgspec.Struct, frozen=True, array_like=True, tag=15):
+    """The sender has applied the entry with this new cluster secret."""
+
+    secret_id: Annotated[bytes, msgspec.Meta(max_length=SECRET_ID_BYTES)]
+
+
 # What members send each other besides Raft messages.
 MemberRequest = (
-    TransferLeader | WriteAdmin | MinMatchIndex | Leave | Removed | AddLearner | ClockReading
+    TransferLeader
+    | WriteAdmin
+    | MinMatchIndex
+    | Leave
+    | Removed
+    | AddLearner
+    | HasSecret
+    | ClockReading
 )
 Request = InitialState | MemberRequest
 _Control = Hello | Proof | Refusal | Request
@@ -233,7 +253,8 @@ class PeerStream:
 
     `authorize` gets the hello of the other node, and returns the key that both must know; it raises
     `StreamError` to refuse that node. `to_send` collects the bytes of the handshake; the owner
-    sends and clears it after each call.
+    sends and clears it after each call. `on_proof` is told whether the other node's proof is
+    correct, and may refuse it all the same.
     """
 
     __slots__ = (
@@ -246,6 +267,7 @@ class PeerStream:
         "_own_hello",
         "_transcript",
         "is_authenticated",
+        "on_proof",
         "peer",
         "to_send",
     )
@@ -260,9 +282,14 @@ class PeerStream:
         self._key = b""
         self._transcript = b""
         self.peer: Hello | None = None
+        self.on_proof: Callable[[Hello, bool], None] | None = None
         # Whether the other node has authenticated with the key.
         self.is_authenticated = False
         self.to_send = self._hello if dials else b""
+
+    def uses(self, key: bytes) -> bool:
+        """Return whether the handshake has chosen this key."""
+        return self._key == key
 
     def receive(self, data: bytes) -> list[_Received]:
         """Return what the bytes complete; raises `StreamError`, after which nothing is read."""
@@ -332,10 +359,17 @@ class PeerStream:
         self.to_send += self._prove() if self._dials else self._hello
 
     def _handle_proof(self, proof: Proof) -> None:
-        if not hmac.compare_digest(proof.code, self._code(dialer=not self._dials)):
+        is_correct = hmac.compare_digest(proof.code, self._code(dialer=not self._dials))
+        if self.on_proof is not None and self.peer is not None:
+            try:
+                self.on_proof(self.peer, is_correct)
+            except StreamError as error:
+                raise _refuse(str(error)) from None
+        if not is_correct:
             raise _refuse(
-                "the other node does not know the secret of the cluster, or, during bootstrap, "
-                "--replication-user and --replication-password differ"
+                "the other node does not know the secret of the cluster, or, for a new node, "
+                "--replication-user and --replication-password differ; without these it needs the "
+                "present password of the administrator"
             )
         self.is_authenticated = True
         if not self._dials:

@@ -376,6 +376,11 @@ class Driver:
         return self._node.term_at(index) or 0, index
 
     @property
+    def logged_version(self) -> int:
+        """The state machine version under which the next entry will be applied."""
+        return 0 if self._node is None else self._node.semantics_version
+
+    @property
     def min_match_index(self) -> int:
         """Leader: the last entry that every member has; 0 on others, and while one is unknown."""
         status = self.status

@@ -43,10 +43,13 @@ def _close_client(caller: Caller, request: Request) -> Action:
 
 
 def _show_locks(caller: Caller, _request: Request) -> Action:
+    cluster, locks = caller.services.cluster, caller.services.authenticator.locks()
+    if cluster is not None:
+        locks += cluster.admission.locks()
     return vtp.Entries(
         tuple(
             (f"{username} from {address or 'anywhere'}".encode(), b"seconds=%d" % seconds)
-            for username, address, seconds in caller.services.authenticator.locks()
+            for username, address, seconds in locks
         )
     )
 
@@ -55,6 +58,8 @@ def _unlock_user(caller: Caller, request: Request) -> Action:
     services, command = caller.services, request.command
     assert isinstance(command, vtp.UnlockUser)
     count = services.authenticator.unlock(command.username)
+    if services.cluster is not None:
+        count += services.cluster.admission.unlock(command.username)
     services.log.info("server.security", f"{caller.actor} unlocked {command.username}")
     return vtp.CountReply(count)
 

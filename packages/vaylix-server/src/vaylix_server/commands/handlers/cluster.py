@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
@@ -48,7 +49,7 @@ def _open_peer_stream(caller: Caller, _request: Request) -> Action:
     return (
         error_reply(ErrorCode.UNSUPPORTED_COMMAND)
         if cluster is None
-        else HandOver(cluster.peers.accept)
+        else HandOver(partial(cluster.peers.accept, caller.address))
     )
 
 
