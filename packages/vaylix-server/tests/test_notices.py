@@ -129,7 +129,7 @@ async def test_a_node_is_not_stopped_by_its_own_answer_to_its_own_hello(tmp_path
         node = cluster_of(leader)
         hello = node.hello()
         with pytest.raises(StreamError) as refused:
-            node.authorize(hello, dialed=None)
+            node.authorize(hello, dialed=None, sent=node.hello())
         assert refused.value.notice.kind == Kind.COPIED
         for dialed in (None, "n2"):
             node.on_notice(refused.value.notice, hello, dialed=dialed)
