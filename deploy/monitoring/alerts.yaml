@@ -43,6 +43,12 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "p99 event loop delay is {{ $value }} s on {{ $labels.instance }}"
+      - alert: VaylixVoterMissing
+        expr: vaylix_replication_voter_missing == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "the leader {{ $labels.instance }} misses the voter {{ $labels.follower }}; another failure may stop writes"
       - alert: VaylixFollowerBehind
         expr: vaylix_replication_lag_entries > 10000
         for: 5m

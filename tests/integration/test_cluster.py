@@ -245,19 +245,6 @@ def can_log_in(cluster: ClusterProcesses, name: str) -> bool:
     return True
 
 
-def test_every_node_may_be_asked_to_confirm_a_write(tmp_path: Path) -> None:
-    """One that is down keeps the answer back, not the write."""
-    flags = ("--write-ack-mode=all", "--replication-ack-timeout-ms=2000")
-    with ClusterProcesses(tmp_path, *TIMES, *flags) as cluster:
-        leader = cluster.wait_for_leader()
-        other = next(name for name in cluster.nodes if name != leader)
-        with cluster.admin(leader) as client:
-            assert client.ask(vtp.Set(b"k", b"1")) == Ok()
-            cluster.nodes[other].kill()
-            assert client.ask(vtp.Set(b"k", b"2")).code == "SRV-035"
-            assert client.ask(vtp.Get(b"k")) == Value(b"2")
-
-
 def test_the_log_is_pruned_once_every_member_has_it(tmp_path: Path) -> None:
     small_log = ("--wal-segment-size-bytes=65536", "--snapshot-wal-bytes=100000")
     with ClusterProcesses(tmp_path, *TIMES, *small_log, "--wal-retain-segments=0") as cluster:

@@ -107,9 +107,6 @@ def test_a_read_replica_joins_pauses_and_catches_up(tmp_path: Path) -> None:
                 assert reader.ask(vtp.Get(b"k")) == vtp.Value(b"1")
                 assert reader.ask(vtp.ResumeReplication()) == vtp.Ok()
                 wait_until(lambda: reader.ask(vtp.Get(b"k")) == vtp.Value(b"3"))
-            refusal = writer.ask(vtp.PauseReplication())
-            assert isinstance(refusal, vtp.ErrorReply)
-            assert "is a voter" in refusal.message
 
 
 def test_a_new_state_machine_version_is_activated_once_all_nodes_are_upgraded(

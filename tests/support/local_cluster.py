@@ -10,8 +10,9 @@ import io
 from contextlib import AsyncExitStack
 from dataclasses import replace
 
-from vaylix_protocol import Entries, Health
+from vaylix_protocol import Auth, Entries, Health, Ok
 from vaylix_server.app.server import compose
+from vaylix_server.cluster.raft.driver import Driver
 from vaylix_server.settings import Settings
 from vaylix_server.telemetry.event_log import EventLog
 from vaylix_server.testing import WireClient, free_ports
@@ -31,6 +32,20 @@ async def until(condition):
         while not (result := await condition()):
             await asyncio.sleep(0.01)
     return result
+
+
+def lose_messages(monkeypatch, node, is_lost) -> list:
+    """Let a node miss messages, also after a restart; return a list that collects them."""
+    receive, lost = Driver.receive, []
+
+    def filtered(driver, message) -> None:
+        if driver is node.server.services.cluster.driver and is_lost(message):
+            lost.append(message)
+        else:
+            receive(driver, message)
+
+    monkeypatch.setattr(Driver, "receive", filtered)
+    return lost
 
 
 class LocalNode:
@@ -59,6 +74,8 @@ class LocalNode:
         _, client = await loop.create_connection(WireClient, "127.0.0.1", self.settings.port)
         self._running.callback(client.close)
         await client.say_hello()
+        if not self.settings.disable_auth:
+            assert await client.ask(Auth(self.settings.user, self.settings.password)) == Ok()
         return client
 
     async def ask(self, command):

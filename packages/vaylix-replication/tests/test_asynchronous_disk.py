@@ -150,6 +150,23 @@ def test_memory_has_a_bound_although_nothing_may_be_applied() -> None:
     assert log.find(3).first_index == 3
 
 
+def test_a_paused_node_acknowledges_in_bounded_memory_and_applies_afterwards() -> None:
+    node = SoloNode([1], window_bytes_max=1000)
+    node.raft.pause_applying()
+    (prev,) = make_batches([1])
+    for batch in make_batches([1] * 200, first_index=2):
+        index = batch.first_index
+        append = node.append(batch, term=1, prev=(index - 1, 1), commit=index)
+        ((_, reply),) = node.receive(msgspec.structs.replace(append, prev_checksum=prev.checksum))
+        prev = batch
+        assert (reply.accepted, reply.index) == (True, index)
+        assert node.raft._state.log.window_bytes <= 1250
+    assert not node.applied
+    node.raft.resume_applying()
+    node.run()
+    assert [batch.first_index for batch in node.applied] == list(range(1, 202))
+
+
 @given(
     st.lists(
         st.one_of(

@@ -6,11 +6,10 @@ import json
 import shutil
 
 import vaylix_protocol as vtp
-from support.local_cluster import LocalCluster, until
+from support.local_cluster import LocalCluster, lose_messages, until
 from vaylix_protocol import ErrorReply, Get, Ok, Set, Value
 from vaylix_replication.messages import Append, PreVoteReply, ReadIndexReply
 from vaylix_server.cluster import catch_up
-from vaylix_server.cluster.raft.driver import Driver
 
 READS = [
     Get(b"k"),
@@ -49,20 +48,6 @@ async def test_a_node_that_is_out_of_service_refuses_data_in_every_role(tmp_path
             serving.resume("wrong_data")
         assert await leader.ask(Get(b"k")) == Value(b"v")
         assert await follower.ask(vtp.BackupTo("latest.json")) == Ok()
-
-
-def lose_messages(monkeypatch, node, is_lost) -> list:
-    """Let a node miss messages, also after a restart; return a list that collects them."""
-    receive, lost = Driver.receive, []
-
-    def filtered(driver, message) -> None:
-        if driver is node.server.services.cluster.driver and is_lost(message):
-            lost.append(message)
-        else:
-            receive(driver, message)
-
-    monkeypatch.setattr(Driver, "receive", filtered)
-    return lost
 
 
 async def test_a_wiped_node_refuses_reads_and_keeps_the_last_backup(tmp_path) -> None:

@@ -149,6 +149,7 @@ class RaftNode:
         draw: Callable[[int, int], int],
     ) -> None:
         self._state = NodeState(settings, restored, log, snapshots, draw)
+        self._is_applying = True
 
     # -- Input --------------------------------------------------------------------------------
 
@@ -244,6 +245,17 @@ class RaftNode:
         report is safe. Raises `SettingsError` unless `Settings.allows_leases` is False.
         """
         _elections.report_down(self._state, node_id)
+
+    def pause_applying(self) -> None:
+        """Hand out no further committed batch; the node still stores, acknowledges and votes.
+
+        The batches wait on the disk, not in memory. A snapshot is still installed.
+        """
+        self._is_applying = False
+
+    def resume_applying(self) -> None:
+        """Hand out committed batches again. A leader answers no reads without that."""
+        self._is_applying = True
 
     # -- Output -------------------------------------------------------------------------------
 
@@ -495,6 +507,8 @@ class RaftNode:
     def _apply_limit(self) -> int:
         """Return the last index that may be applied: committed, durable here, and supported."""
         state = self._state
+        if not self._is_applying:
+            return state.handed_out
         limit = min(state.commit, state.log.durable_index)
         barrier = state.semantics_barrier
         return limit if barrier is None else min(limit, barrier - 1)

@@ -60,7 +60,7 @@ class CatchUp:
         """Follow the driver; called whenever it has worked, so the usual case is quick."""
         driver = self._driver
         tick = driver.tick_count
-        if driver.is_paused:
+        if driver.is_paused or driver.is_state_outdated:
             self.is_current = False
         elif not self.is_current:
             if self._is_new:
@@ -81,7 +81,7 @@ class CatchUp:
         driver = self._driver
         self._request_count -= 1
         waited_ms = (driver.tick_count - sent_tick) * driver.tick_ms
-        if time_ms is None or waited_ms > self._timeout_ms or driver.is_paused:
+        if time_ms is None or waited_ms > self._timeout_ms or driver.is_state_outdated:
             return
         self.is_current = True
         self._next_request_tick = 0

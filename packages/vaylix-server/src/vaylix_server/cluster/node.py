@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, Final, assert_never
 from vaylix_replication.messages import Append, Heartbeat, InstallSnapshot, PreVote, Vote
 from vaylix_server.access import ReconcileAdmin
 from vaylix_server.cluster.catch_up import CatchUp
+from vaylix_server.cluster.election_log import ElectionLog
 from vaylix_server.cluster.members.administrator import Administrator
 from vaylix_server.cluster.members.admission import Admission
 from vaylix_server.cluster.members.bootstrap import Bootstrap
@@ -41,7 +42,9 @@ from vaylix_server.cluster.network.wire import (
     TransferLeader,
     WriteAdmin,
 )
+from vaylix_server.cluster.pause import Pause
 from vaylix_server.cluster.serving import Serving
+from vaylix_server.cluster.voters import VoterWatch
 from vaylix_server.system.system_time import boot_ms
 
 if TYPE_CHECKING:
@@ -149,6 +152,16 @@ class ClusterNode:
         self.catch_up = CatchUp(
             settings=settings, store=store, driver=driver, write_path=host.write_path
         )
+        self.voters = VoterWatch(
+            store.node_id,
+            settings=settings,
+            driver=driver,
+            write_path=host.write_path,
+            problems=host.problems,
+            events=events,
+        )
+        self.pause = Pause(store.node_id, driver, events)
+        self._election_log = ElectionLog(settings, driver, events)
         driver.on_progress = self._on_progress
         self._replace_snapshot = host.replace_snapshot
         self._min_match_index = 0
@@ -314,10 +327,13 @@ class ClusterNode:
 
     def _on_progress(self) -> None:
         self.catch_up.observe()
+        self.voters.observe()
+        self._election_log.observe()
 
     def _on_elected(self) -> None:
         self._leadership.on_elected()
         self.secret.reconcile(may_log=True)
+        self.pause.on_elected()
         if self._administrator is not None:
             self._administrator.reconcile()
 

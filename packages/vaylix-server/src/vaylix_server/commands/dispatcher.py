@@ -95,6 +95,9 @@ class Dispatcher:
         rights = caller.rights
         if rights is not None and not rights.is_admin and not may_apply(command, rights):
             return error_reply(ErrorCode.PERMISSION_DENIED)
+        refusal = services.run_path.data_refusal
+        if refusal is not None and is_write(command):
+            return refusal
         handle = record.handle_with_engine if self._has_engine else record.handle
         return handle(caller, command, request.payload_bytes)
 

@@ -123,8 +123,7 @@ class DataPath:
             or self._is_audit_behind()
             or not (cover.is_everything or cover.has_all(run.keys))
             or not fits(run, self._limits)
-            or self._maintenance.is_on
-            or self._memory.is_full
+            or self._refuses_sets()
         ):
             return run.requests()
         run, rest = split_sets(run, SESSION_WEIGHT_MAX - self._replies.weight)
@@ -175,7 +174,7 @@ class DataPath:
             self._replies.put(taken)
             if self.audit is not None:
                 self.audit.answered(PlainRun.outcomes([taken]))
-        elif taken is None or self._maintenance.is_on or self._memory.is_full:
+        elif taken is None or self._refuses_sets():
             return False
         else:
             run = self._open_run()
@@ -192,7 +191,7 @@ class DataPath:
         if self._is_audit_behind():
             return False
         if set_count:
-            if sets is None or self._maintenance.is_on or self._memory.is_full:
+            if sets is None or self._refuses_sets():
                 return False
             if not sets.is_everything and not sets.has_all(
                 run.keys_without(sets.prefixes, of_sets=True)
@@ -275,6 +274,13 @@ class DataPath:
             else:
                 replies.put(replies.encode(answer[0], vtp.Value(answer[2])))
         return left
+
+    def _refuses_sets(self) -> bool:
+        return (
+            self._maintenance.is_on
+            or self._memory.is_full
+            or self._write_path.data_refusal is not None
+        )
 
     def _is_audit_behind(self) -> bool:
         return self.audit is not None and not self.audit.accepts_runs

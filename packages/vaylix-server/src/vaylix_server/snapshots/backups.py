@@ -251,6 +251,8 @@ class Backups:
 
     async def _submit(self, commands: list[Command], principal: Principal) -> Outcome:
         """Log and apply commands; return the result of the last one, or why none was applied."""
+        if self._write_path.data_refusal is not None:
+            return self._write_path.data_refusal
         owner = FutureOwner()
         run = Run(owner, principal)
         for command in commands:

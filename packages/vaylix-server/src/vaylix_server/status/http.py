@@ -177,6 +177,14 @@ class _Collector:
         for follower, lag in self._diagnostics.follower_lags().items():
             lags.add_metric([follower], lag)
         yield lags
+        missing = GaugeMetricFamily(
+            "vaylix_replication_voter_missing",
+            "1 while a voter does not answer or does not keep up, as reported by the leader.",
+            labels=["follower"],
+        )
+        for follower, is_missing in self._diagnostics.missing_voters().items():
+            missing.add_metric([follower], is_missing)
+        yield missing
         yield from self._measurements(self._diagnostics.measured())
 
     def _measurements(self, metrics: Metrics) -> Iterator[Metric]:

@@ -100,6 +100,10 @@ class Diagnostics:
         """Return why this node is not up to date with its cluster, None if it is."""
         return self._report().unavailable_reason
 
+    def missing_voters(self) -> dict[str, bool]:
+        """Return whether this leader misses each of the other voters."""
+        return {} if self._cluster is None else self._cluster.voters.missing
+
     def follower_lags(self) -> dict[str, int]:
         """Return how many entries of this leader each follower has not confirmed."""
         return self._report().lags()

@@ -40,6 +40,8 @@ class Applier:
         self._ack_mode = ack_mode
         self._persister = persister
         self._holds_nothing_back = persister.is_standalone and isinstance(ack_mode, BuiltinAckMode)
+        # Whether changes of users and roles wait for the ack mode, too.
+        self.holds_changes_back = True
         # Applied, and waiting for the ack mode: (last index, runs with results).
         self._unanswered: deque[tuple[int, _Answered]] = deque()
 
@@ -84,7 +86,8 @@ class Applier:
         index = 0
         if proposal.batch is not None:
             machine.advance(proposal.batch)
-            index = machine.last_applied
+            if self.holds_changes_back or runs[0].change is None:
+                index = machine.last_applied
         self._unanswered.append((index, answered))
 
     def reject(self, runs: list[Run], reply: ErrorReply) -> None:

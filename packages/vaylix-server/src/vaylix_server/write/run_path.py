@@ -30,6 +30,8 @@ class RunPath:
         self.read_gate = ReadGate()
         # Backpressure: sessions must not submit. They bound what they hold already.
         self.is_full = False
+        # Set while no write could be acknowledged: sessions answer writes to keys with it.
+        self.data_refusal: ErrorReply | None = None
 
     def read_time_ms(self) -> int:
         """Return the time that reads see in this turn of the loop."""

@@ -84,6 +84,7 @@ class WritePath(RunPath):
         self._clock = clock
         self._persister = persister
         self._gatherer = Gatherer(machine, metrics)
+        self.ack_mode = ack_mode
         self._applier = Applier(machine, ack_mode, persister)
         self._on_failure = on_failure
         self._turn_scheduled = False
@@ -150,6 +151,11 @@ class WritePath(RunPath):
     def refusal(self) -> ErrorReply | None:
         """Return why this node takes no writes, None if it does."""
         return self._persister.refusal() or self.read_gate.refusal
+
+    def refuse_data(self, reply: ErrorReply | None) -> None:
+        """Set `data_refusal`; meanwhile other changes are answered once they are committed."""
+        self.data_refusal = reply
+        self._applier.holds_changes_back = reply is None
 
     def note_reader(self, owner: RunOwner) -> None:
         """Record a client that was answered and need not wait for a batch."""

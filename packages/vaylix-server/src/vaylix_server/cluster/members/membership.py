@@ -126,20 +126,6 @@ class Membership:
         else:
             self._propose(RemoveMember(name))
 
-    def pause(self, *, is_paused: bool) -> Reply:
-        """Pause or resume replication to this node, if it is a read replica."""
-        driver = self._driver
-        own = self._find(self._store.node_id)
-        if own is None or own.kind is MemberKind.VOTER:
-            return _refuse(
-                f"{self._store.node_id} is a voter, so others wait for it; only a read replica "
-                "can be paused",
-                what="replication continues",
-            )
-        driver.is_paused = is_paused
-        self._events.audit("replication_pause", {"paused": str(is_paused).lower()})
-        return Ok()
-
     def _danger_without(self, name: str, waited_ticks: int) -> str | None:
         """Return why the cluster could not continue without a member, None if it could."""
         driver = self._driver
@@ -369,6 +355,6 @@ class Membership:
             self._end(Ok())
 
 
-def _refuse(reason: str, what: str = "the members are not changed") -> ErrorReply:
+def _refuse(reason: str) -> ErrorReply:
     code = ErrorCode.INVALID_ARGUMENTS
-    return ErrorReply(code.code, code.title, f"{what}: {reason}")
+    return ErrorReply(code.code, code.title, f"the members are not changed: {reason}")

@@ -129,8 +129,11 @@ class Driver:
         self._ticker: asyncio.TimerHandle | None = None
         self._is_scheduled = False
         self._has_stopped = False
-        # Set by an operator, on a read replica.
+        # See `pause`.
         self.is_paused = False
+        self.ignores_messages = False
+        # A snapshot was installed during a pause, and its state is not loaded yet.
+        self.is_state_outdated = False
         # Set while this node does not lead.
         self.is_following = asyncio.Event()
         self.is_following.set()
@@ -223,6 +226,7 @@ class Driver:
             self._step_down()
         assert self._pipeline is not None
         self._pipeline.time_out(inf)
+        self.on_progress()
 
     def _fail(self, error: Exception) -> None:
         """Stop for good: only the next start can find out what is on the disk."""
@@ -435,6 +439,26 @@ class Driver:
         self._wake()
         return True
 
+    def pause(self, *, ignores_messages: bool) -> None:
+        """Apply nothing until `resume`, or until this node is elected."""
+        assert self._node is not None
+        assert not self._led_term
+        self.is_paused, self.ignores_messages = True, ignores_messages
+        self._node.pause_applying()
+        self._wake()
+
+    def resume(self) -> None:
+        """End a pause, if there is one."""
+        if not self.is_paused:
+            return
+        assert self._node is not None
+        self.is_paused = self.ignores_messages = False
+        if self.is_state_outdated:
+            self._writes.restore_again()
+        else:
+            self._node.resume_applying()
+            self._wake()
+
     def transfer_to(self, name: str) -> None:
         """Hand leadership to another voter; raises `RefusedError`."""
         assert self._node is not None
@@ -463,7 +487,7 @@ class Driver:
 
     def receive(self, message: Message) -> None:
         """Handle a message of another node."""
-        if self._node is None or self._has_stopped or self.is_paused:
+        if self._node is None or self._has_stopped or self.ignores_messages:
             return
         if isinstance(message, InstallSnapshot) and self._chunk_count >= CHUNKS_MAX:
             # The leader sends the next one when this one is answered.
@@ -589,9 +613,17 @@ class Driver:
                 self._fail(state)
             elif not self._has_stopped:
                 assert self._pipeline is not None
+                assert self._node is not None
                 self._pipeline.replace_state(state)
+                self.is_state_outdated = False
+                if not self.is_paused:
+                    self._node.resume_applying()
                 done()
 
+        if self.is_paused:
+            self.is_state_outdated = True
+            done()
+            return
         self._transfers.load(use, turn_seconds=TURN_SECONDS, now=self._now)
 
     # Leading
@@ -611,6 +643,7 @@ class Driver:
             node.advance_time(self._lead_clock.now())
             assert self._pipeline is not None
             self._pipeline.read_gate.close(self._confirm)
+            self.resume()
 
     def _step_down(self) -> None:
         self.is_following.set()

@@ -63,6 +63,7 @@ class WriteQueue:
         # Not reported yet, oldest first. The first ones are being written.
         self._waiting: deque[tuple[Write, Outgoing]] = deque()
         self._is_writing = False
+        self._must_restore = False
         self._has_stopped = False
 
     def add(self, write: Write, messages: Outgoing) -> None:
@@ -76,6 +77,13 @@ class WriteQueue:
             return False
         self._waiting[-1][1].extend(messages)
         return True
+
+    def restore_again(self) -> None:
+        """Call `restore` once no write is in progress, so that no other snapshot is installed."""
+        self._must_restore = True
+        if not self._is_writing:
+            self._is_writing = True
+            self._written(0, None)
 
     def stop(self) -> None:
         """Report nothing any more; a write in progress still completes."""
@@ -98,13 +106,13 @@ class WriteQueue:
         if self._has_stopped:
             return
         written = [self._waiting[position][0] for position in range(count)]
-        if any(write.install is not None for write in written):
+        if self._must_restore or any(write.install is not None for write in written):
             self._restore(lambda: self._report_all(count))
         else:
             self._report_all(count)
 
     def _report_all(self, count: int) -> None:
-        self._is_writing = False
+        self._is_writing = self._must_restore = False
         for _ in range(count):
             self._report(*self._waiting.popleft())
         self._begin()

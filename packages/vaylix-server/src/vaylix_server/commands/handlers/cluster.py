@@ -92,11 +92,12 @@ def _change_members(caller: Caller, request: Request) -> Action:
 
 
 def _pause(caller: Caller, request: Request) -> Action:
-    """Pause or resume the replication to this read replica."""
+    """Pause or resume the replication to this node; a standalone server has none."""
     cluster = caller.services.cluster
     if cluster is None:
-        return error_reply(ErrorCode.INVALID_ARGUMENTS, detail="this server is standalone")
-    return cluster.membership.pause(is_paused=isinstance(request.command, vtp.PauseReplication))
+        return vtp.Ok()
+    pause = cluster.pause
+    return pause.begin() if isinstance(request.command, vtp.PauseReplication) else pause.end()
 
 
 def _always(handle: Handler) -> ServerCommand:

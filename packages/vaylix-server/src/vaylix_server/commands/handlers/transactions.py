@@ -47,7 +47,9 @@ def _exec(caller: Caller, _request: Request) -> Action:
     if transaction is None:
         return error_reply(ErrorCode.NO_TRANSACTION)
     path = caller.services.run_path
-    refusal = path.refusal() if transaction.has_writes else path.read_gate.refusal
+    refusal = (
+        (path.refusal() or path.data_refusal) if transaction.has_writes else path.read_gate.refusal
+    )
     if refusal is not None:
         # The transaction stays open.
         return refusal

@@ -1,0 +1,140 @@
+"""The voters as their leader sees them: which are missing, and whether writes need those.
+
+A voter is missing when it has not answered for an election timeout, or has not stored within the
+ack timeout what was committed, as with a hung disk or a long way to catch up.
+
+An ack mode is a function, perhaps of a plugin. To learn whether it needs the missing voters, it is
+asked about the committed entries as if those voters had none of them.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final
+
+from vaylix_protocol import ErrorCode, ErrorReply
+from vaylix_server.interfaces import Progress
+
+if TYPE_CHECKING:
+    from collections.abc import Collection
+
+    from vaylix_replication import PeerStatus, Status
+    from vaylix_server.cluster.events import Events
+    from vaylix_server.cluster.raft.driver import Driver
+    from vaylix_server.settings import Settings
+    from vaylix_server.telemetry.problems import Problems
+    from vaylix_server.write.write_path import WritePath
+
+__all__ = ["VoterWatch"]
+
+_PROBLEM: Final = "ack_unavailable"
+
+
+@dataclass(slots=True)
+class _Voter:
+    # It has to store the entries up to `due_index`, which were committed at `since_tick`.
+    due_index: int
+    since_tick: int
+    is_late: bool = False
+    is_missing: bool = False
+
+
+class VoterWatch:
+    """Refuses writes that could not be acknowledged. Used on the loop's thread only."""
+
+    def __init__(
+        self,
+        node_id: str,
+        *,
+        settings: Settings,
+        driver: Driver,
+        write_path: WritePath,
+        problems: Problems,
+        events: Events,
+    ) -> None:
+        self._node_id = node_id
+        self._driver = driver
+        self._write_path = write_path
+        self._problems = problems
+        self._events = events
+        self._contact_timeout_ms = settings.replication_election_timeout_max_ms
+        self._ack_timeout_ms = settings.replication_ack_timeout_ms
+        # The other voters, while this node leads.
+        self._voters: dict[str, _Voter] = {}
+        self._checked_tick = -1
+        # The missing voters without which no write is acknowledged.
+        self._awaited: tuple[str, ...] = ()
+
+    @property
+    def missing(self) -> dict[str, bool]:
+        """Whether each of the other voters is missing; empty unless this node leads."""
+        return {name: voter.is_missing for name, voter in self._voters.items()}
+
+    def observe(self) -> None:
+        """Follow the driver: once a tick, but at once while writes are refused."""
+        driver = self._driver
+        if driver.is_following.is_set():
+            if self._voters:
+                self._voters = {}
+                self._await(())
+        elif self._awaited or driver.tick_count != self._checked_tick:
+            self._checked_tick = driver.tick_count
+            status = driver.status
+            assert status is not None
+            voters = status.configuration.voters
+            self._voters = {
+                peer.node_id: self._check(peer, status)
+                for peer in status.peers
+                if peer.node_id in voters
+            }
+            missing = tuple(name for name, voter in self._voters.items() if voter.is_missing)
+            self._await(missing if missing and self._are_needed(missing, status.commit) else ())
+
+    def _check(self, peer: PeerStatus, status: Status) -> _Voter:
+        tick, tick_ms = self._driver.tick_count, self._driver.tick_ms
+        voter = self._voters.get(peer.node_id) or _Voter(status.commit, tick)
+        is_overdue = (tick - voter.since_tick) * tick_ms > self._ack_timeout_ms
+        if peer.match >= voter.due_index:
+            # One that was late stays so until it meets a new deadline.
+            voter.is_late = is_overdue and peer.match < status.commit
+            voter.due_index, voter.since_tick = status.commit, tick
+        elif is_overdue:
+            voter.is_late = True
+        is_silent = peer.contact_ticks * tick_ms > self._contact_timeout_ms
+        if voter.is_missing != (is_silent or voter.is_late):
+            voter.is_missing = not voter.is_missing
+            if voter.is_missing:
+                what = "does not answer" if is_silent else "does not keep up with the log"
+                self._events.warn(f"the voter {peer.node_id} {what}")
+            else:
+                self._events.inform(f"the voter {peer.node_id} is back")
+        return voter
+
+    def _are_needed(self, missing: Collection[str], commit: int) -> bool:
+        """Return whether the ack mode acknowledges with all voters, and not without these."""
+
+        def acknowledges(without: Collection[str]) -> bool:
+            names = (self._node_id, *self._voters)
+            match = {name: 0 if name in without else commit for name in names}
+            progress = Progress(own_id=self._node_id, match=match, commit=commit)
+            return self._write_path.ack_mode.acknowledged(progress) >= commit
+
+        return not acknowledges(missing) and acknowledges(())
+
+    def _await(self, names: tuple[str, ...]) -> None:
+        if names == self._awaited:
+            return
+        self._awaited = names
+        if not names:
+            self._write_path.refuse_data(None)
+            self._problems.resolve(_PROBLEM)
+            return
+        text = (
+            f"--write-ack-mode {self._write_path.ack_mode.name} waits for {', '.join(names)}, so "
+            "writes are refused; bring that back, or use CLUSTER REMOVE"
+        )
+        code = ErrorCode.ACK_UNAVAILABLE
+        self._write_path.refuse_data(
+            ErrorReply(code.code, code.title, f"nothing was written: {text}")
+        )
+        self._problems.report(_PROBLEM, text)
