@@ -104,6 +104,8 @@ def test_no_acknowledged_write_is_lost(release: Path, tmp_path: Path) -> None:
         upgrade(first)
         with new.admin(first) as client:
             assert client.ask(vtp.PromoteFollower()) == vtp.Ok()
+            # The old nodes could not apply it.
+            assert client.ask(vtp.ClusterMaintenanceOn()).code == "SRV-016"
         writer.wait_for_more_writes()
         upgrade(leader)
         upgrade(second)

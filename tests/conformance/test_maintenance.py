@@ -14,7 +14,7 @@ def maintained(admin):
 
 def test_the_status_names_file_and_reason(maintained):
     status = maintained.entries("maintenance status")
-    assert list(status) == ["enabled", "path", "reason"]
+    assert list(status) == ["enabled", "path", "reason", "scope"]
     assert status["path"].endswith("/maintenance.mode")
     assert (status["enabled"], status["reason"]) == ("true", "a new disk")
     assert maintained.entries("health")["maintenance_mode"] == "true"
@@ -46,7 +46,10 @@ def test_a_file_exists_as_long_as_it_is_on(admin, node):
     admin.say("maintenance on")
     status, text = admin.entries("maintenance status"), path.read_bytes()
     admin.say("maintenance off")
-    assert (status, text) == ({"enabled": "true", "path": str(path)}, b"maintenance=on\n")
+    assert (status, text) == (
+        {"enabled": "true", "path": str(path), "scope": "node"},
+        b"maintenance=on\n",
+    )
     assert admin.entries("maintenance status") == {"enabled": "false", "path": str(path)}
     assert not path.exists()
 

@@ -121,6 +121,8 @@ MATRIX: list[Row] = [
     *rows(P.ADMIN, S.GLOBAL, M.REFUSED, Q.REFUSES, vtp.MaintenanceOn()),
     *rows(P.ADMIN, S.GLOBAL, M.REFUSED, Q.REFUSES, vtp.MaintenanceOnFor("a new disk")),
     *rows(P.ADMIN, S.GLOBAL, M.PASSES, Q.REFUSES, vtp.MaintenanceOff()),
+    *rows(P.ADMIN, S.GLOBAL, M.PASSES, Q.REFUSES, vtp.ClusterMaintenanceOn("moving")),
+    *rows(P.ADMIN, S.GLOBAL, M.PASSES, Q.REFUSES, vtp.ClusterMaintenanceOff()),
     *rows(P.ADMIN, S.GLOBAL, M.PASSES, Q.REFUSES, vtp.ShowLocks(), vtp.UnlockUser("bob")),
     *rows(P.ADMIN, S.GLOBAL, M.PASSES, Q.REFUSES, vtp.ShowClients(), vtp.CloseClient(0)),
     *rows(P.ADMIN, S.GLOBAL, M.PASSES, Q.REFUSES, vtp.ShowAudit()),
@@ -143,6 +145,8 @@ def outcome(client, command):
         assert client.say("discard") == "OK"
     if reply == Ok() and isinstance(command, vtp.MaintenanceOn | vtp.MaintenanceOnFor):
         assert client.say("maintenance off") == "OK"
+    if reply == Ok() and isinstance(command, vtp.ClusterMaintenanceOn):
+        assert client.say("cluster maintenance off") == "OK"
     return reply.code if isinstance(reply, ErrorReply) else type(reply)
 
 

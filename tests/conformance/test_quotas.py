@@ -47,7 +47,7 @@ GROUPS: list[tuple[dict[str, Quota], Kinds]] = [
         (vtp.Auth, vtp.CreateUser, vtp.AlterUserPassword),
     ),
     ({"username": Q.KEY}, (vtp.DropUser, vtp.ShowGrantsForUser, vtp.UnlockUser)),
-    ({"reason": Q.KEY}, (vtp.MaintenanceOnFor,)),
+    ({"reason": Q.KEY}, (vtp.MaintenanceOnFor, vtp.ClusterMaintenanceOn)),
     ({"role": Q.KEY}, (vtp.CreateRole, vtp.DropRole, vtp.ShowGrantsForRole)),
     ({"role": Q.KEY, "username": Q.KEY}, (vtp.GrantRole, vtp.RevokeRole)),
     (
@@ -149,6 +149,8 @@ def check_quotas(client, settings):
         found = code(client.ask(fits))
         if isinstance(fits, vtp.MaintenanceOnFor):
             client.say("maintenance off")
+        if isinstance(fits, vtp.ClusterMaintenanceOn):
+            client.say("cluster maintenance off")
         assert found not in {"SRV-005", "SRV-013"}, repr(fits)[:100]
         if exceeds is not None:
             assert client.ask(exceeds) == REFUSAL, repr(exceeds)[:100]

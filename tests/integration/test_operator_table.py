@@ -240,11 +240,12 @@ def replication(machine):
 
 def maintenance(machine):
     with machine.serve() as server, server.admin() as client:
-        if machine.words[1] == "OFF":
-            assert client.ask(vtp.MaintenanceOn()) == vtp.Ok()
+        if "OFF" in machine.words:
+            begin = vtp.ClusterMaintenanceOn if "CLUSTER" in machine.words else vtp.MaintenanceOn
+            assert client.ask(begin()) == vtp.Ok()
         machine.ask(server)
         is_refused = isinstance(client.ask(vtp.Set(b"k", b"v")), vtp.ErrorReply)
-        assert is_refused == (machine.words[1] == "ON")
+        assert is_refused == ("ON" in machine.words)
 
 
 def verify(machine):
@@ -274,7 +275,7 @@ CHECKS = (
     *(address, data_dir, backup_dir, show_backups, credentials, certificates, certificates),
     *(wal_sync, retention, snapshots, sweeper, idle_timeout, memory, metrics),
     *(audit_commands, show_audit, audit_verify, cluster, replication, maintenance, maintenance),
-    *(verify, migrate, inspect, restore),
+    *(maintenance, maintenance, verify, migrate, inspect, restore),
 )
 
 

@@ -16,6 +16,7 @@ from vaylix_client._data_commands import DataCommands
 from vaylix_client.testing import ToyServer, toy_server_thread
 from vaylix_protocol import (
     Auth,
+    ClusterMaintenanceOn,
     Command,
     Discard,
     Entries,
@@ -139,6 +140,7 @@ _OPTIONS: list[tuple[Callable[..., Call[object]], tuple[object, ...], str, objec
     (Client.grant_permission, ("p", "r"), "pattern", "a*", GrantPermission("p", "a*", "r")),
     (Client.revoke_permission, ("p", "r"), "pattern", "a*", RevokePermission("p", "a*", "r")),
     (Client.maintenance_on, (), "reason", "a new disk", MaintenanceOnFor("a new disk")),
+    (Client.cluster_maintenance_on, (), "reason", "moving", ClusterMaintenanceOn("moving")),
 ]
 
 

@@ -153,8 +153,8 @@ def test_the_table_is_complete_and_in_order() -> None:
     names = [spec.name for spec in COMMANDS]
     opcodes = {spec.opcode for spec in COMMANDS if spec.opcode is not None}
 
-    assert len(names) == len(set(names)) == 76
-    assert opcodes == {*range(0x01, 0x42), *range(0xE1, 0xE7)}
+    assert len(names) == len(set(names)) == 78
+    assert opcodes == {*range(0x01, 0x42), *range(0xE1, 0xE7), 0xEE, 0xEF}
     assert {name.split()[0] for name in names} == ROOT_WORDS
     aliases = {spec.name: spec.alias_of for spec in COMMANDS if spec.alias_of}
     assert aliases == {"delete": "del", "flushdb": "clear", "quit": "exit"}
@@ -169,10 +169,22 @@ def test_help_is_as_recorded(help_row: Row) -> None:
         "close client",
         "show audit",
         "show backups",
+        "cluster maintenance",
     )
     lines = [line for line in help_text().split("\n") if not line.startswith(new)]
     text = "\n".join(lines).replace("maintenance on [reason]", "maintenance on         ")
+    # The longest name, which sets the width of the first column, is a new one.
+    text = re.sub(r"(?m)^(.{20})[ -]{3}", r"\1", text)
     assert help_row["output"].startswith(text + "\n[INFO]")
+
+
+def test_cluster_maintenance_takes_on_with_a_reason_or_off() -> None:
+    assert parse_command("CLUSTER Maintenance ON") == c.ClusterMaintenanceOn()
+    assert parse_command("cluster maintenance on New rack") == c.ClusterMaintenanceOn("New rack")
+    assert parse_command("cluster maintenance off") == c.ClusterMaintenanceOff()
+    for rest in ("", " status", " off now"):
+        with pytest.raises(CommandError, match=r"usage: cluster maintenance on \[reason\] \| "):
+            parse_command(f"cluster maintenance{rest}")
 
 
 def test_a_reason_for_maintenance_is_the_rest_of_the_line() -> None:

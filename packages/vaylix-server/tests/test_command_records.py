@@ -21,6 +21,7 @@ DATA = {kind: record for kind, record in COMMANDS.items() if isinstance(record, 
 SERVER = {kind: record for kind, record in COMMANDS.items() if isinstance(record, ServerCommand)}
 NEXT_VERSION = SEMANTICS_VERSION + 1
 CREATE_USER = vtp.CreateUser("ann", "a long Password 1!")
+CLUSTER_MAINTENANCE = (vtp.ClusterMaintenanceOn, vtp.ClusterMaintenanceOff)
 
 
 def permission_name(kind: type[log.Command]) -> str | None:
@@ -55,7 +56,8 @@ def test_a_data_command_on_all_keys_does_not_reach_a_data_engine_unawares():
 
 def test_exactly_the_server_commands_that_write_are_logged_and_none_runs_in_maintenance():
     for kind, record in SERVER.items():
-        assert kind.spec.writes is (record.since > 0), kind
+        is_logged = kind.spec.writes or kind in CLUSTER_MAINTENANCE
+        assert is_logged is (record.since > 0), kind
         assert not (kind.spec.writes and record.in_maintenance), kind
 
 

@@ -47,7 +47,12 @@ async def test_writes_are_refused_with_the_reason_and_reads_go_on(tmp_path: Path
             "SRV-033",
         ]
         path = str(server.settings.data_dir / "maintenance.mode")
-        assert await status(other) == {"enabled": "true", "path": path, "reason": "new disk"}
+        assert await status(other) == {
+            "enabled": "true",
+            "path": path,
+            "reason": "new disk",
+            "scope": "node",
+        }
         assert await client.ask(vtp.MaintenanceOff()) == Ok()
         assert await status(other) == {"enabled": "false", "path": path}
         assert await other.ask(vtp.Set(b"k", b"w")) == Ok()
@@ -115,7 +120,7 @@ async def test_where_nothing_is_kept_it_works_without_a_file(tmp_path: Path) -> 
     async with serve_in_memory(tmp_path, Settings(storage_backend="memory")) as server:
         client = await server.login()
         assert await client.ask(vtp.MaintenanceOn()) == Ok()
-        assert await status(client) == {"enabled": "true", "path": "none"}
+        assert await status(client) == {"enabled": "true", "path": "none", "scope": "node"}
         assert await refusal(client, vtp.Set(b"k", b"v")) == REFUSED
 
 

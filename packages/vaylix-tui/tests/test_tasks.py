@@ -17,6 +17,8 @@ pytestmark = pytest.mark.long
 CHANGES = (
     vtp.MaintenanceOn,
     vtp.MaintenanceOff,
+    vtp.ClusterMaintenanceOn,
+    vtp.ClusterMaintenanceOff,
     vtp.PromoteFollower,
     vtp.BackupTo,
     vtp.Del,
@@ -120,6 +122,32 @@ async def test_maintenance_is_turned_on_and_off():
         await driver.see("y  confirm")
         await driver.press("y")
         await driver.see("end maintenance on node-2: done")
+
+
+async def test_maintenance_of_the_cluster_is_offered_first_and_goes_to_the_leader():
+    on, off = vtp.ClusterMaintenanceOn(), vtp.ClusterMaintenanceOff()
+    said = {"extensions": "cluster_maintenance_on,cluster_maintenance_off"}
+    async with ToyCluster() as toys:
+        toys.say("node-1", said=said)
+        toys.nodes["node-1"].replies |= {type(on): vtp.Ok(), type(off): vtp.Ok()}
+        async with console_on(toys) as driver:
+            await driver.press("down", "M")
+            await driver.see("type node-2 to confirm")
+            await driver.press("escape", "m")
+            await driver.see("ALL WRITES TO prod-eu WOULD STOP")
+            assert "For node-2 alone: esc, then M." in driver.screen
+            await driver.write("prod-eu")
+            await driver.press("enter")
+            await driver.see("cluster maintenance on: done, by ada")
+            toys.say("node-1", said={"maintenance_mode": "true", "maintenance_scope": "cluster"})
+            await driver.press("r")
+            await driver.see("▲ The cluster is in maintenance")
+            await driver.see("maintenance on the cluster began")
+            await driver.press("m")
+            await driver.see("y  confirm")
+            await driver.press("y")
+            await driver.see("cluster maintenance off: done")
+            assert (asked(toys, "node-1"), asked(toys, "node-2")) == ([on, off], [])
 
 
 async def test_maintenance_on_the_leader_warns_first_and_points_to_promote():

@@ -16,6 +16,8 @@ from vaylix_protocol import (
     BackupVerifyFrom,
     CloseClient,
     ClusterJoin,
+    ClusterMaintenanceOff,
+    ClusterMaintenanceOn,
     ClusterRemove,
     CreateRole,
     CreateUser,
@@ -242,7 +244,7 @@ class AdminCommands:
     @command
     @staticmethod
     def maintenance_on(reason: str | None = None) -> Call[None]:
-        """Make the server read-only; refusals name the reason."""
+        """Make this one node read-only; refusals name the reason."""
         asked = MaintenanceOn() if reason is None else MaintenanceOnFor(reason)
         return call_of(asked, reply.nothing)
 
@@ -255,7 +257,7 @@ class AdminCommands:
     @command
     @staticmethod
     def maintenance_status() -> Call[dict[str, str]]:
-        """Return whether the server is in maintenance mode."""
+        """Return whether the node is in maintenance, and if so its `scope`: node or cluster."""
         return call_of(MaintenanceStatus(), reply.text_entries)
 
     @command
@@ -314,6 +316,18 @@ class AdminCommands:
     def cluster_remove(node_id: str) -> Call[None]:
         """Remove a node from the cluster."""
         return call_of(ClusterRemove(node_id), reply.nothing)
+
+    @command
+    @staticmethod
+    def cluster_maintenance_on(reason: str | None = None) -> Call[None]:
+        """Make all nodes read-only, also across failovers; refusals name the reason."""
+        return call_of(ClusterMaintenanceOn("" if reason is None else reason), reply.nothing)
+
+    @command
+    @staticmethod
+    def cluster_maintenance_off() -> Call[None]:
+        """Let the cluster accept writes again."""
+        return call_of(ClusterMaintenanceOff(), reply.nothing)
 
     @command
     @staticmethod

@@ -201,5 +201,7 @@ class Opcode(enum.IntEnum):
     CLOSE_CLIENT = 0xE4
     SHOW_AUDIT = 0xE5
     SHOW_BACKUPS = 0xE6
+    CLUSTER_MAINTENANCE_ON = 0xEE
+    CLUSTER_MAINTENANCE_OFF = 0xEF
     # Not of VTP2: the connection switches to the peer protocol.
     OPEN_PEER_STREAM = 0xF0

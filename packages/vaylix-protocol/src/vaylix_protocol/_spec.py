@@ -32,7 +32,7 @@ class Target(enum.Enum):
     DATA = enum.auto()
     """What the server stores and replicates: keys, values, expirations, users and roles."""
     CLUSTER = enum.auto()
-    """The membership of the cluster, or the replication between its nodes."""
+    """The membership or the mode of the cluster, or the replication between its nodes."""
     NODE = enum.auto()
     """Only the node that receives it, leader or not: its mode, files, lockouts or connections."""
     CONNECTION = enum.auto()

@@ -95,16 +95,64 @@ class Operations:
         return reply
 
     def maintain(self) -> None:
+        """End the maintenance that is on, or begin one: of the cluster, where it knows that."""
+        console = self._console
+        node, leader, cluster = console.selected_node, console.leader_node, console.fleet.cluster
+        if node is None or leader is None:
+            return
+        extensions = leader.health.get("extensions", "").split(",")
+        if cluster.is_in_maintenance:
+            console.work(self._end_cluster_maintenance(leader))
+        elif node.role == "standalone" and "cluster" in node.maintenance_scopes:
+            console.work(self._end_cluster_maintenance(node))
+        elif (
+            cluster.is_cluster
+            and "cluster_maintenance_on" in extensions
+            and "node" not in node.maintenance_scopes
+        ):
+            console.work(self._begin_cluster_maintenance(leader, node))
+        else:
+            self.maintain_node()
+
+    def maintain_node(self) -> None:
         """Toggle maintenance mode on the selected node."""
         node = self._console.selected_node
         if node is not None:
-            self._console.work(self._maintain(node))
+            self._console.work(self._maintain_node(node))
 
-    async def _maintain(self, node: NodeFacts) -> None:
-        console, context = self._console, self._console.settings.name
-        if node.is_in_maintenance:
+    async def _begin_cluster_maintenance(self, leader: NodeFacts, selected: NodeFacts) -> None:
+        context = self._console.settings.name
+        lines = [
+            f"ALL WRITES TO {context} WOULD STOP, whichever node leads.",
+            f"For {selected.name} alone: esc, then M.",
+            "",
+            "All nodes refuse writes, MULTI and restores until you end it.",
+            "Reads and backups continue. It survives failovers and restarts.",
+        ]
+        title = f"Maintenance of all nodes of {context}"
+        if await self.carry_out(leader, vtp.ClusterMaintenanceOn(), title, lines) is not None:
+            self._report_maintenance("cluster maintenance on")
+
+    async def _end_cluster_maintenance(self, leader: NodeFacts) -> None:
+        context = self._console.settings.name
+        lines = [f"{context} accepts writes again."]
+        if "node" in leader.maintenance_scopes:
+            lines = [f"{leader.name} stays in its own maintenance, and refuses writes."]
+        title = f"End maintenance of {context}"
+        if await self.carry_out(leader, vtp.ClusterMaintenanceOff(), title, lines) is not None:
+            self._report_maintenance("cluster maintenance off")
+
+    def _report_maintenance(self, what: str) -> None:
+        self._console.report(f"{what}: done, by {self._console.user}", Grade.GOOD)
+        self._console.fleet.wake()
+
+    async def _maintain_node(self, node: NodeFacts) -> None:
+        context = self._console.settings.name
+        if "node" in node.maintenance_scopes:
             title = f"End maintenance on {node.name}"
             lines = [f"{node.name} of {context} accepts writes again."]
+            if "cluster" in node.maintenance_scopes:
+                lines = [f"The maintenance of all nodes of {context} stays on."]
             done = await self.carry_out(node, vtp.MaintenanceOff(), title, lines)
         else:
             title = f"Maintenance on {node.name}"
@@ -123,8 +171,7 @@ class Operations:
             ]
             done = await self.carry_out(node, vtp.MaintenanceOn(), title, lines)
         if done is not None:
-            console.report(f"{title.lower()}: done, by {console.user}", Grade.GOOD)
-            console.fleet.wake()
+            self._report_maintenance(title.lower())
 
     def promote(self) -> None:
         """Make the selected node the leader."""

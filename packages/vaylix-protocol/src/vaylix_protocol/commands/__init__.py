@@ -68,6 +68,8 @@ from vaylix_protocol.commands._data import (
 )
 from vaylix_protocol.commands._extensions import (
     CloseClient,
+    ClusterMaintenanceOff,
+    ClusterMaintenanceOn,
     MaintenanceOnFor,
     ShowAudit,
     ShowBackups,
@@ -115,6 +117,8 @@ __all__ = [
     "Clear",
     "CloseClient",
     "ClusterJoin",
+    "ClusterMaintenanceOff",
+    "ClusterMaintenanceOn",
     "ClusterRemove",
     "Command",
     "CommandBase",
@@ -261,6 +265,8 @@ Command: TypeAlias = (
     | ShowCluster
     | ClusterJoin
     | ClusterRemove
+    | ClusterMaintenanceOn
+    | ClusterMaintenanceOff
     | ShowReplication
     | PromoteFollower
     | PauseReplication

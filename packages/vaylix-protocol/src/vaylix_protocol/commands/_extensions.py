@@ -14,6 +14,8 @@ from vaylix_protocol.commands._base import CommandBase
 
 __all__ = [
     "CloseClient",
+    "ClusterMaintenanceOff",
+    "ClusterMaintenanceOn",
     "MaintenanceOnFor",
     "ShowAudit",
     "ShowBackups",
@@ -38,6 +40,40 @@ class MaintenanceOnFor(CommandBase, frozen=True, gc=False):
     )
 
     reason: str
+
+
+class ClusterMaintenanceOn(CommandBase, frozen=True, gc=False):
+    """Refuse writes on all nodes, whichever leads; every refusal names the reason, if any."""
+
+    opcode: ClassVar[Opcode] = Opcode.CLUSTER_MAINTENANCE_ON
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax(
+            "cluster maintenance on [reason]",
+            "Start to refuse writes on all nodes",
+            remark="It survives failovers and restarts. Reads and backups go on.",
+        ),
+        layout=(NAME,),
+        reply=ReplyKind.OK,
+        permission="admin",
+        queueable=False,
+        change=Change(Target.CLUSTER, reversible=False, subject=None),
+    )
+
+    reason: str = ""
+
+
+class ClusterMaintenanceOff(CommandBase, frozen=True, gc=False):
+    """End the maintenance of the cluster; that of a single node stays."""
+
+    opcode: ClassVar[Opcode] = Opcode.CLUSTER_MAINTENANCE_OFF
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax("cluster maintenance off", "Let the cluster accept writes again"),
+        layout=(),
+        reply=ReplyKind.OK,
+        permission="admin",
+        queueable=False,
+        change=Change(Target.CLUSTER, reversible=True, subject=None),
+    )
 
 
 class ShowLocks(CommandBase, frozen=True, gc=False):

@@ -174,7 +174,7 @@ class MaintenanceOn(CommandBase, frozen=True, gc=False):
 
     opcode: ClassVar[Opcode] = Opcode.MAINTENANCE_ON
     spec: ClassVar[Spec] = Spec(
-        syntax=Syntax("maintenance on [reason]", "Start to refuse writes"),
+        syntax=Syntax("maintenance on [reason]", "Start to refuse writes on this node"),
         layout=(),
         reply=ReplyKind.OK,
         permission="admin",
@@ -188,7 +188,7 @@ class MaintenanceOff(CommandBase, frozen=True, gc=False):
 
     opcode: ClassVar[Opcode] = Opcode.MAINTENANCE_OFF
     spec: ClassVar[Spec] = Spec(
-        syntax=Syntax("maintenance off", "Accept writes again"),
+        syntax=Syntax("maintenance off", "Let this node accept writes again"),
         layout=(),
         reply=ReplyKind.OK,
         permission="admin",

@@ -183,7 +183,18 @@ def _cluster(tokens: Tokens) -> ParsedCommand:
         if len(tokens) != 3:
             raise wrong_arity(USAGE["cluster remove"])
         return c.ClusterRemove(tokens[2])
+    if keyword == "maintenance":
+        return _cluster_maintenance(tokens)
     raise bad_option("cluster", keyword)
+
+
+def _cluster_maintenance(tokens: Tokens) -> ParsedCommand:
+    match [fold(token) for token in tokens[2:]]:
+        case ["on", *_]:
+            return c.ClusterMaintenanceOn(" ".join(tokens[3:]))
+        case ["off"]:
+            return c.ClusterMaintenanceOff()
+    raise wrong_arity(f"{USAGE['cluster maintenance on']} | {USAGE['cluster maintenance off']}")
 
 
 def _create(tokens: Tokens) -> ParsedCommand:

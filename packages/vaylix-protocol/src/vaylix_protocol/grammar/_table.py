@@ -88,7 +88,7 @@ def _join(*names: str) -> str:
 FAMILY_USAGE: Final[Mapping[str, str]] = MappingProxyType(
     {
         "backup": "backup [to <path>] | " + _join("backup verify", "backup verify from"),
-        "cluster": "cluster <join|remove> ...",
+        "cluster": "cluster <join|remove> ... | cluster maintenance <on|off>",
         "create": _join("create user", "create role"),
         "drop": _join("drop user", "drop role"),
         "grant": _join("grant role", "grant permission"),

@@ -229,6 +229,8 @@ class Foundation:
     ) -> Services:
         settings, loop = self.settings, asyncio.get_running_loop()
         maintenance = Maintenance(settings.data_dir if start.is_durable else None)
+        maintenance.set_cluster_reason(machine.maintenance_reason)
+        machine.on_maintenance = maintenance.set_cluster_reason
         write_path = WritePath(
             machine=machine,
             clock=clock,
@@ -270,7 +272,7 @@ class Foundation:
                 clock=clock,
                 snapshotter=snapshotter,
                 start=start,
-                is_in_maintenance=lambda: maintenance.is_on,
+                maintenance_scope=lambda: maintenance.scope,
                 cluster=cluster,
             ),
             snapshotter=snapshotter,

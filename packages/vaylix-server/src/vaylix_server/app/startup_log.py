@@ -30,12 +30,7 @@ def announce(
     services = composition.services
     log, settings = services.log, services.settings
     _warn_of_clock(composition)
-    if services.maintenance.is_on:
-        why = services.maintenance.reason or "no reason was given"
-        log.warning(
-            "server.startup",
-            f"maintenance mode is on ({why}): writes are refused until MAINTENANCE OFF",
-        )
+    _warn_of_maintenance(services)
     _warn_of_plugins(log, settings, plugins)
     for note in composition.storage.notes:
         log.info("server.startup", note)
@@ -55,6 +50,19 @@ def announce(
         host = host.removeprefix("[").removesuffix("]")
         ssl = " --ssl" if settings.ssl else ""
         log.info("server.startup", f"connect with: vaylix-client --host {host} --port {port}{ssl}")
+
+
+def _warn_of_maintenance(services: Services) -> None:
+    maintenance = services.maintenance
+    for name, reason, command in (
+        ("maintenance mode", maintenance.node_reason, "MAINTENANCE OFF"),
+        ("cluster maintenance", maintenance.cluster_reason, "CLUSTER MAINTENANCE OFF"),
+    ):
+        if reason is not None:
+            why = reason or "no reason was given"
+            services.log.warning(
+                "server.startup", f"{name} is on ({why}): writes are refused until {command}"
+            )
 
 
 def _warn_of_plugins(log: EventLog, settings: Settings, plugins: Plugins) -> None:

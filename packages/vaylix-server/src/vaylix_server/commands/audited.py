@@ -7,7 +7,8 @@
 | `rbac_*` | each change of users, roles and grants, refused ones too |
 | `auth_unlock`, `client_close` | each UNLOCK USER and CLOSE CLIENT |
 | `cluster_join`, `cluster_remove` | each change of the members |
-| `maintenance_mode` | each change of it |
+| `maintenance_mode` | each change of it on this node |
+| `cluster_maintenance_on`, `cluster_maintenance_off` | each such command, refused ones too |
 | `tls_reload`, `leader_elected`, `replication_promote` | each, by `AuditTrail.runtime` |
 | `node_fenced` | a node of a cluster stops serving |
 | `slow_command` | a request that took `--slow-command-threshold-ms` or longer |
@@ -60,6 +61,8 @@ _NAMED: Final[Mapping[type[object], tuple[str, Mapping[str, str]]]] = MappingPro
         vtp.CloseClient: ("client_close", {"client": "number"}),
         vtp.ClusterJoin: ("cluster_join", {"node_id": "node_id", "address": "address"}),
         vtp.ClusterRemove: ("cluster_remove", {"node_id": "node_id"}),
+        vtp.ClusterMaintenanceOn: ("cluster_maintenance_on", {"reason": "reason"}),
+        vtp.ClusterMaintenanceOff: ("cluster_maintenance_off", {}),
         vtp.RevokePermission: (
             "rbac_revoke_permission",
             {"permission": "permission", "pattern": "pattern", "role": "role"},

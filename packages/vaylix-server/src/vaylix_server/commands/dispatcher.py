@@ -149,8 +149,13 @@ class Dispatcher:
         self, record: ServerCommand, command: vtp.Command, request: Request
     ) -> ErrorReply | None:
         services, transaction = self._services, self._caller.transaction
-        if services.maintenance.is_on and not record.in_maintenance:
-            return services.maintenance.refuse()
+        maintenance = services.maintenance
+        if (
+            maintenance.is_on
+            and not record.in_maintenance
+            and (maintenance.node_reason is not None or not _is_about_nodes(command))
+        ):
+            return maintenance.refuse()
         if transaction is not None and type(command) not in transactions.COMMANDS:
             if not transaction.can_queue(request.payload_bytes):
                 return error_reply(ErrorCode.QUOTA_EXCEEDED)
@@ -188,3 +193,9 @@ class Dispatcher:
             f"{self._caller.label} request_id={UUID(bytes=request.request_id)} "
             f"opcode={type(request.command).__name__}",
         )
+
+
+def _is_about_nodes(command: vtp.Command) -> bool:
+    """Return whether cluster maintenance allows a change: it is there for work on the nodes."""
+    change = command.spec.change
+    return change is not None and change.target in {vtp.Target.NODE, vtp.Target.CLUSTER}

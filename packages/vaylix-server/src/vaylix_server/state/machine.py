@@ -1,8 +1,8 @@
 """The state machine of a node: the parts that committed log entries build, and nothing else.
 
 What a batch does depends on the state and the batch alone, so replay after a crash, a follower and
-the node that answered the client all arrive at the same state. The parts are the keyspace and
-access control; the kind of a batch says which part it is for.
+the node that answered the client all arrive at the same state. The parts are the keyspace,
+access control and cluster maintenance; the kind of a batch says which part it is for.
 
 The state machine version is itself an entry. A node that meets a version it does not support stops
 there, since guessing would fork history.
@@ -18,15 +18,20 @@ from vaylix_protocol import ErrorCode, ErrorReply, error_reply
 from vaylix_server.access import (
     AccessCommand,
     AccessState,
+    Permission,
     Principal,
+    ReconcileAdmin,
     decode_access_commands,
     encode_access_commands,
     may_apply,
 )
 from vaylix_server.errors import StartupError
+from vaylix_server.limits.maintenance import cluster_refusal
 from vaylix_server.state.cluster_secret import after_configuration, after_entry
+from vaylix_server.state.maintenance import SetMaintenance, decode_maintenance
 from vaylix_storage import Answer, Batch, BatchKind, Keyspace, Result
 from vaylix_storage.commands import Command
+from vaylix_storage.operations import is_write
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -111,6 +116,8 @@ def describe_batch(batch: Batch) -> Sequence[object]:
         return [getattr(command, "username", getattr(command, "role", "")) for command in commands]
     if batch.kind == BatchKind.SEMANTICS:
         return [int.from_bytes(batch.payload, "big")]
+    if batch.kind == BatchKind.MAINTENANCE:
+        return [decode_maintenance(batch.payload)]
     return []
 
 
@@ -121,6 +128,9 @@ class StateMachine:
         self.keyspace = keyspace
         keyspace.reclaim_ms_max = 0
         self.access = AccessState()
+        # The reason of cluster maintenance, None while it is off; and who is told of a change.
+        self.maintenance_reason: str | None = None
+        self.on_maintenance: Callable[[str | None], None] | None = None
         self.semantics_version = 0
         self.last_applied = 0
         self.last_term = 0
@@ -146,7 +156,10 @@ class StateMachine:
         if batch.kind == BatchKind.KEYSPACE:
             self._replay_keyspace(batch)
         elif batch.kind == BatchKind.ACCESS:
-            self.access.apply(decode_access_commands(batch.payload))
+            for command in decode_access_commands(batch.payload):
+                self.apply_change(command)
+        elif batch.kind == BatchKind.MAINTENANCE:
+            self.apply_change(decode_maintenance(batch.payload))
         elif batch.kind == BatchKind.SEMANTICS:
             self.adopt_semantics(int.from_bytes(batch.payload, "big"))
         elif batch.kind == BatchKind.NOOP and batch.payload:
@@ -162,7 +175,7 @@ class StateMachine:
     def _replay_keyspace(self, batch: Batch) -> None:
         payload = _DECODER.decode(batch.payload)
         assert len(payload.commands) == batch.count, "its commands are not as many as it says"
-        if payload.access_revision == self.access.revision:
+        if payload.access_revision == self.access.revision and self.maintenance_reason is None:
             self.keyspace.apply(payload.commands, batch.timestamp_ms, want_results=False)
             return
         assert self.semantics_version >= _CHECKS_AGAIN, "its users are not these"
@@ -175,7 +188,7 @@ class StateMachine:
     def apply_checked(
         self, commands: Sequence[Command], principals: Sequence[tuple[Principal, int]], now_ms: int
     ) -> list[Outcome]:
-        """Do the same for commands whose principals may have lost rights since their admission."""
+        """Do the same for commands that may no longer be admitted: by rights, or by maintenance."""
         outcomes: list[Outcome] = []
         start = 0
         for principal, count in principals:
@@ -183,6 +196,8 @@ class StateMachine:
             for command in commands[start : start + count]:
                 if isinstance(rights, ErrorReply):
                     outcomes.append(rights)
+                elif self.maintenance_reason is not None and is_write(command):
+                    outcomes.append(cluster_refusal(self.maintenance_reason))
                 elif may_apply(command, rights):
                     outcomes += self.keyspace.apply((command,), now_ms, want_results=True)
                 else:
@@ -191,10 +206,29 @@ class StateMachine:
         assert len(outcomes) == len(commands), "each command has a principal"
         return outcomes
 
-    def apply_access(self, command: AccessCommand) -> Outcome:
-        """Apply a change of users or roles."""
+    def apply_change(self, command: AccessCommand | SetMaintenance) -> Outcome:
+        """Apply a change of users, roles or cluster maintenance."""
+        if isinstance(command, SetMaintenance):
+            return self._apply_maintenance(command)
+        # The configured administrator must be able to log in, and to end the maintenance.
+        if self.maintenance_reason is not None and not isinstance(command, ReconcileAdmin):
+            return cluster_refusal(self.maintenance_reason)
         (refusal,) = self.access.apply([command])
         return Answer.OK if refusal is None else refusal
+
+    def _apply_maintenance(self, command: SetMaintenance) -> Outcome:
+        rights = self.access.rights_now(command.principal)
+        if isinstance(rights, ErrorReply):
+            return rights
+        if not rights.permits_globally(Permission.ADMIN):
+            return error_reply(ErrorCode.PERMISSION_DENIED)
+        self._set_maintenance(command.reason if command.enabled else None)
+        return Answer.OK
+
+    def _set_maintenance(self, reason: str | None) -> None:
+        self.maintenance_reason = reason
+        if self.on_maintenance is not None:
+            self.on_maintenance(reason)
 
     def apply_sets(self, keys: list[bytes], values: list[bytes], now_ms: int) -> list[Result]:
         """Apply SETs without options, in columns."""
@@ -214,6 +248,7 @@ class StateMachine:
         assert other.last_applied >= self.last_applied, "a state does not go back"
         self.keyspace.replace_with(other.keyspace)
         self.access.replace_with(other.access)
+        self._set_maintenance(other.maintenance_reason)
         self.semantics_version = other.semantics_version
         self.last_applied = other.last_applied
         self.last_term = other.last_term

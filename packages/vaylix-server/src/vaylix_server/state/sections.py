@@ -1,9 +1,10 @@
 """The whole state as the sections of a snapshot, and back.
 
-    machine    [state machine version]
-    access     users, roles and grants; see `access`
-    keyspace   all keys; see vaylix_storage
-    entry      in a cluster: the last entry of the state, as the replication core describes it
+    machine      [state machine version]
+    access       users, roles and grants; see `access`
+    maintenance  during cluster maintenance: [reason]
+    keyspace     all keys; see vaylix_storage
+    entry        in a cluster: the last entry of the state, as the replication core describes it
 
 The state may go on changing while its chunks are taken one by one: the small sections are encoded
 at the beginning, and the dump of the keyspace shows what it held then.
@@ -37,6 +38,7 @@ MACHINE: Final = "machine"
 ACCESS: Final = "access"
 KEYSPACE: Final = "keyspace"
 ENTRY: Final = "entry"
+MAINTENANCE: Final = "maintenance"
 
 
 def encode_machine(semantics_version: int) -> bytes:
@@ -62,6 +64,9 @@ class StateSnapshot:
             (ACCESS, encode_access_state(machine.access), len(machine.access.users)),
             (MACHINE, encode_machine(machine.semantics_version), 1),
         ]
+        if machine.maintenance_reason is not None:
+            plain = msgspec.msgpack.encode([machine.maintenance_reason])
+            self._small.append((MAINTENANCE, plain, 1))
         if machine.describe_entry is not None:
             self._small.append((ENTRY, machine.describe_entry(machine.last_applied), 1))
         self._keyspace = KeyspaceDump(machine.keyspace.begin_iteration())
@@ -117,6 +122,8 @@ class StateLoader:
         elif section == MACHINE:
             (version,) = msgspec.msgpack.decode(plain, type=tuple[int])
             machine.adopt_semantics(version)
+        elif section == MAINTENANCE:
+            (machine.maintenance_reason,) = msgspec.msgpack.decode(plain, type=tuple[str])
         elif section == ENTRY:
             machine.restored_entry = plain
         else:

@@ -55,7 +55,7 @@ class Diagnostics:
         clock: Clock,
         snapshotter: Snapshotter,
         start: StartFacts,
-        is_in_maintenance: Callable[[], bool],
+        maintenance_scope: Callable[[], str],
         cluster: ClusterNode | None = None,
     ) -> None:
         self._cluster = cluster
@@ -69,7 +69,7 @@ class Diagnostics:
         self._clock = clock
         self._snapshotter = snapshotter
         self._recovery_ms = start.recovery_ms
-        self._is_in_maintenance = is_in_maintenance
+        self._maintenance_scope = maintenance_scope
         self._is_durable = start.is_durable
 
     def health(self, extensions: Iterable[Opcode]) -> Entries:
@@ -83,12 +83,14 @@ class Diagnostics:
             ("ready", self.is_ready),
             ("reason", self._reason),
             ("role", report.role),
-            ("maintenance_mode", self._is_in_maintenance()),
+            ("maintenance_mode", bool(self._maintenance_scope())),
         ]
         if report.phase is not None:
             pairs.append(("follower_phase", report.phase))
         pairs.append(("extensions", ",".join(opcode.name.lower() for opcode in extensions)))
         pairs += report.leadership()
+        if scope := self._maintenance_scope():
+            pairs.append(("maintenance_scope", scope))
         return _entries(pairs)
 
     @property
@@ -263,7 +265,7 @@ class Diagnostics:
         return limits | {
             "runtime.idle_timeout_seconds": settings.idle_timeout_seconds or "disabled",
             "runtime.backup_dir": settings.backup_directory,
-            "runtime.maintenance_mode": self._is_in_maintenance(),
+            "runtime.maintenance_mode": bool(self._maintenance_scope()),
             "runtime.requests_per_second": "disabled" if rate is None else rate,
             "runtime.request_burst": "disabled" if rate is None else settings.burst,
             "runtime.wal_retain_segments": settings.wal_retain_segments,

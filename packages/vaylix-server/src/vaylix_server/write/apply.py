@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 from vaylix_protocol import ErrorReply
 from vaylix_server.interfaces import BuiltinAckMode
 from vaylix_server.plain_requests import PlainRun
+from vaylix_server.state.maintenance import SetMaintenance
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -65,10 +66,13 @@ class Applier:
         machine, runs = self._machine, proposal.runs
         if proposal.batch is not None:
             machine.keyspace.reclaim_ms_max = proposal.timestamp_ms
-        if runs[0].change is not None:
-            outcome = machine.apply_access(runs[0].change)
+        change = runs[0].change
+        if change is not None:
+            outcome = machine.apply_change(change)
             answered: _Answered = [(runs[0], [outcome])]
-        elif proposal.access_revision != machine.access.revision:
+        elif proposal.access_revision != machine.access.revision or (
+            machine.maintenance_reason is not None and proposal.batch is not None
+        ):
             for run in runs:
                 run.spell_out()
             answered = [
@@ -86,7 +90,10 @@ class Applier:
         index = 0
         if proposal.batch is not None:
             machine.advance(proposal.batch)
-            if self.holds_changes_back or runs[0].change is None:
+            # Maintenance must begin and end while a node is down, whatever the ack mode.
+            if change is None or (
+                self.holds_changes_back and not isinstance(change, SetMaintenance)
+            ):
                 index = machine.last_applied
         self._unanswered.append((index, answered))
 

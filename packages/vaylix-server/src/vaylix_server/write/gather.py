@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from vaylix_server.access import encode_access_commands
+from vaylix_server.state.maintenance import SetMaintenance, encode_maintenance
 from vaylix_storage import Batch, BatchKind
 
 if TYPE_CHECKING:
@@ -94,7 +95,9 @@ class Gatherer:
         """Return a batch of the oldest runs for `position`: what fits, at least one run."""
         runs = self._pop_runs()
         change = runs[0].change
-        if change is not None:
+        if isinstance(change, SetMaintenance):
+            kind, count, payload = BatchKind.MAINTENANCE, 1, encode_maintenance(change)
+        elif change is not None:
             kind, count, payload = BatchKind.ACCESS, 1, encode_access_commands([change])
         else:
             kind = BatchKind.KEYSPACE

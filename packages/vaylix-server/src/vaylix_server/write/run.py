@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from vaylix_server.access import AccessCommand, KeyCover, Principal
     from vaylix_server.plain_requests import PlainRun
     from vaylix_server.state.machine import Outcome
+    from vaylix_server.state.maintenance import SetMaintenance
     from vaylix_storage.commands import Command
 
 __all__ = ["FutureOwner", "Run", "RunOwner", "payload_bytes"]
@@ -44,7 +45,7 @@ class Run:
     same list unless a read stands among them. Where the commands are those of one `SetRun`, it is
     `set_run`: columns are applied quicker than commands. Where the native module has decoded the
     requests, `native` holds them and the lists are empty, until `spell_out` fills them. A run with
-    a `change` of users or roles holds nothing else.
+    a `change` of users, roles or cluster maintenance holds nothing else.
     """
 
     __slots__ = (
@@ -80,7 +81,7 @@ class Run:
         self.native: PlainRun | None = None
         # Copies: they are needed often, and to ask the native module is a lookup by name.
         self._native_count = self._native_set_count = 0
-        self.change: AccessCommand | None = None
+        self.change: AccessCommand | SetMaintenance | None = None
         # Callbacks for the result of the command at that position.
         self.watchers: Sequence[tuple[int, Callable[[Outcome], None]]] = ()
         self.payload_bytes = 0

@@ -32,6 +32,7 @@ class BatchKind(IntEnum):
     ACCESS = 2
     CONFIGURATION = 3
     SEMANTICS = 4
+    MAINTENANCE = 5
 
 
 class Batch(msgspec.Struct, frozen=True, array_like=True, gc=False):

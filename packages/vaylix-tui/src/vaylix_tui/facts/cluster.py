@@ -118,6 +118,12 @@ class ClusterFacts:
             return not self.leader.is_in_maintenance
         return self.leader_name is not None
 
+    @cached_property
+    def is_in_maintenance(self) -> bool:
+        """Whether cluster maintenance is on. The leader decides: other nodes may be behind."""
+        nodes = self.answering if self.leader is None else [self.leader]
+        return self.is_cluster and any("cluster" in node.maintenance_scopes for node in nodes)
+
     def find(self, name: str | None) -> NodeFacts | None:
         """Return the node of this name."""
         return next((node for node in self.nodes if node.name == name), None)

@@ -48,6 +48,7 @@ class Journal:
 
     def __init__(self) -> None:
         self.lines: deque[News] = deque(maxlen=LINES_MAX)
+        self._is_cluster_in_maintenance: bool | None = None
         self._seen: dict[str, _NodeState] = {}
         self._refused: set[str] = set()
         self._is_settled = False
@@ -137,14 +138,7 @@ class Journal:
             gap = duration(int(now - seen.unreachable_since))
             self.note(wall, Grade.GOOD, f"{node.name} answers again, after {gap}")
             seen.unreachable_since = None
-        if node.is_in_maintenance != seen.is_in_maintenance:
-            is_first = seen.is_in_maintenance is None
-            seen.is_in_maintenance = node.is_in_maintenance
-            verb = "began" if node.is_in_maintenance else "ended"
-            if not is_first:
-                self.note(wall, Grade.NOTE, f"maintenance on {node.name} {verb}")
-            elif node.is_in_maintenance:
-                self.note(wall, Grade.NOTE, f"{node.name} is in maintenance")
+        self._observe_maintenance(seen, cluster, node, wall)
         self._observe_problem(seen, node, wall)
         self._observe_lag(seen, cluster, node, now, wall)
         for command, code in node.refused.items():
@@ -153,6 +147,26 @@ class Journal:
             if line not in self._refused:
                 self._refused.add(line)
                 self.note(wall, Grade.NOTE, line)
+
+    def _observe_maintenance(
+        self, seen: _NodeState, cluster: ClusterFacts, node: NodeFacts, wall: float
+    ) -> None:
+        is_on = "node" in node.maintenance_scopes if cluster.is_cluster else node.is_in_maintenance
+        self._note_maintenance(node.name, wall, was_on=seen.is_in_maintenance, is_on=is_on)
+        seen.is_in_maintenance = is_on
+        # Only the leader is certain to be current.
+        if node is cluster.leader:
+            was_on, is_on = self._is_cluster_in_maintenance, cluster.is_in_maintenance
+            self._note_maintenance("the cluster", wall, was_on=was_on, is_on=is_on)
+            self._is_cluster_in_maintenance = is_on
+
+    def _note_maintenance(
+        self, name: str, wall: float, *, was_on: bool | None, is_on: bool
+    ) -> None:
+        if was_on is None and is_on:
+            self.note(wall, Grade.NOTE, f"{name} is in maintenance")
+        elif was_on is not None and was_on != is_on:
+            self.note(wall, Grade.NOTE, f"maintenance on {name} {'began' if is_on else 'ended'}")
 
     def _observe_problem(self, seen: _NodeState, node: NodeFacts, wall: float) -> None:
         name = None if node.problem is None else node.problem.partition(":")[0]

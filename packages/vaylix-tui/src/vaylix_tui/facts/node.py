@@ -115,8 +115,14 @@ class NodeFacts:
 
     @property
     def is_in_maintenance(self) -> bool:
-        """Whether maintenance mode is on."""
+        """Whether maintenance mode is on, for this node or for the cluster."""
         return self.health.get("maintenance_mode") == "true"
+
+    @property
+    def maintenance_scopes(self) -> list[str]:
+        """Whose maintenance is on: "node", "cluster" or both. Older servers know only the first."""
+        scope = self.health.get("maintenance_scope", "node")
+        return scope.split(",") if self.is_in_maintenance else []
 
     @property
     def phase(self) -> str:

@@ -63,6 +63,8 @@ def _names(nodes: Sequence[NodeFacts], word: str = "and") -> str:
 
 def _writes(cluster: ClusterFacts) -> str:
     """Describe whether writes continue, and how many nodes may still fail."""
+    if cluster.is_in_maintenance:
+        return "No writes: the cluster is in maintenance."
     if not cluster.takes_writes:
         # Without a leader an earlier rule matches, unless this user cannot see the leader.
         return (
@@ -194,6 +196,12 @@ def _problem(cluster: ClusterFacts) -> Verdict | None:
 
 
 def _maintenance(cluster: ClusterFacts) -> Verdict | None:
+    if cluster.is_in_maintenance:
+        return Verdict(
+            Grade.WARNING,
+            "The cluster is in maintenance",
+            "All nodes refuse writes. Press m to end maintenance.",
+        )
     nodes = [node for node in cluster.answering if node.is_in_maintenance]
     if not nodes:
         return None

@@ -41,7 +41,20 @@ class ClusterScreen(ConsoleScreen):
     acts: ClassVar = (
         Action("enter", "Node", "Show the details of the node", "open"),
         Action(
-            "m", "Maint.", "Begin or end maintenance on the node", "maintain", "admin", changes=True
+            "m",
+            "Maint.",
+            "Begin or end maintenance of the cluster",
+            "maintain",
+            "admin",
+            changes=True,
+        ),
+        Action(
+            "M",
+            "",
+            "Begin or end maintenance of the node alone",
+            "maintain_node",
+            "admin",
+            changes=True,
         ),
         Action("p", "Promote", "Make the node the leader", "promote", "admin", changes=True),
         Action(
@@ -116,6 +129,10 @@ class ClusterScreen(ConsoleScreen):
     def do_maintain(self) -> None:
         """Begin or end maintenance."""
         self.console.operations.maintain()
+
+    def do_maintain_node(self) -> None:
+        """Begin or end maintenance of the selected node."""
+        self.console.operations.maintain_node()
 
     def do_promote(self) -> None:
         """Make the node the leader."""

@@ -1,16 +1,19 @@
-"""MAINTENANCE ON, OFF and STATUS."""
+"""MAINTENANCE ON, OFF and STATUS for one node, and CLUSTER MAINTENANCE ON and OFF for all."""
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
-from vaylix_protocol import Reply, Request
+from vaylix_protocol import ErrorCode, ErrorReply, Reply, Request
 from vaylix_server.commands.actions import Action, Start
 from vaylix_server.commands.spec import (
     Records,
     unlogged,
 )
+from vaylix_server.state.maintenance import MAINTENANCE_VERSION, SetMaintenance
+from vaylix_server.write.changes import submit_change
 
 if TYPE_CHECKING:
     from vaylix_server.commands.caller import Caller
@@ -50,11 +53,64 @@ def _off(caller: Caller, _request: Request) -> Action:
 
 def _status(caller: Caller, _request: Request) -> Action:
     maintenance = caller.services.maintenance
-    path = "none" if maintenance.path is None else str(maintenance.path)
-    pairs = [(b"enabled", b"true" if maintenance.is_on else b"false"), (b"path", path.encode())]
-    if maintenance.reason:
-        pairs.append((b"reason", maintenance.reason.encode()))
-    return vtp.Entries(tuple(pairs))
+    scope, node, cluster = maintenance.scope, maintenance.node_reason, maintenance.cluster_reason
+    pairs = {
+        "enabled": "true" if scope else "false",
+        "path": "none" if maintenance.path is None else str(maintenance.path),
+        "reason": cluster if node is None else node,
+        "scope": scope,
+        "cluster_reason": None if node is None else cluster,
+    }
+    return vtp.Entries(
+        tuple((name.encode(), text.encode()) for name, text in pairs.items() if text)
+    )
+
+
+def _cluster_on(caller: Caller, request: Request) -> Action:
+    """Log cluster maintenance behind all earlier writes; a repetition replaces the reason."""
+    services, command = caller.services, request.command
+    assert isinstance(command, vtp.ClusterMaintenanceOn)
+    change = SetMaintenance(caller.principal, enabled=True, reason=command.reason)
+
+    async def begin() -> Reply:
+        if (refusal := services.write_path.refusal()) is not None:
+            return refusal
+        with services.maintenance.announcing(change.reason):
+            # A restore has many entries, and must not be cut off in the middle.
+            await services.tasks.wait_for_writes()
+            problem = await submit_change(services.write_path, change, request.payload_bytes)
+        if problem is not None:
+            return problem
+        why = f": {change.reason}" if change.reason else ""
+        line = f"{caller.actor} turned cluster maintenance on{why}"
+        services.log.warning("server.maintenance", line)
+        return vtp.Ok()
+
+    return Start(lambda answer: services.tasks.start(begin(), answer))
+
+
+def _cluster_off(caller: Caller, request: Request) -> Action:
+    services = caller.services
+    change = SetMaintenance(caller.principal, enabled=False, reason="")
+
+    async def end() -> Reply:
+        problem = await submit_change(services.write_path, change, request.payload_bytes)
+        if problem is not None:
+            return problem
+        services.log.info("server.maintenance", f"{caller.actor} turned cluster maintenance off")
+        return vtp.Ok()
+
+    return Start(lambda answer: services.tasks.start(end(), answer))
+
+
+def _refuse_with_engine(_caller: Caller, _request: Request) -> Action:
+    code = ErrorCode.UNSUPPORTED_COMMAND
+    return ErrorReply(
+        code.code,
+        code.title,
+        "not with --data-engine: servers that share a database do not share a log; send "
+        "MAINTENANCE ON to each of them",
+    )
 
 
 COMMANDS: Final[Records] = {
@@ -62,4 +118,13 @@ COMMANDS: Final[Records] = {
     vtp.MaintenanceOnFor: unlogged(_on, names=["reason"], in_maintenance=False),
     vtp.MaintenanceOff: unlogged(_off, in_maintenance=True),
     vtp.MaintenanceStatus: unlogged(_status, in_maintenance=True),
+    vtp.ClusterMaintenanceOn: replace(
+        unlogged(_cluster_on, names=["reason"], in_maintenance=True),
+        handle_with_engine=_refuse_with_engine,
+        since=MAINTENANCE_VERSION,
+    ),
+    # With a data engine, too: the directory may have been used without it before.
+    vtp.ClusterMaintenanceOff: replace(
+        unlogged(_cluster_off, in_maintenance=True), since=MAINTENANCE_VERSION
+    ),
 }

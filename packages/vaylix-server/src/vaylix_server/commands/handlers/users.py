@@ -21,7 +21,7 @@ from vaylix_server.access.passwords import (
 )
 from vaylix_server.commands.actions import Action, Start
 from vaylix_server.commands.spec import Records, ServerCommand, unlogged
-from vaylix_server.write.run import FutureOwner, Run
+from vaylix_server.write.changes import submit_change
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Sequence
@@ -30,9 +30,6 @@ if TYPE_CHECKING:
     from vaylix_server.commands.caller import Caller
 
 __all__ = ["COMMANDS"]
-
-# An entry of the log about a user or role, without its names.
-_CHANGE_BYTES: Final = 256
 
 
 def _change(
@@ -55,16 +52,8 @@ def _change(
             if isinstance(prepared, ErrorReply):
                 return prepared
             assert type(prepared) is logged_as
-            owner = FutureOwner()
-            run = Run(owner, principal)
-            run.change = prepared
-            run.payload_bytes = request.payload_bytes + _CHANGE_BYTES
-            services.write_path.submit(run)
-            outcome = await owner.outcome
-            if isinstance(outcome, ErrorReply):
-                return outcome
-            (result,) = outcome
-            return result if isinstance(result, ErrorReply) else vtp.Ok()
+            problem = await submit_change(services.write_path, prepared, request.payload_bytes)
+            return vtp.Ok() if problem is None else problem
 
         return Start(lambda answer: services.tasks.start(submit(), answer, writes=True))
 
