@@ -136,6 +136,12 @@ def _warn_of_risks(composition: Composition, listeners: Listeners) -> None:
             f"the default credentials are configured: {who} can log in as administrator; "
             f"set --password-file",
         )
+    if composition.cluster is not None and settings.has_default_peer_credentials:
+        warn(
+            "server.security",
+            f"nodes authenticate with the default credentials: {who} can join the cluster and "
+            f"read all data; set --replication-password",
+        )
     if composition.cluster is not None:
         _explain_durability(log, settings)
     elif settings.wal_sync != "sync":

@@ -17,6 +17,7 @@ from vaylix_replication.messages import Append, Heartbeat, InstallSnapshot, PreV
 from vaylix_server.access import ReconcileAdmin
 from vaylix_server.cluster.catch_up import CatchUp
 from vaylix_server.cluster.election_log import ElectionLog
+from vaylix_server.cluster.members.addresses import Addresses
 from vaylix_server.cluster.members.administrator import Administrator
 from vaylix_server.cluster.members.admission import Admission
 from vaylix_server.cluster.members.bootstrap import Bootstrap
@@ -25,6 +26,7 @@ from vaylix_server.cluster.members.credentials import Credentials
 from vaylix_server.cluster.members.fence import Reason
 from vaylix_server.cluster.members.handshake import Handshake
 from vaylix_server.cluster.members.identity import IdentityGuard
+from vaylix_server.cluster.members.joins import Joins
 from vaylix_server.cluster.members.leadership import Leadership
 from vaylix_server.cluster.members.membership import Membership
 from vaylix_server.cluster.members.secret import SecretKeeper
@@ -37,6 +39,7 @@ from vaylix_server.cluster.network.wire import (
     Leave,
     MemberRequest,
     MinMatchIndex,
+    Moved,
     Removed,
     StreamError,
     TransferLeader,
@@ -120,6 +123,17 @@ class ClusterNode:
         self._leadership = Leadership(
             store.node_id, settings=settings, driver=driver, peers=peers, events=events
         )
+        self._addresses = Addresses(
+            settings, store=store, driver=driver, peers=peers, events=events
+        )
+        peers.fallbacks = self._addresses.fallbacks
+        self.joins = Joins(
+            store.node_id,
+            settings.configured_addresses.get(store.node_id),
+            membership=self.membership,
+            driver=driver,
+            peers=peers,
+        )
         self._administrator: Administrator | None = None
         if not settings.disable_auth:
             self._administrator = Administrator(
@@ -191,6 +205,7 @@ class ClusterNode:
         # In a thread and in advance, so that clients do not wait for it when a node joins.
         asyncio.get_running_loop().run_in_executor(None, self._handshake.credentials_key)
         if self._store.state is not None:
+            self._addresses.start()
             self._start_raft(self._store.state)
         self._identity.start()
         if isinstance(self._store.own, NewNode):
@@ -202,6 +217,8 @@ class ClusterNode:
             self._administrator.stop()
         self._bootstrap.stop()
         await self._identity.stop()
+        self._addresses.stop()
+        self.joins.stop()
         await self._leadership.step_down()
         await self.peers.close()
 
@@ -209,6 +226,7 @@ class ClusterNode:
         """Do the periodic work; called about once a second."""
         self._identity.tick()
         self._leadership.tick()
+        self._addresses.tick()
         self.driver.end_transfers()
         self._clocks.tick()
         self._log_upgrade()
@@ -277,7 +295,7 @@ class ClusterNode:
         else:
             self.driver.receive(message)
 
-    def _handle_request(self, sender: str, request: MemberRequest) -> None:
+    def _handle_request(self, sender: str, request: MemberRequest) -> None:  # noqa: C901
         match request:
             case MinMatchIndex(index):
                 self._release_log_before(index)
@@ -292,6 +310,8 @@ class ClusterNode:
                     self._administrator.write(ReconcileAdmin(username, password_hash))
             case HasSecret():
                 self.secret.on_report(sender, request)
+            case Moved(address):
+                self._addresses.handle_moved(address)
             case TransferLeader():
                 self._leadership.handle_transfer(sender)
             case ClockReading():

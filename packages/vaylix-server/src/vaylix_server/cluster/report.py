@@ -214,7 +214,7 @@ class ClusterReport:
     @property
     def _address(self) -> str | None:
         own = (address for name, address, _ in self._members() if name == self.node_id)
-        return next(own, self._settings.replication_advertise_addr)
+        return next(own, self._settings.own_address)
 
     def _leader_pairs(self) -> _Pairs:
         name, address = (None, None) if self._leader is None else self._leader

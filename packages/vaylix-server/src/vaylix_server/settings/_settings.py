@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from vaylix_server.errors import SettingsError
+from vaylix_server.settings.addresses import is_loopback, is_wildcard
 from vaylix_server.settings.audit import Audit
 from vaylix_server.settings.limits import Limits
 from vaylix_server.settings.network import Network
@@ -30,9 +31,11 @@ class Settings(Operations, Audit, Replication, Limits, Security, Storage, Tls, N
         Operations.check(self)
         if self.forms_cluster:
             Replication.check_cluster(self)
-            if self.peer_credentials == ("vaylix", "vaylix"):
+            is_private = self.names_only_loopback and all(map(is_loopback, self.bind_hosts))
+            if self.has_default_peer_credentials and not is_private:
                 raise SettingsError(
-                    "a cluster cannot use the default credentials: set --replication-password, or "
+                    "a cluster cannot use the default credentials unless --bind and the addresses "
+                    "of all nodes are loopback: set --replication-password, or "
                     "--user and --password-file, to the same values on every node"
                 )
         if not (self.user and self.password and all(self.bind_hosts)):
@@ -41,6 +44,19 @@ class Settings(Operations, Audit, Replication, Limits, Security, Storage, Tls, N
             raise SettingsError("--user is longer than --max-key-bytes, so it could never log in")
         if len(self.password.encode()) > self.max_value_bytes:
             raise SettingsError("the password is longer than --max-value-bytes allows")
+
+    @property
+    def listening_address(self) -> str | None:
+        """The address that --bind and --port name, None unless that is exactly one."""
+        host, *others = self.bind_hosts
+        if others or not self.port or is_wildcard(host):
+            return None
+        return f"[{host}]:{self.port}" if ":" in host else f"{host}:{self.port}"
+
+    @property
+    def has_default_peer_credentials(self) -> bool:
+        """Whether new nodes are admitted with the credentials that everybody knows."""
+        return self.peer_credentials == ("vaylix", "vaylix")
 
     @property
     def peer_credentials(self) -> tuple[str, str]:

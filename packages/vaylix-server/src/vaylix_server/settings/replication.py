@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Final
 
 from vaylix_server.errors import SettingsError
+from vaylix_server.settings.addresses import host_of, is_local, is_loopback, split_address
 from vaylix_server.settings.kinds import (
     U32,
     Choice,
@@ -25,14 +26,14 @@ NODE_ID_BYTES_MAX: Final = 255
 
 @dataclass(frozen=True, kw_only=True)
 class Replication:
-    """Clustering. Except for timeouts and the ack mode, these apply on the first start only."""
+    """Clustering. After the first start only timeouts, addresses and the ack mode apply."""
 
     cluster_peers: str = field(
         default="",
         metadata=setting(
             Text(),
             "Initial members for bootstrapping a cluster: NODE_ID@HOST:PORT, comma separated; the "
-            "same list on every node.",
+            "same list on every node. Later: where to look for members that have moved.",
         )
         | {"repeatable": True},
     )
@@ -56,7 +57,8 @@ class Replication:
         default=None,
         metadata=setting(
             Text(1),
-            "HOST:PORT at which others reach this node; its entry in --cluster-peers when unset.",
+            "HOST:PORT at which others reach this node; when unset its entry in --cluster-peers, "
+            "or --bind and --port if they name one address.",
         ),
     )
     replication_upstream: str | None = field(
@@ -144,9 +146,37 @@ class Replication:
             return {}
         nodes = _parse_peers(self.cluster_peers)
         if self.node_id is not None:
-            address = self.replication_advertise_addr or nodes.get(self.node_id, "")
-            nodes[self.node_id] = address
+            nodes[self.node_id] = self.own_address or ""
         return nodes
+
+    @property
+    def own_address(self) -> str | None:
+        """Where the flags say that others reach this node, None if they do not."""
+        peers = _parse_peers(self.cluster_peers)
+        named = self.replication_advertise_addr or peers.get(self.node_id or "")
+        bound = self.listening_address
+        if named or bound is None or not self.forms_cluster:
+            return named
+        others = filter(None, (*peers.values(), self.read_replica_upstream))
+        # The default of --bind is of no use to nodes on other machines.
+        return None if is_local(bound) and not all(map(is_local, others)) else bound
+
+    @property
+    def listening_address(self) -> str | None:
+        """The only address on which the server listens, if there is one; see `Settings`."""
+        return None
+
+    @property
+    def configured_addresses(self) -> dict[str, str]:
+        """The address of each node for which the flags have one, by ID, this one included."""
+        nodes, own = _parse_peers(self.cluster_peers), self.own_address
+        return nodes if self.node_id is None or own is None else nodes | {self.node_id: own}
+
+    @property
+    def names_only_loopback(self) -> bool:
+        """Whether every address of a node in the flags is a loopback address."""
+        addresses = filter(None, (*self.configured_addresses.values(), self.read_replica_upstream))
+        return all(is_loopback(host_of(address)) for address in addresses)
 
     @property
     def read_replica_upstream(self) -> str | None:
@@ -185,7 +215,7 @@ def _check_bootstrap(settings: Replication) -> None:
         raise SettingsError("a cluster node needs --node-id")
     if settings.read_replica_upstream is not None:
         _check_address(settings.read_replica_upstream, "--replication-upstream")
-        if settings.replication_advertise_addr is None:
+        if settings.own_address is None:
             raise SettingsError(
                 "--replication-upstream needs --replication-advertise-addr, the address at which "
                 "the cluster reaches this node"
@@ -219,6 +249,7 @@ def _parse_peers(text: str) -> dict[str, str]:
 
 
 def _check_address(address: str, source: str) -> None:
-    host, _, port = address.rpartition(":")
-    if not host or not port.isascii() or not port.isdigit() or not 0 < int(port) <= 65_535:
-        raise SettingsError(f"{address!r} is not host:port, in {source}")
+    try:
+        split_address(address)
+    except ValueError as error:
+        raise SettingsError(f"{address!r} is not host:port, in {source}: {error}") from None

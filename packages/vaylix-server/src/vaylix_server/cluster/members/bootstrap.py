@@ -140,7 +140,7 @@ class Bootstrap:
         on_done: Callable[[ClusterState], None],
     ) -> None:
         self._upstream = settings.read_replica_upstream
-        self._address = settings.replication_advertise_addr or ""
+        self._address = settings.own_address or ""
         self._storage = storage
         self._store = store
         self._peers = peers

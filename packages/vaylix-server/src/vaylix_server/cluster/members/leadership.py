@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import ErrorCode, Ok, Reply, error_reply
-from vaylix_replication import Role
+from vaylix_replication import MemberKind, Role
 from vaylix_replication.errors import RefusedError
 from vaylix_server.cluster.network.wire import TransferLeader
 
@@ -20,6 +20,13 @@ if TYPE_CHECKING:
     from vaylix_server.settings import Settings
 
 __all__ = ["Leadership", "transfer_to_best"]
+
+# How often the preferred first leader asks for votes while the links of a new cluster come up.
+FIRST_CAMPAIGN_SECONDS: Final = 0.05
+_RECOVERY: Final = (
+    "if a majority of the voters is lost for good, stop this node and run `vaylix cluster recover` "
+    "on its data directory"
+)
 
 
 def transfer_to_best(driver: Driver) -> bool:
@@ -60,6 +67,14 @@ class Leadership:
         if status is None or status.role is Role.LEADER or self._promotion is not None:
             answer(error_reply(ErrorCode.PROMOTION_DENIED, detail="only followers may be promoted"))
             return
+        own = status.configuration.find(self._node_id)
+        if own is not None and own.kind is MemberKind.LEARNER:
+            detail = (
+                f"{own.node_id} is a read replica; CLUSTER JOIN {own.node_id} {own.address} at the "
+                f"leader makes it a voter, which can be promoted; {_RECOVERY}"
+            )
+            answer(error_reply(ErrorCode.PROMOTION_DENIED, detail=detail))
+            return
 
         def end(reply: Reply) -> None:
             timer.cancel()
@@ -68,7 +83,7 @@ class Leadership:
 
         failure = error_reply(
             ErrorCode.PROMOTION_DENIED,
-            detail="this node was not elected; SHOW CLUSTER shows the leader",
+            detail=f"this node was not elected; SHOW CLUSTER shows the leader; {_RECOVERY}",
         )
         timer = asyncio.get_running_loop().call_later(2 * self._election_seconds, end, failure)
         self._promotion = end
@@ -91,13 +106,14 @@ class Leadership:
 
     async def step_down(self) -> None:
         """Hand leadership over, so that no client waits for an election."""
+        self._wants_first_lead = False
         if transfer_to_best(self._driver):
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._election_seconds):
                     await self._driver.is_following.wait()
 
     def tick(self) -> None:
-        """Request the lead of a new cluster, if this node is configured to have it."""
+        """Request the lead of a new cluster, if this node was too slow for the first election."""
         leader = self._driver.leader
         if self._wants_first_lead and leader is not None and leader[0] != self._node_id:
             self._peers.request(leader[0], TransferLeader())
@@ -105,6 +121,18 @@ class Leadership:
     def on_bootstrapped(self) -> None:
         """Apply `--replication-role leader`, which counts only for a new node."""
         self._wants_first_lead = self._is_configured_to_lead
+        if self._wants_first_lead:
+            asyncio.get_running_loop().call_soon(self._campaign_for_first_term)
+
+    def _campaign_for_first_term(self) -> None:
+        """Ask for votes until there is a term; the others wait for their election timeout."""
+        status = self._driver.status
+        if self._wants_first_lead and status is not None and not status.term:
+            with suppress(RefusedError):
+                self._driver.campaign()
+                asyncio.get_running_loop().call_later(
+                    FIRST_CAMPAIGN_SECONDS, self._campaign_for_first_term
+                )
 
     def on_elected(self) -> None:
         """Record the election, and answer a pending promotion."""

@@ -91,11 +91,8 @@ class Membership:
     # Commands of operators
 
     def join(self, name: str, address: str, answer: Callable[[Reply], None]) -> None:
-        """Add a node, or change its address; answer once the log says so."""
-        host, _, port = address.rpartition(":")
-        if not name or not host or not port.isascii() or not port.isdigit():
-            answer(_refuse("a node needs a name and an address of the form host:port"))
-        elif self._begin(name, address, answer):
+        """Add a node, or change its address, as checked by `joins`; answer once it is logged."""
+        if self._begin(name, address, answer):
             if self._find(name) is None:
                 # Its hello says which directory it has; see `on_authenticated`.
                 self.update_links()
@@ -163,6 +160,10 @@ class Membership:
         pending = self._pending
         assert pending is not None
         reason = pending.obstacle or self._peers.failure(pending.name)
+        if self.invited is not None and not pending.obstacle:
+            missing = f"{pending.name} was not found at {pending.address}: {reason or 'no answer'}"
+            self._end(_refuse(f"{missing}; start it there, with an empty directory"))
+            return
         self._end(
             _refuse(
                 f"timed out{': ' if reason else ''}{reason}; the change may still happen, check "
@@ -219,7 +220,7 @@ class Membership:
                 self._store.update(state.without_awaited(name))
         elif state.find(name) is not None:
             return state.initial_state_for(name) if dialed else None
-        elif pending is not None and pending.address is not None and pending.name == name:
+        elif dialed and pending and pending.address is not None and pending.name == name:
             self._propose(Join(name, pending.address, hello.directory_id))
         return None
 

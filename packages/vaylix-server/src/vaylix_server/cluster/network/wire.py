@@ -56,6 +56,7 @@ __all__ = [
     "Leave",
     "MemberRequest",
     "MinMatchIndex",
+    "Moved",
     "Notice",
     "NoticeError",
     "PeerStream",
@@ -210,6 +211,12 @@ class AddLearner(msgspec.Struct, frozen=True, array_like=True, tag=10):
     directory_id: _Name
 
 
+class Moved(msgspec.Struct, frozen=True, array_like=True, tag=19):
+    """The sender reaches the recipient, its leader, at this address, and not at the logged one."""
+
+    address: _Address
+
+
 class ClockReading(msgspec.Struct, frozen=True, array_like=True, tag=31):
     """The wall clock of the sender, and the latest time that it has heard of a leader.
 
@@ -236,6 +243,7 @@ MemberRequest = (
     | AddLearner
     | HasSecret
     | ClockReading
+    | Moved
 )
 Request = InitialState | MemberRequest
 _Control = Hello | Proof | Refusal | Request

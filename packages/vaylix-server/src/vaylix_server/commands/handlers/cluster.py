@@ -85,7 +85,7 @@ def _change_members(caller: Caller, request: Request) -> Action:
     members = cluster.membership
     if isinstance(command, vtp.ClusterJoin):
         name, address = command.node_id, command.address
-        return _start(caller, lambda answer: members.join(name, address, answer))
+        return _start(caller, lambda answer: cluster.joins.join(name, address, answer))
     assert isinstance(command, vtp.ClusterRemove)
     name = command.node_id
     return _start(caller, lambda answer: members.remove(name, answer))
