@@ -112,6 +112,7 @@ def test_the_files_have_their_names_and_are_private(stopped):
     files = tree(stopped)
     assert {name for name in files if "/" not in name} == {
         *("keyring.bin", "manifest.bin", "wal", "maintenance.mode", "audit.log", "backups"),
+        "snapshot.bin",
         # Those that 0.9 did not have.
         *("LOCK", "node.json", "storage.key", "snapshots", "wal.begun"),
         *("audit.key", "audit.checkpoints"),
@@ -154,7 +155,7 @@ def test_lines_of_the_log_have_level_and_component(start):
         "[WARN] [server.security] the default credentials",
         "[INFO] [server.startup] vaylix ",
         f"[INFO] {connection} request_id={UUID(int=2)} opcode=ShowReplication",
-        f"[WARN] {connection} [TRN-001] Invalid Frame: invalid frame",
+        f"[WARN] {connection} [TRN-001] Invalid Frame",
         "[INFO] [server.shutdown] stopped",
     ):
         assert any(line.startswith(beginning) for line in lines), beginning

@@ -88,6 +88,9 @@ async def test_over_tls_with_and_without_a_certificate(directory: Path) -> None:
     async with serve(ssl=True, tls_cert=files["cert"], tls_key=files["key"]) as server:
         port = f"--port={port_of(server)}"
         assert (await check(port, *tls)).exit_code == 0
+        assert (
+            await check(port, "--ssl", "--tls-ca-cert=~/ca", HOME=str(directory))
+        ).exit_code == 0
         untrusted = await check(port, "--ssl")
         assert "certificate verify failed" in untrusted.output
         in_clear = await check(port)

@@ -206,19 +206,22 @@ class _Probe:
 @click.option("--ssl", is_flag=True, envvar="VAYLIX_HEALTHCHECK_SSL", help="Use TLS.")
 @click.option(
     "--tls-ca-cert",
-    type=click.Path(path_type=Path),
+    type=click.Path(),
+    callback=lambda _ctx, _param, text: None if text is None else Path(_as_meant(text)),
     envvar="VAYLIX_HEALTHCHECK_TLS_CA_CERT",
     help="PEM file with the CA certificates to trust instead of the system's.",
 )
 @click.option(
     "--tls-client-cert",
-    type=click.Path(path_type=Path),
+    type=click.Path(),
+    callback=lambda _ctx, _param, text: None if text is None else Path(_as_meant(text)),
     envvar="VAYLIX_HEALTHCHECK_TLS_CLIENT_CERT",
     help="PEM file with the client certificate.",
 )
 @click.option(
     "--tls-client-key",
-    type=click.Path(path_type=Path),
+    type=click.Path(),
+    callback=lambda _ctx, _param, text: None if text is None else Path(_as_meant(text)),
     envvar="VAYLIX_HEALTHCHECK_TLS_CLIENT_KEY",
     help="PEM file with the client certificate's private key.",
 )
@@ -290,14 +293,18 @@ def _server_variables() -> Mapping[str, str]:
 
 def _environment() -> Mapping[str, str]:
     """Return the environment, with what locates the server read as the server reads it."""
-    environ = dict(os.environ)
-    for name in ("VAYLIX_DATA_DIR", "VAYLIX_LOCAL_SOCKET", "VAYLIX_PORT"):
-        if not re.fullmatch(r"[\w./:-]*", environ.get(name, "")):
-            # Slow to import.
-            from vaylix_server.settings.quoting import read_path  # noqa: PLC0415
+    names = os.environ.keys() & {"VAYLIX_DATA_DIR", "VAYLIX_LOCAL_SOCKET", "VAYLIX_PORT"}
+    return os.environ | {name: _as_meant(os.environ[name]) for name in names}
 
-            environ[name] = read_path(environ[name], name).text
-    return environ
+
+def _as_meant(text: str) -> str:
+    """Return a path or a number as the server reads it."""
+    if re.fullmatch(r"[\w./:-]*", text):
+        return text
+    # Slow to import.
+    from vaylix_server.settings.quoting import read_path  # noqa: PLC0415
+
+    return read_path(text, "healthcheck").text
 
 
 def _local_socket(environ: Mapping[str, str]) -> Path:
