@@ -124,6 +124,23 @@ class LocalCluster:
     async def __aexit__(self, *_) -> None:
         await asyncio.gather(*(node.stop() for node in self.nodes))
 
+    async def add(self, name: str, **settings) -> LocalNode:
+        """Start a node that waits for CLUSTER JOIN, or with an upstream a read replica."""
+        first, (port,) = self.nodes[0].settings, free_ports(1)
+        own = replace(
+            first,
+            node_id=name,
+            port=port,
+            data_dir=first.data_dir.with_name(name),
+            cluster_peers="",
+            replication_role="follower",
+            replication_advertise_addr=f"127.0.0.1:{port}",
+            **settings,
+        )
+        self.nodes.append(node := LocalNode(own, ()))
+        await node.start()
+        return node
+
     async def roles(self, among=None) -> list[LocalNode]:
         """Wait until all nodes that run are ready; return them, the leader first."""
 

@@ -1,0 +1,196 @@
+"""Which password admits a new node, what is audited, and what failed attempts lock."""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import json
+import ssl
+from dataclasses import replace
+from types import SimpleNamespace
+
+import msgspec
+import pytest
+import trustme
+
+import vaylix_protocol as vtp
+from support.local_cluster import LocalCluster, until
+from support.peer_client import dial_as
+from vaylix_protocol import Get, Ok, Set, Value
+from vaylix_server.access import AccessState, ReconcileAdmin
+from vaylix_server.access.passwords import hash_password
+from vaylix_server.app.server import compose
+from vaylix_server.cluster.members.admission import REMEMBERED_NODES_MAX, Admission
+from vaylix_server.cluster.members.credentials import Credentials
+from vaylix_server.cluster.network import peers
+from vaylix_server.cluster.network.wire import NONCE_BYTES, Hello, StreamError
+from vaylix_server.settings import Settings
+from vaylix_server.state.machine import SEMANTICS_VERSION
+from vaylix_server.telemetry.event_log import EventLog
+from vaylix_server.telemetry.metrics import Metrics
+from vaylix_server.testing import WireClient
+
+OLD, NEW = "first password 1", "second password 2"
+WITH_LOGINS = {"disable_auth": False, "password": OLD}
+NEW_NODE = Hello(
+    program="0.10",
+    semantics_version=SEMANTICS_VERSION,
+    node_id="r",
+    directory_id="d",
+    cluster_name="default",
+    cluster_id="",
+    wall_ms=0,
+    nonce=bytes(NONCE_BYTES),
+)
+
+
+@pytest.fixture(autouse=True)
+def _quick_refusals(monkeypatch) -> None:
+    monkeypatch.setattr(peers, "REFUSAL_DELAY_SECONDS", 0.01)
+
+
+def audited(node, event_type: str) -> list[dict[str, str]]:
+    """Return the details of such events of a node that is stopped."""
+    records = map(json.loads, (node.settings.data_dir / "audit.log").read_text().splitlines())
+    return [record["details"] for record in records if record["event_type"] == event_type]
+
+
+async def wait_for_data(node) -> None:
+    """Wait without a login: the node's password changes as it catches up."""
+
+    async def has_them() -> bool:
+        return node.server.services.keyspace.key_count(0) == 1
+
+    await until(has_them)
+
+
+async def test_only_the_present_password_of_the_administrator_admits_a_node(tmp_path) -> None:
+    async with LocalCluster(tmp_path, count=1, auth_failure_limit=10**6, **WITH_LOGINS) as cluster:
+        (leader,) = await cluster.roles()
+        upstream = f"127.0.0.1:{leader.settings.port}"
+        assert await leader.ask(Set(b"k", b"v")) == Ok()
+        assert await leader.ask(vtp.AlterUserPassword("vaylix", NEW)) == Ok()
+        outdated = await cluster.add("outdated", replication_upstream=upstream)
+        await outdated.wait_for_line("it needs the present password of the administrator")
+        await outdated.stop()
+
+        replica = await cluster.add("replica", replication_upstream=upstream, password=NEW)
+        voter = await cluster.add("voter", password=NEW)
+        address = voter.settings.replication_advertise_addr
+        assert await leader.ask(vtp.ClusterJoin("voter", address)) == Ok()
+        await wait_for_data(replica)
+        await wait_for_data(voter)
+        assert "member.outdated.voter" not in await leader.fields(vtp.ShowCluster())
+    admitted = {(one["node_id"], one["address"]) for one in audited(leader, "peer_admission")}
+    assert admitted >= {("replica", "127.0.0.1"), ("voter", address)}
+    assert {name for name, _ in admitted} == {"replica", "voter"}
+    assert {one["node_id"] for one in audited(leader, "peer_auth_failure")} == {"outdated"}
+
+
+async def test_a_replication_password_is_unaffected_by_that_of_the_administrator(tmp_path) -> None:
+    async with LocalCluster(tmp_path, count=1, replication_password=OLD, **WITH_LOGINS) as cluster:
+        (leader,) = await cluster.roles()
+        assert await leader.ask(Set(b"k", b"v")) == Ok()
+        assert await leader.ask(vtp.AlterUserPassword("vaylix", NEW)) == Ok()
+        upstream = f"127.0.0.1:{leader.settings.port}"
+        await wait_for_data(await cluster.add("replica", replication_upstream=upstream))
+
+
+def test_a_node_of_an_older_release_is_admitted_until_the_password_changes() -> None:
+    access, older = AccessState(), msgspec.structs.replace(NEW_NODE, semantics_version=3)
+    credentials = Credentials(Settings(password=OLD), access)
+    access.apply([ReconcileAdmin("vaylix", hash_password(OLD))])
+    assert credentials.key_of_member(older, credentials.salt) == credentials.configured_key()
+    salt = credentials.salt
+    access.apply([ReconcileAdmin("vaylix", hash_password(NEW))])
+    # The second handshake has begun before the change.
+    for peer, sent_salt in ((older, credentials.salt), (NEW_NODE, salt), (NEW_NODE, b"")):
+        with pytest.raises(StreamError, match=r"password has (just )?changed"):
+            credentials.key_of_member(peer, sent_salt)
+
+
+async def test_failures_lock_admission_from_their_address_and_nothing_else(tmp_path) -> None:
+    flags = {"auth_failure_limit": 2, "replication_password": NEW, **WITH_LOGINS}
+    async with LocalCluster(tmp_path, count=2, **flags) as cluster:
+        leader, member = await cluster.roles()
+        port, metrics = leader.settings.port, leader.server.services.metrics
+        key = Credentials(leader.settings, AccessState()).configured_key()
+        # Enough to lock a user out from all addresses.
+        guessers = ["127.0.0.1", "127.0.0.2", "127.0.0.3"]
+        for source in guessers * 2:
+            with pytest.raises(StreamError, match="does not know the secret"):
+                await dial_as(NEW_NODE, b"guess", port, source)
+        for attempt in (key, b"guess"):
+            with pytest.raises(StreamError, match=r"too many failed .*unlock user vaylix-peer"):
+                await dial_as(NEW_NODE, attempt, port)
+        assert metrics.auth_failures == 6
+        assert list(await leader.fields(vtp.ShowLocks())) == [
+            f"vaylix-peer from {source}" for source in guessers
+        ]
+
+        (await dial_as(NEW_NODE, key, port, "127.0.0.4")).transport.close()
+        await leader.connect()
+        await member.stop()
+        await member.start()
+        now_leader, _ = await cluster.roles()
+        assert await now_leader.ask(Set(b"k", b"v")) == Ok()
+        assert await now_leader.ask(Get(b"k")) == Value(b"v")
+
+        assert await leader.ask(vtp.UnlockUser("vaylix")) == vtp.CountReply(0)
+        assert await leader.ask(vtp.UnlockUser("vaylix-peer")) == vtp.CountReply(3)
+        (await dial_as(NEW_NODE, key, port)).transport.close()
+    failures = [(one["address"], one["locked"]) for one in audited(leader, "peer_auth_failure")]
+    assert failures == [(source, locked) for locked in ("false", "true") for source in guessers]
+
+
+def test_a_node_that_repeats_its_handshake_is_audited_once_while_it_is_remembered() -> None:
+    names = []
+    admission = Admission(
+        Settings(),
+        store=None,
+        events=SimpleNamespace(audit=lambda _, details: names.append(details["node_id"])),
+        metrics=Metrics(),
+        now_ms=lambda: 1,
+    )
+    remembered = [str(number) for number in range(REMEMBERED_NODES_MAX)]
+    for name in (*remembered, *remembered, "one more", "0"):
+        admission.on_authenticated(msgspec.structs.replace(NEW_NODE, node_id=name), "127.0.0.1")
+    assert names == [*remembered, "one more", "0"]
+
+
+async def test_nodes_trust_the_peer_authority_and_clients_need_no_certificate(tmp_path) -> None:
+    authority = trustme.CA()
+    issued = authority.issue_cert("127.0.0.1")
+    ca, cert, key = (tmp_path / name for name in ("ca", "cert", "key"))
+    for pem, path in zip(
+        (authority.cert_pem, issued.cert_chain_pems[0], issued.private_key_pem),
+        (ca, cert, key),
+        strict=True,
+    ):
+        pem.write_to_path(path)
+    nodes = LocalCluster(tmp_path, count=2, ssl=True, tls_cert=cert, tls_key=key).nodes
+    output = io.StringIO()
+
+    async def has_remedy() -> bool:
+        return "authority that --tls-peer-ca names" in output.getvalue()
+
+    first, second = (compose(node.settings, log=EventLog(output)) for node in nodes)
+    async with first, second:
+        await until(has_remedy)
+
+    first, second = (
+        compose(replace(node.settings, tls_peer_ca=ca), log=EventLog(output)) for node in nodes
+    )
+
+    async def has_leader() -> bool:
+        return first.services.cluster.driver.leader is not None
+
+    async with first, second:
+        await until(has_leader)
+        context = ssl.create_default_context(cafile=ca)
+        _, client = await asyncio.get_running_loop().create_connection(
+            WireClient, "127.0.0.1", nodes[0].settings.port, ssl=context
+        )
+        await client.say_hello()
+        assert await client.ask(vtp.Ping()) == Value(b"PONG")
+        client.close()
