@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+import msgspec
+
 import vaylix_protocol as vtp
 from vaylix_replication.messages import Heartbeat
 from vaylix_server.cluster.network import peers as peers_module
@@ -157,6 +159,25 @@ async def test_a_wrong_key_is_answered_late(monkeypatch) -> None:
     while not wire.is_closed:
         await asyncio.sleep(0.01)
     assert wire.written
+
+
+async def test_a_new_node_cannot_keep_a_stream_to_a_member_for_later(monkeypatch) -> None:
+    monkeypatch.setattr(peers_module, "HANDSHAKE_TIMEOUT_SECONDS", 0.01)
+    peers = Peers(PeerHandler(), None, lambda _: None)
+    wires = {}
+    for cluster_id in ("g", ""):
+        wires[cluster_id] = wire = Wire(peers.accept())
+        own = msgspec.structs.replace(hello("b"), cluster_id=cluster_id)
+        dialer = PeerStream(own, lambda _: KEY, dials=True)
+        for _ in range(2):
+            data, dialer.to_send = dialer.to_send, b""
+            wire.protocol.data_received(data)
+            dialer.receive(wire.drain())
+        assert dialer.is_authenticated
+    async with asyncio.timeout(60):
+        while not wires[""].is_closed:
+            await asyncio.sleep(0.01)
+    assert not wires["g"].is_closed
 
 
 async def test_a_member_speaks_for_itself_only() -> None:

@@ -146,6 +146,12 @@ async def test_a_node_joins_during_a_rotation_and_an_absent_one_learns_of_its_re
         address = new.settings.replication_advertise_addr
         assert await leader.ask(vtp.ClusterJoin("new", address)) == Ok()
         await wait_for_status(new, "rotating", down.name)
+
+        # The member returns to a leader that it does not know.
+        async def leads() -> bool:
+            return await new.ask(vtp.PromoteFollower()) == Ok()
+
+        await until(leads)
         await down.start()
         members = [leader, other, down, new]
         await one_secret(members, but=old)

@@ -65,7 +65,7 @@ class SecretKeeper:
         self._peers = peers
         self._access = access
         self._events = events
-        # The last hello of each member, by name.
+        # The last hello of each node that is dialed, by name.
         self._hellos: dict[str, Hello] = {}
         # The id of the secret that each member has reported, by directory.
         self._reported: dict[str, bytes] = {}
@@ -113,7 +113,9 @@ class SecretKeeper:
         state = self._adopt(self._store.state, applied)
         directories = {member.directory_id for member in state.members}
         self._reported = {key: one for key, one in self._reported.items() if key in directories}
-        self._hellos = {name: one for name, one in self._hellos.items() if state.find(name)}
+        # Not only members: the log may not name a guest yet, whose link stays when it does.
+        dialed = self._peers.addresses
+        self._hellos = {name: one for name, one in self._hellos.items() if name in dialed}
         if applied is not None and applied.previous:
             # To all, so that the next leader knows it, too.
             for name, hello in self._hellos.items():

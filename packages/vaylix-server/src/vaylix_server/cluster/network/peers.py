@@ -293,8 +293,10 @@ class _Receiver:
         self._is_authenticated = True
         self._peers.unauthenticated_count -= 1
         assert self._timer is not None
-        self._timer.cancel()
         assert self._stream.peer is not None
+        # A new node asks a member at once. Later its password might no longer be valid.
+        if self._stream.peer.cluster_id or not self._hello.cluster_id:
+            self._timer.cancel()
         self._handler.on_authenticated(self._stream.peer, dialed=False)
 
     def _handle(self, message: Message | Request) -> None:
