@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import asyncio
 import shutil
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
+from functools import partial
 
 import pytest
 from click.testing import CliRunner
@@ -16,6 +16,8 @@ from vaylix_server.cli.tools.cluster import cluster as cluster_tool
 from vaylix_server.errors import StartupError
 from vaylix_server.testing import free_ports
 
+# For a node without peers, which cannot lose an election.
+ALONE = {"replication_election_timeout_min_ms": 150, "replication_election_timeout_max_ms": 160}
 PATIENT = {"replication_election_timeout_max_ms": 3000}
 
 
@@ -101,14 +103,23 @@ def copy(node, target):
     return shutil.copytree(node.settings.data_dir, target, ignore=shutil.ignore_patterns("*.sock"))
 
 
-async def grow(start):
-    """Three nodes, of which the first has bootstrapped alone."""
-    a, b, c = await start("a", replication_role="leader"), await start("b"), await start("c")
-    await write(a, b"1")
-    await join(a, b)
-    await join(a, c)
-    await write(a, b"2", b, c)
-    return a, b, c
+async def grow(start, *names):
+    """Return the node `a`, which has bootstrapped alone, and those that have joined it."""
+    first = await start("a", replication_role="leader")
+    others = [await start(name) for name in names]
+    await write(first, b"1")
+    for node in others:
+        await join(first, node)
+    await write(first, b"2", *others)
+    return first, *others
+
+
+def secrets_of(node) -> set[bytes]:
+    return set(node.server.services.cluster._store.state.secrets)
+
+
+async def has_dropped(node, secrets: set[bytes]) -> bool:
+    return not secrets & secrets_of(node)
 
 
 async def leader_of(*nodes):
@@ -123,7 +134,7 @@ async def leader_of(*nodes):
 
 async def test_a_wiped_first_node_starts_no_second_cluster_and_can_join_again(tmp_path) -> None:
     async with machines(tmp_path) as start:
-        a, b, c = await grow(start)
+        a, b, c = await grow(start, "b", "c")
         await wipe(a)
         await restart(a, **PATIENT)
         await assert_fenced(a, "directory_lost")
@@ -141,9 +152,10 @@ async def test_a_wiped_first_node_starts_no_second_cluster_and_can_join_again(tm
 
 async def test_a_second_cluster_stops_serving_when_the_first_one_reaches_it(tmp_path) -> None:
     async with machines(tmp_path) as start:
-        a, b, c = await grow(start)
-        await asyncio.gather(b.stop(), c.stop())
+        a, b = await grow(start, "b")
         await wipe(a)
+        await b.stop()
+        a.settings = replace(a.settings, **ALONE)
         await a.start()
         await write(a, b"lost")
         await b.start()
@@ -158,9 +170,10 @@ async def test_a_single_node_keeps_serving_if_it_is_exempt_or_the_caller_has_no_
     tmp_path, difference
 ) -> None:
     async with machines(tmp_path) as start:
-        a, b, c = await grow(start)
-        await asyncio.gather(b.stop(), c.stop())
+        a, b = await grow(start, "b")
         await wipe(a)
+        await b.stop()
+        a.settings = replace(a.settings, **ALONE)
         if difference == "data":
             await restart(a, replication_role="standalone")
             assert await a.ask(vtp.Set(b"k", b"restored")) == vtp.Ok()
@@ -180,7 +193,8 @@ async def test_old_members_stop_serving_when_they_reach_the_recovered_node(tmp_p
     async with LocalCluster(tmp_path) as cluster:
         a, b, c = await cluster.roles()
         await write(a, b"old", b, c)
-        await asyncio.gather(a.stop(), b.stop(), c.stop())
+        for node in (a, b, c):
+            await node.stop()
         assert "destroy the directories" in recover(a.settings.data_dir)
         await b.start()
         await c.start()
@@ -206,7 +220,7 @@ async def test_a_recovery_drill_on_a_copy_stops_no_member(tmp_path) -> None:
         await write(leader, b"1", source)
         await source.stop()
         recover(copy(source, tmp_path / "drill"))
-        drill = await start(source.name, data_dir=tmp_path / "drill")
+        drill = await start(source.name, data_dir=tmp_path / "drill", **ALONE)
         await write(drill, b"drill")
         await source.start()
         await write(leader, b"2", source, other)
@@ -214,17 +228,19 @@ async def test_a_recovery_drill_on_a_copy_stops_no_member(tmp_path) -> None:
 
 
 async def test_a_node_that_was_removed_while_it_was_down_says_so(tmp_path) -> None:
-    """Meanwhile the secret has changed twice, and those who know it have restarted."""
+    """Meanwhile the secret has changed, and the only member that runs has restarted."""
     async with LocalCluster(tmp_path) as cluster, machines(tmp_path) as start:
         leader, other, gone = await cluster.roles()
         await write(leader, b"1", gone)
+        old_secrets = secrets_of(gone)
         await gone.stop()
         newer = await start("newer")
         await join(leader, newer)
         for name in ("newer", gone.name):
             assert await leader.ask(vtp.ClusterRemove(name)) == vtp.Ok()
         await assert_fenced(newer, "removed_from_cluster")
-        await write(leader, b"2", other)
+        for node in (leader, other):
+            await until(partial(has_dropped, node, old_secrets))
         await leader.stop()
         await restart(other)
         await gone.start()
@@ -274,9 +290,39 @@ async def test_a_copy_of_a_member_is_recognised_and_told_to_begin_empty(tmp_path
             assert "cluster recover" not in advice
 
 
+async def test_a_copy_of_a_read_replica_does_not_displace_the_original(tmp_path) -> None:
+    async with machines(tmp_path) as start:
+        leader = await start("a", replication_role="leader")
+        await write(leader, b"1")
+        replica = await start("r", replication_upstream=address(leader))
+        await wait_for_value(replica, b"1")
+        await replica.stop()
+        copied = copy(replica, tmp_path / "copied")
+        await replica.start()
+        twin = await start("r", replication_upstream=address(leader), data_dir=copied)
+        await assert_fenced(twin, "directory_copied")
+        await write(leader, b"2", replica)
+        assert "has moved" not in leader.output.getvalue()
+
+
+async def test_a_wiped_node_is_recognised_with_a_password_that_was_set_since(tmp_path) -> None:
+    async with machines(tmp_path) as start:
+        login = vtp.Auth(QUICK.user, QUICK.password)
+        a = await start("a", replication_role="leader", disable_auth=False)
+        b = await start("b", disable_auth=False)
+        assert await a.ask(login) == vtp.Ok()
+        await write(a, b"1")
+        await join(a, b)
+        assert await a.ask(vtp.AlterUserPassword(QUICK.user, "a-new-password-1")) == vtp.Ok()
+        assert await a.ask(vtp.Set(b"k", b"2")) == vtp.Ok()
+        await wipe(a)
+        await restart(a, password="a-new-password-1", **PATIENT)
+        await a.wait_for_line("directory_lost: ")
+
+
 async def test_a_member_may_be_renamed_in_its_flags_at_its_own_address(tmp_path) -> None:
     async with machines(tmp_path) as start:
-        node = await start("a", replication_role="leader")
+        node = await start("a", replication_role="leader", **ALONE)
         await write(node, b"1")
         await restart(node, node_id="another-host-name")
         await wait_for_value(node, b"1")

@@ -66,7 +66,7 @@ async def call(node, answer) -> None:
 
 
 async def test_a_caller_stops_a_single_node_only_with_a_fresh_proof_of_the_credentials(tmp_path):
-    async with LocalCluster(tmp_path, count=1) as cluster:
+    async with LocalCluster(tmp_path, count=1, auth_failure_limit=4) as cluster:
         (node,) = await cluster.roles()
         key = cluster_of(node)._handshake.credentials_key()
         earlier = cluster_of(node).hello()
@@ -84,6 +84,11 @@ async def test_a_caller_stops_a_single_node_only_with_a_fresh_proof_of_the_crede
             call(node, lambda _: Refusal("stop", Notice("of a later release", "b", (b"",)))),
         )
         await assert_serves(node)
+        # The fourth wrong proof locks the address, as it does for any peer.
+        await call(node, lambda hello: refusal(Kind.NAME_TAKEN, [b"another guess"], hello))
+        await call(node, lambda hello: refusal(Kind.NAME_TAKEN, [key], hello))
+        await assert_serves(node)
+        assert cluster_of(node).admission.unlock(PEER_NAME) == 1
         await call(node, lambda hello: refusal(Kind.NAME_TAKEN, [key], hello))
         assert (await node.health())["reason"].startswith("second_cluster: ")
 
@@ -105,9 +110,9 @@ async def test_a_member_obeys_only_the_node_that_it_has_dialed_and_only_with_pro
             (make_notice(kind, name, keys, node.hello()), name),
             (msgspec.structs.replace(valid, kind=other_kind), name),
             (valid, "elsewhere"),
-            (valid, None),
         ):
             node.on_notice(notice, hello, dialed=dialed)
+        node.on_caller_notice(valid, hello, cluster_of(other).hello(), "127.0.0.1")
         await assert_serves(leader)
 
         await other.stop()
@@ -131,8 +136,9 @@ async def test_a_node_is_not_stopped_by_its_own_answer_to_its_own_hello(tmp_path
         with pytest.raises(StreamError) as refused:
             node.authorize(hello, dialed=None, sent=node.hello())
         assert refused.value.notice.kind == Kind.COPIED
-        for dialed in (None, "n2"):
+        for dialed in ("n1", "n2"):
             node.on_notice(refused.value.notice, hello, dialed=dialed)
+        node.on_caller_notice(refused.value.notice, hello, hello, "127.0.0.1")
         await assert_serves(leader)
 
 

@@ -180,6 +180,15 @@ async def test_a_new_node_cannot_keep_a_stream_to_a_member_for_later(monkeypatch
     assert not wires["g"].is_closed
 
 
+def test_nodes_that_are_refused_in_turn_are_logged_once_each() -> None:
+    warnings = []
+    peers = Peers(PeerHandler(), None, warnings.append)
+    lines = [f"refused {number}" for number in range(peers_module.LOGGED_REFUSALS_MAX)]
+    for line in (*lines, *lines, "one more", lines[0]):
+        peers.log_refusal(line)
+    assert warnings == [*lines, "one more", lines[0]]
+
+
 async def test_a_member_speaks_for_itself_only() -> None:
     handler = PeerHandler()
     peers = Peers(handler, None, lambda _: None)

@@ -111,7 +111,8 @@ class ClusterNode:
             events=events,
             contact_timeout_ms=settings.replication_election_timeout_max_ms,
         )
-        self._handshake = Handshake(store, driver, Credentials(settings, host.access))
+        credentials = Credentials(settings, host.access)
+        self._handshake = Handshake(store, driver, credentials)
         self.secret = SecretKeeper(
             store=store, driver=driver, peers=peers, access=host.access, events=events
         )
@@ -153,18 +154,20 @@ class ClusterNode:
             inform=events.inform,
             on_done=self._on_bootstrapped,
         )
+        self.catch_up = CatchUp(
+            settings=settings, store=store, driver=driver, write_path=host.write_path
+        )
+        # After `CatchUp`: clients are given the newest reason for a refusal.
         self._identity = IdentityGuard(
             store=store,
             file=fence_file,
             driver=driver,
             peers=peers,
-            handshake=self._handshake,
+            credentials=credentials,
+            admission=self.admission,
             serving=self.serving,
             events=events,
             on_fenced=self._on_fenced,
-        )
-        self.catch_up = CatchUp(
-            settings=settings, store=store, driver=driver, write_path=host.write_path
         )
         self.voters = VoterWatch(
             store.node_id,
@@ -216,7 +219,7 @@ class ClusterNode:
         if self._administrator is not None:
             self._administrator.stop()
         self._bootstrap.stop()
-        await self._identity.stop()
+        self._identity.stop()
         self._addresses.stop()
         self.joins.stop()
         await self._leadership.step_down()
@@ -226,7 +229,8 @@ class ClusterNode:
         """Do the periodic work; called about once a second."""
         self._identity.tick()
         self._leadership.tick()
-        self._addresses.tick()
+        if self._identity.may_move:
+            self._addresses.tick()
         self.driver.end_transfers()
         self._clocks.tick()
         self._log_upgrade()
@@ -266,9 +270,13 @@ class ClusterNode:
             self.secret.on_authenticated(hello)
         return self.membership.on_authenticated(own, hello, dialed=dialed)
 
-    def on_notice(self, notice: Notice, own_hello: Hello, *, dialed: str | None) -> None:
-        """Verify and obey a notice with which a peer has refused a hello of this node."""
+    def on_notice(self, notice: Notice, own_hello: Hello, *, dialed: str) -> None:
+        """Verify and obey a notice with which a dialed peer has refused a hello of this node."""
         self._identity.on_notice(notice, own_hello, dialed=dialed)
+
+    def on_caller_notice(self, notice: Notice, own_hello: Hello, peer: Hello, address: str) -> None:
+        """Do the same for the notice of a peer that has dialed from this address."""
+        self._identity.on_caller_notice(notice, own_hello, peer, address)
 
     def accept_state(self, received: InitialState) -> None:
         """Join the cluster whose state a member has sent; raises `StreamError`."""
@@ -326,6 +334,7 @@ class ClusterNode:
             self._bootstrap.stop()
             self._store.forget_initial_members()
         else:
+            self._addresses.stop()
             self.driver.leave()
             self.membership.leave()
             self.peers.reconnect()

@@ -57,7 +57,7 @@ class Admission:
         """Record the proof of a node that has dialed; raises `StreamError` if it is locked out."""
         state = self._store.state
         is_member = state is not None and hello.cluster_id == state.cluster_id
-        is_locked = self._lockouts.is_locked(address, address, self._now_ms())
+        is_locked = self.is_locked(address)
         if is_locked and not is_member:
             self._metrics.auth_locked_attempts += 1
             raise StreamError(
@@ -79,6 +79,10 @@ class Admission:
         if not hello.cluster_id and node not in self._admitted:
             self._admitted.append(node)
             self._events.audit("peer_admission", _details(hello, address))
+
+    def is_locked(self, address: str) -> bool:
+        """Return whether proofs of the credentials from an address are refused unseen."""
+        return self._lockouts.is_locked(address, address, self._now_ms())
 
     def locks(self) -> list[tuple[str, str, int]]:
         """Return the locks as `Authenticator.locks` does, under the name `PEER_NAME`."""

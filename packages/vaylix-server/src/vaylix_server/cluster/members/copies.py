@@ -8,24 +8,19 @@ address: if another process answers there with the same directory, and proves it
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final
 
 from vaylix_server.cluster.members.state import startup_error
-from vaylix_server.cluster.network.links import Link
-from vaylix_server.cluster.network.wire import StreamError
+from vaylix_server.cluster.network.probe import ProbeError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from vaylix_server.cluster.members.state import ClusterState
-    from vaylix_server.cluster.network.handler import PeerHandler
+    from vaylix_server.cluster.members.state import ClusterState, StoredMember
     from vaylix_server.cluster.network.peers import Peers
-    from vaylix_server.cluster.network.wire import Hello, Notice
     from vaylix_server.errors import StartupError
     from vaylix_server.settings import Settings
     from vaylix_storage.backend import Storage
 
-__all__ = ["AddressProbe", "check_name", "refuse_data"]
+__all__ = ["AddressCheck", "check_name", "refuse_data"]
 
 _ADD_EMPTY: Final = (
     "to add a node to a cluster, give it an empty directory: the leader sends it the data"
@@ -37,11 +32,10 @@ def check_name(stored: ClusterState, settings: Settings) -> None:
 
     Another name at the member's own address is ignored, like the other flags of the first start.
     """
-    name, own = settings.node_id, stored.find(stored.node_id)
-    assert own is not None
+    name, own = settings.node_id, stored.own_member
     if name is None or name == own.node_id:
         return
-    address = settings.initial_members.get(name, settings.replication_advertise_addr)
+    address = settings.configured_addresses.get(name)
     if address != own.advertise_addr:
         raise startup_error(
             f"--node-id is {name}, but {settings.data_dir} is the directory of the member "
@@ -73,74 +67,40 @@ def _last_term(storage: Storage) -> int:
     return max([0 if snapshot is None else snapshot.term, *terms])
 
 
-class AddressProbe:
-    """Dials the address of this node, until `end`; it logs nothing and completes no handshake.
+class AddressCheck:
+    """Dials the address of this node, until it is known who answers there.
 
-    It is the owner and the handler of its one link. Used on the loop's thread only.
+    The original answers with a notice, which arrives at `IdentityGuard`. Used on the loop's thread.
     """
 
-    def __init__(
-        self, peers: Peers, hello: Callable[[], Hello], on_notice: Callable[[Notice, Hello], None]
-    ) -> None:
-        self.dial = peers.dial
-        self.fallbacks: Callable[[str], tuple[str, ...]] = lambda _name: ()
-        self.opened_count = self.reconnect_count = 0
-        self._make_hello = hello
-        self._on_notice = on_notice
-        self._link: Link | None = None
-        self._nonce = b""
+    def __init__(self, peers: Peers) -> None:
+        self._peers = peers
+        self._task: asyncio.Task[None] | None = None
+        self._has_tried = False
         self._has_ended = False
 
-    def begin(self, name: str, address: str) -> None:
-        """Dial, unless that has begun or ended already."""
-        if self._link is None and not self._has_ended:
-            self._link = Link(self, name, address, is_quiet=True)
+    @property
+    def is_pending(self) -> bool:
+        """Whether the first attempt is under way."""
+        return self._task is not None and not self._has_tried and not self._has_ended
 
-    def recognize(self, hello: Hello) -> bool:
-        """Return whether a caller is this probe; then this node is the one at its address."""
-        if hello.nonce != self._nonce:
-            return False
-        self.end()
-        return True
+    def attempt(self, own: StoredMember) -> None:
+        """Dial once, unless that is under way or no longer needed."""
+        if not self._has_ended and (self._task is None or self._task.done()):
+            self._task = asyncio.create_task(self._probe(own))
 
     def end(self) -> None:
         """Stop for good."""
         self._has_ended = True
-        if self._link is not None:
-            self._link.close()
+        if self._task is not None:
+            self._task.cancel()
 
-    async def close(self) -> None:
-        """Stop, and return when the connection is closed."""
-        self.end()
-        if self._link is not None:
-            await asyncio.gather(self._link.task, return_exceptions=True)
-
-    # For the link.
-
-    @property
-    def handler(self) -> PeerHandler:
-        """Itself; without a handshake the link needs only the methods below."""
-        return cast("PeerHandler", self)
-
-    def warn(self, line: str) -> None:
-        """Log nothing: a node need not be able to reach its own address."""
-
-    def on_refused(self, name: str) -> None:
-        """Do nothing: the link tries again."""
-
-    def hello(self) -> Hello:
-        """Return the hello of this node, and remember it."""
-        hello = self._make_hello()
-        self._nonce = hello.nonce
-        return hello
-
-    def authorize(self, hello: Hello, *, dialed: str | None, sent: Hello) -> bytes:
-        """Refuse whatever else answers."""
-        del sent
-        self.end()
-        raise StreamError(f"{hello.node_id} answers at the address of {dialed}")
-
-    def on_notice(self, notice: Notice, own_hello: Hello, *, dialed: str | None) -> None:
-        """Pass on the answer to the current hello: this node signs any other of its own."""
-        if dialed == notice.sender and own_hello.nonce == self._nonce:
-            self._on_notice(notice, own_hello)
+    async def _probe(self, own: StoredMember) -> None:
+        try:
+            await self._peers.probe(own.node_id, own.directory_id, own.advertise_addr)
+        except ProbeError as error:
+            # A node need not be able to reach its own address.
+            self._has_ended = error.is_other_node
+        else:
+            self._has_ended = True
+        self._has_tried = True

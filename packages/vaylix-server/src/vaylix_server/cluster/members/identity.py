@@ -2,15 +2,16 @@
 
 A node is fenced only on proof: by a notice, see `notices`, or by a member's word on an
 authenticated stream. Each kind of notice counts on one kind of connection only. Otherwise a
-stranger could take the hello with which a node answers him, and have it signed by dialing with it.
+stranger could take a node's answering hello, and have it signed by dialing with it.
 """
 
 from __future__ import annotations
 
 import secrets
-from typing import TYPE_CHECKING
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
 
-from vaylix_server.cluster.members.copies import AddressProbe
+from vaylix_server.cluster.members.copies import AddressCheck
 from vaylix_server.cluster.members.fence import Fence, Reason
 from vaylix_server.cluster.members.notices import (
     Kind,
@@ -27,8 +28,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from vaylix_server.cluster.events import Events
+    from vaylix_server.cluster.members.admission import Admission
+    from vaylix_server.cluster.members.credentials import Credentials
     from vaylix_server.cluster.members.fence import FenceFile
-    from vaylix_server.cluster.members.handshake import Handshake
     from vaylix_server.cluster.members.state import StateStore
     from vaylix_server.cluster.network.peers import Peers
     from vaylix_server.cluster.network.wire import Hello, Notice
@@ -36,6 +38,12 @@ if TYPE_CHECKING:
     from vaylix_server.cluster.serving import Serving
 
 __all__ = ["IdentityGuard"]
+
+_REASONS_OF_DIALED: Final = {
+    Kind.REMOVED: Reason.REMOVED,
+    Kind.RECOVERED: Reason.SUPERSEDED,
+    Kind.COPIED: Reason.COPIED,
+}
 
 
 class IdentityGuard:
@@ -45,14 +53,15 @@ class IdentityGuard:
     Raises `StartupError` for a stored fence that cannot be read.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - one for each source
         self,
         *,
         store: StateStore,
         file: FenceFile,
         driver: Driver,
         peers: Peers,
-        handshake: Handshake,
+        credentials: Credentials,
+        admission: Admission,
         serving: Serving,
         events: Events,
         on_fenced: Callable[[], None],
@@ -60,16 +69,23 @@ class IdentityGuard:
         self._store = store
         self._file = file
         self._driver = driver
-        self._handshake = handshake
+        self._peers = peers
+        self._credentials = credentials
+        self._admission = admission
         self._serving = serving
         self._events = events
         self._on_fenced = on_fenced
-        self._probe = AddressProbe(peers, handshake.hello, self._on_probe_answered)
+        self._address_check = AddressCheck(peers)
         self._is_started = False
         self.fence = file.read(store.own)
         if self.fence is not None:
             # Clients may come before `start`.
             self._stop_serving(self.fence)
+
+    @property
+    def may_move(self) -> bool:
+        """Whether this node may ask for another address: a copy would displace the original."""
+        return self.fence is None and not self._address_check.is_pending
 
     def start(self) -> None:
         """Admit peers from now on, and obey a stored fence."""
@@ -77,21 +93,19 @@ class IdentityGuard:
         if self.fence is not None:
             self._on_fenced()
 
-    async def stop(self) -> None:
+    def stop(self) -> None:
         """End the search for another process with this directory."""
-        await self._probe.close()
+        self._address_check.end()
 
     def tick(self) -> None:
         """Look for another process with this directory until a leader has reached this one."""
         state = self._store.state
         if state is None:
             return
-        own = state.find(state.node_id)
-        assert own is not None
         if self.fence is None and self._driver.leader is None:
-            self._probe.begin(own.node_id, own.advertise_addr)
+            self._address_check.attempt(state.own_member)
         else:
-            self._probe.end()
+            self._address_check.end()
 
     def on_joined(self) -> None:
         """Lift the fence of a new node: it has become a member."""
@@ -114,30 +128,46 @@ class IdentityGuard:
         if self.fence is not None:
             raise StreamError(f"{own.node_id} has stopped serving: {self.fence.reason}")
         if dialed is not None:
-            if hello.node_id == dialed:
+            # A recovered copy may probe its old address, and must stop nothing there.
+            if hello.node_id == dialed != own.node_id:
                 self._refuse_second_cluster(own, hello)
             return None
-        if self._probe.recognize(hello):
-            return secrets.token_bytes(SECRET_BYTES)
         self._refuse_former_member(own, hello)
         if self._may_be_second_cluster and _is_of_namesake_cluster(own, hello):
             # The caller refuses that hello, with a notice if it knows the name.
             return secrets.token_bytes(SECRET_BYTES)
         return None
 
-    def on_notice(self, notice: Notice, own_hello: Hello, *, dialed: str | None) -> None:
-        """Stop serving if a notice is proven, and made for this kind of connection."""
+    def on_notice(self, notice: Notice, own_hello: Hello, *, dialed: str) -> None:
+        """Stop serving if the node that was dialed proves that this one is no member."""
         state = self._store.state
-        if dialed is None:
-            is_expected = notice.kind == Kind.NAME_TAKEN and self._may_be_second_cluster
-            if is_expected and is_proven(notice, [self._handshake.credentials_key()], own_hello):
-                reason = Reason.DIRECTORY_LOST if state is None else Reason.SECOND_CLUSTER
-                self.set_fence(reason, notice.sender)
-        elif dialed == notice.sender:
-            if self._proves(notice, Kind.REMOVED, own_hello):
-                self.set_fence(Reason.REMOVED, notice.sender)
-            elif self._proves(notice, Kind.RECOVERED, own_hello):
-                self.set_fence(Reason.SUPERSEDED, notice.sender)
+        if state is None or dialed != notice.sender or notice.kind not in _REASONS_OF_DIALED:
+            return
+        kind = Kind(notice.kind)
+        if kind is Kind.COPIED:
+            # A node signs no hello of its own probes. At any other address the copy answers.
+            probe = self._peers.probes.get(own_hello.nonce)
+            if probe is None or probe.address != state.own_member.advertise_addr:
+                return
+        if is_proven(notice, derive_keys(state, kind, state.directory_id), own_hello):
+            self.set_fence(_REASONS_OF_DIALED[kind], notice.sender)
+
+    def on_caller_notice(self, notice: Notice, own_hello: Hello, peer: Hello, address: str) -> None:
+        """Stop serving if a caller proves that another cluster has a member of this name.
+
+        The proof may be a guess of the password, so it counts as a peer's login.
+        """
+        if notice.kind != Kind.NAME_TAKEN or not self._may_be_second_cluster:
+            return
+        if peer.cluster_id in {"", own_hello.cluster_id} or self._admission.is_locked(address):
+            return
+        keys = self._credentials.configured_key(), self._credentials.key_of_new_node(peer)
+        is_correct = is_proven(notice, keys, own_hello)
+        self._admission.on_proof(peer, address, is_correct)
+        if is_correct:
+            is_new = self._store.state is None
+            reason = Reason.DIRECTORY_LOST if is_new else Reason.SECOND_CLUSTER
+            self.set_fence(reason, notice.sender)
 
     def set_fence(self, reason: Reason, witness: str) -> None:
         """Stop serving, also after a restart; the first reason stays."""
@@ -153,7 +183,7 @@ class IdentityGuard:
             self._events.warn(f"{self._file.path} cannot be written: {error}; do not restart")
 
     def _stop_serving(self, fence: Fence) -> None:
-        self._probe.end()
+        self._address_check.end()
         name = fence.reason.value
         self._serving.stop(name, fence.explanation, name_only=fence.reason is Reason.REMOVED)
         self._events.warn(
@@ -169,18 +199,6 @@ class IdentityGuard:
             return own.initial_names == (own.node_id,)
         return own.began_empty and len(own.members) == 1
 
-    def _proves(self, notice: Notice, kind: Kind, own_hello: Hello) -> bool:
-        state = self._store.state
-        return (
-            state is not None
-            and notice.kind == kind
-            and is_proven(notice, derive_keys(state, kind, state.directory_id), own_hello)
-        )
-
-    def _on_probe_answered(self, notice: Notice, own_hello: Hello) -> None:
-        if self._proves(notice, Kind.COPIED, own_hello):
-            self.set_fence(Reason.COPIED, notice.sender)
-
     def _refuse_second_cluster(self, state: ClusterState, hello: Hello) -> None:
         """Refuse what answers in the place of a member, if it is or would be a second cluster."""
         is_alone = hello.initial_members == (hello.node_id,)
@@ -190,7 +208,10 @@ class IdentityGuard:
             is_alone or _is_of_namesake_cluster(state, hello)
         ):
             what = "belongs to another cluster, and " if hello.cluster_id else ""
-            keys = [self._handshake.credentials_key()]
+            # Its flags have the password with which this node was started, or the present one.
+            keys = [self._credentials.configured_key()]
+            with suppress(StreamError):
+                keys.append(self._credentials.key_of_member(hello, self._credentials.salt))
             raise StreamError(
                 f"{hello.node_id} {what}is known with another data directory; a node that has lost "
                 "its own must be removed from the cluster and added again",

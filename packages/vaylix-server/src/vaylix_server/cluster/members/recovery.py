@@ -61,7 +61,7 @@ def describe_losses(state: ClusterState, found: Verification) -> list[str]:
     )
     lines.append(
         "with their old directories they continue as a second cluster; they stop serving only "
-        f"once they reach the recovered cluster at {_address(state)}"
+        f"once they reach the recovered cluster at {state.own_member.advertise_addr}"
     )
     lines.append(
         "do not recover while the cluster still has its majority: to add a node, let an empty one "
@@ -82,8 +82,7 @@ def recover(
     """Make the new cluster; this can be repeated after a crash. Raises StorageError."""
     engine = Engine.open(directory, vfs=vfs, provider=provider, now_ms=now_ms)
     try:
-        own = state.find(state.node_id)
-        assert own is not None
+        own = state.own_member
         single = Configuration((own.as_voter(),))
         state = msgspec.structs.replace(
             with_former_cluster(_with_old_secret(state, wal_storage(engine))).with_members(single),
@@ -103,12 +102,6 @@ def recover(
     finally:
         engine.abandon()
     return state
-
-
-def _address(state: ClusterState) -> str:
-    own = state.find(state.node_id)
-    assert own is not None
-    return own.advertise_addr
 
 
 def _with_old_secret(state: ClusterState, storage: Storage) -> ClusterState:

@@ -133,11 +133,16 @@ class ClusterState(
     is_new: bool = False
 
     @property
-    def directory_id(self) -> str:
-        """The id of the data directory of this node."""
+    def own_member(self) -> StoredMember:
+        """This node among the members."""
         own = self.find(self.node_id)
         assert own is not None
-        return own.directory_id
+        return own
+
+    @property
+    def directory_id(self) -> str:
+        """The id of the data directory of this node."""
+        return self.own_member.directory_id
 
     @property
     def secrets(self) -> tuple[bytes, ...]:

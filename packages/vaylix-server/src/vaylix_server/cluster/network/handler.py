@@ -32,8 +32,11 @@ class PeerHandler(Protocol):
     def on_authenticated(self, hello: Hello, *, dialed: bool) -> InitialState | AddLearner | None:
         """Register an authenticated peer; return the first message for it."""
 
-    def on_notice(self, notice: Notice, own_hello: Hello, *, dialed: str | None) -> None:
-        """Verify and obey a notice with which a peer has refused a hello of this node."""
+    def on_notice(self, notice: Notice, own_hello: Hello, *, dialed: str) -> None:
+        """Verify and obey a notice with which a dialed peer has refused a hello of this node."""
+
+    def on_caller_notice(self, notice: Notice, own_hello: Hello, peer: Hello, address: str) -> None:
+        """Do the same for the notice of a peer that has dialed from this address."""
 
     def accept_state(self, received: InitialState) -> None:
         """Join the cluster whose state a member has sent; raises `StreamError`."""

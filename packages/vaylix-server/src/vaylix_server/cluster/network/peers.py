@@ -11,6 +11,7 @@ is slow or gone costs a bounded amount of memory and holds up no other.
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, cast
 
@@ -42,6 +43,8 @@ __all__ = ["Peers"]
 REFUSAL_DELAY_SECONDS: Final = 1.0
 # Incoming streams that may be in their handshake at a time.
 UNAUTHENTICATED_MAX: Final = 64
+# So many different refusals are remembered, and not logged again.
+LOGGED_REFUSALS_MAX: Final = 16
 
 
 class Peers:
@@ -67,7 +70,7 @@ class Peers:
         self._links: dict[str, tuple[Link, Link]] = {}
         self._streams: set[_Receiver] = set()
         self.unauthenticated_count = 0
-        self._last_refusal = ""
+        self._logged_refusals: deque[str] = deque(maxlen=LOGGED_REFUSALS_MAX)
         # Gets the hello, the address and whether the proof is correct; see `PeerStream.on_proof`.
         self.on_proof: Callable[[Hello, str, bool], None] | None = None
         self.opened_count = 0
@@ -191,9 +194,9 @@ class Peers:
             self._on_down(name)
 
     def log_refusal(self, line: str) -> None:
-        """Log a refusal, once while the same node tries again and again."""
-        if line != self._last_refusal:
-            self._last_refusal = line
+        """Log a refusal, once while the same nodes try again and again."""
+        if line not in self._logged_refusals:
+            self._logged_refusals.append(line)
             self._warn(line)
 
     def add(self, stream: _Receiver) -> None:
@@ -251,8 +254,8 @@ class _Receiver:
                 self._handle(message)
         except StreamError as error:
             self._refuse(error)
-            if isinstance(error, NoticeError):
-                self._handler.on_notice(error.received, error.own_hello, dialed=None)
+            if isinstance(error, NoticeError) and (peer := self._stream.peer) is not None:
+                self._handler.on_caller_notice(error.received, error.own_hello, peer, self._address)
 
     def eof_received(self) -> bool:
         """Close the connection with the other end."""

@@ -29,9 +29,11 @@ class Probe(Sender):
         super().__init__(peers, name)
         self._directory_id = directory_id
         self._has_answer = False
+        self.address = ""
 
     async def run(self, address: str) -> None:
         """Return if the node authenticates at the address; raises `ProbeError`."""
+        self.address = address
         try:
             await self.connect(address)
         except Exception as error:
