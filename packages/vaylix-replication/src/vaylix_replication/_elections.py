@@ -96,7 +96,7 @@ def may_campaign(state: NodeState) -> bool:
     catches up. It has none of that voter's votes and acknowledgements, so it must not campaign as
     that voter.
     """
-    if state.semantics_barrier is not None:
+    if state.abstains or state.semantics_barrier is not None:
         return False
     if _votes_in(state, state.configuration):
         return True

@@ -8,6 +8,8 @@ Each of these rules protects acknowledged entries:
 - The commit index follows the leader only up to the last entry that this message has verified.
 - An acceptance names the last verified entry, not the end of the log, and waits until that entry
   is durable.
+- A heartbeat that names an acknowledged entry which is missing here is rejected like an append, so
+  that an idle leader, too, learns of a disk that was rolled back.
 """
 
 from __future__ import annotations
@@ -58,8 +60,13 @@ def on_heartbeat(state: NodeState, message: Heartbeat) -> None:
     if state.is_non_member(message.sender):
         return
     _follow(state, message)
-    if message.commit > state.commit and (state.log.term_at(message.commit) == message.commit_term):
-        state.commit_to(message.commit)
+    if message.commit > state.commit:
+        if state.log.term_at(message.commit) == message.commit_term:
+            state.commit_to(message.commit)
+        else:
+            state.lost_index = max(state.lost_index, message.commit)
+            state.leader_commit = max(state.leader_commit, message.commit)
+            _reject(state, message, message.commit, message.commit_term)
     _reply_to_heartbeat(state, message.sender, message.round)
 
 
@@ -69,11 +76,13 @@ def on_append(state: NodeState, message: Append) -> None:
     state.leader_commit = max(state.leader_commit, message.commit)
     log = state.log
     if message.prev_index < log.base_index:
+        if message.prev_term > log.base_term:
+            _report_difference(message.prev_index, message.prev_term)
         # An old append. All logs agree up to the commit index, so that much can be accepted.
         _accept(state, message, state.commit)
         return
     if log.term_at(message.prev_index) != message.prev_term:
-        _reject(state, message)
+        _reject(state, message, message.prev_index, message.prev_term)
         return
     if log.checksum_at(message.prev_index) != message.prev_checksum:
         _report_difference(message.prev_index, message.prev_term)
@@ -221,11 +230,12 @@ def _send_acceptance(state: NodeState, leader_id: str, index: int, number: int) 
         state.send_after_write(leader_id, reply)
 
 
-def _reject(state: NodeState, message: Append) -> None:
+def _reject(state: NodeState, message: Append | Heartbeat, index: int, term: int) -> None:
+    """Tell the leader that this log lacks its entry of this index and term."""
     log = state.log
-    if message.prev_index <= state.commit:
-        _report_difference(message.prev_index, message.prev_term)
-    hint = log.last_index_with_term_at_most(message.prev_term, message.prev_index)
+    if index <= state.commit:
+        _report_difference(index, term)
+    hint = log.last_index_with_term_at_most(term, index)
     hint = max(hint, log.base_index)
     hint_term = log.term_at(hint)
     assert hint_term is not None
@@ -234,7 +244,7 @@ def _reject(state: NodeState, message: Append) -> None:
         sender=state.node_id,
         term=state.term,
         accepted=False,
-        index=message.prev_index,
+        index=index,
         round=message.round,
         semantics_version_max=state.settings.semantics_version_max,
         hint_index=hint,

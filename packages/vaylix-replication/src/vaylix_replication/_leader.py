@@ -21,7 +21,7 @@ from vaylix_replication._sending import (
     send_timeout_now,
 )
 from vaylix_replication._state import LeaderState, NodeState, Role
-from vaylix_replication.errors import CorruptionError, MembershipRefusedError
+from vaylix_replication.errors import CorruptionError, DivergedPeerError, MembershipRefusedError
 from vaylix_replication.messages import AppendReply, HeartbeatReply, InstallSnapshotReply
 
 __all__ = [
@@ -88,8 +88,11 @@ def on_append_reply(state: NodeState, message: AppendReply) -> None:
     if not message.accepted:
         _on_rejection(state, progress, message)
     elif message.index > state.log.last_index:
-        raise CorruptionError(f"{message.sender} acknowledges more than this leader has")
+        # The next probe names an entry of this term, by which the member finds the difference.
+        progress.probe(state.log.last_index + 1)
+        raise DivergedPeerError(message.sender)
     elif progress.accepted(message.index):
+        progress.match_round = leading.round
         consider_promotion(state, leading, message.sender)
         if message.sender == leading.transferee:
             _try_transfer(state, leading)
@@ -175,9 +178,13 @@ def _record_reply(state: NodeState, leading: LeaderState, message: Reply) -> Pro
 
 def _on_rejection(state: NodeState, progress: Progress, message: AppendReply) -> None:
     """Move `next_index` back to where the logs may match, unless the rejection is stale."""
-    if progress.mode is ProgressMode.SNAPSHOT or message.index <= progress.match:
+    if progress.mode is ProgressMode.SNAPSHOT:
         return
-    if progress.mode is ProgressMode.PROBE and message.index != progress.next_index - 1:
+    if _proves_loss(progress, message):
+        progress.forget_match()
+    elif message.index <= progress.match or (
+        progress.mode is ProgressMode.PROBE and message.index != progress.next_index - 1
+    ):
         return
     log = state.log
     hint = log.last_index_with_term_at_most(message.hint_term, message.hint_index)
@@ -188,6 +195,15 @@ def _on_rejection(state: NodeState, progress: Progress, message: AppendReply) ->
         if hint >= message.index:
             raise CorruptionError(f"{message.sender} rejects entries that it claims to have")
     progress.probe(hint + 1)
+
+
+def _proves_loss(progress: Progress, rejection: AppendReply) -> bool:
+    """Return whether a member lacks what it has acknowledged, as after a restore of its disk.
+
+    A rejection that the acknowledgement has overtaken looks the same, but is of no later round.
+    """
+    lacks = rejection.index <= progress.match or rejection.hint_index < progress.match
+    return lacks and rejection.round > progress.match_round
 
 
 def _is_quorum_active(state: NodeState, leading: LeaderState) -> bool:

@@ -87,7 +87,8 @@ HANDLERS: dict[Role, dict[type, Handler]] = {
 class PeerStatus(msgspec.Struct, frozen=True):
     """What a leader knows about a member. `contact_ticks`: ticks since its last reply.
 
-    The last three are 0 unless the member is receiving a snapshot.
+    The fields of the snapshot are 0 unless the member is receiving one. `lost_index` is 0 unless
+    it was found in this term to lack entries that it had acknowledged, up to that one.
     """
 
     node_id: str
@@ -97,6 +98,7 @@ class PeerStatus(msgspec.Struct, frozen=True):
     snapshot_index: int = 0
     snapshot_bytes: int = 0
     snapshot_received_bytes: int = 0
+    lost_index: int = 0
 
 
 class Status(msgspec.Struct, frozen=True, kw_only=True):
@@ -124,6 +126,8 @@ class Status(msgspec.Struct, frozen=True, kw_only=True):
     contact_ticks: int = 0
     # The highest index that an append or a snapshot has shown to be committed, here or not.
     leader_commit: int = 0
+    # An entry that this node has acknowledged and lost, as a heartbeat has shown; otherwise 0.
+    lost_index: int = 0
 
 
 class RaftNode:
@@ -256,6 +260,10 @@ class RaftNode:
     def resume_applying(self) -> None:
         """Hand out committed batches again. A leader answers no reads without that."""
         self._is_applying = True
+
+    def abstain(self, *, abstains: bool) -> None:
+        """Start no election from now on, or do so again. It still votes, and a leader stays."""
+        self._state.abstains = abstains
 
     # -- Output -------------------------------------------------------------------------------
 
@@ -471,6 +479,7 @@ class RaftNode:
             peers=tuple(_describe_peer(peer, p, state.tick) for peer, p in peers),
             contact_ticks=state.contact_elapsed,
             leader_commit=state.leader_commit,
+            lost_index=state.lost_index if state.lost_index > state.commit else 0,
         )
 
     # -- Writes and committed batches ---------------------------------------------------------
@@ -532,7 +541,9 @@ def _describe_peer(peer: str, progress: Progress, tick: int) -> PeerStatus:
     contact_ticks = tick - progress.contact_tick
     meta = progress.snapshot
     if meta is None:
-        return PeerStatus(peer, progress.match, progress.mode, contact_ticks)
+        return PeerStatus(
+            peer, progress.match, progress.mode, contact_ticks, lost_index=progress.lost_index
+        )
     return PeerStatus(
         peer,
         progress.match,
@@ -541,6 +552,7 @@ def _describe_peer(peer: str, progress: Progress, tick: int) -> PeerStatus:
         snapshot_index=meta.index,
         snapshot_bytes=meta.size_bytes,
         snapshot_received_bytes=progress.snapshot_offset_bytes,
+        lost_index=progress.lost_index,
     )
 
 

@@ -33,9 +33,9 @@ class ProgressMode(IntEnum):
 class Progress:
     """One member, as seen by the leader, within one term.
 
-    Invariants: `match < next_index`. `match` only grows, and only by the member's own replies in
-    this term, because a member cannot lose what it has acknowledged. While a snapshot is being
-    sent, `next_index` is `match + 1` and has no meaning.
+    Invariants: `match < next_index`. `match` grows only by the member's own replies in this term,
+    and falls only when one proves that its disk has lost what it had acknowledged. While a snapshot
+    is being sent, `next_index` is `match + 1` and has no meaning.
     """
 
     __slots__ = (
@@ -45,7 +45,9 @@ class Progress:
         "confirmed_round",
         "contact_tick",
         "inflight_bytes",
+        "lost_index",
         "match",
+        "match_round",
         "mode",
         "next_index",
         "probe_sent",
@@ -57,6 +59,10 @@ class Progress:
 
     def __init__(self, next_index: int, tick: int) -> None:
         self.match = 0
+        # The leader's round when `match` last grew; messages of later rounds were sent after that.
+        self.match_round = 0
+        # What `match` was when the member was last found to have lost entries.
+        self.lost_index = 0
         self.next_index = next_index
         self.mode = ProgressMode.PROBE
         self.probe_sent = False
@@ -83,6 +89,11 @@ class Progress:
         self.snapshot = None
         self._inflight.clear()
         self.inflight_bytes = 0
+
+    def forget_match(self) -> None:
+        """Count nothing that the member has acknowledged so far, and search from there."""
+        self.lost_index, self.match = self.match, 0
+        self.probe(self.lost_index + 1)
 
     def send_snapshot(self, meta: SnapshotMeta) -> None:
         """Switch to sending a snapshot; inflight appends no longer count."""

@@ -49,7 +49,8 @@ def broadcast_heartbeats(state: NodeState, leading: LeaderState) -> None:
             send_chunk(state, leading, peer, progress, probe=True)
             continue
         if _is_stuck(state, progress):
-            # Likewise for lost appends: the entry that names this leader may be among them.
+            # Likewise for lost appends, and for a disk that was rolled back: the entry that names
+            # this leader may be among what is missing.
             send_empty_append(state, leading, peer, progress)
         # A member may commit only what it has verified, which is what it has acknowledged.
         commit = min(state.commit, progress.match)
@@ -187,7 +188,6 @@ def _append(
 def _is_stuck(state: NodeState, progress: Progress) -> bool:
     return (
         progress.mode is ProgressMode.REPLICATE
-        and progress.next_index > progress.match + 1
         and state.tick - progress.contact_tick >= state.settings.election_ticks_max
     )
 

@@ -151,6 +151,7 @@ class NodeState:
     """
 
     __slots__ = (
+        "abstains",
         "applied",
         "chunks",
         "cluster_id",
@@ -172,6 +173,7 @@ class NodeState:
         "leader_id",
         "leading",
         "log",
+        "lost_index",
         "member_ids",
         "messages",
         "messages_after_write",
@@ -235,6 +237,9 @@ class NodeState:
         self.tick = 0
         # Only for reports; see `Status`.
         self.leader_commit = 0
+        self.lost_index = 0
+        # Set by the driver; see `RaftNode.abstain`.
+        self.abstains = False
         # Ticks since the last message from a leader. A restarted node may have just acknowledged a
         # heartbeat that confirmed a lease, so it begins as if it had heard one now.
         self.contact_elapsed = 0

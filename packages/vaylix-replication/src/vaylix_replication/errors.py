@@ -10,6 +10,7 @@ __all__ = [
     "BacklogFullError",
     "ChangeInProgressError",
     "CorruptionError",
+    "DivergedPeerError",
     "ForeignMessageError",
     "InvalidNameError",
     "LeaderHeardError",
@@ -56,6 +57,17 @@ class CorruptionError(ReplicationError):
     The reason is one of these: equal index and term with different checksums, a conflict at or
     below the commit index, or two leaders in one term. A disk, a memory or a peer is at fault.
     """
+
+
+class DivergedPeerError(CorruptionError):
+    """The member `node_id` has committed entries that this leader lacks.
+
+    The leader has not counted the reply, and may go on: its next probe makes that member stop.
+    """
+
+    def __init__(self, node_id: str) -> None:
+        super().__init__(f"{node_id} acknowledges more than this leader has")
+        self.node_id = node_id
 
 
 class ForeignMessageError(ReplicationError):

@@ -384,7 +384,7 @@ BUGS = (
     _bug(
         "two-changes-at-once",
         "a change of the membership does not wait for the one before",
-        26,
+        93,
         _LOST,
         (_conf_change, "_is_settled", _always),
     ),
@@ -392,7 +392,7 @@ BUGS = (
         "membership-not-undone",
         "a membership outlives the entry that made it",
         1,
-        ("liveness: the nodes do not converge",),
+        ("equal memberships", "liveness: the nodes do not converge"),
         (NodeState, "truncate_after", _truncate_but_keep_the_membership),
     ),
     _bug(
@@ -451,6 +451,13 @@ BUGS = (
         478,
         ("unspoken semantics",),
         (NodeState, "semantics_barrier", None),
+    ),
+    _bug(
+        "rollback-unnoticed",
+        "a leader takes every rejection of an acknowledged entry for a stale one",
+        83,
+        ("liveness: the nodes do not converge",),
+        (_leader, "_proves_loss", _never),
     ),
 )
 

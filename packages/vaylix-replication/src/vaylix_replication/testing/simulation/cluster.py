@@ -80,6 +80,7 @@ class Simulation:
         for client in self._clients:
             client.works = False
         self._await_convergence()
+        self._check_memberships()
         self._check_histories()
         operations = self._world.history.operations.values()
         return Report(
@@ -143,6 +144,14 @@ class Simulation:
             return False
         members = [member.node_id for member in status.configuration.members]
         return all(self.processes[n].raft.status().applied == status.commit for n in members)
+
+    def _check_memberships(self) -> None:
+        leader = self._settled_leader()
+        assert leader is not None
+        for member in leader.raft.configuration.members:
+            if self.processes[member.node_id].raft.configuration != leader.raft.configuration:
+                detail = f"{member.node_id} has the leader's log, and other members"
+                raise ViolationError("equal memberships", detail)
 
     def _check_histories(self) -> None:
         for key in range(self.options.keys):

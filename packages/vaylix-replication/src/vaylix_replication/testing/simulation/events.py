@@ -31,6 +31,8 @@ class EventKind(StrEnum):
     SYNC_STALL = "stalled sync"
     SYNC_FAILURE = "failed sync"
     PAGES_LOST = "pages lost by a failed sync"
+    DISK_HANG = "hung disk"
+    ROLLBACK = "disk rolled back"
     SNAPSHOT = "snapshot taken"
     INSTALL = "snapshot installed"
     LEASE_READ = "read under the lease"

@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING
 
 from vaylix_replication import Configuration, Join, JoinAsLearner, Leave, MemberKind
 from vaylix_replication.errors import RefusedError
+from vaylix_replication.testing.simulation.disk_faults import DiskFaults
 from vaylix_replication.testing.simulation.events import EventKind
 from vaylix_replication.testing.simulation.process import SEMANTICS_VERSION_MAX, Process
 from vaylix_replication.testing.simulation.schedule import MILLISECOND
@@ -46,6 +47,9 @@ class Nemesis:
         self._repeat(options.campaign_interval_ms, self._campaign)
         self._repeat(options.semantics_interval_ms, self._raise_semantics)
         self._repeat(options.report_down_interval_ms, self._report_down)
+        disks = DiskFaults(self._world, self._processes)
+        self._repeat(options.hang_interval_ms, disks.hang)
+        self._repeat(options.rollback_interval_ms, disks.roll_back)
 
     def _repeat(self, interval_ms: int, action: Callable[[], None]) -> None:
         """Repeat an action at random times."""

@@ -18,6 +18,7 @@ class SimulationOptions(msgspec.Struct, frozen=True, kw_only=True):
     data, although a second sync would succeed.
     `semantics_interval_ms`: how often the state machine version is raised, or a node upgraded.
     `report_down_interval_ms`: how often leaders are reported as down, rightly or not; no lease.
+    `hang_interval_ms`, `rollback_interval_ms`: how often a disk hangs, or gets an earlier state.
     `append_bytes`, `chunk_bytes`: the size of one message.
     `leader_trouble`: the share of new leaders that crash or lose their links immediately.
     `cut_trouble`: the share of nodes that crash while they replace the end of their log.
@@ -70,6 +71,8 @@ class SimulationOptions(msgspec.Struct, frozen=True, kw_only=True):
     wire: bool = False
     power_cut: bool = False
     report_down_interval_ms: int = 0
+    hang_interval_ms: int = 0
+    rollback_interval_ms: int = 0
 
     @classmethod
     def draw(cls, seed: int) -> Self:
@@ -77,6 +80,7 @@ class SimulationOptions(msgspec.Struct, frozen=True, kw_only=True):
         draw = _Draw(seed)
         lease = draw.whether("lease", 0.5)
         reports = not lease and draw.whether("report_down_interval_ms", 0.3)
+        disks = draw.whether("disks", 0.35)
         return cls(
             seed=seed,
             voters=draw.choice("voters", 1, 2, 3, 3, 3, 4, 4, 5, 5),
@@ -114,6 +118,8 @@ class SimulationOptions(msgspec.Struct, frozen=True, kw_only=True):
             wire=draw.whether("wire", 0.1),
             power_cut=draw.whether("power_cut", 0.3),
             report_down_interval_ms=draw.choice("report_down", 20, 100, 400) if reports else 0,
+            hang_interval_ms=draw.choice("hang_interval_ms", 0, 300, 1000) if disks else 0,
+            rollback_interval_ms=draw.choice("rollback_interval_ms", 0, 50, 200) if disks else 0,
         )
 
 

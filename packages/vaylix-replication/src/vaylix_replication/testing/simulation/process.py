@@ -54,6 +54,7 @@ class Process:
         self.disk = Disk(configuration, world.events)
         self.alive = False
         self.paused_until = 0
+        self.disk_hangs_until = 0
         # The incarnation number. Events that were scheduled before the last one are ignored.
         self.life = 0
         self._random = world.source(f"process {node_id}")
@@ -143,6 +144,10 @@ class Process:
         """Whether clients can reach it."""
         return self.alive and self._world.schedule.now >= self.paused_until
 
+    @property
+    def _disk_hangs(self) -> bool:
+        return self._world.faulty and self._world.schedule.now < self.disk_hangs_until
+
     # -- Clocks ---------------------------------------------------------------------------------
 
     def boot_time(self) -> int:
@@ -162,6 +167,7 @@ class Process:
             return
         self._schedule_tick()
         if self.reachable:
+            self.raft.abstain(abstains=self._disk_hangs and bool(self.disk.pending))
             self.raft.tick(lease_deadline=self.lease_deadline(), time_ms=self.wall_time_ms())
             self.pump()
 
@@ -337,6 +343,9 @@ class Process:
         if life != self.life or not self.alive:
             return
         options, source = self._world.options, self._random
+        if self._disk_hangs:
+            self._world.schedule.after(options.tick_ms * MILLISECOND, self._synced, life)
+            return
         if self._world.faulty and source.random() < options.sync_failure:
             self.sync_failed()
             return
