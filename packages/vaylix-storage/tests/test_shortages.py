@@ -10,6 +10,7 @@ import msgspec
 import pytest
 
 from vaylix_storage import Batch, Engine, EngineOptions, RetentionPolicy, list_archive
+from vaylix_storage.backend import wal_storage
 from vaylix_storage.errors import CorruptionError, LogPoisonedError
 from vaylix_storage.testing import MemoryVfs
 from vaylix_storage.testing.batch_list import (
@@ -87,6 +88,44 @@ def test_a_node_whose_followers_may_need_the_log_keeps_it() -> None:
     engine = open_engine(vfs, options)
     assert engine.log.first_index == 1
     assert state_of(engine)[0].first_index >= last.first_index
+
+
+MEMBER = msgspec.structs.replace(OPTIONS, keeps_history=True, releases_history=True)
+
+
+def test_the_log_that_is_kept_for_others_is_planned_for_removal_when_space_is_short() -> None:
+    storage = wal_storage(filled(MemoryVfs(), MEMBER)[0])
+    storage.keep_log_from(1)
+    assert storage.disk.plan_room(1) > 0
+    storage.snapshots.prune()
+    assert storage.log.first_index == 21, "no more goes than has to"
+
+
+def test_an_append_removes_the_log_that_is_kept_for_others_once_it_is_released() -> None:
+    vfs = MemoryVfs(reserves_space=True)
+    engine, last = filled(vfs, MEMBER)
+    history = wal_storage(engine).history
+    assert history.find_obstacle(MIB) == 0
+    vfs.capacity_bytes = vfs_size(vfs) + MIB // 2
+    write(engine, 1)
+    assert (engine.log.first_index, history.find_obstacle(MIB)) == (1, last.last_index)
+    history.release(last.last_index)
+    assert history.find_obstacle(MIB) == 0
+    write(engine, 20)
+    assert engine.log.first_index > 1
+
+
+def test_a_start_on_a_full_disk_removes_the_log_that_is_kept_for_others() -> None:
+    vfs = MemoryVfs(reserves_space=True)
+    engine, last = filled(vfs, MEMBER)
+    following = write(engine, 1)
+    engine.close()
+    vfs.capacity_bytes = vfs_size(vfs)
+    engine = open_engine(vfs, MEMBER)
+    assert state_of(engine) == [last, following]
+    with pytest.raises(LogPoisonedError, match="no space left"):
+        write(engine, 100)
+    assert engine.log.first_index == 21, "what is left stays until it is released"
 
 
 def filled(vfs: MemoryVfs, options: EngineOptions = OPTIONS) -> tuple[Engine, Batch]:

@@ -10,7 +10,7 @@ Errors are subclasses of StorageError; their text is shown to the operator.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Protocol, runtime_checkable
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -24,8 +24,10 @@ __all__ = [
     "DiskPort",
     "GroupLogPort",
     "GroupSnapshotPort",
+    "HistoryPort",
     "IncomingSnapshot",
     "LogPort",
+    "MeasuredSnapshot",
     "SnapshotPort",
     "SnapshotSink",
     "SnapshotSource",
@@ -162,6 +164,19 @@ class IncomingSnapshot(Protocol):
         """Forget an unfinished snapshot; allowed at any time, any number of times."""
 
 
+@runtime_checkable
+class MeasuredSnapshot(Protocol):
+    """An `IncomingSnapshot` that tells how large its state is, for a memory limit."""
+
+    @property
+    def plain_bytes(self) -> int:
+        """The size of the content that has arrived, uncompressed."""
+
+    @property
+    def item_count(self) -> int:
+        """How many items are known to have arrived."""
+
+
 class GroupSnapshotPort(Protocol):
     """Further methods that the snapshots of a cluster member need; see `SnapshotPort`."""
 
@@ -280,8 +295,22 @@ class DiskPort(Protocol):
     def plan_room(self, wanted_bytes: int) -> int:
         """Let `SnapshotPort.prune` remove history for so many bytes; return how many it will free.
 
-        That goes beyond the retention policy, but what the current snapshot does not hold stays.
+        That goes beyond the retention policy and `Storage.keep_log_from`, but what the current
+        snapshot does not hold stays.
         """
+
+
+class HistoryPort(Protocol):
+    """The entries that the current snapshot holds, and that a cluster member keeps for others.
+
+    Both methods are called while nothing is appended.
+    """
+
+    def find_obstacle(self, size_bytes: int) -> int:
+        """Return the entry up to which they must be released for such an append; 0 if it fits."""
+
+    def release(self, index: int) -> None:
+        """Let appends remove the entries up to this one, which nobody reads any more."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -311,3 +340,5 @@ class Storage:
     keep_log_from: Callable[[int], None] | None = None
     # None where nothing is kept on a disk.
     disk: DiskPort | None = None
+    # None where no append ever removes what is kept for other nodes.
+    history: HistoryPort | None = None

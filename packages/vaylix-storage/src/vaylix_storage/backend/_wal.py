@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from threading import Lock
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from vaylix_storage.backend._interface import Storage
 from vaylix_storage.keyspace._keyspace import Keyspace
@@ -20,6 +20,11 @@ if TYPE_CHECKING:
     from vaylix_storage.snapshot._snapshot import SnapshotReader, SnapshotWriter
 
 __all__ = ["wal_storage"]
+
+# Half of what an append can count on, which leaves room for the framing of its batches.
+_RESERVED_BYTES: Final = 256 * 1024
+# For a new segment, and for what others write between the check and the append.
+_SPARE_BYTES: Final = 1024 * 1024
 
 
 def wal_storage(
@@ -44,7 +49,35 @@ def wal_storage(
         group_snapshots=snapshots,
         keep_log_from=snapshots.keep_log_from,
         disk=snapshots,
+        history=_History(engine),
     )
+
+
+class _History:
+    """A `HistoryPort`. It asks the file system only when the reserved space may not suffice."""
+
+    def __init__(self, engine: Engine) -> None:
+        self._engine = engine
+        self._released_index = 0
+
+    def find_obstacle(self, size_bytes: int) -> int:
+        engine = self._engine
+        if size_bytes <= _RESERVED_BYTES and engine.log.appends_at_once:
+            return 0
+        current = engine.manifest.current
+        if current is None or current.meta.index <= self._released_index:
+            return 0
+        try:
+            space = engine.disk_space()
+        except OSError:
+            return 0
+        # Some file systems do not know their size.
+        is_short = space.total and space.free < size_bytes + _SPARE_BYTES
+        return current.meta.index if is_short else 0
+
+    def release(self, index: int) -> None:
+        self._released_index = index
+        self._engine.log.release_history(index)
 
 
 class _Snapshots:
@@ -92,6 +125,9 @@ class _Snapshots:
         reader = self._engine.open_snapshot(current)
         if reader is None or current is None:
             return None
+        if reader.size_bytes != current.size_bytes:
+            reader.close()
+            raise reader.corruption(f"it has {reader.size_bytes} bytes, not {current.size_bytes}")
         return SnapshotSender(reader, current.end_tag)
 
     def receive(self) -> SnapshotReceiver:
@@ -125,7 +161,7 @@ class _Snapshots:
         self._engine.log.check_place()
 
     def plan_room(self, wanted_bytes: int) -> int:
-        self._plan = self._engine.plan_room(wanted_bytes, needed_from=self._needed_from)
+        self._plan = self._engine.plan_room(wanted_bytes)
         return self._plan.segment_bytes
 
     def archive(self) -> None:

@@ -69,7 +69,8 @@ class EngineOptions(msgspec.Struct, frozen=True, kw_only=True):
     """Options of a directory. `sync_policy` and `segment_bytes_max` are those of the log.
 
     Files that `retention` removes are copied to the `archive_directory` before, if there is one.
-    On a full disk more history is removed, unless `keeps_history`.
+    On a full disk more history is removed, unless `keeps_history`. With `releases_history` it goes
+    all the same at a start, by `plan_room`, and after `Log.release_history`.
     """
 
     sync_policy: SyncPolicy = SyncPolicy.SYNC
@@ -77,6 +78,7 @@ class EngineOptions(msgspec.Struct, frozen=True, kw_only=True):
     retention: RetentionPolicy = RetentionPolicy()
     archive_directory: Path | None = None
     keeps_history: bool = False
+    releases_history: bool = False
 
 
 class RetentionPlan(msgspec.Struct, frozen=True):
@@ -324,7 +326,7 @@ class Engine:
 
     def plan_room(self, wanted_bytes: int, *, needed_from: int | None = None) -> RetentionPlan:
         """Return which segments can be removed to free so many bytes, beyond the policy."""
-        if self._options.keeps_history:
+        if self._options.keeps_history and not self._options.releases_history:
             wanted_bytes = 0
         sealed_bytes = sum(part.size_bytes for part in self.log.segments() if part.is_sealed)
         policy = RetentionPolicy(
@@ -499,6 +501,7 @@ def _open_log(
             segment_bytes_max=options.segment_bytes_max,
             base=base,
             keeps_history=options.keeps_history,
+            releases_history=options.releases_history,
         ),
         random_bytes=random_bytes,
         before_change=settle,

@@ -164,7 +164,7 @@ class Log:
                 next_number=recovered.next_number,
             )
             reclaimer = SpaceReclaimer(files, archive)
-            if options.base is not None and not options.keeps_history:
+            if options.base is not None and (options.releases_history or not options.keeps_history):
                 reclaimer.snapshot_index = options.base.index
             return cls._resume(
                 files, options, recovered, keyring.active_key_id, reclaimer, before_change
@@ -194,6 +194,8 @@ class Log:
         report = report_of(recovered, key_id)
         reclaimer.retry(history, before_change)
         info, writer = reclaimer.retry(history, start)
+        if options.keeps_history:
+            reclaimer.snapshot_index = 0
         sealed = [*history, *sealed[-1:]]
         # The next frame has the number of carried frames, plus the one with the hard state, plus 1.
         report = msgspec.structs.replace(
@@ -396,6 +398,10 @@ class Log:
         """
         if not self._options.keeps_history:
             self._reclaimer.snapshot_index = index
+
+    def release_history(self, index: int) -> None:
+        """Let a full disk take the entries up to `index`, which a snapshot on the disk holds."""
+        self._reclaimer.snapshot_index = max(self._reclaimer.snapshot_index, index)
 
     def check_place(self) -> None:
         """Check that the path of the log still leads to its files.

@@ -34,7 +34,8 @@ class LogOptions(msgspec.Struct, frozen=True, kw_only=True):
     `must_exist` says that the log has been begun before, so that finding none is corruption and
     not a fresh start. `base` is the current snapshot: the log has to continue it, and need not
     reach further back. `keeps_history` forbids to remove segments on a full disk: followers may
-    need them.
+    need them. With `releases_history` that holds only for an open log, and only for what
+    `Log.release_history` has not named.
     """
 
     timeline: bytes
@@ -43,6 +44,7 @@ class LogOptions(msgspec.Struct, frozen=True, kw_only=True):
     segment_bytes_max: int = SEGMENT_BYTES_MAX_DEFAULT
     base: LogBase | None = None
     keeps_history: bool = False
+    releases_history: bool = False
 
 
 class RecoveryReport(msgspec.Struct, frozen=True, kw_only=True):

@@ -2,7 +2,8 @@
 
 Segments that lie wholly within the current snapshot serve a restore to an earlier moment, not the
 recovery. When the disk is full they are removed, the oldest first and no more than necessary. One
-that the archive lacks is archived before. A cluster member keeps them: followers may need them.
+that the archive lacks is archived before. A cluster member releases them first, as it reads them
+for followers.
 """
 
 from __future__ import annotations

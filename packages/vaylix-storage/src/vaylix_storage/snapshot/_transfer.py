@@ -104,10 +104,20 @@ class SnapshotSender:
 class SnapshotReceiver:
     """Writes a snapshot from the bytes that a `SnapshotSender` has read. One thread at a time.
 
-    `create` begins the file for the state that the header describes.
+    `create` begins the file for the state that the header describes. `plain_bytes` is the size of
+    the content that has arrived; `item_count` is known only at the end.
     """
 
-    __slots__ = ("_buffer", "_counts", "_create", "_packer", "_writer", "info")
+    __slots__ = (
+        "_buffer",
+        "_counts",
+        "_create",
+        "_packer",
+        "_writer",
+        "info",
+        "item_count",
+        "plain_bytes",
+    )
 
     def __init__(self, create: Callable[[SnapshotMeta], SnapshotWriter]) -> None:
         self._create = create
@@ -117,6 +127,8 @@ class SnapshotReceiver:
         self._writer: SnapshotWriter | None = None
         # Set once all of it has arrived, fits together, and is on the disk.
         self.info: SnapshotInfo | None = None
+        self.plain_bytes = 0
+        self.item_count = 0
 
     def add(self, piece: bytes) -> None:
         """Accept the next bytes.
@@ -159,9 +171,12 @@ class SnapshotReceiver:
             raise FormatError("bytes follow the end chunk")
         if body[0] == ChunkKind.END:
             self.info = writer.finish_copy(body, self._counts.check_end(parse_end(body)))
+            self.item_count = sum(section.item_count for section in self.info.sections)
             return
         if body[0] == ChunkKind.DATA:
-            self._counts.note(*self._packer.unpack(body))
+            section, plain = self._packer.unpack(body)
+            self._counts.note(section, plain)
+            self.plain_bytes += len(plain)
         elif body[0] == ChunkKind.SECTION:
             self._counts.begin(*parse_section(body))
         else:
