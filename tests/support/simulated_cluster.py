@@ -11,20 +11,22 @@ import asyncio
 import random
 import selectors
 from contextlib import closing, suppress
-from pathlib import Path
 from types import SimpleNamespace
 from unittest import mock
 
 from support.simulated_clocks import Clocks
+from support.simulated_disks import DATA, DiskFaults, Journal, limit_space
 from vaylix_protocol import ErrorReply, Set
 from vaylix_protocol.testing import ConnectedPair
 from vaylix_replication import Join, Leave, decode_message, encode_message
 from vaylix_replication.errors import RefusedError
 from vaylix_replication.testing.simulation.linearizability import Interval, is_linearizable
+from vaylix_server.cluster.disk.watch import watch_disks
+from vaylix_server.cluster.events import Events
 from vaylix_server.cluster.members.state import ClusterState, StoredMember
 from vaylix_server.cluster.raft.clock import ClusterClock, Times
 from vaylix_server.cluster.raft.driver import Driver
-from vaylix_server.cluster.raft.log import ReplicationLog
+from vaylix_server.cluster.raft.log import HistoryInTheWayError, ReplicationLog
 from vaylix_server.cluster.raft.transfers import Transfers
 from vaylix_server.interfaces import AckMode
 from vaylix_server.plain_requests import take_plain
@@ -32,6 +34,7 @@ from vaylix_server.state.machine import describe_batch
 from vaylix_server.state.recovery import replay, restore
 from vaylix_server.state.sections import StateSnapshot
 from vaylix_server.telemetry.metrics import Metrics
+from vaylix_server.telemetry.problems import Problems
 from vaylix_server.write import run as run_module
 from vaylix_server.write.run import FutureOwner, Run
 from vaylix_server.write.write_path import WritePath
@@ -42,7 +45,6 @@ from vaylix_storage.errors import StorageError
 from vaylix_storage.operations import is_write
 from vaylix_storage.testing import MemoryVfs, SimulatedCrash, Survival, counting_random_bytes
 
-DATA = Path("/data")
 KEYS = (b"a", b"b", b"c")
 YEAR_MS = 365 * 24 * 3600 * 1000
 # In doubt, and never written.
@@ -75,8 +77,9 @@ class Loop(asyncio.SelectorEventLoop):
 class Disk:
     """Does work after a while, unless the machine crashes before."""
 
-    def __init__(self, world) -> None:
+    def __init__(self, world, node) -> None:
         self._world = world
+        self._node = node
         self._waiting = []
         self._is_lost = False
 
@@ -85,19 +88,24 @@ class Disk:
         if len(self._waiting) == 1:
             self._schedule()
 
-    def write(self, work, done, _size_bytes) -> None:
+    def write(self, work, done, _size_bytes, **_) -> None:
         self.submit(work, done)
 
     def _schedule(self) -> None:
-        asyncio.get_running_loop().call_later(self._world.chance.expovariate(500), self._do)
+        loop = asyncio.get_running_loop()
+        loop.call_later(self._world.chance.expovariate(500), self._do, loop.time())
 
-    def _do(self) -> None:
+    def _do(self, begun_at: float) -> None:
         if self._is_lost:
+            return
+        loop = asyncio.get_running_loop()
+        if loop.time() - begun_at < self._node.sync_seconds:
+            loop.call_later(0.02, self._do, begun_at)
             return
         work, done = self._waiting[0]
         try:
             outcome = work()
-        except (OSError, StorageError) as error:
+        except (OSError, StorageError, HistoryInTheWayError) as error:
             outcome = error
         self._waiting.pop(0)
         if self._waiting:
@@ -109,7 +117,7 @@ class Disk:
         self._is_lost = True
         if self._waiting and self._world.chance.random() < 0.7:
             vfs.crash_at(vfs.call_count + self._world.chance.randint(1, 6))
-            with suppress(SimulatedCrash):
+            with suppress(SimulatedCrash, StorageError, HistoryInTheWayError):
                 self._waiting[0][0]()
 
     def close(self) -> None:
@@ -125,6 +133,9 @@ class Node:
         self.clock_offset_ms = clock_offset_ms
         self.vfs = MemoryVfs()
         self.fails_until = 0.0
+        # How long each task of the disk takes at least.
+        self.sync_seconds = 0.0
+        self.journal = Journal()
         self.driver = None
         self.start()
 
@@ -139,6 +150,8 @@ class Node:
             vfs=self.vfs,
             options=EngineOptions(
                 segment_bytes_max=4096,
+                keeps_history=True,
+                releases_history=True,
                 # What a node lacks that was down for long is gone: it gets a snapshot.
                 retention=RetentionPolicy(
                     segments_max=1, snapshots_max=1, follower_bytes_max=20_000
@@ -155,16 +168,18 @@ class Node:
         replay(self.storage, self.machine, self.storage.group_log.hard_state.commit)
         replace_with = self.machine.replace_with
         self.machine.replace_with = lambda state: (world.note_snapshot(), replace_with(state))
-        self.disk = Disk(world)
+        self.disk = Disk(world, self)
         loop = asyncio.get_running_loop()
         clock = ClusterClock(wall_ms=self.wall_ms, elapsed_ms=lambda: int(loop.time() * 1000))
         for other in world.names:
             if other != self.name:
                 offset = world.offsets[other] - self.clock_offset_ms
                 clock.observe(other, self.wall_ms() + offset)
-        transfers = Transfers(self.storage, lambda line: world.fail(AssertionError(line)))
+        transfers = Transfers(self.storage)
         self.driver = Driver(
-            log=ReplicationLog(self.storage.group_log, install=transfers.install),
+            log=ReplicationLog(
+                self.storage.group_log, install=transfers.install, history=self.storage.history
+            ),
             transfers=transfers,
             disk=self.disk,
             clock=clock,
@@ -182,6 +197,8 @@ class Node:
             on_failure=self._on_failure,
         )
         driver = self.driver
+        self.problems = Problems(self.journal, Metrics())
+        watch_disks(driver, self.problems, Events(self.journal, None), self._replace_snapshot)
         driver.join(
             world.state(self.name),
             self.machine.restored_entry,
@@ -206,9 +223,16 @@ class Node:
         self.path.submit(run)
         return owner.outcome
 
+    def _replace_snapshot(self) -> None:
+        assert self._world.expects_damage, self.problems.reason
+        self._saving = asyncio.ensure_future(self._world.save(self))
+
     def _on_failure(self, reason: str) -> None:
         """Restart a node whose disk has failed, as an operator does; nothing else may fail."""
-        if self.fails_until <= asyncio.get_running_loop().time():
+        if self.driver.has_diverged and self._world.expects_damage:
+            return
+        is_full = self.vfs.capacity_bytes is not None and "no space left" in reason
+        if self.fails_until <= asyncio.get_running_loop().time() and not is_full:
             self._world.fail(AssertionError(f"{self.name}: {reason}"))
         self._world.failed_disks += 1
         asyncio.get_running_loop().call_later(1.0, self._restart, self.driver)
@@ -227,6 +251,7 @@ class Node:
         self.driver.stop()
         self.driver = None
         self.disk.crash(self.vfs)
+        limit_space(self, None)
         chance = self._world.chance
         self.vfs.power_cut(chance.choice(list(Survival)), chance.choice(list(Survival)))
 
@@ -238,16 +263,16 @@ class Node:
         if snapshot.meta.index <= (0 if current is None else current.index):
             snapshot.close()
             return
-        sink = self.storage.snapshots.create(snapshot.meta)
-        name = None
-        while (chunk := snapshot.next_chunk()) is not None:
-            section, plain, count = chunk
-            if section != name:
-                sink.begin_section(name := section)
-            if plain:
-                sink.add(plain, count)
-        sink.finish()
-        snapshot.close()
+        with closing(snapshot):
+            sink = self.storage.snapshots.create(snapshot.meta)
+            name = None
+            while (chunk := snapshot.next_chunk()) is not None:
+                section, plain, count = chunk
+                if section != name:
+                    sink.begin_section(name := section)
+                if plain:
+                    sink.add(plain, count)
+            sink.finish()
         if driver is self.driver:
             self.storage.keep_log_from(max(1, self._world.find_min_match_index()))
             snapshots = self.storage.snapshots
@@ -267,6 +292,9 @@ class World:
         self.initial_members = tuple(self.names)
         self.changes = 0
         self.clocks = Clocks(self, seed)
+        self.disks = DiskFaults(self, seed)
+        # Whether a snapshot may be unreadable, and histories may diverge.
+        self.expects_damage = False
         # One clock is a year ahead or behind, all others differ by seconds.
         self.offsets = {name: self.clocks.draw_offset_ms() for name in self.names}
         self.offsets[self.chance.choice(self.names)] += self.chance.choice((-YEAR_MS, YEAR_MS))
@@ -476,6 +504,7 @@ class World:
     async def heal(self) -> None:
         """End all faults, and wait until all nodes have applied the same."""
         self.is_over, self.cut, self.loss = True, set(), 0.0
+        self.disks.heal()
         for node in self.nodes.values():
             self.revive(node)
         async with asyncio.timeout(60):

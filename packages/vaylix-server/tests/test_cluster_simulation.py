@@ -27,10 +27,13 @@ def test_no_acknowledged_write_is_lost_and_every_history_is_linearizable(seed) -
             for number in range(2):
                 tasks.create_task(world.clocks.watch_lifetimes(number))
             tasks.create_task(world.inject_faults())
+            tasks.create_task(world.disks.inject())
             await asyncio.sleep(30)
             await world.heal()
         await world.heal()
         world.check()
+        await asyncio.sleep(1)
+        assert [node.problems.reason for node in world.members] == [None] * len(world.members)
 
     world = simulate(scenario, seed=seed, count=3 if seed % 3 else 5)
     # Among many seeds some keep the cluster unavailable most of the time.

@@ -14,6 +14,7 @@ from vaylix_server.access.authenticator import Authenticator
 from vaylix_server.access.lockout import LockoutPolicy, LockoutTable
 from vaylix_server.audit.opening import open_trail
 from vaylix_server.cluster.assembly import make_driver, make_node
+from vaylix_server.cluster.disk.watch import watch_disks
 from vaylix_server.cluster.events import Events
 from vaylix_server.cluster.members.bootstrap import check_startup
 from vaylix_server.cluster.members.secret import with_secret
@@ -178,7 +179,7 @@ class Foundation:
                 own = with_secret(stored, machine, storage)
         except (StorageError, OSError) as error:
             raise refusal(error) from error
-        driver = make_driver(self.settings, storage, self.log)
+        driver = make_driver(self.settings, storage)
         machine.describe_entry = driver.describe_entry
         has_standalone_snapshot = (
             storage.snapshots.current is not None and not machine.restored_entry
@@ -201,6 +202,7 @@ class Foundation:
                 replace_snapshot=snapshotter.request if has_standalone_snapshot else None,
             )
             node = make_node(own, host, driver, self.certificates)
+            watch_disks(driver, self.problems, host.events, snapshotter.request)
             machine.access.interim_admin = node.interim_admin
             return node
 
@@ -249,6 +251,8 @@ class Foundation:
         )
         audit = open_trail(settings, self.problems, self.log, is_durable=self.backend.is_durable)
         cluster = None if wiring is None else wiring.wire_node(write_path, snapshotter, audit)
+        if cluster is not None:
+            cluster.driver.transfers.find_shortage = memory.find_shortage
         return Services(
             loop=loop,
             settings=settings,

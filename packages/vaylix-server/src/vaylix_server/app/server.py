@@ -316,6 +316,16 @@ class Server:
 
     def _report_failure(self, what: str) -> None:
         self._failed = True
+        cluster = None if self._composition is None else self._composition.cluster
+        if cluster is not None and cluster.driver.has_diverged:
+            self._problems.report(
+                "history_diverged",
+                f"{what}; this node has left the cluster, and may hold acknowledged writes that "
+                f"the others have lost; keep its data directory: stop the node, and give its "
+                f"replacement an empty one",
+                stops_service=True,
+            )
+            return
         self._problems.report(
             "log_failed",
             f"{what}; no write is acknowledged any more, reads continue; free space or repair "

@@ -105,6 +105,7 @@ def _options(settings: Settings, *, keeps_history: bool) -> EngineOptions:
         ),
         archive_directory=settings.wal_archive_dir,
         keeps_history=keeps_history,
+        releases_history=keeps_history,
     )
 
 

@@ -11,7 +11,6 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, TypeVar
 
-from vaylix_server.cluster.events import COMPONENT
 from vaylix_server.cluster.members.fence import FenceFile
 from vaylix_server.cluster.members.state import StateStore
 from vaylix_server.cluster.network.dialer import Dialer
@@ -34,7 +33,6 @@ if TYPE_CHECKING:
     from vaylix_server.cluster.node import Host
     from vaylix_server.settings import Settings
     from vaylix_server.system.certificates import Certificates
-    from vaylix_server.telemetry.event_log import EventLog
     from vaylix_storage.backend import Storage
 
 __all__ = ["make_driver", "make_node"]
@@ -53,14 +51,20 @@ class _LogThread:
         self._submitted_count = 0
 
     def write(
-        self, work: Callable[[], None], done: Callable[[Exception | None], None], size_bytes: int
+        self,
+        work: Callable[[], None],
+        done: Callable[[Exception | None], None],
+        size_bytes: int,
+        *,
+        may_hold_loop: bool,
     ) -> None:
         def timed() -> None:
             started = time.perf_counter()
             work()
             self._gate.record(time.perf_counter() - started)
 
-        if self._submitted_count or size_bytes > INLINE_BYTES_MAX or not self._gate.is_open:
+        is_quick = size_bytes <= INLINE_BYTES_MAX and self._gate.is_open
+        if self._submitted_count or not (may_hold_loop and is_quick):
             self.submit(timed, done)
             return
         outcome = None
@@ -90,16 +94,16 @@ class _LogThread:
         self._thread.shutdown(wait=True)
 
 
-def make_driver(settings: Settings, storage: Storage, log: EventLog) -> Driver:
+def make_driver(settings: Settings, storage: Storage) -> Driver:
     """Return the Raft driver for a storage; it is idle until its node has a cluster."""
     assert storage.group_log is not None
     clock = ClusterClock(wall_ms=wall_ms, elapsed_ms=boot_ms)
-    transfers = Transfers(storage, lambda line: log.warning(COMPONENT, line))
+    transfers = Transfers(storage)
     if storage.keep_log_from is not None:
         # Until the leader says how much of the log every member has.
         storage.keep_log_from(1)
     return Driver(
-        log=ReplicationLog(storage.group_log, install=transfers.install),
+        log=ReplicationLog(storage.group_log, install=transfers.install, history=storage.history),
         transfers=transfers,
         disk=_LogThread(),
         clock=clock,

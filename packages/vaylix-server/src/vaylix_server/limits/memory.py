@@ -88,6 +88,16 @@ class MemoryLimit:
         )
         return ErrorReply(code.code, code.title, why)
 
+    def find_shortage(self, content_bytes: int, entry_count: int) -> str | None:
+        """Return why a second keyspace of this size does not fit, None if it does. Any thread."""
+        if self.refuse_more(content_bytes, entry_count) is None:
+            return None
+        return (
+            f"it needs at least {content_bytes + _ENTRY_BYTES * entry_count} bytes beside the "
+            f"{self._held()} that the process holds, and the memory limit is {self._limit_bytes} "
+            f"bytes; raise --max-memory-bytes, or remove keys and run SAVE on the leader"
+        )
+
 
 def held_bytes() -> int:
     """Return how much memory the process holds."""

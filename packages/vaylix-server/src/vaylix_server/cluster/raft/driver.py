@@ -24,17 +24,17 @@ import msgspec
 import vaylix_replication
 from vaylix_protocol import ErrorCode, ErrorReply, error_reply
 from vaylix_replication import BatchKind, RaftNode, Restored, Role, Settings, SnapshotMeta
-from vaylix_replication.errors import CorruptionError, RefusedError
+from vaylix_replication.errors import CorruptionError, DivergedPeerError, RefusedError
 from vaylix_replication.messages import Append, Heartbeat, InstallSnapshot
 from vaylix_server.cluster.raft.backlog import Backlog
 from vaylix_server.cluster.raft.log import to_replication, to_storage
 from vaylix_server.cluster.raft.read_index import ReadIndexRequests
-from vaylix_server.cluster.raft.transfers import CHUNK_BYTES, CHUNKS_MAX
+from vaylix_server.cluster.raft.transfers import CHUNK_BYTES, CHUNKS_MAX, Failure
 from vaylix_server.cluster.raft.writes import WriteQueue
 from vaylix_server.interfaces import Progress
 from vaylix_server.state.machine import SEMANTICS_VERSION
 from vaylix_server.write.gather import Position
-from vaylix_storage.errors import LogPoisonedError
+from vaylix_storage.errors import LogPoisonedError, StorageError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -65,6 +65,8 @@ _T = TypeVar("_T")
 _UNCOMMITTED_BYTES_MAX: Final = 64 * 1024 * 1024
 # How long other callbacks may wait, such as while a restarted node applies its log.
 TURN_SECONDS: Final = 0.005
+# A member that is silent for so long no longer keeps a snapshot open that has been replaced.
+_ABSENT_MS: Final = 60_000
 
 
 class Identity(Protocol):
@@ -109,7 +111,7 @@ class Driver:
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._log = log
-        self._transfers = transfers
+        self.transfers = transfers
         self._disk = disk
         self.clock = clock
         self._times = times
@@ -129,6 +131,12 @@ class Driver:
         self._ticker: asyncio.TimerHandle | None = None
         self._is_scheduled = False
         self._has_stopped = False
+        # Set when it has stopped because its log contradicts that of the leader.
+        self.has_diverged = False
+        self._log_damage: Failure | None = None
+        # Set by `cluster.disk`.
+        self.on_tick: Callable[[], None] = _nothing
+        self.on_diverged_peer: Callable[[str], None] = _nothing
         # See `pause`.
         self.is_paused = False
         self.ignores_messages = False
@@ -152,6 +160,7 @@ class Driver:
             report=self._persisted,
             end=self._all_persisted,
             fail=self._fail,
+            forget=lambda index: self.compact_before(index + 1),
         )
         # Chunks of a snapshot that are not on the disk, and a message that waits for them.
         self._chunk_count = 0
@@ -201,7 +210,7 @@ class Driver:
         restored = Restored(hard_state=self._log.hard_state, snapshot=base, applied=applied)
         self._own_id = identity.node_id
         self._node = RaftNode(
-            settings, restored, log=self._log, snapshots=self._transfers, draw=self._draw
+            settings, restored, log=self._log, snapshots=self.transfers, draw=self._draw
         )
         self._ticker = self._loop.call_later(times.tick_seconds, self._tick)
         self._wake()
@@ -232,6 +241,7 @@ class Driver:
         """Stop for good: only the next start can find out what is on the disk."""
         if not self._has_stopped:
             self.stop()
+            self.has_diverged = isinstance(error, CorruptionError)
             self._read_requests.drop()
             if self._led_term:
                 self._step_down()
@@ -372,6 +382,22 @@ class Driver:
         return self._times.tick_seconds * 1000
 
     @property
+    def election_ticks_min(self) -> int:
+        """The minimum election timeout."""
+        return self._times.election_ticks_min
+
+    @property
+    def log_damage(self) -> Failure | None:
+        """Why old entries could not be read; None once they are removed from the disk."""
+        damage = self._log_damage
+        return damage if damage is not None and damage.index >= self._log.first_index else None
+
+    @property
+    def write_number(self) -> int | None:
+        """Identifies the write that the disk is busy with; None while there is none."""
+        return self._writes.number
+
+    @property
     def log_end(self) -> tuple[int, int]:
         """Term and index of the last entry; the greater of two pairs is that of the newer log."""
         if self._node is None:
@@ -398,8 +424,11 @@ class Driver:
     def end_transfers(self) -> None:
         """Close the snapshots that no member receives any more."""
         status = self.status
-        if status is not None and not any(peer.snapshot_index for peer in status.peers):
-            self._transfers.end()
+        if status is not None:
+            ticks_max = _ABSENT_MS / self.tick_ms
+            self.transfers.end(
+                {peer.snapshot_index for peer in status.peers if peer.contact_ticks < ticks_max}
+            )
 
     def compact_before(self, index: int) -> None:
         """Release the log before an entry that begins a segment; the storage removes it next."""
@@ -483,25 +512,46 @@ class Driver:
             self._node.report_down(name)
             self._wake()
 
+    def abstain(self, *, abstains: bool) -> None:
+        """Start no election from now on, or do so again."""
+        assert self._node is not None
+        self._node.abstain(abstains=abstains)
+
     # The loop around the core
 
     def receive(self, message: Message) -> None:
         """Handle a message of another node."""
         if self._node is None or self._has_stopped or self.ignores_messages:
             return
-        if isinstance(message, InstallSnapshot) and self._chunk_count >= CHUNKS_MAX:
-            # The leader sends the next one when this one is answered.
-            self._deferred_chunk = message
-            return
+        if isinstance(message, InstallSnapshot):
+            if self.transfers.is_pausing:
+                return
+            if self._chunk_count >= CHUNKS_MAX:
+                # The leader sends the next one when this one is answered.
+                self._deferred_chunk = message
+                return
         if isinstance(message, (Append, Heartbeat, InstallSnapshot)):
             self.clock.hear(message.term, message.time_ms)
         try:
             self._node.step(message)
+        except DivergedPeerError as error:
+            self.on_diverged_peer(error.node_id)
+        except StorageError as error:
+            self._give_up_history(self._node, error)
         except CorruptionError as error:
             self._fail(error)
             return
         self._sync_role()
         self._wake()
+
+    def _give_up_history(self, node: RaftNode, error: StorageError) -> None:
+        """Read no applied entry again, since one is damaged; members get a snapshot instead."""
+        applied = node.status().applied
+        self._log_damage = Failure.of(applied, error)
+        try:
+            node.compact(applied)
+        except StorageError:
+            self._fail(error)
 
     def _tick(self) -> None:
         """Advance by one tick, even after a pause in which many ticks were missed."""
@@ -515,6 +565,7 @@ class Driver:
         if self._led_term:
             self._begin_leading(node)
         self._sync_role()
+        self.on_tick()
         assert self._pipeline is not None
         self._pipeline.time_out(self._now() - self._ack_timeout_seconds)
         # A transfer that has failed leaves no other trace.
@@ -563,7 +614,7 @@ class Driver:
         for chunk in ready.snapshot_chunks:
             self._chunk_count += 1
             self._disk.submit(
-                partial(self._transfers.store, chunk), partial(self._chunk_stored, chunk)
+                partial(self.transfers.store, chunk), partial(self._chunk_stored, chunk)
             )
         if ready.write is not None:
             self._writes.add(ready.write, ready.messages_after_write)
@@ -598,7 +649,8 @@ class Driver:
         if self._has_stopped:
             return
         assert self._node is not None
-        if chunk.is_last:
+        self.transfers.note_stored(chunk, outcome)
+        if chunk.is_last or isinstance(outcome, Exception):
             self._node.snapshot_received(chunk.meta, valid=outcome is True)
             self._wake()
         message, self._deferred_chunk = self._deferred_chunk, None
@@ -624,7 +676,7 @@ class Driver:
             self.is_state_outdated = True
             done()
             return
-        self._transfers.load(use, turn_seconds=TURN_SECONDS, now=self._now)
+        self.transfers.load(use, turn_seconds=TURN_SECONDS, now=self._now)
 
     # Leading
 
@@ -638,6 +690,7 @@ class Driver:
         if leads and not self._led_term:
             self._led_term = node.term
             self.is_following.clear()
+            self._writes.may_hold_loop = False
             self._lead_clock = self.clock.lead(node.term, node.time_ms)
             # Before its first message, from which the others take the time.
             node.advance_time(self._lead_clock.now())
@@ -647,6 +700,7 @@ class Driver:
 
     def _step_down(self) -> None:
         self.is_following.set()
+        self._writes.may_hold_loop = True
         self._led_term = 0
         self._lead_clock = None
         self.clock.follow()

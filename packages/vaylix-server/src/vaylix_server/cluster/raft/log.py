@@ -20,11 +20,25 @@ if TYPE_CHECKING:
 
     from vaylix_replication import Write
     from vaylix_server.state.machine import StateMachine
-    from vaylix_storage.backend import GroupLogPort
+    from vaylix_storage.backend import GroupLogPort, HistoryPort
 
-__all__ = ["ReplicationLog", "describe_state", "to_replication", "to_storage"]
+__all__ = [
+    "HistoryInTheWayError",
+    "ReplicationLog",
+    "describe_state",
+    "to_replication",
+    "to_storage",
+]
 
 _T = TypeVar("_T")
+
+
+class HistoryInTheWayError(Exception):
+    """Nothing was written: the disk is too full unless the log up to `index` may be removed."""
+
+    def __init__(self, index: int) -> None:
+        super().__init__(f"the disk has no room beside the log up to entry {index}")
+        self.index = index
 
 
 class ReplicationLog:
@@ -36,14 +50,16 @@ class ReplicationLog:
     thread may write while another reads; the errors are those of the log.
     """
 
-    __slots__ = ("_install", "_lock", "_log")
+    __slots__ = ("_history", "_install", "_lock", "_log")
 
     def __init__(
         self,
         log: GroupLogPort,
         *,
         install: Callable[[vaylix_replication.SnapshotMeta], None] | None = None,
+        history: HistoryPort | None = None,
     ) -> None:
+        self._history = history
         self._log = log
         self._install = install
         self._lock = Lock()
@@ -118,6 +134,17 @@ class ReplicationLog:
             assert self._log.durable_index == self._log.last_index, (
                 "a buffered log vouches for nothing"
             )
+
+    def check_room(self, size_bytes: int, released_index: int) -> None:
+        """Raise `HistoryInTheWayError` if a write of this size needs the space of old entries.
+
+        The core no longer reads those up to `released_index`, so the write may remove them.
+        """
+        if self._history is not None:
+            self._history.release(released_index)
+            index = self._history.find_obstacle(size_bytes)
+            if index:
+                raise HistoryInTheWayError(index)
 
     def exclude(self, work: Callable[[], _T]) -> _T:
         """Do something to the log while nothing else reads or writes it."""

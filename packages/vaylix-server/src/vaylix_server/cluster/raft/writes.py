@@ -1,13 +1,16 @@
 """The writes of the replication core on their way to the disk, and the messages that wait for them.
 
 All writes that wait are written together and synced once: by the log thread, or while the disk is
-fast by the loop itself, as two thread switches take longer than such a sync.
+fast by the loop itself, as two thread switches take longer than such a sync. The loop of a leader
+never syncs: it could neither hand over nor answer HEALTH if the disk hung.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+
+from vaylix_server.cluster.raft.log import HistoryInTheWayError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -15,10 +18,12 @@ if TYPE_CHECKING:
     from vaylix_replication import Message, Write
     from vaylix_server.cluster.raft.log import ReplicationLog
 
-__all__ = ["Disk", "Outgoing", "WriteQueue"]
+__all__ = ["HELD_MESSAGES_MAX", "Disk", "Outgoing", "WriteQueue"]
 
 _T = TypeVar("_T")
 Outgoing = list[tuple[str, "Message"]]
+# Replies to heartbeats go on while a disk hangs. The oldest are dropped, as a network may do.
+HELD_MESSAGES_MAX: Final = 1024
 
 
 class Disk(Protocol):
@@ -28,7 +33,12 @@ class Disk(Protocol):
         """Do `work`, then call `done` on the loop's thread with its result or exception."""
 
     def write(
-        self, work: Callable[[], None], done: Callable[[Exception | None], None], size_bytes: int
+        self,
+        work: Callable[[], None],
+        done: Callable[[Exception | None], None],
+        size_bytes: int,
+        *,
+        may_hold_loop: bool,
     ) -> None:
         """Do the same for a write to the log, perhaps before this returns; `done` comes later."""
 
@@ -41,7 +51,8 @@ class WriteQueue:
 
     `report` is called for each that is, with its messages, and `end` after the last of those that
     were synced together; `fail` once, instead, when the log has failed. With a snapshot among them,
-    `restore` replaces the state before that, and calls back.
+    `restore` replaces the state before that, and calls back. On a full disk `forget` must make the
+    core give up the log up to an entry, so that the write can remove it.
     """
 
     def __init__(
@@ -53,6 +64,7 @@ class WriteQueue:
         report: Callable[[Write, Outgoing], None],
         end: Callable[[], None],
         fail: Callable[[Exception], None],
+        forget: Callable[[int], None],
     ) -> None:
         self._log = log
         self._disk = disk
@@ -60,6 +72,12 @@ class WriteQueue:
         self._report = report
         self._end = end
         self._fail = fail
+        self._forget = forget
+        self._released_index = 0
+        self.may_hold_loop = True
+        # Differs for each write to the disk; None while there is none in progress.
+        self.number: int | None = None
+        self._begun_count = 0
         # Not reported yet, oldest first. The first ones are being written.
         self._waiting: deque[tuple[Write, Outgoing]] = deque()
         self._is_writing = False
@@ -75,7 +93,9 @@ class WriteQueue:
         """Let messages wait for all writes that were added; False when there are none."""
         if not self._waiting:
             return False
-        self._waiting[-1][1].extend(messages)
+        held = self._waiting[-1][1]
+        held.extend(messages)
+        del held[:-HELD_MESSAGES_MAX]
         return True
 
     def restore_again(self) -> None:
@@ -94,13 +114,35 @@ class WriteQueue:
             return
         self._is_writing = True
         writes = [write for write, _ in self._waiting]
+        size_bytes = sum(len(batch.payload) for write in writes for batch in write.batches)
+        self.number = self._begun_count = self._begun_count + 1
+
+        def work() -> None:
+            self._log.check_room(size_bytes, self._released_index)
+            self._log.write(*writes)
+
         self._disk.write(
-            lambda: self._log.write(*writes),
+            work,
             lambda error: self._written(len(writes), error),
-            sum(len(batch.payload) for write in writes for batch in write.batches),
+            size_bytes,
+            may_hold_loop=self.may_hold_loop,
         )
 
+    def _begin_again_without(self, index: int) -> None:
+        try:
+            self._forget(index)
+        except Exception as error:  # noqa: BLE001 - the write can never be done, so the node stops.
+            self._fail(error)
+            return
+        self._released_index = index
+        self._is_writing = False
+        self._begin()
+
     def _written(self, count: int, error: Exception | None) -> None:
+        self.number = None
+        if isinstance(error, HistoryInTheWayError):
+            self._begin_again_without(error.index)
+            return
         if error is not None:
             self._fail(error)
         if self._has_stopped:
