@@ -10,7 +10,14 @@ import pytest
 
 from vaylix_storage import CommandFailure, Entry, Keyspace, Result, reply_bytes
 from vaylix_storage import commands as c
-from vaylix_storage.operations import OPERATIONS, Access, is_write, keys_of, returns_data
+from vaylix_storage.operations import (
+    OPERATIONS,
+    Access,
+    is_write,
+    keys_of,
+    returns_data,
+    value_keys_of,
+)
 
 NOW = 1_000_000
 KEYS = (b"a", b"b", b"c", b"d")
@@ -127,6 +134,24 @@ def test_a_command_touches_only_the_keys_that_it_names(trials: list[Trial]) -> N
         excerpt = keyspace_of({key: before[key] for key in named & before.keys()})
         assert excerpt.apply([command], NOW, want_results=True) == [result]
         assert after == {key: before[key] for key in before.keys() - named} | entries_of(excerpt)
+
+
+def test_a_command_uses_only_the_values_that_it_names(trials: list[Trial]) -> None:
+    def hidden(entry: Entry) -> Entry:
+        return msgspec.structs.replace(entry, value=b"not fetched")
+
+    for command, before, result, after in trials:
+        if not all(map(keys_of, parts_of(command))):
+            continue
+        used = set(value_keys_of(command))
+        assert used <= set(keys_of(command))
+        shown = {key: entry if key in used else hidden(entry) for key, entry in before.items()}
+        keyspace = keyspace_of(shown)
+        assert keyspace.apply([command], NOW, want_results=True) == [result]
+        assert after == {
+            key: before[key] if entry == shown.get(key) else entry
+            for key, entry in entries_of(keyspace).items()
+        }
 
 
 def test_a_command_names_every_field_that_holds_a_key_or_a_value(trials: list[Trial]) -> None:

@@ -9,6 +9,7 @@ from vaylix_storage.keyspace._operations import (
     is_write,
     keys_of,
     returns_data,
+    value_keys_of,
 )
 
 __all__ = [
@@ -20,4 +21,5 @@ __all__ = [
     "is_write",
     "keys_of",
     "returns_data",
+    "value_keys_of",
 ]

@@ -29,6 +29,7 @@ __all__ = [
     "is_write",
     "keys_of",
     "returns_data",
+    "value_keys_of",
 ]
 
 _C = TypeVar("_C", bound=c.Command)
@@ -89,11 +90,18 @@ class Operation(Generic[_C]):
     can_fail: bool
     # The state machine version that introduced it. An older node cannot decode it.
     since: int
+    # The keys whose stored values it returns, parses or stores again; a data engine fetches these.
+    value_keys: Callable[[Any], Sequence[bytes]]
 
 
 def keys_of(command: c.Command) -> Sequence[bytes]:
     """Return the keys that a command reads or writes; those on all keys name none."""
     return _BY_TYPE[type(command)].operands.keys(command)
+
+
+def value_keys_of(command: c.Command) -> Sequence[bytes]:
+    """Return those of `keys_of` whose stored values the command uses."""
+    return _BY_TYPE[type(command)].value_keys(command)
 
 
 def is_write(command: c.Command) -> bool:
@@ -168,119 +176,158 @@ def _has_write(command: c.Exec) -> bool:
     return any(map(is_write, command.commands))
 
 
+def _key_if_returned(command: c.Set) -> Sequence[bytes]:
+    return (command.key,) if command.options and command.options.return_previous else ()
+
+
+def _source(command: c.Rename | c.RenameNx) -> Sequence[bytes]:
+    return (command.source,)
+
+
+def _value_keys_of_parts(command: c.Exec) -> Sequence[bytes]:
+    return [key for part in command.commands for key in value_keys_of(part)]
+
+
 # fmt: off
 _RECORDS: Final[tuple[Operation[Any], ...]] = (
     # Writes
     Operation(
         c.Set, semantics.set_value, operands=_KEY_AND_VALUE, returns=_PREVIOUS_VALUE,
         access=Access.WRITE, writes=True, grows=True, can_fail=False, since=1,
+        value_keys=_key_if_returned,
     ),
     Operation(
         c.SetNx, semantics.set_unless_exists, operands=_KEY_AND_VALUE, returns=_SCALAR,
         access=Access.WRITE, writes=True, grows=True, can_fail=False, since=1,
+        value_keys=_nothing,
     ),
     Operation(
         c.MSet, semantics.set_many, operands=_PAIRS, returns=_SCALAR,
         access=Access.WRITE, writes=True, grows=True, can_fail=False, since=1,
+        value_keys=_nothing,
     ),
     Operation(
         c.Incr, semantics.increment, operands=_KEY, returns=_SCALAR,
         access=Access.WRITE, writes=True, grows=True, can_fail=True, since=1,
+        value_keys=_KEY.keys,
     ),
     Operation(
         c.Decr, semantics.decrement, operands=_KEY, returns=_SCALAR,
         access=Access.WRITE, writes=True, grows=True, can_fail=True, since=1,
+        value_keys=_KEY.keys,
     ),
     Operation(
         c.GetDel, semantics.get_and_delete, operands=_KEY, returns=_VALUE,
         access=Access.WRITE, writes=True, grows=False, can_fail=False, since=1,
+        value_keys=_KEY.keys,
     ),
     Operation(
         c.GetEx, semantics.get_and_expire, operands=_KEY, returns=_VALUE,
         access=Access.WRITE, writes=_changes_expiry, grows=False, can_fail=False, since=1,
+        value_keys=_KEY.keys,
     ),
     Operation(
         c.Del, semantics.delete, operands=_KEYS, returns=_COUNT,
         access=Access.WRITE, writes=True, grows=False, can_fail=False, since=1,
+        value_keys=_nothing,
     ),
     Operation(
         c.Expire, semantics.expire, operands=_KEY, returns=_SCALAR,
         access=Access.WRITE, writes=True, grows=False, can_fail=False, since=1,
+        value_keys=_KEY.keys,
     ),
     Operation(
         c.Persist, semantics.persist, operands=_KEY, returns=_SCALAR,
         access=Access.WRITE, writes=True, grows=False, can_fail=False, since=1,
+        value_keys=_KEY.keys,
     ),
     Operation(
         c.Rename, semantics.rename, operands=_TWO_KEYS, returns=_SCALAR,
         access=Access.WRITE, writes=True, grows=False, can_fail=False, since=1,
+        value_keys=_source,
     ),
     Operation(
         c.RenameNx, semantics.rename_unless_exists, operands=_TWO_KEYS, returns=_SCALAR,
         access=Access.WRITE, writes=True, grows=False, can_fail=False, since=1,
+        value_keys=_source,
     ),
     Operation(
         c.Clear, semantics.clear, operands=_NO_KEYS, returns=_SCALAR,
         access=Access.CLEAR, writes=True, grows=False, can_fail=False, since=1,
+        value_keys=_nothing,
     ),
     # Reads
     Operation(
         c.Get, semantics.get, operands=_KEY, returns=_VALUE,
         access=Access.READ, writes=False, grows=False, can_fail=False, since=1,
+        value_keys=_KEY.keys,
     ),
     Operation(
         c.MGet, semantics.get_many, operands=_KEYS, returns=_VALUE_PER_KEY,
         access=Access.READ, writes=False, grows=False, can_fail=False, since=1,
+        value_keys=_KEYS.keys,
     ),
     Operation(
         c.Exists, semantics.exists, operands=_KEY, returns=_SCALAR,
         access=Access.READ, writes=False, grows=False, can_fail=False, since=1,
+        value_keys=_nothing,
     ),
     Operation(
         c.Ttl, semantics.time_to_live, operands=_KEY, returns=_SCALAR,
         access=Access.READ, writes=False, grows=False, can_fail=False, since=1,
+        value_keys=_nothing,
     ),
     Operation(
         c.Scan, semantics.scan, operands=_PATTERN, returns=_LISTING,
         access=Access.READ, writes=False, grows=False, can_fail=False, since=1,
+        value_keys=_nothing,
     ),
     Operation(
         c.List, semantics.list_all, operands=_NO_KEYS, returns=_LISTING,
         access=Access.READ, writes=False, grows=False, can_fail=False, since=1,
+        value_keys=_nothing,
     ),
     Operation(
         c.DbSize, semantics.count, operands=_NO_KEYS, returns=_COUNT,
         access=Access.READ, writes=False, grows=False, can_fail=False, since=1,
+        value_keys=_nothing,
     ),
     Operation(
         c.Count, semantics.count, operands=_NO_KEYS, returns=_COUNT,
         access=Access.READ, writes=False, grows=False, can_fail=False, since=1,
+        value_keys=_nothing,
     ),
     Operation(
         c.Ping, semantics.ping, operands=_NO_KEYS, returns=_ECHO,
         access=Access.NONE, writes=False, grows=False, can_fail=False, since=1,
+        value_keys=_nothing,
     ),
     # Restores
     Operation(
         c.RestoreBegin, semantics.begin_restore, operands=_NO_KEYS, returns=_SCALAR,
         access=Access.RESTORE, writes=True, grows=False, can_fail=False, since=1,
+        value_keys=_nothing,
     ),
     Operation(
         c.RestoreChunk, semantics.add_to_restore, operands=_NO_KEYS, returns=_SCALAR,
         access=Access.RESTORE, writes=True, grows=True, can_fail=True, since=1,
+        value_keys=_nothing,
     ),
     Operation(
         c.RestoreCommit, semantics.commit_restore, operands=_NO_KEYS, returns=_SCALAR,
         access=Access.RESTORE, writes=True, grows=True, can_fail=True, since=1,
+        value_keys=_nothing,
     ),
     # Containers. Permissions, quotas and the memory limit apply to the commands in them.
     Operation(
         c.Exec, None, operands=_OF_PARTS, returns=_RESULTS,
         access=Access.NONE, writes=_has_write, grows=True, can_fail=True, since=1,
+        value_keys=_value_keys_of_parts,
     ),
     Operation(
         c.Bounded, None, operands=_OF_INNER, returns=_BOUNDED_RESULT,
         access=Access.NONE, writes=True, grows=True, can_fail=True, since=2,
+        value_keys=lambda command: value_keys_of(command.command),
     ),
 )
 # fmt: on
