@@ -17,6 +17,7 @@ from vaylix_server.interfaces import (
     DataEngine,
     EngineStore,
     EngineUnavailableError,
+    EngineView,
     OutcomeUnknownError,
 )
 from vaylix_server.settings import Settings
@@ -120,10 +121,49 @@ class Careless(MemoryEngine):
                 self.entries[key] = entry
 
 
-@pytest.mark.parametrize("check", ENGINE_CHECKS[-2:])
-async def test_the_rules_find_an_engine_that_loses_changes(check: EngineCheck) -> None:
-    (engine,) = Careless().vaylix_data_engines()
-    with pytest.raises(AssertionError):
+class SnapshotIsolated(MemoryEngine):
+    """Detects conflicts only on the keys that it writes."""
+
+    async def transact(self, keys: Sequence[bytes], change: Change) -> None:
+        while True:
+            view = self._view(keys)
+            changes = change(view)
+            await asyncio.sleep(0)
+            if all(self.entries.get(key) == view.entries.get(key) for key in changes):
+                break
+        for key, entry in changes.items():
+            if entry is None:
+                self.entries.pop(key, None)
+            else:
+                self.entries[key] = entry
+
+
+class Lagging(MemoryEngine):
+    """Answers each read with what the read before it should have seen."""
+
+    replica: EngineView | None = None
+
+    async def read(self, keys: Sequence[bytes]) -> EngineView:
+        current = await super().read(keys)
+        stale, self.replica = self.replica, current
+        return stale or current
+
+
+@pytest.mark.parametrize(
+    ("faulty", "name", "finding"),
+    [
+        (Careless, "check_transactions_do_not_mix", "lost|half a transaction"),
+        (Careless, "check_is_linearizable", "no order"),
+        (SnapshotIsolated, "check_prevents_write_skew", "write skew"),
+        (Lagging, "check_reads_are_never_stale", "stale read"),
+    ],
+)
+async def test_the_rules_find_an_engine_that_is_not_serializable(
+    faulty: type[MemoryEngine], name: str, finding: str
+) -> None:
+    (engine,) = faulty().vaylix_data_engines()
+    (check,) = (each for each in ENGINE_CHECKS if each.__name__ == name)
+    with pytest.raises(AssertionError, match=finding):
         await check(EngineUnderTest(engine=engine, url="anywhere"))
 
 

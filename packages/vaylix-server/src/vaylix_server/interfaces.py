@@ -7,7 +7,7 @@ them once, at start-up; from then on the server calls the objects behind them di
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
 
@@ -22,6 +22,7 @@ __all__ = [
     "AckMode",
     "Change",
     "DataEngine",
+    "EngineKeys",
     "EngineStore",
     "EngineUnavailableError",
     "EngineView",
@@ -32,7 +33,9 @@ __all__ = [
     "SessionFactory",
     "StorageBackend",
     "StorageRequest",
+    "TrackedChange",
     "Transport",
+    "ValuesTooLargeError",
 ]
 
 SessionFactory = Callable[[], asyncio.Protocol]
@@ -142,6 +145,29 @@ class OutcomeUnknownError(Exception):
     """A data engine does not know whether its transaction committed."""
 
 
+class ValuesTooLargeError(Exception):
+    """The values of some `EngineKeys` exceed their limit. Nothing was changed."""
+
+
+class EngineKeys(list[bytes]):
+    """Distinct keys, and which of their values are needed.
+
+    A store gets these instead of a plain list if its class sets `accepts_engine_keys = True`.
+    Subclasses do not inherit that, since their methods may depend on all values.
+
+    The entries of the keys in `without_value` may have any value, such as an empty one. If the
+    other values take more than `value_bytes_max` in all, raise `ValuesTooLargeError` instead of
+    fetching them.
+    """
+
+    def __init__(
+        self, keys: Iterable[bytes], *, without_value: Collection[bytes], value_bytes_max: int
+    ) -> None:
+        super().__init__(keys)
+        self.without_value = without_value
+        self.value_bytes_max = value_bytes_max
+
+
 @dataclass(frozen=True, slots=True)
 class EngineView:
     """What a data engine holds under some keys at one moment, and its time then."""
@@ -153,6 +179,46 @@ class EngineView:
 
 # Returns the entries to write, and None for those to remove. It may be called again.
 Change = Callable[[EngineView], Mapping[bytes, "Entry | None"]]
+
+
+class TrackedChange:
+    """The `Change` that the server passes to a store. It tracks whether a commit may be under way.
+
+    By default that is so once changes were returned, and a timeout leaves their outcome unknown. A
+    store can narrow this to the commit itself: it calls `mark_uncommitted` after each call of the
+    change, and `mark_committing` before it sends the commit.
+    """
+
+    def __init__(self, change: Change) -> None:
+        self._change = change
+        self._has_changes = False
+        self._is_abandoned = False
+        self.may_have_committed = False
+
+    def __call__(self, view: EngineView) -> Mapping[bytes, Entry | None]:
+        """Begin an attempt, which means that all earlier ones were rolled back."""
+        self.mark_uncommitted()
+        self._check_not_abandoned()
+        changes = self._change(view)
+        self._has_changes = self.may_have_committed = bool(changes)
+        return changes
+
+    def mark_uncommitted(self) -> None:
+        """Promise that nothing was committed, and that nothing will be before `mark_committing`."""
+        self.may_have_committed = False
+
+    def mark_committing(self) -> None:
+        """Announce the commit; TimeoutError if it must not be sent any more."""
+        self._check_not_abandoned()
+        self.may_have_committed = self._has_changes
+
+    def abandon(self) -> None:
+        """Refuse further attempts and commits. The server calls this when it answers clients."""
+        self._is_abandoned = True
+
+    def _check_not_abandoned(self) -> None:
+        if self._is_abandoned:
+            raise TimeoutError("the transaction was abandoned")
 
 
 class EngineStore(Protocol):
@@ -173,7 +239,8 @@ class EngineStore(Protocol):
         """Read `keys`, call `change`, and write what it returns, as one serializable transaction.
 
         Retry after a conflict with another transaction, and after nothing else. When the
-        connection breaks during the commit, raise `OutcomeUnknownError`.
+        connection breaks during the commit, raise `OutcomeUnknownError`. If `change` raises, roll
+        back and pass the exception on.
         """
 
     async def scan(self, position: int, count: int) -> EngineView:

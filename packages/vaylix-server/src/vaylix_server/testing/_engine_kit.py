@@ -29,7 +29,7 @@ from vaylix_storage.testing import random_command
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Mapping, Sequence
 
-    from vaylix_server.interfaces import DataEngine, EngineView
+    from vaylix_server.interfaces import DataEngine, EngineStore, EngineView
     from vaylix_server.testing._memory import WireClient
 
 __all__ = ["ENGINE_CHECKS", "EngineCheck", "EngineUnderTest"]
@@ -39,6 +39,7 @@ _SEED: Final = 21
 _RANDOM_BATCHES: Final = 150
 _CLIENTS: Final = 6
 _REQUESTS: Final = 40
+_ROUNDS: Final = 40
 _KEYS: Final = (b"a", b"b", b"c")
 
 
@@ -183,6 +184,57 @@ async def check_is_linearizable(tested: EngineUnderTest) -> None:
         assert is_linearizable(intervals), f"the answers about {key!r} have no order"
 
 
+async def check_prevents_write_skew(tested: EngineUnderTest) -> None:
+    """Race two transactions that each write one key only if the other key is unchanged.
+
+    Snapshot isolation lets both write, and so does locking only the entries that exist.
+    """
+
+    async def write_if_first(store: EngineStore, keys: list[bytes], own: bytes) -> None:
+        def change(view: EngineView) -> Mapping[bytes, Entry | None]:
+            return {} if written in view.entries.values() else {own: written}
+
+        await store.transact(keys, change)
+
+    initial, written = Entry(b"initial", 1, 0), Entry(b"written", 2, 0)
+    async with _two_stores(tested) as (one, two):
+        for number in range(_ROUNDS):
+            keys = [b"a%d" % number, b"b%d" % number]
+            if number % 2:
+                await _write(one, dict.fromkeys(keys, initial))
+            await asyncio.gather(
+                write_if_first(one, keys, keys[0]), write_if_first(two, keys, keys[1])
+            )
+            writers = list((await one.read(keys)).entries.values()).count(written)
+            assert writers > 0, "a committed change is missing"
+            assert writers == 1, "write skew: two transactions each missed the other's change"
+
+
+async def check_reads_are_never_stale(tested: EngineUnderTest) -> None:
+    """Show each commit at once at another server, as a cache or a replica does not."""
+    key = b"a"
+    seen: list[Entry | None] = []
+
+    def observe(view: EngineView) -> Mapping[bytes, Entry | None]:
+        seen.append(view.entries.get(key))
+        return {}
+
+    async with _two_stores(tested) as (writer, reader):
+        for number in range(1, _ROUNDS):
+            entry = Entry(b"%d" % number, number, 0) if number % 3 else None
+            await _write(writer, {key: entry})
+            found = (await reader.read([key])).entries.get(key)
+            assert found == entry, "a stale read: it misses a commit of another server"
+            is_listed = key in (await reader.scan(0, 10)).entries
+            assert is_listed is (entry is not None), "a stale scan: it misses a commit"
+            await reader.transact([key], observe)
+            assert seen[-1] == entry, "a stale transaction: it misses a commit"
+
+
+async def _write(store: EngineStore, changes: Mapping[bytes, Entry | None]) -> None:
+    await store.transact(list(changes), lambda _: changes)
+
+
 def _step(reply: vtp.Reply, written: int) -> Callable[[int], int | None]:
     """Return what an operation with this reply makes of a value; 0 stands for no key."""
     if isinstance(reply, vtp.Ok):
@@ -193,6 +245,17 @@ def _step(reply: vtp.Reply, written: int) -> Callable[[int], int | None]:
     assert isinstance(reply, vtp.Value | vtp.NotFound), reply
     read = int(reply.data) if isinstance(reply, vtp.Value) else 0
     return lambda state: state if state == read else None
+
+
+@asynccontextmanager
+async def _two_stores(tested: EngineUnderTest) -> AsyncIterator[Sequence[EngineStore]]:
+    """Yield two connected stores on one database."""
+    async with AsyncExitStack() as opened:
+        stores = [tested.engine.open(tested.url) for _ in range(2)]
+        for store in stores:
+            opened.push_async_callback(store.close)
+            await store.tend()
+        yield stores
 
 
 @asynccontextmanager
@@ -221,4 +284,6 @@ ENGINE_CHECKS: Final[tuple[EngineCheck, ...]] = (
     check_scans_in_order,
     check_transactions_do_not_mix,
     check_is_linearizable,
+    check_prevents_write_skew,
+    check_reads_are_never_stale,
 )

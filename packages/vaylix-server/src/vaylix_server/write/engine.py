@@ -13,8 +13,9 @@ from typing import TYPE_CHECKING, Final
 from vaylix_server.errors import SettingsError
 from vaylix_server.interfaces import EngineUnavailableError, OutcomeUnknownError
 from vaylix_server.telemetry.event_log import trace_of
+from vaylix_server.write.engine_clock import EngineClock
 from vaylix_server.write.engine_path import EnginePath, reason_of
-from vaylix_storage import fetch_count, scan_position
+from vaylix_storage import Excerpt, fetch_count, scan_position
 
 if TYPE_CHECKING:
     from vaylix_protocol import ErrorReply
@@ -73,11 +74,13 @@ class Engine:
             record.name,
             self._store,
             access=access,
+            clock=EngineClock(self._log_clock_set_back),
             metrics=metrics,
             value_bytes_max=settings.max_value_bytes,
             timeout_seconds=self._timeout_seconds,
             on_trouble=self._report,
         )
+        self._excerpt = Excerpt()
         self._scans = asyncio.Semaphore(_SCANS_MAX)
         self._trouble = asyncio.Event()
         self._tending: asyncio.Task[None] | None = None
@@ -113,8 +116,10 @@ class Engine:
         while page is None:
             fetched = fetch_count(command, fetched)
             async with self._scans:
+                asked_ms = self.path.loop_ms()
                 view = await self._store.scan(scan_position(command), fetched)
-            page = self.path.scan_page(command, view, fetched)
+            now_ms = self.path.time_of(view, asked_ms)
+            page = self._excerpt.scan(command, view.entries, fetched, now_ms)
         return page
 
     async def _maintain_for_ever(self, pause_seconds: float) -> None:
@@ -140,6 +145,14 @@ class Engine:
             return RETRY_SECONDS
         self._problems.resolve(_PROBLEM)
         return 0.0 if removed else MAINTAIN_SECONDS
+
+    def _log_clock_set_back(self, by_ms: int) -> None:
+        self._log.warning(
+            "server.engine",
+            f"the clock of --data-engine {self.record.name} went back by {by_ms / 1000:.1f} "
+            "seconds, and expiry follows it; a time to live that was set before ends that much "
+            "later; check the time synchronization of the database",
+        )
 
     def _report(self, error: BaseException) -> None:
         if not isinstance(error, _EXPECTED):

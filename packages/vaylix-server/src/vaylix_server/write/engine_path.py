@@ -8,8 +8,10 @@ There are two lanes: runs that only read, and all others. A lane has one batch i
 one gathers meanwhile. So reads neither wait for commits nor take part in conflicts. The runs of one
 session stay in order: it is never on both lanes at once.
 
-A batch is bounded, because a conflict with another server repeats all of it. After a failure a lane
-refuses everything for a second, instead of letting each client wait for the next failure.
+A batch is bounded in commands, keys and bytes, because its entries are held in memory and a
+conflict with another server repeats all of it. One that keeps conflicting, or whose values turn out
+too large, is halved. After a failure a lane refuses everything for a second, instead of letting
+each client wait for the next failure.
 """
 
 from __future__ import annotations
@@ -20,12 +22,18 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from vaylix_protocol import ErrorCode, ErrorReply
-from vaylix_server.access import may_apply
-from vaylix_server.interfaces import EngineUnavailableError, EngineView
+from vaylix_server.interfaces import (
+    EngineKeys,
+    EngineUnavailableError,
+    EngineView,
+    TrackedChange,
+    ValuesTooLargeError,
+)
+from vaylix_server.write.engine_batch import Batch, Submitted
+from vaylix_server.write.engine_executor import BatchExecutor
 from vaylix_server.write.gather import GATHERED_BYTES_MAX
 from vaylix_server.write.run_path import RunPath
-from vaylix_storage import Excerpt, keys_of
-from vaylix_storage.commands import Command, Ping
+from vaylix_storage.operations import is_write
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Mapping, Sequence
@@ -34,17 +42,19 @@ if TYPE_CHECKING:
     from vaylix_server.interfaces import EngineStore
     from vaylix_server.state.machine import Outcome
     from vaylix_server.telemetry.metrics import Metrics
+    from vaylix_server.write.engine_clock import EngineClock
     from vaylix_server.write.run import Run, RunOwner
-    from vaylix_storage import Entry, ScanPage
-    from vaylix_storage.commands import Scan
+    from vaylix_storage import Entry
 
 __all__ = ["BATCH_COMMANDS_MAX", "EnginePath"]
 
-# Neither is Final: tests lower them.
+# The limits that are not Final are lowered by tests.
 BATCH_COMMANDS_MAX = 256
-BATCH_BYTES_MAX: Final = 1024 * 1024
+BATCH_KEYS_MAX: Final = 256
 # What the values of one batch may take in memory.
-_READ_BYTES_MAX: Final = 64 * 1024 * 1024
+VALUE_BYTES_MAX = 64 * 1024 * 1024
+# A batch of several commands is halved after this many conflicts.
+CONFLICTS_MAX: Final = 3
 # Runs that may wait: some for each of the connections that a server has by default.
 WAITING_RUNS_MAX = 16_384
 _PAUSE_SECONDS: Final = 1.0
@@ -53,46 +63,23 @@ _CANCEL_AGAIN_SECONDS: Final = 0.1
 _T = TypeVar("_T")
 
 
-class _Submitted:
-    """A run, its number, and the state of users and roles under which it was admitted."""
-
-    __slots__ = ("access_revision", "number", "run")
-
-    def __init__(self, number: int, access_revision: int, run: Run) -> None:
-        self.number = number
-        self.access_revision = access_revision
-        self.run = run
-
-
-class _Batch:
-    """Runs that are carried out together. There are results once the engine has shown its data."""
-
-    __slots__ = ("attempts", "has_changes", "keys", "results", "runs")
-
-    def __init__(self, runs: list[_Submitted]) -> None:
-        self.runs = runs
-        keys: dict[bytes, None] = {}
-        for submitted in runs:
-            for command in submitted.run.commands:
-                for key in keys_of(command):
-                    keys[key] = None
-        self.keys = list(keys)
-        self.results: list[Outcome] = []
-        self.has_changes = False
-        self.attempts = 0
-
-
 class _Lane:
     """Reads, or all that changes something."""
 
-    __slots__ = ("batch", "refusal", "retry_at", "writes")
+    __slots__ = ("batch", "halves", "refusal", "retry_at", "writes")
 
     def __init__(self, *, writes: bool) -> None:
         self.writes = writes
-        self.batch: _Batch | None = None
+        self.batch: Batch | None = None
+        # What is left of batches that were halved, the next one last. They precede waiting runs.
+        self.halves: list[Batch] = []
         # Why nothing is tried before `retry_at`, in seconds of the loop.
         self.refusal: ErrorReply | None = None
         self.retry_at = 0.0
+
+    def unanswered(self) -> list[Batch]:
+        """Return its batches without an outcome."""
+        return self.halves if self.batch is None else [*self.halves, self.batch]
 
 
 class EnginePath(RunPath):
@@ -104,6 +91,7 @@ class EnginePath(RunPath):
         store: EngineStore,
         *,
         access: AccessState,
+        clock: EngineClock,
         metrics: Metrics,
         value_bytes_max: int,
         timeout_seconds: float,
@@ -113,19 +101,22 @@ class EnginePath(RunPath):
         self._loop = asyncio.get_running_loop()
         self._name = name
         self._store = store
+        self._accepts_engine_keys = bool(vars(type(store)).get("accepts_engine_keys"))
         self._access = access
+        self._clock = clock
         self._metrics = metrics
         self._timeout_seconds = timeout_seconds
         self._on_trouble = on_trouble
-        self._commands_max = max(1, min(BATCH_COMMANDS_MAX, _READ_BYTES_MAX // value_bytes_max))
+        self._value_bytes_max = max(VALUE_BYTES_MAX, value_bytes_max)
+        # So that the values fit even if the engine fetches all of them.
+        self._keys_max = min(BATCH_KEYS_MAX, self._value_bytes_max // value_bytes_max)
         # Never consulted: the write path confirms reads.
         self.read_gate.close(lambda answer: answer(None))
-        self._excerpt = Excerpt()
-        self._now_ms = 0
+        self._executor = BatchExecutor(access)
         self._reads = _Lane(writes=False)
         self._writes = _Lane(writes=True)
         # In the order of their submission.
-        self._waiting: deque[_Submitted] = deque()
+        self._waiting: deque[Submitted] = deque()
         self._waiting_bytes = 0
         self._submitted_count = 0
         self._turn_scheduled = False
@@ -136,16 +127,15 @@ class EnginePath(RunPath):
 
     def read_time_ms(self) -> int:
         """Return the newest time of the engine that is known."""
-        return self._now_ms
+        return self._clock.now_ms
 
-    def time_of(self, view: EngineView) -> int:
-        """Return the time at which commands see `view`; it does not go back."""
-        self._now_ms = max(self._now_ms, view.now_ms)
-        return self._now_ms
+    def loop_ms(self) -> int:
+        """Return the time of the loop, in ms."""
+        return int(self._loop.time() * 1000)
 
-    def scan_page(self, command: Scan, view: EngineView, fetched: int) -> ScanPage | None:
-        """Return the page of a SCAN from the `fetched` entries of `view`, None if it needs more."""
-        return self._excerpt.scan(command, view.entries, fetched, self.time_of(view))
+    def time_of(self, view: EngineView, asked_ms: int) -> int:
+        """Return the time at which commands see `view`, which was asked for at that `loop_ms`."""
+        return self._clock.observe(view.now_ms, asked_ms, self.loop_ms())
 
     def refusal(self) -> ErrorReply | None:
         """Return why writes are refused at the moment, None if they are not."""
@@ -159,7 +149,7 @@ class EnginePath(RunPath):
         """Accept a run; it is carried out after all earlier ones of its session."""
         assert run.commands, "changes of users and roles go into the log"
         self._submitted_count += 1
-        self._waiting.append(_Submitted(self._submitted_count, self._access.revision, run))
+        self._waiting.append(Submitted(self._submitted_count, self._access.revision, run))
         self._waiting_bytes += run.payload_bytes
         self.is_full = self._has_too_much()
         if not self._turn_scheduled:
@@ -218,13 +208,12 @@ class EnginePath(RunPath):
         """Begin a batch on each lane that is free."""
         self._turn_scheduled = False
         for lane in (self._reads, self._writes):
-            while lane.batch is None and self._waiting:
-                runs = self._pop_runs(lane)
-                if not runs:
+            while lane.batch is None and (lane.halves or self._waiting):
+                batch = lane.halves.pop() if lane.halves else self._gather(lane)
+                if not batch.commands:
                     break
-                batch = _Batch(runs)
                 if lane.refusal is not None and self._loop.time() < lane.retry_at:
-                    self._settle(batch, [lane.refusal] * _command_count(runs))
+                    self._settle(batch, [lane.refusal] * len(batch.commands))
                 else:
                     self._begin(lane, batch)
         if self.is_full and not self._has_too_much():
@@ -233,15 +222,14 @@ class EnginePath(RunPath):
             for waiter in waiters:
                 self._loop.call_soon(waiter)
 
-    def _pop_runs(self, lane: _Lane) -> list[_Submitted]:
-        """Remove what fits into one batch, at least one run, without overtaking in any session."""
+    def _gather(self, lane: _Lane) -> Batch:
+        """Remove what fits into one batch, without overtaking in any session."""
         other = self._reads if lane.writes else self._writes
         passed: set[RunOwner] = set()
-        if other.batch is not None:
-            passed.update([submitted.run.owner for submitted in other.batch.runs])
-        taken: list[_Submitted] = []
-        left: deque[_Submitted] = deque()
-        commands = size_bytes = 0
+        for unanswered in other.unanswered():
+            passed.update([source.run.owner for source in unanswered.sources])
+        batch = Batch()
+        left: list[Submitted] = []
         waiting = self._waiting
         while waiting:
             submitted = waiting.popleft()
@@ -249,33 +237,41 @@ class EnginePath(RunPath):
             if run.owner in passed or bool(run.logged) is not lane.writes:
                 passed.add(run.owner)
                 left.append(submitted)
-                continue
-            commands += len(run.commands)
-            size_bytes += run.payload_bytes
-            if taken and (commands > self._commands_max or size_bytes > BATCH_BYTES_MAX):
-                waiting.appendleft(submitted)
+            elif batch.take(submitted, BATCH_COMMANDS_MAX, self._keys_max):
+                self._waiting_bytes -= run.payload_bytes
+            else:
+                left.append(submitted)
                 break
-            self._waiting_bytes -= run.payload_bytes
-            taken.append(submitted)
-        left.extend(waiting)
-        self._waiting = left
-        return taken
+        waiting.extendleft(reversed(left))
+        return batch
 
-    def _begin(self, lane: _Lane, batch: _Batch) -> None:
+    def _begin(self, lane: _Lane, batch: Batch) -> None:
         lane.batch = batch
+        batch.asked_ms = self.loop_ms()
         self._metrics.engine_batches += 1
         if not batch.keys:
             # Nothing but PINGs of a transaction.
-            self._change(batch, EngineView({}, self._now_ms))
+            self._executor.execute(batch, {}, self._clock.now_ms)
             self._loop.call_soon(self._finish, lane, batch, None)
             return
+        keys = self._keys_for_store(batch)
         if lane.writes:
-            work = self._store.transact(batch.keys, partial(self._change, batch))
+            batch.change = TrackedChange(partial(self._change, batch))
+            work = self._store.transact(keys, batch.change)
         else:
-            work = self._read(batch)
+            work = self._read(batch, keys)
         call = self._call(work)
         timer = self._loop.call_later(self._timeout_seconds, self._time_out, lane, batch, call)
         call.add_done_callback(partial(self._ended, lane, batch, timer))
+
+    def _keys_for_store(self, batch: Batch) -> Sequence[bytes]:
+        if not self._accepts_engine_keys:
+            return list(batch.keys)
+        return EngineKeys(
+            batch.keys,
+            without_value=batch.keys.keys() - batch.value_keys,
+            value_bytes_max=self._value_bytes_max,
+        )
 
     def _call(self, work: Coroutine[None, None, _T]) -> asyncio.Task[_T]:
         call = self._loop.create_task(work)
@@ -292,45 +288,21 @@ class EnginePath(RunPath):
     def _too_late(self) -> TimeoutError:
         return TimeoutError(f"no answer in {self._timeout_seconds:g} seconds")
 
-    async def _read(self, batch: _Batch) -> None:
-        self._change(batch, await self._store.read(batch.keys))
+    async def _read(self, batch: Batch, keys: Sequence[bytes]) -> None:
+        view = await self._store.read(keys)
+        if batch is self._reads.batch:
+            self._change(batch, view)
 
-    def _change(self, batch: _Batch, view: EngineView) -> Mapping[bytes, Entry | None]:
+    def _change(self, batch: Batch, view: EngineView) -> Mapping[bytes, Entry | None]:
         """Apply the commands of a batch to what the engine holds; return what has changed."""
-        if batch is not self._writes.batch and batch is not self._reads.batch:
-            # Its clients may have got the reply that nothing was changed.
-            raise self._too_late()
-        commands: list[Command] = []
-        refusals: list[tuple[int, ErrorReply]] = []
-        for submitted in batch.runs:
-            run = submitted.run
-            if submitted.access_revision == self._access.revision:
-                commands += run.commands
-                continue
-            rights = self._access.rights_now(run.principal)
-            for command in run.commands:
-                if isinstance(rights, ErrorReply):
-                    refusals.append((len(commands), rights))
-                elif not may_apply(command, rights):
-                    code = ErrorCode.PERMISSION_DENIED
-                    refusal = ErrorReply(code.code, code.title, code.message())
-                    refusals.append((len(commands), refusal))
-                else:
-                    commands.append(command)
-                    continue
-                # A placeholder without any effect.
-                commands.append(Ping(b""))
-        found, changes = self._excerpt.apply(commands, view.entries, self.time_of(view))
-        results: list[Outcome] = list(found)
-        for position, refusal in refusals:
-            results[position] = refusal
-        batch.results = results
-        batch.has_changes = batch.has_changes or bool(changes)
         batch.attempts += 1
-        return changes
+        if batch.attempts > CONFLICTS_MAX and len(batch.commands) > 1:
+            batch.is_contended = True
+            raise EngineUnavailableError("too many conflicts")
+        return self._executor.execute(batch, view.entries, self.time_of(view, batch.asked_ms))
 
     def _ended(
-        self, lane: _Lane, batch: _Batch, timer: asyncio.TimerHandle, call: asyncio.Task[None]
+        self, lane: _Lane, batch: Batch, timer: asyncio.TimerHandle, call: asyncio.Task[None]
     ) -> None:
         timer.cancel()
         error = asyncio.CancelledError() if call.cancelled() else call.exception()
@@ -338,63 +310,77 @@ class EnginePath(RunPath):
         if lane.batch is batch:
             self._finish(lane, batch, error)
 
-    def _time_out(self, lane: _Lane, batch: _Batch, call: asyncio.Task[None]) -> None:
+    def _time_out(self, lane: _Lane, batch: Batch, call: asyncio.Task[None]) -> None:
         """Answer clients now, however long the engine takes to notice."""
         call.cancel()
         self._finish(lane, batch, self._too_late())
 
-    def _finish(self, lane: _Lane, batch: _Batch, error: BaseException | None) -> None:
+    def _finish(self, lane: _Lane, batch: Batch, error: BaseException | None) -> None:
         lane.batch = None
         self._metrics.engine_conflicts += max(0, batch.attempts - 1)
+        may_have_committed = False
+        if batch.change is not None:
+            may_have_committed = batch.change.may_have_committed
+            batch.change.abandon()
+            # It refers to the batch, whose values would wait for the garbage collector.
+            batch.change = None
+        is_too_large = isinstance(error, ValuesTooLargeError)
         try:
-            if error is None:
+            if batch.is_contended or (is_too_large and len(batch.commands) > 1):
+                lane.halves.extend(reversed(batch.halves()))
+            elif error is None:
                 self._settle(batch, batch.results)
+            elif is_too_large:
+                self._settle(batch, [self._too_large()])
             else:
-                self._fail(lane, batch, error)
+                self._fail(lane, batch, error, may_have_committed=may_have_committed)
         finally:
             self._turn()
 
-    def _fail(self, lane: _Lane, batch: _Batch, error: BaseException) -> None:
+    def _too_large(self) -> ErrorReply:
+        code = ErrorCode.QUOTA_EXCEEDED
+        return ErrorReply(
+            code.code,
+            code.title,
+            f"data engine {self._name}: the values that this request uses exceed "
+            f"{self._value_bytes_max} bytes; nothing was changed, name fewer keys at a time",
+        )
+
+    def _fail(
+        self, lane: _Lane, batch: Batch, error: BaseException, *, may_have_committed: bool
+    ) -> None:
         """Answer with an error: writes that may have been committed with one that says so."""
         self._metrics.engine_failures += 1
         refusal = self.unavailable(error)
         lane.refusal, lane.retry_at = refusal, self._loop.time() + _PAUSE_SECONDS
-        outcomes: list[Outcome] = [refusal] * _command_count(batch.runs)
-        if batch.has_changes and not isinstance(error, EngineUnavailableError):
+        of_writes = refusal
+        if may_have_committed and not isinstance(error, EngineUnavailableError):
             code = ErrorCode.ENGINE_UNAVAILABLE
             why = f"data engine {self._name}: {reason_of(error)}"
-            doubt = ErrorReply(
+            of_writes = ErrorReply(
                 code.code, code.title, f"{why}; whether this was carried out is not known"
             )
-            position = 0
-            for submitted in batch.runs:
-                changing = set(map(id, submitted.run.logged))
-                for command in submitted.run.commands:
-                    if id(command) in changing:
-                        outcomes[position] = doubt
-                    position += 1
         self._on_trouble(error)
-        self._settle(batch, outcomes)
+        self._settle(batch, [of_writes if is_write(each) else refusal for each in batch.commands])
 
-    def _settle(self, batch: _Batch, outcomes: Sequence[Outcome]) -> None:
-        """Give each run its part, then let all sessions send."""
+    def _settle(self, batch: Batch, outcomes: Sequence[Outcome]) -> None:
+        """Settle each run that has all its outcomes now, then let their sessions send."""
+        assert len(outcomes) == len(batch.sources), "each command has its result"
         owners: dict[RunOwner, None] = {}
-        start = 0
-        for submitted in batch.runs:
-            run = submitted.run
-            end = start + len(run.commands)
-            run.owner.settle(run, outcomes[start:end])
-            owners[run.owner] = None
-            start = end
-        assert start == len(outcomes), "each command has its result"
+        for position, source in enumerate(batch.sources):
+            source.outcomes.append(outcomes[position])
+            run = source.run
+            if len(source.outcomes) == len(run.commands):
+                run.owner.settle(run, source.outcomes)
+                owners[run.owner] = None
         for owner in owners:
             owner.flush()
         self._notify_applied()
 
     def _oldest(self) -> int | None:
         """Return the number of the oldest run without an outcome."""
-        batches = (self._reads.batch, self._writes.batch)
-        numbers = [batch.runs[0].number for batch in batches if batch is not None]
+        batches = self._reads.unanswered() + self._writes.unanswered()
+        numbers = [batch.sources[0].number for batch in batches]
         if self._waiting:
             numbers.append(self._waiting[0].number)
         return min(numbers) if numbers else None
@@ -411,7 +397,3 @@ class EnginePath(RunPath):
 def reason_of(error: BaseException) -> str:
     """Return what an error says, or its kind where it says nothing."""
     return str(error) or type(error).__name__
-
-
-def _command_count(runs: list[_Submitted]) -> int:
-    return sum([len(submitted.run.commands) for submitted in runs])

@@ -1,0 +1,110 @@
+"""A batch for a data engine: the commands of one call, within limits, and the keys that they name.
+
+A run may be spread over several batches. A command never is, so a transaction stays atomic.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from vaylix_storage.operations import keys_of, value_keys_of
+
+if TYPE_CHECKING:
+    from vaylix_server.interfaces import TrackedChange
+    from vaylix_server.state.machine import Outcome
+    from vaylix_server.write.run import Run
+    from vaylix_storage.commands import Command
+
+__all__ = ["BATCH_BYTES_MAX", "Batch", "Submitted"]
+
+# Of the requests. The flow control of its session bounds a single run.
+BATCH_BYTES_MAX: Final = 1024 * 1024
+
+
+class Submitted:
+    """A run, its number, and the state of users and roles under which it was admitted."""
+
+    __slots__ = ("access_revision", "batched_count", "number", "outcomes", "run")
+
+    def __init__(self, number: int, access_revision: int, run: Run) -> None:
+        self.number = number
+        self.access_revision = access_revision
+        self.run = run
+        # How many of its commands were put into batches, and the outcomes of those that have one.
+        self.batched_count = 0
+        self.outcomes: list[Outcome] = []
+
+
+class Batch:
+    """Commands that are carried out together. It has results once the engine has shown its data."""
+
+    __slots__ = (
+        "_payload_bytes",
+        "asked_ms",
+        "attempts",
+        "change",
+        "commands",
+        "is_contended",
+        "keys",
+        "results",
+        "sources",
+        "value_keys",
+    )
+
+    def __init__(self) -> None:
+        self.commands: list[Command] = []
+        # The run of each command.
+        self.sources: list[Submitted] = []
+        self.keys: dict[bytes, None] = {}
+        # The keys whose stored values the commands use.
+        self.value_keys: set[bytes] = set()
+        self._payload_bytes = 0
+        # When the engine was called, by the loop's clock.
+        self.asked_ms = 0
+        # None for a batch that only reads.
+        self.change: TrackedChange | None = None
+        self.attempts = 0
+        # Whether it was given up after too many conflicts.
+        self.is_contended = False
+        self.results: list[Outcome] = []
+
+    def take(self, submitted: Submitted, commands_max: int, keys_max: int) -> bool:
+        """Add the next commands of a run as far as they fit; return whether none is left.
+
+        An empty batch takes a command of any size.
+        """
+        commands = submitted.run.commands
+        self._payload_bytes += submitted.run.payload_bytes
+        if self.commands and self._payload_bytes > BATCH_BYTES_MAX:
+            return False
+        while submitted.batched_count < len(commands):
+            command = commands[submitted.batched_count]
+            if self.commands and not self._has_room(command, commands_max, keys_max):
+                return False
+            self._add(submitted, command)
+            submitted.batched_count += 1
+        return True
+
+    def halves(self) -> tuple[Batch, Batch]:
+        """Return two new batches with the commands of this one, in order."""
+        assert len(self.commands) > 1
+        first, second = Batch(), Batch()
+        middle = len(self.commands) // 2
+        for position, command in enumerate(self.commands):
+            half = first if position < middle else second
+            half._add(self.sources[position], command)  # noqa: SLF001
+        return first, second
+
+    def _has_room(self, command: Command, commands_max: int, keys_max: int) -> bool:
+        count = len(self.keys)
+        for key in keys_of(command):
+            if key not in self.keys:
+                count += 1
+        return count <= keys_max and len(self.commands) < commands_max
+
+    def _add(self, source: Submitted, command: Command) -> None:
+        self.commands.append(command)
+        self.sources.append(source)
+        for key in keys_of(command):
+            self.keys[key] = None
+        self.value_keys.update(value_keys_of(command))

@@ -1,0 +1,76 @@
+"""Applies the commands of a batch to the entries that a data engine has shown."""
+
+from __future__ import annotations
+
+import os
+from typing import TYPE_CHECKING
+
+from vaylix_protocol import ErrorCode, ErrorReply
+from vaylix_server.access import may_apply
+from vaylix_storage import Entry, Excerpt
+from vaylix_storage.commands import Ping
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from vaylix_server.access import AccessState
+    from vaylix_server.state.machine import Outcome
+    from vaylix_server.write.engine_batch import Batch
+    from vaylix_storage.commands import Command
+
+__all__ = ["BatchExecutor"]
+
+
+class BatchExecutor:
+    """Uses the keyspace's own code, with the rights that users have at that moment."""
+
+    def __init__(self, access: AccessState) -> None:
+        self._access = access
+        self._excerpt = Excerpt()
+        # Stands for a value that was not fetched. It is random because a client that stored the
+        # same bytes would seem to have changed nothing.
+        self._unfetched = os.urandom(16)
+
+    def execute(
+        self, batch: Batch, entries: Mapping[bytes, Entry], now_ms: int
+    ) -> Mapping[bytes, Entry | None]:
+        """Set the results of the batch; return what has changed."""
+        if len(batch.value_keys) < len(batch.keys):
+            entries = self._mark_unfetched(entries, batch.value_keys)
+        refusals = self._refusals(batch)
+        commands: list[Command] = batch.commands.copy()
+        for position in refusals:
+            # A placeholder without any effect.
+            commands[position] = Ping(b"")
+        found, changes = self._excerpt.apply(commands, entries, now_ms)
+        for entry in changes.values():
+            assert entry is None or entry.value != self._unfetched, "a used value was fetched"
+        results: list[Outcome] = list(found)
+        for position, refusal in refusals.items():
+            results[position] = refusal
+        batch.results = results
+        return changes
+
+    def _mark_unfetched(
+        self, entries: Mapping[bytes, Entry], value_keys: set[bytes]
+    ) -> dict[bytes, Entry]:
+        marked = dict(entries)
+        for key, entry in entries.items():
+            if key not in value_keys:
+                marked[key] = Entry(self._unfetched, entry.version, entry.expires_at_ms)
+        return marked
+
+    def _refusals(self, batch: Batch) -> dict[int, ErrorReply]:
+        """Return, by position, the commands whose users have lost a right since the admission."""
+        refusals: dict[int, ErrorReply] = {}
+        revision = self._access.revision
+        for position, source in enumerate(batch.sources):
+            if source.access_revision == revision:
+                continue
+            rights = self._access.rights_now(source.run.principal)
+            if isinstance(rights, ErrorReply):
+                refusals[position] = rights
+            elif not may_apply(batch.commands[position], rights):
+                code = ErrorCode.PERMISSION_DENIED
+                refusals[position] = ErrorReply(code.code, code.title, code.message())
+        return refusals
