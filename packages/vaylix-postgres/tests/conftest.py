@@ -19,12 +19,17 @@ BINARIES = sorted(Path("/usr/lib/postgresql").glob("*/bin"))
 class Postgres:
     """One server; each test gets a database of its own."""
 
-    def __init__(self, home: Path) -> None:
+    def __init__(self, home: Path, primary: Postgres | None = None) -> None:
         self.home = home
         self._numbers = count(1)
+        self._databases: list[str] = []
         # The server refuses to run as root.
         self._user = "nobody" if os.getuid() == 0 else None
-        self._run("initdb", "--auth=trust", "--username=vaylix", "--no-sync", "--no-locale")
+        if primary is None:
+            self._run("initdb", "--auth=trust", "--username=vaylix", "--no-sync", "--no-locale")
+        else:
+            source = f"--dbname={primary.url('postgres')}"
+            self._run("pg_basebackup", source, "-R", "--checkpoint=fast", "--no-sync")
         self.start()
 
     def start(self) -> None:
@@ -38,7 +43,12 @@ class Postgres:
         """Return the URL of an empty database."""
         name = f"d{next(self._numbers)}"
         self.execute(f"CREATE DATABASE {name}")
+        self._databases.append(name)
         return self.url(name)
+
+    def drop_databases(self) -> None:
+        while self._databases:
+            self.execute(f"DROP DATABASE {self._databases.pop()} WITH (FORCE)")
 
     def url(self, database: str) -> str:
         return f"postgresql:///{database}?host={self.home}&user=vaylix"
@@ -59,7 +69,23 @@ class Postgres:
 
 
 @pytest.fixture(scope="session")
-def postgres() -> Iterator[Postgres]:
+def shared_postgres() -> Iterator[Postgres]:
+    yield from _serve()
+
+
+@pytest.fixture
+def postgres(shared_postgres: Postgres) -> Iterator[Postgres]:
+    yield shared_postgres
+    # Hundreds of files each, which are slow to remove once they have reached the disk.
+    shared_postgres.drop_databases()
+
+
+@pytest.fixture
+def standby(postgres: Postgres) -> Iterator[Postgres]:
+    yield from _serve(postgres)
+
+
+def _serve(primary: Postgres | None = None) -> Iterator[Postgres]:
     if not BINARIES:
         pytest.skip("PostgreSQL is not installed (Debian: apt-get install postgresql)")
     # Short, for the socket, and with a parent that the other user can pass.
@@ -67,7 +93,7 @@ def postgres() -> Iterator[Postgres]:
     if os.getuid() == 0:
         shutil.chown(home, "nobody")
     try:
-        server = Postgres(home)
+        server = Postgres(home, primary)
         yield server
         server.stop("immediate")
     finally:

@@ -13,7 +13,7 @@ import psycopg
 import pytest
 
 import vaylix_protocol as vtp
-from vaylix_postgres import PostgresStore, _store, vaylix_data_engines
+from vaylix_postgres import PostgresStore, _store, _sweep, vaylix_data_engines
 from vaylix_server.settings import Settings
 from vaylix_server.testing import (
     ENGINE_CHECKS,
@@ -220,8 +220,10 @@ async def test_the_sweep_reads_no_key_that_is_still_alive(postgres: Postgres) ->
     await store.transact(keys, lambda _: dict.fromkeys(keys, Entry(b"v", 1, 2**60)))
     await store.close()
     with psycopg.connect(url) as connection:
-        connection.execute(_store._SESSION)
-        plan = connection.execute(f"EXPLAIN ANALYZE {_store._SWEEP}").fetchall()
+        *before, removal = (*_store._BEGIN_WRITE[1:], *_sweep.SWEEP)
+        for statement in before:
+            connection.execute(statement.sql)
+        plan = connection.execute(b"EXPLAIN ANALYZE " + removal.sql).fetchall()
     assert "Rows Removed" not in str(plan)
 
 
@@ -240,7 +242,7 @@ async def test_a_server_that_stops_in_a_transaction_loses_its_locks(
     stopped, other = PostgresStore(url), PostgresStore(url)
     has_written = asyncio.Event()
 
-    async def stop(_connection: object) -> None:
+    async def stop(*_: object) -> None:
         has_written.set()
         await asyncio.Event().wait()
 
@@ -251,6 +253,7 @@ async def test_a_server_that_stops_in_a_transaction_loses_its_locks(
     async with asyncio.timeout(30):
         await other.transact([b"a"], lambda _: {b"a": Entry(b"2", 1, 0)})
     call.cancel()
+    await asyncio.wait([call])
     await other.close()
 
 

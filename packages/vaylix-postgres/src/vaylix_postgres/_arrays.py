@@ -1,17 +1,14 @@
-"""PostgreSQL's binary array format. psycopg's list adapters take ten times longer for these."""
+"""Parameters in PostgreSQL's binary format. psycopg's list adapters take ten times longer."""
 
 from __future__ import annotations
 
 from struct import Struct, pack
 from typing import TYPE_CHECKING, Final
 
-from psycopg.adapt import Dumper
-from psycopg.pq import Format
-
 if TYPE_CHECKING:
-    from psycopg.abc import AdaptContext
+    from collections.abc import Collection
 
-__all__ = ["Numbers", "Texts", "register"]
+__all__ = ["bigint", "bigint_array", "bytea_array"]
 
 _BYTEA: Final = 17
 _BIGINT: Final = 20
@@ -20,37 +17,21 @@ _HEAD: Final = Struct(">iiIii")
 _LENGTH: Final = Struct(">i")
 
 
-class Texts(list[bytes]):
-    """The elements of a `bytea[]`."""
+def bigint(number: int) -> bytes:
+    """Return a `bigint`: an unsigned 64-bit number, stored bit for bit."""
+    return number.to_bytes(8)
 
 
-class Numbers(list[int]):
-    """The elements of a `bigint[]`: unsigned 64-bit numbers, stored bit for bit."""
+def bigint_array(numbers: Collection[int]) -> bytes:
+    """Return a `bigint[]` of unsigned 64-bit numbers."""
+    items = [8] * (2 * len(numbers))
+    items[1::2] = numbers
+    return _HEAD.pack(1, 0, _BIGINT, len(numbers), 1) + pack(">" + "iQ" * len(numbers), *items)
 
 
-class _TextsDumper(Dumper):
-    format = Format.BINARY
-    oid = 1001
-
-    def dump(self, obj: Texts) -> bytes:
-        parts = [_HEAD.pack(1, 0, _BYTEA, len(obj), 1)]
-        for text in obj:
-            parts += (_LENGTH.pack(len(text)), text)
-        return b"".join(parts)
-
-
-class _NumbersDumper(Dumper):
-    format = Format.BINARY
-    oid = 1016
-
-    def dump(self, obj: Numbers) -> bytes:
-        items = [8] * (2 * len(obj))
-        items[1::2] = obj
-        return _HEAD.pack(1, 0, _BIGINT, len(obj), 1) + pack(">" + "iQ" * len(obj), *items)
-
-
-def register(context: AdaptContext) -> None:
-    """Register both array types with a connection."""
-    assert context.adapters is not None
-    context.adapters.register_dumper(Texts, _TextsDumper)
-    context.adapters.register_dumper(Numbers, _NumbersDumper)
+def bytea_array(texts: Collection[bytes]) -> bytes:
+    """Return a `bytea[]`."""
+    parts = [_HEAD.pack(1, 0, _BYTEA, len(texts), 1)]
+    for text in texts:
+        parts += (_LENGTH.pack(len(text)), text)
+    return b"".join(parts)

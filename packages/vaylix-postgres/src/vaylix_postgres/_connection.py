@@ -1,0 +1,151 @@
+"""One connection, which sends several statements in one round trip.
+
+It uses libpq's pipeline mode directly: psycopg's cursors take several times as long as the database
+does for these statements. All statements are unnamed, so nothing stays prepared in the session.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import select
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import psycopg
+from psycopg.pq import ConnStatus, DiagnosticField, ExecStatus, Format, TransactionStatus
+
+if TYPE_CHECKING:
+    from psycopg.pq.abc import PGresult
+    from psycopg.rows import TupleRow
+
+__all__ = ["Connection", "Statement", "StatementError", "text_of"]
+
+_CANCEL_SECONDS: Final = 2.0
+_SERIALIZATION_FAILURE: Final = "40001"
+_DEADLOCK: Final = "40P01"
+
+
+class Statement(NamedTuple):
+    """SQL, and its parameters in binary format."""
+
+    sql: bytes
+    parameters: tuple[bytes, ...] = ()
+
+
+class StatementError(psycopg.Error):
+    """The database has rejected a statement, and the connection is still usable."""
+
+    def __init__(self, result: PGresult) -> None:
+        super().__init__(_message_of(result))
+        self.sqlstate = (result.error_field(DiagnosticField.SQLSTATE) or b"").decode()
+
+    @property
+    def is_conflict(self) -> bool:
+        """Whether the transaction was aborted because of another one, and can be retried."""
+        return self.sqlstate in (_SERIALIZATION_FAILURE, _DEADLOCK)
+
+
+class Connection:
+    """For one task at a time. After a cancellation, or an error of another kind, only close it."""
+
+    def __init__(self, connection: psycopg.AsyncConnection[TupleRow]) -> None:
+        self._connection = connection
+        self._libpq = connection.pgconn
+        self._libpq.enter_pipeline_mode()
+
+    @classmethod
+    async def open(cls, conninfo: str) -> Connection:
+        """Connect to the first suitable host."""
+        return cls(await psycopg.AsyncConnection.connect(conninfo, autocommit=True))
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether it is usable, and outside of a transaction."""
+        return self._libpq.transaction_status == TransactionStatus.IDLE
+
+    @property
+    def is_disconnected(self) -> bool:
+        """Whether the peer has closed an idle connection; nothing else makes it readable."""
+        poll = select.poll()
+        poll.register(self._libpq.socket, select.POLLIN)
+        return bool(poll.poll(0))
+
+    async def run(self, *statements: Statement) -> list[PGresult]:
+        """Return a binary result for each statement, or raise the error of the first that fails."""
+        libpq = self._libpq
+        for sql, parameters in statements:
+            formats = [Format.BINARY] * len(parameters)
+            libpq.send_query_params(sql, list(parameters), None, formats, Format.BINARY)
+        libpq.pipeline_sync()
+        while libpq.flush():
+            await self._wait(for_writing=True)
+            libpq.consume_input()
+        results: list[PGresult] = []
+        try:
+            await self._receive(results)
+        except psycopg.OperationalError:
+            # The database says why before it disconnects.
+            if (failed := _first_failure(results)) is not None:
+                raise psycopg.OperationalError(_message_of(failed)) from None
+            raise
+        if (failed := _first_failure(results)) is not None:
+            raise StatementError(failed)
+        return results
+
+    async def roll_back(self) -> None:
+        """End the transaction, if there is one."""
+        if not self.is_idle:
+            await self.run(Statement(b"ROLLBACK"))
+
+    async def close(self) -> None:
+        """Disconnect, which rolls back."""
+        try:
+            if self._libpq.transaction_status == TransactionStatus.ACTIVE:
+                # A statement that waits for a lock does not notice the disconnect.
+                with suppress(psycopg.Error):
+                    await self._connection.cancel_safe(timeout=_CANCEL_SECONDS)
+        finally:
+            await self._connection.close()
+
+    async def _receive(self, results: list[PGresult]) -> None:
+        libpq = self._libpq
+        while libpq.status == ConnStatus.OK:
+            if libpq.is_busy():
+                await self._wait(for_writing=False)
+                libpq.consume_input()
+            elif (result := libpq.get_result()) is not None:
+                if result.status == ExecStatus.PIPELINE_SYNC:
+                    return
+                results.append(result)
+        raise psycopg.OperationalError("the connection is lost")
+
+    async def _wait(self, *, for_writing: bool) -> None:
+        """Return when the socket is readable, or else writable if that is asked for."""
+        loop, socket, ready = asyncio.get_running_loop(), self._libpq.socket, asyncio.Event()
+        loop.add_reader(socket, ready.set)
+        if for_writing:
+            loop.add_writer(socket, ready.set)
+        try:
+            await ready.wait()
+        finally:
+            loop.remove_reader(socket)
+            if for_writing:
+                loop.remove_writer(socket)
+
+
+def text_of(error: psycopg.Error) -> str:
+    """Return the message of an error as one line."""
+    return " ".join(str(error).split())
+
+
+def _first_failure(results: list[PGresult]) -> PGresult | None:
+    for result in results:
+        if result.status == ExecStatus.FATAL_ERROR:
+            return result
+    return None
+
+
+def _message_of(result: PGresult) -> str:
+    """Return the message without its details, which can quote keys and values."""
+    message = result.error_field(DiagnosticField.MESSAGE_PRIMARY) or result.error_message
+    return message.decode(errors="replace")

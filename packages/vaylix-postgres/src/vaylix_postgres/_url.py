@@ -1,0 +1,39 @@
+"""The connection string: its validation, and the defaults that differ from libpq's."""
+
+from __future__ import annotations
+
+import os
+import re
+
+import psycopg
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
+
+__all__ = ["conninfo_of"]
+
+
+def conninfo_of(url: str) -> str:
+    """Return a URL or a libpq keyword string with the defaults; ValueError for anything else."""
+    try:
+        given = conninfo_to_dict(url)
+    except psycopg.Error:
+        # Its message repeats parts of the text, which can be the password.
+        raise ValueError("expected postgresql://USER:PASSWORD@HOST:PORT/DATABASE") from None
+    # Errors name host and port, and libpq parses part of an unescaped password as those.
+    host, port = str(given.get("host", "")), str(given.get("port", ""))
+    if re.match("[^/]*[^/,]@", host) or re.search("[^0-9, ]", port):
+        raise ValueError("no valid host and port; in a password write @ as %40 and / as %2F")
+
+    def setting(name: str, variable: str) -> str:
+        return str(given.get(name) or os.environ.get(variable, ""))
+
+    # An unresponsive host must leave time for the next one. libpq's minimum is two seconds.
+    defaults = {"connect_timeout": given.get("connect_timeout", 2)}
+    # A default here would override the choice of a service file.
+    if not setting("target_session_attrs", "PGTARGETSESSIONATTRS") + setting(
+        "service", "PGSERVICE"
+    ):
+        # A read-only primary still serves reads. Among several hosts it may have been replaced,
+        # and its data be stale.
+        has_several = "," in setting("host", "PGHOST") + setting("hostaddr", "PGHOSTADDR")
+        defaults["target_session_attrs"] = "read-write" if has_several else "primary"
+    return make_conninfo(url, **defaults)

@@ -1,0 +1,141 @@
+"""The engine relies on no session state, so it works behind a pooler in transaction mode."""
+
+from __future__ import annotations
+
+import asyncio
+import tempfile
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+import pytest
+
+from vaylix_postgres import PostgresStore, vaylix_data_engines
+from vaylix_server.testing import ENGINE_CHECKS, EngineUnderTest
+from vaylix_storage import Entry
+
+if TYPE_CHECKING:
+    from conftest import Postgres
+
+SESSION_STATE = b"""
+SELECT name FROM pg_settings WHERE source = 'session'
+UNION ALL SELECT name FROM pg_prepared_statements
+UNION ALL SELECT name FROM pg_cursors
+UNION ALL SELECT 'a lock' FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()
+UNION ALL SELECT 'a temporary table' WHERE pg_my_temp_schema() <> 0"""
+CHECKS = {check.__name__: check for check in ENGINE_CHECKS}
+
+
+@dataclass
+class Proxy:
+    """Relays the protocol, and resets the session after each transaction, as a pooler may."""
+
+    socket: str
+    url: str = ""
+    rewrite: Callable[[bytes], bytes] = lambda sql: sql
+    statements: list[bytes] = field(default_factory=list)
+    round_trips: int = 0
+    # What transactions have left in their sessions.
+    left_behind: list[bytes] = field(default_factory=list)
+    relays: list[asyncio.Task[None]] = field(default_factory=list)
+
+    async def relay(self, client: asyncio.StreamReader, to_client: asyncio.StreamWriter) -> None:
+        self.relays.append(asyncio.current_task())
+        server, to_server = await asyncio.open_unix_connection(self.socket)
+        length = await client.readexactly(4)
+        to_server.write(length + await client.readexactly(int.from_bytes(length) - 4))
+        await asyncio.gather(
+            self._requests(client, to_server), self._replies(server, to_server, to_client)
+        )
+
+    async def _requests(self, client: asyncio.StreamReader, out: asyncio.StreamWriter) -> None:
+        async for kind, body in messages(client):
+            if kind in b"PQ":
+                self.statements.append(body)
+            self.round_trips += kind in b"SQ"
+            out.write(message(kind, self.rewrite(body) if kind in b"PQ" else body))
+        out.close()
+
+    async def _replies(
+        self,
+        server: asyncio.StreamReader,
+        to_server: asyncio.StreamWriter,
+        out: asyncio.StreamWriter,
+    ) -> None:
+        own_queries = 0
+        async for kind, body in messages(server):
+            if own_queries:
+                if kind in b"DE":
+                    self.left_behind.append(body)
+                own_queries -= kind == b"Z"
+                if own_queries:
+                    continue
+            elif (kind, body) == (b"Z", b"I"):
+                own_queries = 2
+                for query in (SESSION_STATE, b"DISCARD ALL"):
+                    to_server.write(message(b"Q", query + b"\0"))
+                continue
+            out.write(message(kind, body))
+        out.close()
+
+
+def message(kind: bytes, body: bytes) -> bytes:
+    return kind + (len(body) + 4).to_bytes(4) + body
+
+
+async def messages(reader: asyncio.StreamReader) -> AsyncIterator[tuple[bytes, bytes]]:
+    with suppress(asyncio.IncompleteReadError, ConnectionError):
+        while True:
+            head = await reader.readexactly(5)
+            yield head[:1], await reader.readexactly(int.from_bytes(head[1:]) - 4)
+
+
+@asynccontextmanager
+async def proxy_for(postgres: Postgres) -> AsyncIterator[Proxy]:
+    proxy = Proxy(f"{postgres.home}/.s.PGSQL.5432")
+    with tempfile.TemporaryDirectory(dir="/tmp") as home:
+        proxy.url = postgres.new_database().replace(str(postgres.home), home)
+        async with await asyncio.start_unix_server(proxy.relay, f"{home}/.s.PGSQL.5432"):
+            try:
+                yield proxy
+            finally:
+                await asyncio.gather(*proxy.relays)
+
+
+@pytest.mark.parametrize("name", ["check_scans_in_order", "check_prevents_write_skew"])
+async def test_no_transaction_needs_or_leaves_session_state(postgres: Postgres, name: str) -> None:
+    (engine,) = vaylix_data_engines()
+    async with proxy_for(postgres) as proxy:
+        await CHECKS[name](EngineUnderTest(engine=engine, url=proxy.url))
+    assert proxy.left_behind == []
+
+
+async def test_the_checks_fail_with_snapshot_isolation(postgres: Postgres) -> None:
+    (engine,) = vaylix_data_engines()
+    async with proxy_for(postgres) as proxy:
+        proxy.rewrite = lambda sql: sql.replace(b"SERIALIZABLE", b"REPEATABLE READ")
+        with pytest.raises(AssertionError, match="write skew"):
+            await CHECKS["check_prevents_write_skew"](EngineUnderTest(engine=engine, url=proxy.url))
+
+
+async def test_a_read_is_read_only_and_takes_one_round_trip_and_a_write_three(
+    postgres: Postgres,
+) -> None:
+    async with proxy_for(postgres) as proxy:
+        store = PostgresStore(proxy.url)
+        await store.tend()
+        counts, begins = [], []
+        for call in (
+            store.read([b"a"]),
+            store.scan(0, 1),
+            store.transact([b"a", b"b"], lambda _: {b"a": Entry(b"1", 1, 0), b"b": None}),
+        ):
+            proxy.round_trips, proxy.statements = 0, []
+            await call
+            counts.append(proxy.round_trips)
+            begins.append(proxy.statements[0].strip(b"\0"))
+        await store.close()
+    assert counts == [1, 1, 3]
+    begin = b"BEGIN ISOLATION LEVEL SERIALIZABLE"
+    assert begins == [begin + b" READ ONLY", begin + b" READ ONLY", begin]
