@@ -1,7 +1,7 @@
-"""How long a client waits for its next write after the leader of three nodes is killed.
+"""How long writes stall after the leader of three nodes is killed.
 
 The nodes run with their defaults. One client writes without a pause; it knows all nodes, and finds
-the new leader itself. The wait begins with the kill and ends with the first write that is answered.
+the new leader itself. The stall lasts from the kill to the first write that is answered.
 Ctrl-C ends the measurement early.
 """
 
@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import random
 import statistics
 import sys
 import tempfile
@@ -20,8 +21,10 @@ from vaylix_client.aio import Client, connect
 from vaylix_client.errors import ClientError
 from vaylix_server.testing import ClusterProcesses
 
-# The default upper bound of the election timeout.
-ELECTION_SECONDS = 3.0
+# What the median stall should not exceed.
+TARGET_SECONDS = 0.5
+# Of writing before each kill: the restarted node gets all its links, and the moment varies.
+CALM_SECONDS = (0.6, 1.0)
 
 
 async def wait_for_write(client: Client, value: str) -> float:
@@ -41,7 +44,9 @@ async def measure(cluster: ClusterProcesses, kills: int, waits: list[float]) -> 
     async with await connect(f"vaylix://vaylix:{cluster.password}@{hosts}") as client:
         for number in range(1, kills + 1):
             leader = await asyncio.to_thread(cluster.wait_for_leader)
-            await wait_for_write(client, f"before {number}")
+            end = time.monotonic() + random.uniform(*CALM_SECONDS)
+            while await wait_for_write(client, f"before {number}") < end:
+                pass
             killed = time.monotonic()
             cluster.nodes[leader].signal(9)
             waits.append(await wait_for_write(client, f"after {number}") - killed)
@@ -67,8 +72,8 @@ def main() -> None:
         sys.exit("no leader was killed")
     print(file=sys.stderr)
     waits.sort()
-    within = sum(wait <= 2 * ELECTION_SECONDS for wait in waits)
-    print("| kills | within two election timeouts | median s | 99 % s | longest s |")
+    within = sum(wait <= TARGET_SECONDS for wait in waits)
+    print(f"| kills | within {TARGET_SECONDS} s | median stall s | 99 % s | longest s |")
     print("| --- | --- | --- | --- | --- |")
     percentile = waits[max(0, len(waits) * 99 // 100 - 1)]
     print(

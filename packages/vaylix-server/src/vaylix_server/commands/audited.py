@@ -11,6 +11,7 @@
 | `cluster_maintenance_on`, `cluster_maintenance_off` | each such command, refused ones too |
 | `tls_reload`, `leader_elected`, `replication_promote` | each, by `AuditTrail.runtime` |
 | `node_fenced` | a node of a cluster stops serving |
+| `member_moved` | the leader logs the new address of a member |
 | `slow_command` | a request that took `--slow-command-threshold-ms` or longer |
 
 Passwords, values and dumps never get into an event.

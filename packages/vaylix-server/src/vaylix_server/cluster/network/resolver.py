@@ -36,7 +36,7 @@ def _getaddrinfo(host: str) -> _Answer:
     found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     # Unlike the first field of a socket address, this includes the scope of a link-local address.
     numeric = socket.NI_NUMERICHOST | socket.NI_NUMERICSERV
-    return tuple(dict.fromkeys(socket.getnameinfo(each[4], numeric)[0] for each in found))  # type: ignore[arg-type]
+    return tuple(dict.fromkeys(socket.getnameinfo(each[4], numeric)[0] for each in found))
 
 
 class Resolver:
