@@ -57,7 +57,13 @@ async def test_writes_that_cannot_be_acknowledged_are_refused_before_they_are_lo
             assert reply.code == "SRV-036"
             assert reply.message.startswith("nothing was written")
         assert await leader.ask(Get(b"k")) == Value(b"1")
-        for command in (vtp.CreateRole("r"), vtp.MaintenanceOn(), vtp.MaintenanceOff()):
+        for command in (
+            vtp.CreateRole("r"),
+            vtp.MaintenanceOn(),
+            vtp.MaintenanceOff(),
+            vtp.ClusterMaintenanceOn(""),
+            vtp.ClusterMaintenanceOff(),
+        ):
             assert await leader.ask(command) == Ok()
 
         assert await leader.ask(vtp.ClusterRemove(down.name)) == Ok()

@@ -297,3 +297,11 @@ def test_a_node_that_catches_up_after_a_start_is_behind_and_has_not_failed():
     verdict = assess(cluster(*HEALTHY[:2], node("node-3", said=said)))
     assert (verdict.grade, verdict.headline) == (Grade.WARNING, "node-3 is behind")
     assert verdict.consequence == "Writes continue. No node may fail until node-3 has caught up."
+
+
+def test_writes_do_not_continue_while_the_ack_mode_waits_for_a_lost_voter():
+    leader = node("node-1", said={"status": "degraded", "reason": "ack_unavailable: ..."})
+    leader.replication["follower.node-3.lag_ms"] = "45000"
+    verdict = assess(cluster(leader, HEALTHY[1], silent("node-3")))
+    assert verdict.headline == "node-3 does not answer"
+    assert verdict.consequence.startswith("No writes: the ack mode waits")

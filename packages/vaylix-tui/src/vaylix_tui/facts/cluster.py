@@ -115,7 +115,7 @@ class ClusterFacts:
     def takes_writes(self) -> bool:
         """Whether there is a leader, as far as is known, and it accepts writes."""
         if self.leader is not None:
-            return not self.leader.is_in_maintenance
+            return not (self.leader.is_in_maintenance or self.leader.awaits_voter)
         return self.leader_name is not None
 
     @cached_property

@@ -114,6 +114,11 @@ class NodeFacts:
         return self.answers and self.health.get("ready") == "false" and self.problem is not None
 
     @property
+    def awaits_voter(self) -> bool:
+        """Whether it refuses writes because its ack mode needs a voter that is missing."""
+        return "ack_unavailable:" in (self.reason or "")
+
+    @property
     def is_in_maintenance(self) -> bool:
         """Whether maintenance mode is on, for this node or for the cluster."""
         return self.health.get("maintenance_mode") == "true"

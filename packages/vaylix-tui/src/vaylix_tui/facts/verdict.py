@@ -65,6 +65,8 @@ def _writes(cluster: ClusterFacts) -> str:
     """Describe whether writes continue, and how many nodes may still fail."""
     if cluster.is_in_maintenance:
         return "No writes: the cluster is in maintenance."
+    if cluster.leader is not None and cluster.leader.awaits_voter:
+        return "No writes: the ack mode waits for a missing voter. Recover or remove it."
     if not cluster.takes_writes:
         # Without a leader an earlier rule matches, unless this user cannot see the leader.
         return (
