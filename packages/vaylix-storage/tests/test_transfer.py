@@ -119,3 +119,14 @@ def test_an_own_snapshot_that_is_older_by_now_does_not_count(sender: Storage) ->
     with pytest.raises(LogOrderError):
         receiver.snapshots.commit(9)
     assert receiver.snapshots.current.index == 5
+
+
+def test_the_owner_hears_of_an_installed_snapshot_once_it_is_current(sender: Storage) -> None:
+    engine, heard = Engine.open(DATA, vfs=MemoryVfs(), now_ms=1), []
+    receiver = wal_storage(engine, on_snapshot=lambda: heard.append(engine.manifest.current))
+    transfer = sender.group_snapshots.open_transfer()
+    incoming = receiver.group_snapshots.receive()
+    incoming.add(transfer.read(0, transfer.size_bytes))
+    transfer.close()
+    receiver.group_snapshots.install(incoming)
+    assert [entry.meta.index for entry in heard] == [5]
