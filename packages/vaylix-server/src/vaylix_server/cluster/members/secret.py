@@ -70,7 +70,8 @@ class SecretKeeper:
         # The id of the secret that each member has reported, by directory.
         self._reported: dict[str, bytes] = {}
         self._has_applied_secret = False
-        self._was_rotating = False
+        # None until a secret is applied: what a start finds is no event.
+        self._was_rotating: bool | None = None
 
     @property
     def phase(self) -> str:
@@ -155,9 +156,9 @@ class SecretKeeper:
         return updated
 
     def _announce(self, *, is_rotating: bool) -> None:
-        if is_rotating == self._was_rotating:
+        was_rotating, self._was_rotating = self._was_rotating, is_rotating
+        if was_rotating in {None, is_rotating}:
             return
-        self._was_rotating = is_rotating
         self._events.inform(
             "the cluster has a new secret; the old one is valid until every member has the new one"
             if is_rotating
