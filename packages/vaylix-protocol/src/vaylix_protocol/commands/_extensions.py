@@ -50,7 +50,7 @@ class ClusterMaintenanceOn(CommandBase, frozen=True, gc=False):
         syntax=Syntax(
             "cluster maintenance on [reason]",
             "Start to refuse writes on all nodes",
-            remark="It survives failovers and restarts. Reads and backups go on.",
+            remark="It survives failovers and restarts. Reads and backups go on",
         ),
         layout=(NAME,),
         reply=ReplyKind.OK,
