@@ -63,7 +63,11 @@ def check_commands(follower):
 def check_reports(leader, follower, address):
     members = [f"member.{name}.{field}" for name in "ab" for field in ("advertise_addr", "voter")]
     lags = [f"follower.b.{name}" for name in ("applied_sequence", "lag_entries", "lag_ms", "stale")]
-    assert list(leader.entries("show cluster"))[12:] == members
+    assert list(leader.entries("show cluster"))[12:] == [
+        *members,
+        "cluster_secret",
+        "cluster_secret_awaits",
+    ]
     assert list(leader.entries("show replication"))[21:] == lags + members
     assert list(follower.entries("health"))[4:6] == ["maintenance_mode", "follower_phase"]
     info = follower.entries("info")
@@ -101,7 +105,8 @@ def test_a_follower_from_its_start_to_the_loss_of_its_leader(start):
         wait_for(follower, "health", **ready)
         elected = {"node_id": "a", "term": leader.entries("show cluster")["current_term"]}
         leader.close()
-        assert runtime_events(first) == [("leader_elected", elected | {"votes": "1"})]
+        events = [event for event in runtime_events(first) if event[0] != "peer_admission"]
+        assert events == [("leader_elected", elected | {"votes": "1"})]
         wait_for(
             follower, "health", **waiting | {"reason": "replication_stale"}, follower_phase="stale"
         )
