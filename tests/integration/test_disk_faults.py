@@ -21,13 +21,14 @@ TIMES = (
 )
 # Syncs take no time, as on a disk that the loop may sync itself, until a pipe exists for the node.
 HANGING_DISK = """
-import contextlib, os, pathlib
+import contextlib, os, pathlib, time
 
 def sync(_):
     with contextlib.suppress(FileNotFoundError):
         pathlib.Path(__file__).with_name(str(os.getpid())).read_bytes()
 
 os.fsync = os.fdatasync = sync
+time.perf_counter = lambda: 0.0
 """
 
 
