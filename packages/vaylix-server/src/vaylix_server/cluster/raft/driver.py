@@ -508,8 +508,10 @@ class Driver:
 
     def report_down(self, name: str) -> None:
         """Elect another leader soon, if this node, which has ended, was the leader."""
-        if self._node is not None and not self._has_stopped:
-            self._node.report_down(name)
+        node = self._node
+        # A read replica elects nobody, and stays ready until its data counts as stale.
+        if node is not None and not self._has_stopped and self._own_id in node.configuration.voters:
+            node.report_down(name)
             self._wake()
 
     def abstain(self, *, abstains: bool) -> None:
