@@ -11,29 +11,19 @@ from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import ErrorCode, ErrorReply, error_reply
+from vaylix_server.limits.maintenance_errors import cluster_refusal, node_refusal
 from vaylix_storage import RealVfs, replace_file_durably
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-__all__ = ["Maintenance", "cluster_refusal"]
+__all__ = ["Maintenance"]
 
 _FILE_NAME: Final = "maintenance.mode"
 # Maintenance is on while the file exists, whatever it contains. Version 0.9 writes the first line.
 _FIRST_LINE: Final = "maintenance=on\n"
 _REASON: Final = "reason="
-
-
-def cluster_refusal(reason: str) -> ErrorReply:
-    """Return the error for a request that cluster maintenance does not allow."""
-    return _refusal(" for the cluster", reason)
-
-
-def _refusal(scope: str, reason: str) -> ErrorReply:
-    code = ErrorCode.MAINTENANCE_MODE
-    why = f": {reason}" if reason else ""
-    return ErrorReply(code.code, code.title, error_reply(code).message + scope + why)
 
 
 class Maintenance:
@@ -67,7 +57,7 @@ class Maintenance:
     def refuse(self) -> ErrorReply:
         """Return the error for a request that maintenance does not allow."""
         if self.node_reason is not None:
-            return _refusal("", self.node_reason)
+            return node_refusal(self.node_reason)
         reason = self.cluster_reason
         return cluster_refusal(self._announced[0] if reason is None else reason)
 

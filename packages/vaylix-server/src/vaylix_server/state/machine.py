@@ -26,7 +26,7 @@ from vaylix_server.access import (
     may_apply,
 )
 from vaylix_server.errors import StartupError
-from vaylix_server.limits.maintenance import cluster_refusal
+from vaylix_server.limits.maintenance_errors import cluster_refusal
 from vaylix_server.state.cluster_secret import after_configuration, after_entry
 from vaylix_server.state.maintenance import SetMaintenance, decode_maintenance
 from vaylix_storage import Answer, Batch, BatchKind, Keyspace, Result

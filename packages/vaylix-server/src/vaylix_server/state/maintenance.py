@@ -11,8 +11,6 @@ from typing import Final
 
 import msgspec
 
-from vaylix_server.access import Principal
-
 __all__ = ["MAINTENANCE_VERSION", "SetMaintenance", "decode_maintenance", "encode_maintenance"]
 
 # The state machine version that has this entry.
@@ -22,7 +20,8 @@ MAINTENANCE_VERSION: Final = 4
 class SetMaintenance(msgspec.Struct, frozen=True, array_like=True):
     """The payload of a MAINTENANCE batch: begin or end cluster maintenance."""
 
-    principal: Principal
+    # An `access.Principal`, whose rights are checked again when the entry is applied.
+    principal: str | None
     enabled: bool
     reason: str
 
