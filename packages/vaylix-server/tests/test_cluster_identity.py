@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import shutil
 from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import replace
@@ -214,15 +215,27 @@ async def test_old_members_stop_serving_when_they_reach_the_recovered_node(tmp_p
         await wait_for_value(await leader_of(b, c), b"old")
 
 
-async def test_a_recovery_drill_on_a_copy_stops_no_member(tmp_path) -> None:
+async def test_a_recovery_drill_on_a_copy_dials_and_stops_no_member(tmp_path) -> None:
     async with LocalCluster(tmp_path) as cluster, machines(tmp_path) as start:
         leader, source, other = await cluster.roles()
         await write(leader, b"1", source)
-        await source.stop()
+        # All of them, so that any caller at the address of the source is the drill.
+        for node in (source, other, leader):
+            await node.stop()
         recover(copy(source, tmp_path / "drill"))
-        drill = await start(source.name, data_dir=tmp_path / "drill", **ALONE)
-        await write(drill, b"drill")
-        await source.start()
+        callers = []
+
+        def on_call(_reader, writer):
+            callers.append(writer)
+            writer.close()
+
+        async with await asyncio.start_server(on_call, "127.0.0.1", source.settings.port):
+            drill = await start(source.name, data_dir=tmp_path / "drill")
+            await write(drill, b"drill")
+            assert callers == []
+        for node in (leader, other, source):
+            await node.start()
+        leader, source, other = await cluster.roles()
         await write(leader, b"2", source, other)
         assert drill.server.services.cluster.peers.addresses == {}
 

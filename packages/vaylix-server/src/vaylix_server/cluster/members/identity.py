@@ -102,7 +102,8 @@ class IdentityGuard:
         state = self._store.state
         if state is None:
             return
-        if self.fence is None and self._driver.leader is None:
+        # A sole member may be a recovered copy, whose old address is that of a production node.
+        if self.fence is None and self._driver.leader is None and len(state.members) > 1:
             self._address_check.attempt(state.own_member)
         else:
             self._address_check.end()
@@ -128,7 +129,7 @@ class IdentityGuard:
         if self.fence is not None:
             raise StreamError(f"{own.node_id} has stopped serving: {self.fence.reason}")
         if dialed is not None:
-            # A recovered copy may probe its old address, and must stop nothing there.
+            # A probe of this node's own address must stop nothing there.
             if hello.node_id == dialed != own.node_id:
                 self._refuse_second_cluster(own, hello)
             return None
