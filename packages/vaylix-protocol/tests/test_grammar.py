@@ -299,7 +299,7 @@ BINARY = b"\x00\xff\x10"
         ),
     ],
 )
-@pytest.mark.parametrize("mode", list(OutputMode))
+@pytest.mark.parametrize("mode", [mode for mode in OutputMode if mode is not OutputMode.JSONL])
 def test_replies_other_than_entries_look_alike_in_every_mode(
     reply: Reply, text: str, mode: OutputMode
 ) -> None:

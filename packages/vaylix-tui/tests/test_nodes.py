@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import ssl
 from contextlib import asynccontextmanager
 
 import pytest
@@ -177,3 +178,9 @@ async def test_a_removed_member_is_dropped_although_it_is_a_seed_address():
         facts = await fleet.until(lambda cluster: len(cluster.members) == 2)
         assert assess(facts).headline == "All 2 nodes are healthy"
         assert "node-3 is no longer a member" in {line.text for line in fleet.journal.lines}
+
+
+async def test_a_node_that_expects_tls_is_said_to():
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    async with ToyServer(tls=context) as server, watching(f"127.0.0.1:{server.port}") as fleet:
+        await fleet.until(lambda cluster: "expects TLS" in (cluster.nodes[0].failure or ""))

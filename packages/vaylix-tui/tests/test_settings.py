@@ -94,3 +94,11 @@ async def test_a_missing_or_refused_password_is_asked_for_once(password):
             await driver.write("ada")
             await driver.press("enter")
             await driver.see("All 3 nodes are healthy")
+
+
+async def test_the_console_says_that_it_tried_the_default_password(tmp_path):
+    async with ToyCluster() as toys:
+        url = f"vaylix://{toys.addresses['node-1']}"
+        settings = resolve([url], {}, lambda: contexts_with(tmp_path))
+        async with open_console(settings) as driver:
+            await driver.see("no password was given, so the default")

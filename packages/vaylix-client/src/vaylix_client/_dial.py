@@ -11,8 +11,10 @@ from vaylix_client._link import Link
 from vaylix_client._route import PAUSE_SECONDS, NodeStatus, Route, concerns_one_node
 from vaylix_client._session import Cause
 from vaylix_client._wire import (
+    add_login_hint,
     check_login,
     dial_error,
+    hello_error,
     login_failure,
     new_connection,
     new_request_ids,
@@ -43,7 +45,8 @@ async def dial(settings: Settings, login: tuple[str, str] | None) -> Link:
     try:
         async with asyncio.timeout(settings.connect_timeout_seconds):
             return await _open(settings, login, context)
-    except ClientError:
+    except ClientError as error:
+        add_login_hint(error, settings, login)
         raise
     except (OSError, ValueError) as error:
         raise dial_error(error, settings) from error
@@ -124,7 +127,7 @@ async def _open(
         else:
             await loop.create_unix_connection(lambda: link, settings.socket_path)
         await link.close_with_loop()
-        _check(await link.ready)
+        _check(await link.ready, settings)
         if login is not None:
             await _log_in(link, login)
     except BaseException:
@@ -133,9 +136,9 @@ async def _open(
     return link
 
 
-def _check(failure: Cause | None) -> None:
+def _check(failure: Cause | None, settings: Settings) -> None:
     if failure is not None:
-        raise failure.not_connected()
+        raise hello_error(failure, settings)
 
 
 async def _log_in(link: Link, login: tuple[str, str]) -> None:

@@ -95,6 +95,8 @@ class Settings:
     other_hosts: tuple[tuple[str, int], ...] = ()
     # Whether a server must refuse reads while another one leads.
     reads_at_leader: bool = False
+    # Whether no password was given.
+    is_default_password: bool = False
 
     @property
     def address(self) -> str:
@@ -157,6 +159,7 @@ def merge(parsed: ConnectionUrl, options: ConnectOptions, *, from_url: bool) -> 
         late_reply_seconds=options.get("late_reply_seconds", Settings.late_reply_seconds),
         socket_path=parsed.socket_path,
         other_hosts=parsed.other_hosts,
+        is_default_password=password is None,
     )
 
 

@@ -24,18 +24,28 @@ from vaylix_client.errors import (
     unusable_file,
     url_error,
 )
-from vaylix_protocol import Capabilities, Compression, Connection, ConnectionSettings, Role
+from vaylix_client.hints import TLS_HINT, login_hint
+from vaylix_protocol import (
+    Capabilities,
+    Compression,
+    Connection,
+    ConnectionSettings,
+    ErrorCode,
+    Role,
+)
 from vaylix_protocol.text_files import marked_encoding
 
 if TYPE_CHECKING:
     from os import PathLike
 
-    from vaylix_client._session import Outcome
+    from vaylix_client._session import Cause, Outcome
     from vaylix_client._settings import Settings, TlsSettings
 
 __all__ = [
+    "add_login_hint",
     "check_login",
     "dial_error",
+    "hello_error",
     "is_login_decided",
     "login_failure",
     "new_connection",
@@ -44,6 +54,15 @@ __all__ = [
 ]
 
 _CLIENT_NAME = "vaylix-client"
+# A TLS server closes or resets the connection at a hello in plaintext, or answers with an alert.
+_AT_TLS_SERVER = frozenset(
+    code.code
+    for code in (
+        ErrorCode.UNEXPECTED_END_OF_FRAME,
+        ErrorCode.TRANSPORT_IO_FAILED,
+        ErrorCode.INVALID_FRAME,
+    )
+)
 
 # What OpenSSL finds only under X509_V_FLAG_X509_STRICT, which Python sets from 3.13 on: from
 # X509_V_ERR_PATHLEN_INVALID_FOR_NON_CA to X509_V_ERR_EXTENSIONS_REQUIRE_VERSION_3.
@@ -81,6 +100,20 @@ def check_login(outcome: Outcome) -> None:
     if isinstance(outcome, ClientError):
         raise outcome
     nothing(outcome)
+
+
+def add_login_hint(error: ClientError, settings: Settings, login: tuple[str, str] | None) -> None:
+    """Say so if the login that was refused had a password that nobody gave."""
+    is_default = settings.is_default_password and login == (settings.user, settings.password)
+    error.hint = error.hint or login_hint(error.code, is_default=is_default)
+
+
+def hello_error(cause: Cause, settings: Settings) -> ConnectError:
+    """Return the error for a connection that ended before the server's hello."""
+    error = cause.not_connected()
+    if settings.tls is None and settings.socket_path is None and cause.code in _AT_TLS_SERVER:
+        error.hint = f"{TLS_HINT}: use --ssl, or ssl=true in the URL"
+    return error
 
 
 def is_login_decided(failure: BaseException) -> bool:

@@ -63,6 +63,9 @@ __all__ = [
 class ClientError(Exception):
     """Anything that went wrong in this package. Never raised itself, only its subclasses."""
 
+    hint: str = ""
+    """The likely cause, if the client knows more than `message` says. `str()` ends with it."""
+
     def __init__(self, code: str, name: str, message: str, *, retryable: bool = False) -> None:
         super().__init__(f"[{code}] {name}: {message}")
         self.code = code
@@ -78,7 +81,8 @@ class ClientError(Exception):
     def __str__(self) -> str:
         # Spelled out because TimeoutError, a base of two classes below, formats errors in its own
         # way.
-        return describe_error(self.code, self.name, self.message)
+        text = describe_error(self.code, self.name, self.message)
+        return f"{text}; {self.hint}" if self.hint else text
 
     def __reduce__(
         self,

@@ -26,7 +26,7 @@ __all__ = ["DEFAULT_HOST", "DEFAULT_PORT", "ConnectionUrl", "parse_url"]
 
 DEFAULT_HOST = "127.0.0.1"
 DEFAULT_PORT = 9173
-_OUTPUTS = ("plain", "table", "json")
+_OUTPUTS = ("plain", "table", "json", "jsonl", "raw")
 _FILES = ("ca_cert", "client_cert", "client_key")
 _ENCODE = "percent-encode special characters of user and password, such as %2F for / and %23 for #"
 _HOSTS = re.compile(r"[^/?#]*//(?:[^/?#]*@)?([^/?#]*)")

@@ -129,6 +129,8 @@ class Console(App[None]):
         login = self.fleet.access.login
         if self.settings.password is None and login is not None:
             login.refusal = "no password was given"
+        elif login is not None:
+            login.is_default = self.settings.is_default_password
         self.fleet.start()
         for digit, screen in self.tabs.items():
             self.install_screen(screen, digit)

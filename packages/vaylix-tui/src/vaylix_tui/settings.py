@@ -34,6 +34,8 @@ class ConsoleSettings:
     """`None` where no login is sent."""
     password: str | None = field(default=_DEFAULT_PASSWORD, repr=False)
     """`None` if the user has to be asked."""
+    is_default_password: bool = False
+    """Whether no password was given, so that the default one is tried."""
     options: ConnectOptions = field(default_factory=dict, repr=False)  # type: ignore[assignment]
     places: Mapping[str, str] = field(default_factory=dict)
     """Addresses by member name, which override the advertised ones."""
@@ -62,7 +64,8 @@ def resolve(
     if name is None and not is_local:
         name = environment.get("VAYLIX_USER")
     password = _password(password_file, first, context, environment)
-    if password is None and name is None:
+    is_default_password = password is None and name is None
+    if is_default_password:
         password = _DEFAULT_PASSWORD
     sends_login = first.authenticate and not (is_local and name is None)
     addresses = addresses_of(urls)
@@ -72,6 +75,7 @@ def resolve(
         addresses=tuple(addresses),
         user=(name or _DEFAULT_USER) if sends_login else None,
         password=password,
+        is_default_password=is_default_password,
         options=_options(first),
         places=dict(places or {}),
         # The other members would require a login.

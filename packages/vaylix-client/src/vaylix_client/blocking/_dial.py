@@ -11,10 +11,17 @@ from vaylix_client._leader_watch import LeaderWatch
 from vaylix_client._os_errors import is_from_system
 from vaylix_client._route import PAUSE_SECONDS, NodeStatus, Route, concerns_one_node
 from vaylix_client._session import Cause
-from vaylix_client._wire import check_login, dial_error, login_failure, tls_context
+from vaylix_client._wire import (
+    add_login_hint,
+    check_login,
+    dial_error,
+    hello_error,
+    login_failure,
+    tls_context,
+)
 from vaylix_client.blocking._link import RawCommand, SocketLink
 from vaylix_client.blocking._lookup import look_up
-from vaylix_client.errors import CallTimeoutError, ClientError, NotSentTimeoutError
+from vaylix_client.errors import CallTimeoutError, ClientError, ConnectError, NotSentTimeoutError
 from vaylix_protocol import Auth, Health
 
 if TYPE_CHECKING:
@@ -44,13 +51,14 @@ def dial(settings: Settings, login: tuple[str, str] | None) -> SocketLink:
             sock.close()
             raise
         try:
-            link.handshake(deadline)
+            _shake_hands(link, settings, deadline)
             if login is not None:
                 _log_in(link, login, deadline)
         except BaseException:
             link.abort(_GIVEN_UP)
             raise
-    except ClientError:
+    except ClientError as error:
+        add_login_hint(error, settings, login)
         raise
     except (OSError, ValueError) as error:
         if _is_interruption(error, deadline):
@@ -177,6 +185,14 @@ def _connected_socket(host: str, port: int, deadline: float) -> socket.socket:
         else:
             return sock
     raise failure or OSError("the name of the host has no address")
+
+
+def _shake_hands(link: SocketLink, settings: Settings, deadline: float) -> None:
+    try:
+        link.handshake(deadline)
+    except ConnectError:
+        assert link.lost is not None, "no hello, and still connected"
+        raise hello_error(link.lost, settings) from None
 
 
 def _log_in(link: SocketLink, login: tuple[str, str], deadline: float) -> None:

@@ -11,7 +11,8 @@ from vaylix_client.blocking._dial import dial
 from vaylix_client.blocking._link import RawCommand
 from vaylix_client.contexts import reads_only
 from vaylix_client.errors import ClientError, ConnectError, InvalidCallError
-from vaylix_protocol import Auth, ErrorCode, ErrorReply, Ok
+from vaylix_client.hints import DEFAULT_LOGIN_HINT, login_hint
+from vaylix_protocol import Auth, CountReply, DbSize, ErrorCode, ErrorReply, Ok
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -44,6 +45,9 @@ class ShellConnection:
         self._ask = None if settings.has_password else ask
         self._link: SocketLink | None = None
         self._login: Auth | None = None
+        self._is_default_password = not settings.has_password
+        self.address = ""
+        """Where the connection leads, or led."""
 
     @property
     def is_made(self) -> bool:
@@ -70,6 +74,7 @@ class ShellConnection:
                 self._screen.log("client.startup", str(error))
             else:
                 self._screen.log("client.startup", "connection established")
+                self.address = settings.address
                 if is_first and settings.authenticate:
                     self._login = Auth(settings.user, settings.password)
                 return
@@ -84,12 +89,18 @@ class ShellConnection:
         is_wrong = isinstance(reply, ErrorReply) and reply.code == ErrorCode.AUTH_FAILED.code
         if is_wrong and self._ask is not None:
             # The default password was only a guess.
+            self._screen.hint(DEFAULT_LOGIN_HINT)
             self._ask_for_password(self._ask)
             reply = self.exchange(self._login)
         if isinstance(reply, ErrorReply):
             # The next connection must not repeat it: failures lock the user out.
             self._login = None
         return reply
+
+    def hint_for(self, refusal: ErrorReply) -> str:
+        """Return what to add to a refusal that `log_in` returned; empty if nothing."""
+        hint = login_hint(refusal.code, is_default=self._is_default_password)
+        return hint and f"{hint}; use --password-file or VAYLIX_PASSWORD"
 
     def exchange(self, command: Command) -> Reply:
         """Send a command and return the reply.
@@ -113,6 +124,7 @@ class ShellConnection:
             assert self._link.lost is not None, "interrupted, and still connected"
             raise self._link.lost.not_connected() from outcome
         if isinstance(command, Auth) and isinstance(outcome, Ok):
+            self._is_default_password &= command == self._login
             self._login = command
             self._ask = None
         return outcome
@@ -137,6 +149,11 @@ class ShellConnection:
             reply = self.exchange(command)
         return reply
 
+    def count_keys(self) -> int | None:
+        """Return the number of keys, if the server tells it. Not for use in a transaction."""
+        reply = self.exchange(DbSize())
+        return reply.value if isinstance(reply, CountReply) else None
+
     def _move_to(self, settings: Settings) -> bool:
         """Connect to another node, with the same login; stay where we are if it does not answer."""
         login = None if self._login is None else (self._login.username, self._login.password)
@@ -145,7 +162,7 @@ class ShellConnection:
         except ConnectError:
             return False
         self.close()
-        self._link = link
+        self._link, self.address = link, settings.address
         self._screen.log("client.session", f"connected to the leader, {settings.address}")
         return True
 
@@ -156,7 +173,7 @@ class ShellConnection:
 
     def _ask_for_password(self, ask: Callable[[str], str]) -> None:
         assert self._login is not None
-        self._ask = None
+        self._ask, self._is_default_password = None, False
         self._login = Auth(self._login.username, ask(self._login.username))
         if self.is_lost():
             # A server closes a connection without a login after some seconds.

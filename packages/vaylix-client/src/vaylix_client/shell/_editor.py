@@ -10,6 +10,7 @@ from prompt_toolkit import PromptSession
 from prompt_toolkit.application import get_app
 from prompt_toolkit.completion import CompleteEvent, Completer, Completion
 from prompt_toolkit.history import InMemoryHistory
+from prompt_toolkit.input.typeahead import get_typeahead, store_typeahead
 from prompt_toolkit.layout.processors import AfterInput
 from prompt_toolkit.lexers import Lexer
 from prompt_toolkit.styles import Style
@@ -155,6 +156,29 @@ class Editor:
     def location(self, line: str) -> str:
         """See `LineInput`."""
         return f'"{line.partition(" ")[0]}"'
+
+    def confirm(self, question: str) -> bool:
+        """Ask, and take only keys that are pressed afterwards as the answer.
+
+        Lines that were pasted or typed ahead follow a yes. Anything else drops them.
+        """
+        keyboard = self._session.input
+        ahead = get_typeahead(keyboard)
+        with keyboard.raw_mode():
+            while keys := keyboard.read_keys():
+                ahead += keys
+        if ahead or self._pasted:
+            question = f"The lines that follow run only after a yes.\n{question}"
+        session: PromptSession[str] = PromptSession(input=keyboard, output=self._session.output)
+        try:
+            is_agreed = session.prompt(question).strip().lower() in {"y", "yes"}
+        except (EOFError, KeyboardInterrupt):
+            is_agreed = False
+        if is_agreed:
+            store_typeahead(keyboard, ahead + get_typeahead(keyboard))
+        else:
+            self._pasted.clear()
+        return is_agreed
 
     def finish(self) -> None:
         """Save the history, if the disk has space for it."""

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import io
+import re
 from typing import TYPE_CHECKING, Final, Protocol
 
 from vaylix_client.shell._streams import unreadable_input
+from vaylix_protocol.grammar import ROOT_WORDS
 from vaylix_protocol.text_files import TextFileError, decode_text, marked_encoding
 
 if TYPE_CHECKING:
@@ -20,6 +22,7 @@ __all__ = [
     "LineInput",
     "PipedInput",
     "UnreadableLineError",
+    "ends_lines_with_cr",
 ]
 
 # No request can be larger than a frame of 8 MiB, so no useful line can be longer.
@@ -28,6 +31,21 @@ LINE_BYTES_MAX: Final = 8 * 1024 * 1024
 NOT_TEXT: Final = "stream did not contain valid UTF-8"
 # UTF-16 has to be read whole to find its line ends.
 _UTF16_BYTES_MAX: Final = 64 * 1024 * 1024
+# A comment or a command up to a CR outside quotes, and the word after it.
+_CR_THEN_WORD: Final = re.compile(
+    r'\s*+(?:#[^\r]*+|(?:[^"\r]++|"(?:[^"\\]++|\\.)*+")*+)\r\s*+(\S+)', re.DOTALL
+)
+
+
+def ends_lines_with_cr(start: str) -> bool:
+    """Whether a script ends its lines with CR alone, by its text up to and with the first LF.
+
+    In a script with LF, a CR separates words or is part of a quoted value.
+    """
+    found = _CR_THEN_WORD.match(start)
+    if found is None:
+        return False
+    return not start.endswith("\n") or found[1].lower() in ROOT_WORDS or found[1][0] == "#"
 
 
 class UnreadableLineError(Exception):
@@ -58,6 +76,9 @@ class LineInput(Protocol):
     def location(self, line: str) -> str:
         """Return how messages call the line that was read last; they may end up in a log."""
 
+    def confirm(self, question: str) -> bool:
+        """Return whether the person agrees. Called only if the input is interactive."""
+
     def finish(self) -> None:
         """Save the history, if there is one; called at a normal end only."""
 
@@ -83,6 +104,10 @@ class GivenInput:
         """See `LineInput`."""
         return ""
 
+    def confirm(self, question: str) -> bool:  # noqa: ARG002 - nobody is asked
+        """See `LineInput`."""
+        return True
+
     def finish(self) -> None:
         """Nothing to keep."""
 
@@ -96,6 +121,8 @@ class PipedInput:
     def __init__(self, stream: BinaryIO) -> None:
         self._stream = stream
         self._line_count = 0
+        # For a script with CR line ends: what was read ahead, with LF in their place.
+        self._converted: io.BytesIO | None = None
 
     def start(self) -> str | None:
         """Nothing to prepare."""
@@ -106,6 +133,9 @@ class PipedInput:
         line = self._read(LINE_BYTES_MAX + 1)
         if self._line_count == 0 and marked_encoding(line)[0] != "utf-8":
             line = self._recode(line)
+        if self._line_count == 0 and ends_lines_with_cr(line.decode("utf-8-sig", "replace")):
+            self._converted = _with_lf(line)
+            line = self._read(LINE_BYTES_MAX + 1)
         self._line_count += 1
         if not line:
             return None
@@ -125,10 +155,23 @@ class PipedInput:
         """See `LineInput`."""
         return f"line {self._line_count}"
 
+    def confirm(self, question: str) -> bool:  # noqa: ARG002 - nobody is asked
+        """See `LineInput`."""
+        return True
+
     def finish(self) -> None:
         """Nothing to keep."""
 
     def _read(self, bytes_max: int) -> bytes:
+        if self._converted is None:
+            return self._read_stream(bytes_max)
+        line = self._converted.readline(bytes_max)
+        if len(line) < bytes_max and not line.endswith(b"\n"):
+            self._converted = _with_lf(line + self._read_stream(bytes_max))
+            line = self._converted.readline(bytes_max)
+        return line
+
+    def _read_stream(self, bytes_max: int) -> bytes:
         try:
             return self._stream.readline(bytes_max)
         except OSError as error:
@@ -147,3 +190,7 @@ class PipedInput:
             raise UnreadableLineError(str(error)) from None
         self._stream = io.BytesIO(text.encode())
         return self._read(LINE_BYTES_MAX + 1)
+
+
+def _with_lf(data: bytes) -> io.BytesIO:
+    return io.BytesIO(data.replace(b"\r\n", b"\n").replace(b"\r", b"\n"))

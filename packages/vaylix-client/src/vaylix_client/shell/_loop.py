@@ -10,11 +10,15 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING, NoReturn
 
+from msgspec.structs import replace
+
 from vaylix_client.contexts import reads_only
 from vaylix_client.errors import ClientError, InvalidCallError, server_error
+from vaylix_client.shell._confirmation import destroys_all_keys, question
 from vaylix_client.shell._connection import ShellConnection, underlying_error
 from vaylix_client.shell._exit_codes import DENIED, NOT_FOUND, REFUSED, USAGE, exit_code_of
 from vaylix_client.shell._input import InputInterruptedError, UnreadableLineError
+from vaylix_client.shell._screen import as_reply
 from vaylix_client.shell._transaction import TransactionGuard
 from vaylix_protocol import (
     BackupVerify,
@@ -32,9 +36,12 @@ from vaylix_protocol import (
     ReplyKind,
     Restore,
     RestoreCheck,
+    Set,
+    SetNx,
     ShowCluster,
+    Value,
 )
-from vaylix_protocol.grammar import format_reply, help_text, parse_typed_line
+from vaylix_protocol.grammar import format_reply, help_text, parse_typed_line, suggestion
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -60,14 +67,16 @@ def run_shell(
     lines: LineInput,
     screen: Screen,
     ask: Callable[[str], str] | None = None,
+    *,
+    value: bytes | None = None,
 ) -> int:
     """Run one session and return the exit code.
 
-    `ask` gets the password of a user from the person at the terminal. Raise `ClientError` when the
-    connection or a standard stream fails.
+    `ask` gets the password of a user from the person at the terminal. `value` replaces that of
+    SET and SETNX. Raise `ClientError` when the connection or a standard stream fails.
     """
     connection = ShellConnection(settings, screen, ask)
-    shell = _Shell(settings, lines, screen, connection)
+    shell = _Shell(settings, lines, screen, connection, value)
     try:
         shell.run()
     except _EndOfSessionError as end:
@@ -83,7 +92,9 @@ class _Shell:
         lines: LineInput,
         screen: Screen,
         connection: ShellConnection,
+        value: bytes | None,
     ) -> None:
+        self._value = value
         self._settings = settings
         self._lines = lines
         self._screen = screen
@@ -110,7 +121,8 @@ class _Shell:
         reply = self._connection.log_in()
         if isinstance(reply, ErrorReply):
             exit_code = exit_code_of(server_error(reply))
-            self._refuse(format_reply(reply), exit_code, is_answer=False)
+            hint = self._connection.hint_for(reply)
+            self._refuse(format_reply(reply), exit_code, reply, hint, is_answer=False)
         return isinstance(reply, Ok)
 
     def _execute_next(self) -> None:
@@ -118,7 +130,9 @@ class _Shell:
             line = self._lines.read_line()
         except UnreadableLineError as error:
             code = ErrorCode.LINE_EDITOR_FAILED
-            self._refuse_line("", code.describe(code.message(err=error)), USAGE)
+            message = code.message(err=error)
+            reply = ErrorReply(code.code, code.title, message)
+            self._refuse_line("", code.describe(message), USAGE, reply)
             return
         except InputInterruptedError:
             # Ctrl-C drops the line, and the session goes on.
@@ -140,15 +154,18 @@ class _Shell:
         root, _, topic = line.partition(" ")
         explanation = help_text(topic.strip()) if topic and root.lower() == "help" else ""
         if explanation:
-            self._screen.write(explanation)
+            self._screen.show(Value(explanation.encode()))
             return
         try:
             command = parse_typed_line(line)
         except CommandError as error:
-            self._refuse_line(line, error.described, USAGE)
+            reply = ErrorReply(error.error_code.code, error.error_code.title, error.message)
+            self._refuse_line(line, error.described, USAGE, reply, suggestion(line))
             return
+        if self._value is not None and isinstance(command, Set | SetNx):
+            command = replace(command, value=self._value)
         if isinstance(command, Help):
-            self._screen.write(help_text())
+            self._screen.show(Value(help_text().encode()))
             if self._lines.is_interactive:
                 self._screen.note('\n"help set" explains one command, with an example.')
         elif isinstance(command, Exit):
@@ -162,6 +179,8 @@ class _Shell:
     def _send(self, command: Command, line: str) -> None:
         try:
             self._renew_connection()
+            if not self._is_confirmed(command):
+                return
             if self._transaction.skips(command):
                 self._skip(command)
                 return
@@ -173,13 +192,29 @@ class _Shell:
                 self._discard()
         except InvalidCallError as error:
             is_large = error.code == ErrorCode.FRAME_TOO_LARGE.code
-            self._refuse_line(line, str(error) + _remedy(command, is_large=is_large), REFUSED)
+            text = str(error) + _remedy(command, is_large=is_large)
+            self._refuse_line(line, text, REFUSED, as_reply(error))
         except ClientError as error:
             if not self._lines.is_interactive:
                 raise
             self._report_loss(command, error)
         else:
             self._show(command, reply, line)
+
+    def _is_confirmed(self, command: Command) -> bool:
+        """At the prompt, ask before all keys are destroyed."""
+        is_asked = self._lines.is_interactive and destroys_all_keys(command)
+        if not is_asked or self._transaction.skips(command):
+            return True
+        is_queued = self._transaction.is_open
+        key_count = None if is_queued else self._connection.count_keys()
+        server = self._settings.name or self._connection.address
+        if not self._lines.confirm(question(command, server, key_count, is_queued=is_queued)):
+            self._screen.refuse("not sent" + ("; the transaction stays open" if is_queued else ""))
+            return False
+        # The server may have closed the connection while the person was thinking.
+        self._renew_connection()
+        return True
 
     def _renew_connection(self) -> None:
         """Connect, if that is still to do. At the prompt, a lost connection is replaced."""
@@ -192,7 +227,7 @@ class _Shell:
         self._log_in()
 
     def _report_loss(self, command: Command, error: ClientError) -> None:
-        self._screen.refuse(str(underlying_error(error)))
+        self._screen.refuse(str(underlying_error(error)), as_reply(underlying_error(error)))
         self._screen.log("client.session", "not connected; the next command connects again")
         self._transaction.give_up("the connection was lost")
         if isinstance(command, Exec | Discard):
@@ -212,7 +247,7 @@ class _Shell:
             isinstance(reply, ErrorReply) and reply.message == ErrorCode.QUOTA_EXCEEDED.message()
         )
         text = format_reply(reply) + _remedy(command, is_large=is_large)
-        self._refuse(self._located(line, text), exit_code)
+        self._refuse(self._located(line, text), exit_code, reply)
 
     def _report_quorum(self, removed: str) -> None:
         """Say how many nodes must agree from now on; one that was removed itself cannot know."""
@@ -241,14 +276,24 @@ class _Shell:
         with suppress(ClientError):
             self._connection.exchange(Discard())
 
-    def _refuse_line(self, line: str, text: str, exit_code: int) -> None:
+    def _refuse_line(
+        self, line: str, text: str, exit_code: int, reply: Reply | None = None, hint: str = ""
+    ) -> None:
         """Answer a line that the server did not get."""
         if self._transaction.give_up(self._fault(line)):
             self._discard()
-        self._refuse(self._located(line, text), exit_code)
+        self._refuse(self._located(line, text), exit_code, reply, hint)
 
-    def _refuse(self, text: str, exit_code: int, *, is_answer: bool = True) -> None:
-        self._screen.refuse(text, is_answer=is_answer)
+    def _refuse(
+        self,
+        text: str,
+        exit_code: int,
+        reply: Reply | None,
+        hint: str = "",
+        *,
+        is_answer: bool = True,
+    ) -> None:
+        self._screen.refuse(text, reply, hint, is_answer=is_answer)
         if self._screen.is_strict:
             raise _EndOfSessionError(exit_code)
 

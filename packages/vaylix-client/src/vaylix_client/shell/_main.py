@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 import sys
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from getpass import getpass
 from typing import TYPE_CHECKING, Final
@@ -18,9 +18,10 @@ from vaylix_client.errors import ClientError, unusable_file
 from vaylix_client.shell._connection import underlying_error
 from vaylix_client.shell._exit_codes import exit_code_of
 from vaylix_client.shell._flags import Flags, ShellSettings, shell_settings
-from vaylix_client.shell._input import GivenInput, PipedInput
+from vaylix_client.shell._input import GivenInput, PipedInput, ends_lines_with_cr
 from vaylix_client.shell._loop import run_shell
-from vaylix_client.shell._screen import Screen, complain
+from vaylix_client.shell._operands import read_value, with_dump, with_empty_value
+from vaylix_client.shell._screen import Screen, as_reply, complain
 from vaylix_client.shell._streams import (
     StreamError,
     check_standard_streams,
@@ -28,7 +29,6 @@ from vaylix_client.shell._streams import (
 )
 from vaylix_client.url import DEFAULT_HOST, DEFAULT_PORT
 from vaylix_protocol.grammar import OutputMode
-from vaylix_protocol.text_files import TextFileError, decode_text
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -46,6 +46,7 @@ Examples:
   vaylix-client get visits               one command
   vaylix-client --file seed.txt --fail   a script, up to the first refused line
   vaylix-client backup > dump.json       and back: vaylix-client restore < dump.json
+  vaylix-client --value-file a.png set logo    and back: vaylix-client --output raw get logo
 
 \b
 Exit codes of a single command, of -c and with --fail: 1 refused, 2 usage, 3 server not reached,
@@ -56,8 +57,6 @@ Else 0, also when commands were refused, and 1 without a connection.
 Environment: VAYLIX_URL, VAYLIX_USER, VAYLIX_PASSWORD, VAYLIX_PASSWORD_FILE.
 Named servers: ~/.config/vaylix/config.toml."""
 _UNQUOTED_WORD: Final = re.compile(r"[^\s\"']+")
-# The commands that take a dump; without one they read it from the standard input.
-_TAKES_DUMP: Final = (["restore"], ["restore", "check"], ["backup", "verify"])
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -67,6 +66,7 @@ class _Work:
     words: tuple[str, ...]
     commands: tuple[str, ...]
     file: str | None
+    value_file: str | None
     is_quiet: bool
     is_strict: bool
 
@@ -105,12 +105,14 @@ class _Work:
 @click.option(
     "--output",
     type=click.Choice([mode.value for mode in OutputMode]),
-    help="How entries are shown.  [default: table on a terminal, else plain]",
+    help="plain, table, json: how entries are shown. jsonl: a line of JSON for every reply. "
+    "raw: values byte for byte.  [default: table on a terminal, else plain]",
 )
 @click.option(
     "-c", "commands", metavar="COMMAND", multiple=True, help="Run this command; can be repeated."
 )
 @click.option("--file", metavar="PATH", help="Run the commands of a file, one per line.")
+@click.option("--value-file", metavar="PATH", help="The value of `set KEY`; - is standard input.")
 @click.option("-q", "--quiet", "is_quiet", is_flag=True, help="Print results and nothing else.")
 @click.option("--fail", "is_strict", is_flag=True, help="Stop at the first refused line.")
 @click.version_option(package_name="vaylix-client", message="%(prog)s %(version)s")
@@ -119,6 +121,7 @@ def main(
     words: tuple[str, ...],
     commands: tuple[str, ...],
     file: str | None,
+    value_file: str | None,
     ssl: str,
     is_quiet: bool,
     is_strict: bool,
@@ -132,9 +135,10 @@ def main(
         raise click.UsageError("a command, -c and --file exclude each other")
     is_given = bool(words or commands)
     work = _Work(
-        words=words,
+        words=words if value_file is None else with_empty_value(words),
         commands=commands,
         file=file,
+        value_file=value_file,
         is_quiet=is_quiet or is_given or file is not None,
         is_strict=is_strict or is_given,
     )
@@ -142,8 +146,10 @@ def main(
 
 
 def _run(flags: Flags, work: _Work) -> int:
+    screen = None
     try:
-        check_standard_streams(is_read=not work.words and not work.commands and work.file is None)
+        has_lines = work.words or work.commands or work.file is not None
+        check_standard_streams(is_read=not has_lines or work.value_file == "-")
         settings = shell_settings(flags, os.environ, read_contexts)
         screen = Screen(
             sys.stdout,
@@ -151,9 +157,13 @@ def _run(flags: Flags, work: _Work) -> int:
             is_quiet=work.is_quiet,
             is_strict=work.is_strict,
         )
+        value = None if work.value_file is None else read_value(work.value_file)
         with _lines(work, settings) as lines:
-            return run_shell(settings, lines, screen, _ask if is_terminal() else None)
+            return run_shell(settings, lines, screen, _ask if is_terminal() else None, value=value)
     except ClientError as error:
+        if screen is not None:
+            with suppress(StreamError):
+                screen.record(as_reply(underlying_error(error)))
         return _report(error, work)
     except KeyboardInterrupt:
         complain("vaylix-client: interrupted")
@@ -163,11 +173,11 @@ def _run(flags: Flags, work: _Work) -> int:
 @contextmanager
 def _lines(work: _Work, settings: ShellSettings) -> Iterator[LineInput]:
     if work.words:
-        words = _with_dump(work.words)
+        words = with_dump(work.words)
         # A single argument with spaces can only be meant as a line.
         yield GivenInput([words[0] if len(words) == 1 else _quoted(words)])
     elif work.commands:
-        yield GivenInput(line for text in work.commands for line in text.split("\n"))
+        yield GivenInput(line for text in work.commands for line in _split(text))
     elif work.file is not None:
         try:
             file = open(work.file, "rb")  # noqa: PTH123, SIM115 - closed below
@@ -184,15 +194,9 @@ def _lines(work: _Work, settings: ShellSettings) -> Iterator[LineInput]:
         yield PipedInput(sys.stdin.buffer)
 
 
-def _with_dump(words: tuple[str, ...]) -> tuple[str, ...]:
-    """Add the dump that `restore` and its relatives get from a file or pipe."""
-    if [word.lower() for word in words] not in _TAKES_DUMP or sys.stdin is None or is_terminal():
-        return words
-    try:
-        dump = decode_text(sys.stdin.buffer.read(), "the dump on the standard input").strip()
-    except TextFileError as error:
-        raise unusable_file(str(error)) from None
-    return (*words, dump) if dump else words
+def _split(text: str) -> list[str]:
+    first = "".join(text.partition("\n")[:2])
+    return re.split(r"\r\n?|\n", text) if ends_lines_with_cr(first) else text.split("\n")
 
 
 def _quoted(words: tuple[str, ...]) -> str:

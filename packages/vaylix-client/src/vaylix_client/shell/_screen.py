@@ -10,15 +10,16 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from vaylix_client.shell._streams import unwritable_output
-from vaylix_protocol import Entries
+from vaylix_protocol import Entries, ErrorReply, Value
 from vaylix_protocol.grammar import OutputMode, escape_controls, format_reply
 
 if TYPE_CHECKING:
     from typing import TextIO
 
+    from vaylix_client.errors import ClientError
     from vaylix_protocol import Reply
 
-__all__ = ["Screen", "complain"]
+__all__ = ["Screen", "as_reply", "complain"]
 
 _PADDING: Final = re.compile(" +$", re.MULTILINE)
 
@@ -28,6 +29,9 @@ class Screen:
 
     On a terminal entries are tables, if no `output` was asked for, and control characters are
     escaped, since a stored value could otherwise rewrite the screen.
+
+    JSONL and RAW are for programs, and therefore quiet. With JSONL a refusal is a result, too; with
+    RAW it never is.
     """
 
     def __init__(
@@ -40,7 +44,7 @@ class Screen:
     ) -> None:
         self._out = out
         self._output = output or (OutputMode.TABLE if out.isatty() else OutputMode.PLAIN)
-        self._is_quiet = is_quiet
+        self._is_quiet = is_quiet or output in {OutputMode.JSONL, OutputMode.RAW}
         self.is_strict = is_strict
 
     def log(self, topic: str, text: str) -> None:
@@ -54,6 +58,9 @@ class Screen:
 
     def show(self, reply: Reply) -> None:
         """Write a result."""
+        if isinstance(reply, Value) and self._output is OutputMode.RAW and not self._out.isatty():
+            self._write_bytes(reply.data)
+            return
         text = format_reply(reply, self._output)
         if isinstance(reply, Entries) and self._output is OutputMode.TABLE and self._out.isatty():
             # Values may wrap around in a narrow window, the line below the header need not.
@@ -62,12 +69,30 @@ class Screen:
             text = "\n".join(lines)
         self.write(text)
 
-    def refuse(self, text: str, *, is_answer: bool = True) -> None:
-        """Write why a line has no result, or what else went wrong."""
-        if self.is_strict or (self._is_quiet and not is_answer):
+    def refuse(
+        self, text: str, reply: Reply | None = None, hint: str = "", *, is_answer: bool = True
+    ) -> None:
+        """Write why a line has no result, or what else went wrong; `reply` says it for JSONL."""
+        if self.is_strict and hint:
+            # The reason for an exit code is one line.
+            text, hint = f"{text}; {hint}", ""
+        if self.is_strict or self._output is OutputMode.RAW or (self._is_quiet and not is_answer):
             complain(text)
-        else:
+        elif self._output is not OutputMode.JSONL:
             self.write(text)
+        if is_answer or self.is_strict:
+            self.record(ErrorReply("", "Not Sent", text) if reply is None else reply)
+        self.hint(hint)
+
+    def record(self, reply: Reply) -> None:
+        """Write the line that JSONL has for a failure; nothing in other modes."""
+        if self._output is OutputMode.JSONL:
+            self.show(reply)
+
+    def hint(self, text: str) -> None:
+        """Write advice, if there is any, to standard error: scripts parse the standard output."""
+        if text:
+            complain(f"hint: {text}")
 
     def write(self, text: str) -> None:
         """Write a text; for a terminal, escape it."""
@@ -79,6 +104,21 @@ class Screen:
             self._out.flush()
         except OSError as error:
             raise unwritable_output(error) from error
+
+    def _write_bytes(self, data: bytes) -> None:
+        try:
+            # An unbuffered stream may take only a part.
+            while data:
+                data = data[self._out.buffer.write(data) :]
+            self._out.buffer.flush()
+        except OSError as error:
+            raise unwritable_output(error) from error
+
+
+def as_reply(error: ClientError) -> ErrorReply:
+    """Return an error of the client in the form of those of the server."""
+    message = f"{error.message}; {error.hint}" if error.hint else error.message
+    return ErrorReply(error.code, error.name, message)
 
 
 def complain(text: str) -> None:

@@ -10,6 +10,7 @@ from vaylix_protocol.grammar._format import (
 )
 from vaylix_protocol.grammar._help import help_text
 from vaylix_protocol.grammar._parser import ROOT_WORDS, parse_command, parse_typed_line
+from vaylix_protocol.grammar._suggestions import suggestion
 from vaylix_protocol.grammar._table import COMMANDS, CommandSpec
 
 __all__ = [
@@ -26,5 +27,6 @@ __all__ = [
     "help_text",
     "parse_command",
     "parse_typed_line",
+    "suggestion",
     "usage_hint",
 ]

@@ -24,6 +24,7 @@ from vaylix_protocol._replies import (
     Strings,
     Value,
 )
+from vaylix_protocol.grammar._json_lines import json_line
 from vaylix_protocol.grammar._table import COMMANDS
 
 if TYPE_CHECKING:
@@ -40,11 +41,16 @@ _CONTROLS: Final = re.compile("[\x00-\x1f\x7f-\x9f\u200e\u200f\u202a-\u202e\u206
 
 
 class OutputMode(enum.Enum):
-    """How entries are shown. All other replies look the same in every mode."""
+    """How replies are shown. PLAIN, TABLE and JSON differ only for entries.
+
+    JSONL is one line of JSON for any reply. RAW asks for values as bytes; as text it is PLAIN.
+    """
 
     PLAIN = "plain"
     TABLE = "table"
     JSON = "json"
+    JSONL = "jsonl"
+    RAW = "raw"
 
 
 def format_reply(reply: Reply, mode: OutputMode = OutputMode.PLAIN) -> str:
@@ -52,7 +58,10 @@ def format_reply(reply: Reply, mode: OutputMode = OutputMode.PLAIN) -> str:
 
     Data that is not UTF-8 is shown as `0x` and hexadecimal digits, keys and values of entries
     included. Entries are sorted by key, then value; inside EXEC they keep the order of the server.
+    JSONL does neither.
     """
+    if mode is OutputMode.JSONL:
+        return json_line(reply)
     if isinstance(reply, ErrorReply):
         return f"ERROR [{reply.code}] {reply.name}: {reply.message}"
     if isinstance(reply, Entries):

@@ -9,6 +9,7 @@ from urllib.parse import quote
 
 from vaylix_client import ConnectOptions, connect
 from vaylix_client.errors import AuthenticationError
+from vaylix_client.hints import login_hint
 from vaylix_client.url import DEFAULT_PORT
 
 if TYPE_CHECKING:
@@ -32,6 +33,8 @@ class Login:
     def __init__(self, user: str, password: str) -> None:
         self.user = user
         self.refusal: str | None = None
+        self.is_default = False
+        """Whether the password is the default one, because none was given."""
         self._password = password
         self._is_accepted = False
         self._lock = asyncio.Lock()
@@ -50,7 +53,8 @@ class Login:
         try:
             await client.auth(self.user, self._password)
         except AuthenticationError as error:
-            self.refusal = f"{error.message} ({error.code})"
+            hint = login_hint(error.code, is_default=self.is_default)
+            self.refusal = f"{hint or error.message} ({error.code})"
             raise
         self._is_accepted = True
 

@@ -20,6 +20,7 @@ from vaylix_client.errors import (
     ServerError,
     UnsupportedCommandError,
 )
+from vaylix_client.hints import TLS_HINT
 from vaylix_tui.facts.history import increase
 from vaylix_tui.facts.node import REPLICATION, NodeFacts, as_number
 
@@ -210,6 +211,8 @@ def _reason(error: ClientError) -> str:
     """Return the cause in few words."""
     if isinstance(error, AuthenticationError) and error.code == "SRV-007":
         return "login required; press l"
+    if error.hint.startswith(TLS_HINT):
+        return "probably expects TLS; add ?ssl=true to the URL"
     cause: BaseException | None = error
     while cause is not None:
         if isinstance(cause, TimeoutError):

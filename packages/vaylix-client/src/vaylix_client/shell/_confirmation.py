@@ -1,0 +1,29 @@
+"""The question at the prompt before a command that destroys all keys. Pure."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from vaylix_protocol import Clear, Restore, RestoreFrom
+
+if TYPE_CHECKING:
+    from vaylix_protocol import Command
+
+__all__ = ["destroys_all_keys", "question"]
+
+
+def destroys_all_keys(command: Command) -> bool:
+    """Whether a person has to confirm the command."""
+    return isinstance(command, Clear | Restore | RestoreFrom)
+
+
+def question(command: Command, server: str, key_count: int | None, *, is_queued: bool) -> str:
+    """Return what the command would destroy, and the question; `None` is an unknown count."""
+    keys = {None: "ALL keys", 1: "the 1 key"}.get(key_count) or f"all {key_count:,} keys"
+    when = "At EXEC this" if is_queued else "This"
+    unknown = " (they cannot be counted here)" if key_count is None else ""
+    if isinstance(command, Clear):
+        effect = f"deletes {keys} of {server}{unknown}. Ctrl-L clears the screen."
+    else:
+        effect = f"replaces {keys} of {server}{unknown} by those of the dump."
+    return f"{when} {effect}\nGo on? [y/N] "

@@ -1,0 +1,157 @@
+"""What the command reads and writes for programs: JSON lines, raw values, line ends, hints."""
+
+import json
+
+import pytest
+from click.testing import CliRunner
+
+from vaylix_client.shell import main
+from vaylix_client.shell._input import LINE_BYTES_MAX
+from vaylix_client.testing import Fault, ToyServer, toy_server_thread
+from vaylix_protocol import Incr
+
+BINARY = bytes(range(256)) + b"\r\n"
+
+
+@pytest.fixture
+def server(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
+    for name in ("URL", "USER", "PASSWORD", "PASSWORD_FILE"):
+        monkeypatch.delenv(f"VAYLIX_{name}", raising=False)
+    with toy_server_thread() as toy:
+        yield toy
+
+
+def on(server, *arguments, stdin=b""):
+    words = [f"--port={server.port}", *map(str, arguments)]
+    return CliRunner().invoke(main, words, input=stdin, catch_exceptions=False)
+
+
+def objects(result):
+    return [json.loads(line) for line in result.stdout.splitlines()]
+
+
+def test_jsonl_has_one_line_for_each_reply_and_loses_nothing(server):
+    server.store.values = {b"bin": b"\xff\x00", b"text": "0xff\n\u2028".encode()}
+    binary, text = {"base64": "/wA="}, "0xff\n\u2028"
+    entries = [{"key": "bin", "value": binary}, {"key": "text", "value": text}]
+    results = [{"type": "integer", "value": 1}]
+    session = {
+        "get bin": {"type": "value", "value": binary},
+        "get no": {"type": "not_found"},
+        "mget text no": {"type": "strings", "values": [text, None]},
+        "scan 0": {"type": "scan", "cursor": "0", "keys": ["bin", "text"]},
+        "list": {"type": "entries", "entries": entries},
+        "exists no": {"type": "bool", "value": False},
+        "dbsize": {"type": "count", "value": 2},
+        "multi": {"type": "ok"},
+        "incr n": {"type": "queued"},
+        "exec": {"type": "exec_results", "results": results},
+    }
+    result = on(server, "--output=jsonl", stdin="\n".join(session).encode())
+    assert objects(result) == list(session.values())
+
+
+def test_jsonl_has_one_line_for_each_failure(server):
+    server.faults[Incr] = Fault.SWALLOW
+    script = b"exec\n\xff\nhelp set\nmulti\ngett\nget a\nexec\nincr n\n"
+    lines = objects(on(server, "--output=jsonl", stdin=script))
+    codes = ["SRV-015", "CLI-004", None, None, "CMD-002", "", "", "TRN-007"]
+    assert [line.get("code") for line in lines] == codes
+    assert lines[-1]["message"].endswith("(outcome unknown)")
+
+
+@pytest.mark.parametrize(
+    ("words", "kind", "exit_code"),
+    [
+        (["get", "a"], "not_found", 5),
+        (["exec"], "error", 1),
+        (["--password=x", "ping"], "error", 4),
+    ],
+)
+def test_jsonl_keeps_the_exit_codes_of_a_single_command(server, words, kind, exit_code):
+    result = on(server, "--output=jsonl", *words)
+    assert ([line["type"] for line in objects(result)], result.exit_code) == ([kind], exit_code)
+
+
+@pytest.mark.parametrize("value", [BINARY, b"", b"text\n"], ids=["binary", "empty", "text"])
+def test_a_value_goes_in_and_out_byte_for_byte(server, tmp_path, value):
+    (tmp_path / "value").write_bytes(value)
+    assert on(server, "--value-file", tmp_path / "value", "set", "a", "nx").stdout == "true\n"
+    assert on(server, "--value-file=-", "setnx", "b", stdin=value).stdout == "true\n"
+    assert server.store.values == {b"a": value, b"b": value}
+    assert on(server, "--output=raw", stdin=b"get a\nget none\n").stdout_bytes == value
+
+
+@pytest.mark.parametrize(
+    ("words", "size", "message"),
+    [
+        (["-", "get", "a"], 1, "goes with one command"),
+        (["-", "set", "a", "other"], 1, "other"),
+        (["missing", "set", "a"], 1, "No such file"),
+        (["-", "set", "a"], LINE_BYTES_MAX + 1, "split the value"),
+    ],
+)
+def test_a_value_that_cannot_be_used_writes_nothing(server, words, size, message):
+    result = on(server, "--value-file", *words, stdin=bytes(size))
+    assert (result.exit_code, server.store.values) == (2, {})
+    assert message in result.stderr
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("end", ["", "\r", "\n"])
+def test_a_script_with_cr_line_ends_runs(server, encoding, end):
+    script = f'# a 5" disk\rset a 1\r\rdel b\rget a{end}'
+    assert on(server, "-q", stdin=script.encode(encoding)).stdout == "OK\n0\n1\n"
+    assert on(server, "-c", script).stdout == "OK\n0\n1\n"
+
+
+def test_a_script_with_cr_line_ends_may_be_longer_than_a_line(server, monkeypatch):
+    monkeypatch.setattr("vaylix_client.shell._input.LINE_BYTES_MAX", 20)
+    lines = on(server, "-q", stdin=b"incr n\r" * 9 + b"x" * 50 + b"\rget n").stdout.splitlines()
+    assert lines[-3::2] == ["9", "9"]
+    assert "longer than 20 bytes" in lines[-2]
+
+
+@pytest.mark.parametrize("script", [b'set a "1\rget a"', b'set\ra "1\rget a"\r\n'])
+def test_a_cr_within_a_line_keeps_its_meaning(server, script):
+    on(server, stdin=script)
+    assert server.store.values == {b"a": b"1\rget a"}
+
+
+@pytest.mark.parametrize(
+    ("line", "advice"),
+    [
+        ("GTE a", '"get"'),
+        ("keys *", '"scan 0 match <pattern>"'),
+        ("help keys", '"scan 0 match <pattern>"'),
+        ("help exprie", '"expire"'),
+        ("show user", '"show users"'),
+        ("hset a b c", "byte strings"),
+    ],
+)
+def test_an_unknown_word_gets_a_suggestion_beside_the_standard_output(server, line, advice):
+    piped = on(server, stdin=line.encode())
+    assert advice in piped.stderr
+    assert "hint" not in piped.stdout
+    assert advice in on(server, "-c", line).stderr
+
+
+def test_a_known_command_with_wrong_operands_gets_no_suggestion(server):
+    assert on(server, stdin=b"get\nget a b\nshow users x\n").stderr == ""
+
+
+@pytest.mark.usefixtures("server")
+def test_the_command_says_that_it_tried_the_default_password():
+    with toy_server_thread(ToyServer(password="Meadow-42!")) as server:
+        assert "the default one was tried" in on(server, "ping").stderr
+        piped = on(server, stdin=b"ping\n")
+        assert "the default one was tried" in piped.stderr
+        given = on(server, "--password=vaylix", stdin=b"ping\n")
+        assert (given.stdout, given.stderr) == (piped.stdout, "")
+
+
+def test_a_script_is_not_asked_before_it_deletes_all_keys(server):
+    for words, stdin in ((["clear"], b""), (["-c", "flushdb"], b""), (["-q"], b"clear\n")):
+        server.store.values = {b"a": b"1"}
+        assert (on(server, *words, stdin=stdin).stdout, server.store.values) == ("OK\n", {})

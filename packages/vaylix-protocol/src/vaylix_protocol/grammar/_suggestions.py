@@ -1,0 +1,77 @@
+"""What was probably meant by words that are no command."""
+
+from __future__ import annotations
+
+from difflib import get_close_matches
+from typing import Final
+
+from vaylix_protocol.grammar._lexer import fold
+from vaylix_protocol.grammar._table import COMMANDS
+
+__all__ = ["suggestion"]
+
+# Commands of Redis and of shells, and what comes closest here.
+_HABITS: Final = {
+    "?": "help",
+    "acl": "show users",
+    "bgsave": "snapshot",
+    "client": "show clients",
+    "config": "info",
+    "decrby": "decr <key>",
+    "echo": "ping <message>",
+    "flushall": "flushdb",
+    "getset": "set <key> <value> get",
+    "incrby": "incr <key>",
+    "keys": "scan 0 match <pattern>",
+    "ls": "scan 0",
+    "monitor": "show audit",
+    "pexpire": "getex <key> px <millis>",
+    "psetex": "set <key> <value> px <millis>",
+    "pttl": "ttl <key>",
+    "put": "set <key> <value>",
+    "q": "quit",
+    "rm": "del <key>",
+    "role": "show replication",
+    "setex": "set <key> <value> ex <seconds>",
+    "unlink": "del <key>",
+    "watch": "set <key> <value> if version <version>",
+}
+_OTHER_TYPES: Final = (
+    "hdel hget hgetall hmget hmset hset llen lpop lpush lrange rpop rpush sadd smembers srem type "
+    "xadd xread zadd zrange zrem"
+)
+# Their nearest spelling would mislead.
+_REMARKS: Final = {
+    **dict.fromkeys(_OTHER_TYPES.split(), 'all values are byte strings; see "help set"'),
+    "cls": "Ctrl-L clears the screen",
+    "select": "there is one database; separate keys by a prefix",
+}
+_WORD_LENGTH_MAX: Final = 32
+
+
+def suggestion(line: str) -> str:
+    """Return advice for a line, or a topic of `help`, whose keywords are those of no command.
+
+    It is empty if the keywords are right, or nothing is near. It never repeats an operand.
+    """
+    words = [fold(word[:_WORD_LENGTH_MAX]) for word in line.split(maxsplit=3)[:3]]
+    if words[:1] == ["help"]:
+        del words[0]
+    if not words:
+        return ""
+    root = words[0]
+    family = [spec.keywords for spec in COMMANDS if spec.keywords[0] == root]
+    if family:
+        seconds = {keywords[1] for keywords in family if len(keywords) > 1}
+        if len(words) == 1 or words[1] in seconds:
+            return ""
+        meant = [f"{root} {word}" for word in get_close_matches(words[1], seconds, n=1)]
+    elif root in _REMARKS:
+        return _REMARKS[root]
+    elif root in _HABITS:
+        meant = [_HABITS[root]]
+    else:
+        near = get_close_matches(root, {spec.keywords[0] for spec in COMMANDS})
+        # Swapped letters are the likeliest mistake.
+        meant = sorted(near, key=lambda word: sorted(word) != sorted(root))
+    return f'did you mean "{meant[0]}"?' if meant else ""
