@@ -1,13 +1,13 @@
 """The command `vaylix-bench`.
 
-Exit codes: 0 after a run, also if operations failed; 1 if it could not run; 2 for a usage error.
+Exit codes: 0 after a run without failures; 1 if operations failed or it could not run; 2 for a
+usage error; 130 after Ctrl-C.
 """
 
 from __future__ import annotations
 
 import asyncio
 import signal
-import ssl
 import sys
 import tempfile
 import time
@@ -15,7 +15,6 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
-from urllib.parse import unquote, urlsplit
 
 import click
 
@@ -25,6 +24,7 @@ from vaylix_bench.load import run
 from vaylix_bench.managed import ManagedServers, serve
 from vaylix_bench.plan import DEPTHS, Plan, Target, Workload
 from vaylix_bench.report import Report
+from vaylix_bench.targets import redis_target, vaylix_target
 from vaylix_client import ClientError
 
 if TYPE_CHECKING:
@@ -32,8 +32,7 @@ if TYPE_CHECKING:
 
 __all__ = ["main"]
 
-_PORT: Final = 9173
-_REDIS_PORT: Final = 6379
+_EXIT_INTERRUPTED: Final = 130
 _EXIT_TERMINATED: Final = 143
 
 
@@ -84,7 +83,8 @@ _ALWAYS: Final = (
     ),
 )
 _TARGET: Final = (
-    _option("addr", required=True, metavar="HOST:PORT", help="Server address."),
+    _option("addr", metavar="HOST:PORT", help="Server address."),
+    _option("url", metavar="URL", help="Instead of --addr: a URL as vaylix-client takes it."),
     _option("username"),
     _option("password"),
     _option("tls", is_flag=True, help="Connect with TLS; needs --tls-ca-cert."),
@@ -218,58 +218,30 @@ def _plan(profile: str, workload: Workload, preset: _Preset | None, given: dict[
 
 
 def _target(given: dict[str, Any]) -> Target:
-    host, _, port = given["addr"].rpartition(":")
-    if not host or not port.isdecimal():
-        raise click.UsageError(f"--addr {given['addr']} is not HOST:PORT")
-    certificate, key = given["tls_client_cert"], given["tls_client_key"]
-    if (given["tls_ca_cert"] or certificate or key) and not given["tls"]:
-        raise click.UsageError("certificates need --tls")
-    context = None
-    if given["tls"]:
-        if given["tls_ca_cert"] is None:
-            raise click.UsageError("--tls needs --tls-ca-cert")
-        with _exit_on_failure():
-            context = ssl.create_default_context(cafile=given["tls_ca_cert"])
-            if certificate is not None:
-                context.load_cert_chain(certificate, key)
-    return Target(
-        address=given["addr"],
-        host=host.strip("[]"),
-        port=int(port),
-        username=given["username"],
-        password=given["password"],
-        tls=context,
-    )
-
-
-def _redis(url: str) -> Target:
-    usage_error = click.UsageError("--compare takes redis://[USER:PASSWORD@]HOST[:PORT]")
-    try:
-        parts = urlsplit(url)
-        port = parts.port or _REDIS_PORT
-    except ValueError:
-        raise usage_error from None
-    if parts.scheme != "redis" or not parts.hostname:
-        raise usage_error
-    return Target(
-        address=f"redis {parts.hostname}:{port}",
-        host=parts.hostname,
-        port=port,
-        protocol="resp",
-        username=unquote(parts.username) if parts.username else None,
-        password=unquote(parts.password) if parts.password else None,
-    )
+    with _exit_on_failure():
+        return vaylix_target(given)
 
 
 def _measure(plan: Plan, target: Target, given: dict[str, Any]) -> None:
-    redis = None if given["compare"] is None else _redis(given["compare"])
+    redis = None if given["compare"] is None else redis_target(given["compare"])
     if redis is not None and not plan.workload.is_plain:
         raise click.UsageError(f"the workload {plan.workload} cannot run against Redis")
     as_text = given["output"] == "text" or (given["output"] is None and sys.stdout.isatty())
     with _exit_on_failure():
         # First, so that a wrong address costs no run.
         other = None if redis is None else _run_plan(plan, redis)
-        report = _run_plan(plan, target)
+        if other is not None and other.interrupted_after_seconds is not None:
+            report, other = other, None
+        else:
+            report = _run_plan(plan, target)
+    _print(report, other, as_text=as_text)
+    if report.interrupted_after_seconds is not None:
+        sys.exit(_EXIT_INTERRUPTED)
+    if report.failed or (other is not None and other.failed):
+        sys.exit(1)
+
+
+def _print(report: Report, other: Report | None, *, as_text: bool) -> None:
     if not as_text:
         click.echo(report.as_json(other))
         return
@@ -288,10 +260,23 @@ def _run_plan(plan: Plan, target: Target) -> Report:
             click.echo(f"\r{target.address} [{filled:<25}] {passed:.0f} s", err=True, nl=False)
 
     with asyncio.Runner(loop_factory=_loop_factory()) as runner:
-        report = runner.run(run(plan, target, show))
+        report = runner.run(_run_until_interrupted(plan, target, show))
     if show is not None:
         click.echo("\r" + " " * 79 + "\r", err=True, nl=False)
     return report
+
+
+async def _run_until_interrupted(
+    plan: Plan, target: Target, show: Callable[[float], None] | None
+) -> Report:
+    stop = asyncio.Event()
+    running = asyncio.create_task(run(plan, target, show, stop=stop))
+    try:
+        return await asyncio.shield(running)
+    except asyncio.CancelledError:
+        # This is how the runner of asyncio delivers Ctrl-C.
+        stop.set()
+        return await running
 
 
 @contextmanager

@@ -9,11 +9,12 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import vaylix_client
-from vaylix_bench.plan import Plan, Target, Workload
+from vaylix_bench.plan import Plan, Workload
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
+    from vaylix_bench.leader import Leader
     from vaylix_bench.tally import Tally
     from vaylix_client import Client
 
@@ -23,22 +24,16 @@ _SEED: Final = 0x5EED
 _PASSWORD: Final = "password1234"  # noqa: S105 - of short-lived test users
 
 
-async def run_flows(plan: Plan, target: Target, tally: Tally) -> None:
+async def run_flows(plan: Plan, leader: Leader, tally: Tally) -> None:
     """Let each connection do one operation after the other until the time is over."""
-    end = time.perf_counter() + plan.duration_seconds
+    end = tally.start() + plan.duration_seconds
     await asyncio.gather(
-        *(_work(plan, target, tally, worker, end) for worker in range(plan.connections))
+        *(_work(plan, leader, tally, worker, end) for worker in range(plan.connections))
     )
 
 
-async def _work(plan: Plan, target: Target, tally: Tally, worker: int, end: float) -> None:
-    options: vaylix_client.ConnectOptions = {"authenticate": False}
-    if target.username is not None and target.password is not None:
-        options = {"user": target.username, "password": target.password}
-    if target.tls is not None:
-        options["ssl"] = target.tls
-    url = f"vaylix://{target.host}:{target.port}"
-    async with await vaylix_client.connect(url, **options) as client:
+async def _work(plan: Plan, leader: Leader, tally: Tally, worker: int, end: float) -> None:
+    async with await vaylix_client.connect(leader.url, **leader.options) as client:
         flow = _FLOWS[plan.workload](client, plan, worker)
         number = 0
         while (started := time.perf_counter()) < end:
@@ -55,18 +50,18 @@ async def _work(plan: Plan, target: Target, tally: Tally, worker: int, end: floa
 def _transactions(client: Client, plan: Plan, worker: int) -> Callable[[int], Awaitable[None]]:
     draw, value = random.Random(_SEED + worker), "v" * plan.value_size  # noqa: S311
 
-    async def flow(number: int) -> None:
+    async def flow(_number: int) -> None:
         async with client.transaction() as transaction:
-            for part in range(4):
-                name = f"tx:{worker}:{draw.randrange(1_000_000):06}:{number}:{part}"
-                transaction.set(name, value)
+            for _ in range(4):
+                transaction.set(f"tx:{draw.randrange(plan.keyspace):06}", value)
 
     return flow
 
 
 def _restores(client: Client, plan: Plan, worker: int) -> Callable[[int], Awaitable[None]]:
     async def flow(number: int) -> None:
-        await client.set(f"backup:{worker}:stable", f"{'v' * plan.value_size}:{number}")
+        key = f"backup:{worker % plan.keyspace}:stable"
+        await client.set(key, f"{'v' * plan.value_size}:{number}")
         dump = await client.backup()
         await client.restore_check(dump)
         await client.restore(dump)

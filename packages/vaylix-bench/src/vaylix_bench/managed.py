@@ -158,6 +158,7 @@ def _find_writable(
                     username=servers.username,
                     password=servers.password,
                     tls=tls,
+                    other_hosts=tuple(("127.0.0.1", each) for each in ports if each != port),
                 )
         time.sleep(_PAUSE_SECONDS)
     details = "; ".join(f"{address}: {problem}" for address, problem in problems.items())

@@ -38,7 +38,8 @@ DEPTHS: Final = {Workload.GET: 16, Workload.PING: 16, Workload.MIXED: 4}
 class Target:
     """A server: `protocol` is `vtp2` or `resp`. Without user and password there is no login.
 
-    `address` is its label in the report.
+    `address` is its label in the report. `other_hosts` are further nodes of its cluster.
+    `tls_name` is the name that its certificate must have; `None` stands for the host.
     """
 
     address: str
@@ -48,6 +49,10 @@ class Target:
     username: str | None = None
     password: str | None = None
     tls: ssl.SSLContext | None = None
+    tls_name: str | None = "localhost"
+    other_hosts: tuple[tuple[str, int], ...] = ()
+    socket_path: str | None = None
+    is_default_password: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

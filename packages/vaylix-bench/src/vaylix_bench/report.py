@@ -25,11 +25,20 @@ class Report:
     failed: int
     latencies: Summary
     errors: tuple[str, ...] = ()
+    leader: str | None = None
+    """Where the load went last, if the run had to look for the leader."""
+    interrupted_after_seconds: float | None = None
+
+    @property
+    def seconds(self) -> float:
+        """How long the load ran."""
+        after = self.interrupted_after_seconds
+        return self.plan.duration_seconds if after is None else after
 
     @property
     def rate(self) -> float:
         """Completed operations a second."""
-        return self.completed / self.plan.duration_seconds
+        return self.completed / self.seconds if self.seconds else 0.0
 
     def as_json(self, rival: Report | None = None) -> str:
         """Return the report with its published names, in their order; a comparison comes last."""
@@ -41,8 +50,8 @@ class Report:
 
     def ratios(self, rival: Report) -> tuple[float, float]:
         """Return the ratios of this run's rate and p99 latency to those of another run."""
-        rate, p99 = max(1, rival.completed), max(1, rival.latencies.p99)
-        return round(self.completed / rate, 3), round(self.latencies.p99 / p99, 3)
+        rate, p99 = rival.rate or 1 / rival.plan.duration_seconds, max(1, rival.latencies.p99)
+        return round(self.rate / rate, 3), round(self.latencies.p99 / p99, 3)
 
     def _fields(self) -> dict[str, object]:
         plan, latencies = self.plan, self.latencies
@@ -62,6 +71,10 @@ class Report:
         }
         if self.errors:
             fields["error_samples"] = list(self.errors)
+        if self.leader is not None:
+            fields["leader"] = self.leader
+        if self.interrupted_after_seconds is not None:
+            fields["interrupted_after_seconds"] = self.interrupted_after_seconds
         return fields
 
     def as_text(self) -> str:
@@ -74,6 +87,10 @@ class Report:
             f"  {self.rate:,.0f} operations a second",
             f"  latency {times}, longest {_time(latencies.max)}",
         ]
+        if self.leader is not None:
+            lines.append(f"  the leader is {self.leader}")
+        if self.interrupted_after_seconds is not None:
+            lines.append(f"  interrupted after {self.seconds:.1f} s")
         if self.failed:
             lines.append(f"  {self.failed} of {self.failed + self.completed} operations failed:")
             lines += [f"    {error}" for error in self.errors]

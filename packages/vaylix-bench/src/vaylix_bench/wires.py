@@ -9,6 +9,7 @@ from __future__ import annotations
 from struct import Struct
 from typing import TYPE_CHECKING, Final, NamedTuple, TypeAlias
 
+from vaylix_client.hints import login_hint
 from vaylix_protocol import (
     Auth,
     Compression,
@@ -56,7 +57,8 @@ class Answered(NamedTuple):
 class Vtp2Wire:
     """The protocol of Vaylix, without compression."""
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_default_password: bool = False) -> None:
+        self._is_default_password = is_default_password
         self._settings = ConnectionSettings(
             client_name="vaylix-bench", compression=Compression.NONE
         )
@@ -64,6 +66,7 @@ class Vtp2Wire:
         self._encoder = _ready_connection(self._settings)
         self._unanswered = 0
         self._to_send = b""
+        self.has_hello = False
 
     def greeting(self, username: str | None, password: str | None) -> bytes:
         """Return the first message of the handshake."""
@@ -77,12 +80,15 @@ class Vtp2Wire:
         """Handle handshake input; return True once logged in. ConnectionError if refused."""
         for event in self._connection.receive_data(data):
             if isinstance(event, ServerHello):
+                self.has_hello = True
                 if event.status is not Status.OK:
                     raise ConnectionError(f"[{event.error_code}] {event.error_message}")
                 self._to_send = self._connection.send_request(bytes(16), self._auth)
             elif isinstance(event, Response):
                 if isinstance(event.reply, ErrorReply):
-                    raise ConnectionError(f"[{event.reply.code}] {event.reply.message}")
+                    text = f"[{event.reply.code}] {event.reply.message}"
+                    hint = login_hint(event.reply.code, is_default=self._is_default_password)
+                    raise ConnectionError(f"{text}; {hint}" if hint else text)
                 return True
             else:
                 raise ConnectionError(f"the server refused the connection: {event}")
