@@ -464,7 +464,9 @@ class World:
         leader = node.driver.leader
         if leader and leader[0] == node.name and node.driver.is_active_leader:
             others = [name for name in self.names if name != node.name]
-            node.driver.transfer_to(self.chance.choice(others))
+            # Not every node has a vote.
+            with suppress(RefusedError):
+                node.driver.transfer_to(self.chance.choice(others))
 
     async def add_member(self, _node) -> None:
         """Let an empty node join, at once or when the leader is ready."""
