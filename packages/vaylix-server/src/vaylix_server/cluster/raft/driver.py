@@ -5,16 +5,11 @@ The duties of a driver are numbered in docs/replication.md. This is the loop aro
     batches of the write path, messages, ticks -> core -> log thread, peers, write path
 
 A message that depends on a write is sent when that is durable; all others are sent immediately.
-
-Reads. A leader may answer a read once a majority has confirmed that it still leads, so it shuts the
-read gate, and one read index request confirms all reads of a loop iteration. A follower answers
-immediately, from committed state that may be stale.
 """
 
 from __future__ import annotations
 
 import asyncio
-from functools import partial
 from math import inf
 from time import monotonic
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar, cast
@@ -24,12 +19,14 @@ import msgspec
 import vaylix_replication
 from vaylix_protocol import ErrorCode, ErrorReply, error_reply
 from vaylix_replication import BatchKind, RaftNode, Restored, Role, Settings, SnapshotMeta
-from vaylix_replication.errors import CorruptionError, DivergedPeerError, RefusedError
+from vaylix_replication.errors import CorruptionError, DivergedPeerError
 from vaylix_replication.messages import Append, Heartbeat, InstallSnapshot
 from vaylix_server.cluster.raft.backlog import Backlog
+from vaylix_server.cluster.raft.chunks import ChunkQueue
+from vaylix_server.cluster.raft.lead import Lead
 from vaylix_server.cluster.raft.log import to_replication, to_storage
 from vaylix_server.cluster.raft.read_index import ReadIndexRequests
-from vaylix_server.cluster.raft.transfers import CHUNK_BYTES, CHUNKS_MAX, Failure
+from vaylix_server.cluster.raft.transfers import CHUNK_BYTES, Failure
 from vaylix_server.cluster.raft.writes import WriteQueue
 from vaylix_server.interfaces import Progress
 from vaylix_server.state.machine import SEMANTICS_VERSION
@@ -39,21 +36,12 @@ from vaylix_storage.errors import LogPoisonedError, StorageError
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from vaylix_replication import (
-        Configuration,
-        MembershipChange,
-        Message,
-        Ready,
-        SnapshotChunk,
-        Status,
-        Write,
-    )
+    from vaylix_replication import Configuration, MembershipChange, Message, Ready, Status, Write
     from vaylix_server.cluster.raft.clock import ClusterClock, Times
     from vaylix_server.cluster.raft.log import ReplicationLog
     from vaylix_server.cluster.raft.transfers import Transfers
     from vaylix_server.cluster.raft.writes import Disk, Outgoing
     from vaylix_server.state.machine import StateMachine
-    from vaylix_server.system.clock import TimeKeeper
     from vaylix_server.write.persist import ClusterPipeline, Pipeline
     from vaylix_storage import Batch
 
@@ -145,10 +133,7 @@ class Driver:
         # Set while this node does not lead.
         self.is_following = asyncio.Event()
         self.is_following.set()
-        # While this node leads: its term, its clock, and whether it has begun to answer.
-        self._led_term = 0
-        self._lead_clock: TimeKeeper | None = None
-        self._has_begun = False
+        self._lead: Lead | None = None
         self.backlog = Backlog()
         self.tick_count = 0
         # Called after the output of the core was processed, so at least once a tick.
@@ -162,9 +147,7 @@ class Driver:
             fail=self._fail,
             forget=lambda index: self.compact_before(index + 1),
         )
-        # Chunks of a snapshot that are not on the disk, and a message that waits for them.
-        self._chunk_count = 0
-        self._deferred_chunk: InstallSnapshot | None = None
+        self._chunks = ChunkQueue(transfers, disk, end=self._snapshot_ended, receive=self.receive)
         self._task_count = 0
         self._read_requests = ReadIndexRequests()
 
@@ -231,8 +214,7 @@ class Driver:
         """Stop taking part although nothing has failed; writes in flight end as unknown."""
         self.stop()
         self._read_requests.drop()
-        if self._led_term:
-            self._step_down()
+        self._step_down()
         assert self._pipeline is not None
         self._pipeline.time_out(inf)
         self.on_progress()
@@ -243,8 +225,7 @@ class Driver:
             self.stop()
             self.has_diverged = isinstance(error, CorruptionError)
             self._read_requests.drop()
-            if self._led_term:
-                self._step_down()
+            self._step_down()
             assert self._pipeline is not None
             self._pipeline.failed(error)
             self.on_progress()
@@ -254,11 +235,11 @@ class Driver:
     @property
     def is_busy(self) -> bool:
         """Whether a leader accepts no further batch now: its backpressure."""
-        node = self._node
+        node, lead = self._node, self._lead
         return (
             node is not None
-            and self._led_term != 0
-            and (not self._has_begun or node.is_transferring or self.backlog.is_full(self._now()))
+            and lead is not None
+            and (not lead.has_begun or node.is_transferring or self.backlog.is_full(self._now()))
         )
 
     @property
@@ -272,7 +253,7 @@ class Driver:
 
     def refusal(self) -> ErrorReply | None:
         """Return why no batch can begin here, None on a leader."""
-        if self._led_term:
+        if self._lead is not None:
             return None
         reply = error_reply(ErrorCode.NOT_LEADER)
         leader = self.leader
@@ -287,12 +268,12 @@ class Driver:
 
     def position(self) -> Position:
         """Return where the next batch of this leader goes."""
-        node, clock = self._node, self._lead_clock
+        if self._lead is not None:
+            return self._lead.position()
+        # Reads of a follower; no batch can begin here.
+        node = self._node
         assert node is not None
-        if clock is None:
-            # Reads of a follower; no batch can begin here.
-            return Position(node.next_index, node.term, max(self.clock.now(), node.time_ms))
-        return Position(node.next_index, node.term, max(clock.now(), node.time_ms))
+        return Position(node.next_index, node.term, max(self.clock.now(), node.time_ms))
 
     def is_worth_starting(self, gathered_seconds: float) -> bool:
         """Return False: the backlog decides when a batch begins."""
@@ -373,8 +354,7 @@ class Driver:
     @property
     def is_active_leader(self) -> bool:
         """Whether this node leads, and has committed an entry of its term: it may answer then."""
-        node = self._node
-        return bool(self._led_term) and node is not None and node.term_at(node.commit) == node.term
+        return self._lead is not None and self._lead.is_active
 
     @property
     def tick_ms(self) -> float:
@@ -414,7 +394,7 @@ class Driver:
     def min_match_index(self) -> int:
         """Leader: the last entry that every member has; 0 on others, and while one is unknown."""
         status = self.status
-        if status is None or not self._led_term:
+        if status is None or self._lead is None:
             return 0
         # A member that receives a snapshot continues after it.
         return min(
@@ -471,7 +451,7 @@ class Driver:
     def pause(self, *, ignores_messages: bool) -> None:
         """Apply nothing until `resume`, or until this node is elected."""
         assert self._node is not None
-        assert not self._led_term
+        assert self._lead is None
         self.is_paused, self.ignores_messages = True, ignores_messages
         self._node.pause_applying()
         self._wake()
@@ -525,13 +505,8 @@ class Driver:
         """Handle a message of another node."""
         if self._node is None or self._has_stopped or self.ignores_messages:
             return
-        if isinstance(message, InstallSnapshot):
-            if self.transfers.is_pausing:
-                return
-            if self._chunk_count >= CHUNKS_MAX:
-                # The leader sends the next one when this one is answered.
-                self._deferred_chunk = message
-                return
+        if isinstance(message, InstallSnapshot) and not self._chunks.admit(message):
+            return
         if isinstance(message, (Append, Heartbeat, InstallSnapshot)):
             self.clock.hear(message.term, message.time_ms)
         try:
@@ -563,9 +538,9 @@ class Driver:
             return
         self._ticker = self._loop.call_later(self._times.tick_seconds, self._tick)
         self.tick_count += 1
-        node.tick(time_ms=0 if self._lead_clock is None else self._lead_clock.now())
-        if self._led_term:
-            self._begin_leading(node)
+        node.tick(time_ms=0 if self._lead is None else self._lead.clock.now())
+        if self._lead is not None:
+            self._lead.begin()
         self._sync_role()
         self.on_tick()
         assert self._pipeline is not None
@@ -604,20 +579,18 @@ class Driver:
             self._on_configuration(*members)
         self.clock.time_ms = node.time_ms
         self.on_progress()
-        if self._led_term:
+        lead = self._lead
+        if lead is not None:
             assert self._pipeline is not None
             self._pipeline.progressed()
-            if not self._has_begun:
-                self._begin_leading(node)
+            if not lead.has_begun:
+                lead.begin()
 
     def _handle(self, node: RaftNode, ready: Ready) -> None:
         if ready.messages:
             self._send(ready.messages)
         for chunk in ready.snapshot_chunks:
-            self._chunk_count += 1
-            self._disk.submit(
-                partial(self.transfers.store, chunk), partial(self._chunk_stored, chunk)
-            )
+            self._chunks.add(chunk)
         if ready.write is not None:
             self._writes.add(ready.write, ready.messages_after_write)
         elif ready.messages_after_write and not self._writes.hold(ready.messages_after_write):
@@ -645,19 +618,10 @@ class Driver:
 
     # Snapshots of a leader
 
-    def _chunk_stored(self, chunk: SnapshotChunk, outcome: object) -> None:
-        """Continue once a chunk is on the disk; an incomplete snapshot is sent again."""
-        self._chunk_count -= 1
-        if self._has_stopped:
-            return
-        assert self._node is not None
-        self.transfers.note_stored(chunk, outcome)
-        if chunk.is_last or isinstance(outcome, Exception):
-            self._node.snapshot_received(chunk.meta, valid=outcome is True)
+    def _snapshot_ended(self, meta: SnapshotMeta, outcome: object) -> None:
+        if self._node is not None and not self._has_stopped:
+            self._node.snapshot_received(meta, valid=outcome is True)
             self._wake()
-        message, self._deferred_chunk = self._deferred_chunk, None
-        if message is not None:
-            self.receive(message)
 
     def _restore(self, done: Callable[[], None]) -> None:
         """Continue from the state of an installed snapshot; clients are served meanwhile."""
@@ -687,54 +651,29 @@ class Driver:
         node = self._node
         assert node is not None
         leads = node.role is Role.LEADER
-        if self._led_term and (not leads or node.term != self._led_term):
+        if self._lead is not None and (not leads or node.term != self._lead.term):
             self._step_down()
-        if leads and not self._led_term:
-            self._led_term = node.term
+        if leads and self._lead is None:
+            assert self._pipeline is not None
             self.is_following.clear()
             self._writes.may_hold_loop = False
-            self._lead_clock = self.clock.lead(node.term, node.time_ms)
-            # Before its first message, from which the others take the time.
-            node.advance_time(self._lead_clock.now())
-            assert self._pipeline is not None
-            self._pipeline.read_gate.close(self._confirm)
+            self._lead = Lead(
+                node,
+                self._pipeline,
+                self.clock,
+                self._read_requests,
+                wake=self._wake,
+                on_elected=self._on_elected,
+            )
             self.resume()
 
     def _step_down(self) -> None:
-        self.is_following.set()
-        self._writes.may_hold_loop = True
-        self._led_term = 0
-        self._lead_clock = None
-        self.clock.follow()
-        self._has_begun = False
-        self.backlog.clear()
-        assert self._pipeline is not None
-        self._pipeline.read_gate.open()
-        self._pipeline.drop_reads()
-
-    def _begin_leading(self, node: RaftNode) -> None:
-        """Log the state machine version, which a new log begins with and an upgrade raises."""
-        if self._has_begun and node.semantics_version == SEMANTICS_VERSION:
-            return
-        try:
-            node.propose_semantics(SEMANTICS_VERSION)
-        except RefusedError:
-            # Not every member is known to support it, or nothing of this term is committed yet.
-            if not node.semantics_version:
-                return
-        if not self._has_begun:
-            self._has_begun = True
-            self._on_elected()
-            assert self._pipeline is not None
-            self._pipeline.resume()
-
-    def _confirm(self, done: Callable[[int | None], None]) -> None:
-        """Start a read index request; `done` gets the time of the read, or None if refused."""
-        assert self._node is not None
-        if self._read_requests.submit(self._node, self.position().timestamp_ms, done):
-            self._wake()
-        else:
-            self._loop.call_soon(done, None)
+        lead, self._lead = self._lead, None
+        if lead is not None:
+            self.is_following.set()
+            self._writes.may_hold_loop = True
+            self.backlog.clear()
+            lead.end()
 
 
 def _nothing(*_: object) -> None:

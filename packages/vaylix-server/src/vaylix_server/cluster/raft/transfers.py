@@ -27,12 +27,10 @@ if TYPE_CHECKING:
     from vaylix_server.state.machine import StateMachine
     from vaylix_storage.backend import IncomingSnapshot, SnapshotTransfer, Storage
 
-__all__ = ["CHUNKS_MAX", "CHUNK_BYTES", "Failure", "NoMemoryError", "Transfers"]
+__all__ = ["CHUNK_BYTES", "Failure", "NoMemoryError", "Transfers"]
 
 # Small enough that clients do not notice how one is read and sent.
 CHUNK_BYTES = 256 * 1024
-# Chunks that have arrived and may wait for the disk.
-CHUNKS_MAX = 8
 _COMPLETE_MAX = 2
 # The pause after a refusal is so many times as long as the attempt took, within these bounds.
 _PAUSE_FACTOR: Final = 10
