@@ -66,6 +66,19 @@ async def connected(kind, where, **options):
         await call(client.close)
 
 
+async def two_of_a_pool(kind, where, stack):
+    """Return two clients that were connected one after the other."""
+    if kind == "asyncio":
+        pool = await stack.enter_async_context(Pool(where))
+        clients = [await stack.enter_async_context(pool.acquire()) for _ in "12"]
+    else:
+        pool = stack.enter_context(blocking.Pool(where))
+        clients = [await asyncio.to_thread(stack.enter_context, pool.acquire()) for _ in "12"]
+    for client in clients:
+        await call(client.ping)
+    return clients
+
+
 async def asked(server, times):
     """Wait until the server has got that many more logins and HEALTH requests."""
     await server.arrival(len(server.received) + 2 * times)
@@ -121,14 +134,7 @@ async def test_a_password_that_other_nodes_refuse_is_tried_once(kind):
 @kinds
 async def test_the_idle_connections_of_a_pool_leave_with_the_one_that_found_out(kind):
     async with cluster() as (a, b, c), AsyncExitStack() as stack:
-        if kind == "asyncio":
-            pool = await stack.enter_async_context(Pool(url(a, b, c)))
-            first, second = [await stack.enter_async_context(pool.acquire()) for _ in "12"]
-        else:
-            pool = stack.enter_context(blocking.Pool(url(a, b, c)))
-            first, second = [stack.enter_context(pool.acquire()) for _ in "12"]
-        for client in (first, second):
-            await call(client.ping)
+        first, second = await two_of_a_pool(kind, url(a, b, c), stack)
         a.faults[Set] = Fault.HOLD
         elect(b, (b, c), 2)
         with pytest.raises(OutcomeUnknownError):
@@ -164,3 +170,39 @@ async def test_a_leader_outside_the_url_needs_a_certificate_for_its_name(kind):
         async with connected(kind, url(b, c), ssl=trusting) as client:
             await call(client.set, "k", "v")
         assert Set(b"k", b"v") in d.received
+
+
+@kinds
+async def test_a_standalone_server_at_the_address_of_the_leader_gets_no_write(kind):
+    """The address may mean another machine here, as a loopback address behind a tunnel does."""
+    async with cluster() as (stranger, b, c):
+        stranger.replies.clear()
+        with pytest.raises(ConnectError):
+            async with connected(kind, url(b, c), connect_timeout_seconds=0.3):
+                pass
+
+
+@kinds
+async def test_the_connections_of_a_pool_go_straight_to_the_known_leader(kind):
+    async with cluster() as (a, b, c), AsyncExitStack() as stack:
+        first, second = await two_of_a_pool(kind, url(a, b, c), stack)
+        assert b.received == c.received == []
+        a.faults[Set] = Fault.HOLD
+        elect(c, (b, c), 2)
+        with pytest.raises(OutcomeUnknownError):
+            await call(first.set, "k", "first")
+        await call(first.ping)
+        before = len(a.received)
+        await call(second.ping)
+        assert len(a.received) == before
+
+
+@kinds
+async def test_other_nodes_are_asked_with_the_latest_login(kind):
+    async with cluster() as (a, b, c), connected(kind, url(a, b, c)) as client:
+        a.credentials = b.credentials = c.credentials = ("vaylix", "changed")
+        await call(client.auth, "vaylix", "changed")
+        a.faults[Set] = Fault.HOLD
+        elect(b, (b, c), 2)
+        with pytest.raises(OutcomeUnknownError, match="another one leads"):
+            await call(client.set, "k", "v")

@@ -37,8 +37,13 @@ def test_all_nodes_are_tried_in_order_with_a_share_of_the_time():
     assert [node.tls_name for node in nodes] == ["n1", "n2", "::1"]
     assert {node.connect_timeout_seconds for node in nodes} == {3.0}
     assert route.limited(nodes[0], 0.2).connect_timeout_seconds == 0.2
-    route.note_connected(route.nodes[0])
-    assert hosts(route) == ["n2", "::1", "n1"]
+
+
+def test_the_known_leader_is_tried_first_unless_its_connection_is_being_replaced():
+    route = Route(resolve(URL, {}))
+    assert route.accepts(route.nodes[1], NodeStatus("leader", 1, None))
+    assert hosts(route) == ["n2", "n1", "::1"]
+    assert [node.host for node in route.candidates("n2:9173")] == ["n1", "::1", "n2"]
 
 
 def test_a_refused_write_goes_on_to_the_leader_for_as_long_as_a_connection_may_take():
@@ -54,6 +59,11 @@ def test_a_leader_outside_the_url_is_tried_last(address, more):
     route = Route(resolve(URL, {}))
     route.pause_seconds(refusal(f"; the leader is d at {address}"), 0.0)
     assert hosts(route) == ["n1", "n2", "::1", *more]
+
+
+def test_an_attempt_in_the_last_moment_does_not_decide_the_error():
+    route = Route(resolve(URL, {"connect_timeout_seconds": 9.0}))
+    assert [route.is_time_enough(seconds) for seconds in (9.0, 0.5, 0.001)] == [True, True, False]
 
 
 def test_a_url_with_one_host_is_taken_as_it_is():

@@ -31,6 +31,8 @@ class ClientState(Generic[LinkT]):
         )
         self._login = self._configured_login
         self._link: LinkT | None = None
+        # Of the latest connection, also after it has ended.
+        self._address: str | None = None
         self._route = route or Route(settings)
         self._is_closed = False
 

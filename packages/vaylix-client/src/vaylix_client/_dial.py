@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from vaylix_client._leader_watch import LeaderWatch
@@ -52,10 +51,12 @@ async def dial(settings: Settings, login: tuple[str, str] | None) -> Link:
         raise dial_error(error, settings) from error
 
 
-async def dial_leader(route: Route, login: tuple[str, str] | None) -> Link:
+async def dial_leader(
+    route: Route, login: tuple[str, str] | None, left_address: str | None
+) -> Link:
     """Return a connection to the one server of a route, or to the node that leads the cluster.
 
-    Raise the same as `dial`.
+    `left_address` is that of the connection that it replaces. Raise the same as `dial`.
     """
     if route.is_single:
         return await dial(route.only, login)
@@ -63,7 +64,7 @@ async def dial_leader(route: Route, login: tuple[str, str] | None) -> Link:
     deadline = loop.time() + route.connect_seconds
     failure: ClientError = route.no_leader()
     while loop.time() < deadline:
-        for node in route.candidates():
+        for node in route.candidates(left_address):
             if (left := deadline - loop.time()) <= 0:
                 break
             try:
@@ -71,14 +72,13 @@ async def dial_leader(route: Route, login: tuple[str, str] | None) -> Link:
             except ClientError as error:
                 if not concerns_one_node(error):
                     raise
-                failure = error
+                if route.is_time_enough(left):
+                    failure = error
                 continue
             status = NodeStatus.of(health)
-            if status.accepts_writes:
-                route.note_connected(node)
-                link.watch_leader(LeaderWatch(route, node, status), partial(_health_of, login))
+            if route.accepts(node, status):
+                link.watch_leader(LeaderWatch(route, node, status, login), _health_of)
                 return link
-            route.note_leader(status.leader_address)
             await link.close()
         await asyncio.sleep(PAUSE_SECONDS)
     raise failure
@@ -101,7 +101,7 @@ async def _dial_for_health(settings: Settings, login: tuple[str, str] | None) ->
     return link, health
 
 
-async def _health_of(login: tuple[str, str] | None, node: Settings) -> Outcome:
+async def _health_of(node: Settings, login: tuple[str, str] | None) -> Outcome:
     try:
         link, health = await _dial_for_health(node, login)
     except ClientError as error:

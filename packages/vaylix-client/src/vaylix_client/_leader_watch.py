@@ -39,7 +39,11 @@ class LeaderWatch:
     Times are seconds of the driver's monotonic clock.
     """
 
-    def __init__(self, route: Route, node: Settings, status: NodeStatus) -> None:
+    def __init__(
+        self, route: Route, node: Settings, status: NodeStatus, login: tuple[str, str] | None
+    ) -> None:
+        # For the other nodes.
+        self.login = login
         self._route = route
         self._status = status
         self._address = node.address

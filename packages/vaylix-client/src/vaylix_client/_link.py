@@ -66,6 +66,7 @@ class Link(asyncio.Protocol):
         self._flush_is_scheduled = False
         self._late_timer: asyncio.TimerHandle | None = None
         self._watchdog: Watchdog | None = None
+        self.address = settings.address
         self._transaction_tasks: set[asyncio.Task[None]] = set()
         self.ready: asyncio.Future[Cause | None] = self._loop.create_future()
         """Resolved by the server's hello, or by what came instead of it."""
@@ -95,6 +96,11 @@ class Link(asyncio.Protocol):
     def watch_leader(self, watch: LeaderWatch, ask: AskHealth) -> None:
         """Give the connection up if its node stops answering and another one leads."""
         self._watchdog = Watchdog(watch, ask, partial(self.abort, REPLACED))
+
+    def note_login(self, login: tuple[str, str]) -> None:
+        """Record that the connection has logged in anew."""
+        if self._watchdog is not None:
+            self._watchdog.watch.login = login
 
     async def exchange(self, command: Command, *, reads_only: bool) -> Outcome:
         """Send one command and return its outcome. Errors are returned, not raised."""

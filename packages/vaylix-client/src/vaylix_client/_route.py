@@ -30,6 +30,7 @@ __all__ = ["PAUSE_SECONDS", "NodeStatus", "Route", "concerns_one_node", "named_l
 
 # Between two rounds through all nodes, and before a call is repeated.
 PAUSE_SECONDS: Final = 0.05
+_SHARE_SECONDS_MIN: Final = 0.5
 _LEADER: Final = re.compile(r"the leader is .+ at (\S+:\d+)")
 
 
@@ -72,7 +73,6 @@ class Route:
         self.nodes = [_node_at(settings, host, port) for host, port in addresses]
         # How often an unresponsive leader was found replaced, and the address of the latest.
         self.replaced = (0, "")
-        self._first = 0
         self._leader: Settings | None = None
 
     @property
@@ -80,9 +80,14 @@ class Route:
         """Whether the URL names one server, whose role is then not checked."""
         return len(self.nodes) == 1
 
-    def candidates(self) -> Iterator[Settings]:
-        """Yield each node once. One that is named as the leader meanwhile comes next."""
-        untried = self.nodes[self._first :] + self.nodes[: self._first]
+    def candidates(self, left_address: str | None = None) -> Iterator[Settings]:
+        """Yield each node once. The leader comes next, as soon as it is known.
+
+        The node whose connection is being replaced comes last, unless another one names it.
+        """
+        untried = sorted(self.nodes, key=lambda node: node.address == left_address)
+        if self._leader is not None and self._leader.address == left_address:
+            self._leader = None
         while untried:
             leader = self._leader
             yield untried.pop(untried.index(leader) if leader and leader in untried else 0)
@@ -92,18 +97,26 @@ class Route:
 
     def limited(self, node: Settings, seconds: float) -> Settings:
         """Give a node its share of the time that is left, so that it cannot hold up the others."""
-        share = min(seconds, max(0.5, self.connect_seconds / len(self.nodes)))
+        share = min(seconds, max(_SHARE_SECONDS_MIN, self.connect_seconds / len(self.nodes)))
         return replace(node, connect_timeout_seconds=max(0.001, share), reads_at_leader=True)
+
+    def is_time_enough(self, seconds: float) -> bool:
+        """Whether a failure within that time says more than that the time was over."""
+        return seconds >= min(_SHARE_SECONDS_MIN, self.connect_seconds / 2)
 
     def note_leader(self, address: str | None) -> None:
         """Record where a node says that the leader is, if it says so."""
         self._leader = _node_of(address, self.only) or self._leader
 
-    def note_connected(self, node: Settings) -> None:
-        """Try this node last when its connection is replaced."""
-        self._leader = None
-        if node in self.nodes:
-            self._first = (self.nodes.index(node) + 1) % len(self.nodes)
+    def accepts(self, node: Settings, status: NodeStatus) -> bool:
+        """Return whether a connection to this node is kept, and record who leads."""
+        # An advertised address can belong to an unrelated server in the network of the client.
+        is_kept = status.accepts_writes if node in self.nodes else status.role == "leader"
+        if is_kept:
+            self._leader = node
+        else:
+            self.note_leader(status.leader_address)
+        return is_kept
 
     def pause_seconds(self, error: ClientError, waited_seconds: float) -> float | None:
         """Return how long to wait before a call is repeated at the leader; `None` lets it fail."""

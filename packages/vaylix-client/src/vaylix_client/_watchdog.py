@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 __all__ = ["AskHealth", "Watchdog"]
 
 # Returns the answer of a node to HEALTH, on a connection of its own.
-AskHealth: TypeAlias = "Callable[[Settings], Awaitable[Outcome]]"
+AskHealth: TypeAlias = "Callable[[Settings, tuple[str, str] | None], Awaitable[Outcome]]"
 
 
 class Watchdog:
@@ -55,7 +55,7 @@ class Watchdog:
 
     async def _ask_others(self, due_at: float) -> None:
         for node in self.watch.nodes_to_ask():
-            self.watch.on_health(node, await self._ask(node))
+            self.watch.on_health(node, await self._ask(node, self.watch.login))
         self.task = None
         # Otherwise the node has answered meanwhile.
         if self.watch.due_at == due_at:

@@ -231,6 +231,7 @@ class Client(ClientState[Link], AsyncCommands):
                 link.abort(Cause.io_error("a login was interrupted"))
             raise
         self._login = (user, password)
+        link.note_login(self._login)
 
     async def execute(self, call: Call[T]) -> T:
         """Execute a call; the methods of commands all end here.
@@ -303,10 +304,10 @@ class Client(ClientState[Link], AsyncCommands):
             # It is still open if another client of the pool has found its node replaced.
             self._link.abort(REPLACED)
         try:
-            link = await dial_leader(self._route, self._login)
+            link = await dial_leader(self._route, self._login, self._address)
         except ClientError as error:
             return error
-        self._link = link
+        self._link, self._address = link, link.address
         return link
 
     async def _run_pipeline(self, pipeline: Pipeline) -> None:

@@ -190,6 +190,7 @@ class Client(ClientState[SocketLink], BlockingCommands):
                     link.abort(Cause.io_error("a login was interrupted"))
                 raise
             self._login = (user, password)
+            link.note_login(self._login)
 
         self._exclusively(log_in)
 
@@ -240,7 +241,8 @@ class Client(ClientState[SocketLink], BlockingCommands):
             self._link.poll()
             if self._link.is_usable:
                 return self._link
-        self._link = dial_leader(self._route, self._login)
+        self._link = dial_leader(self._route, self._login, self._address)
+        self._address = self._link.address
         return self._link
 
     def _leave(self, error: NotLeaderError, waited_seconds: float = 0.0) -> float | None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import socket
 import time
-from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from vaylix_client._leader_watch import LeaderWatch
@@ -67,17 +66,19 @@ def dial(settings: Settings, login: tuple[str, str] | None) -> SocketLink:
     return link
 
 
-def dial_leader(route: Route, login: tuple[str, str] | None) -> SocketLink:
+def dial_leader(
+    route: Route, login: tuple[str, str] | None, left_address: str | None
+) -> SocketLink:
     """Return a connection to the one server of a route, or to the node that leads the cluster.
 
-    Raise the same as `dial`.
+    `left_address` is that of the connection that it replaces. Raise the same as `dial`.
     """
     if route.is_single:
         return dial(route.only, login)
     deadline = time.monotonic() + route.connect_seconds
     failure: ClientError = route.no_leader()
     while time.monotonic() < deadline:
-        for node in route.candidates():
+        for node in route.candidates(left_address):
             if (left := deadline - time.monotonic()) <= 0:
                 break
             try:
@@ -85,14 +86,13 @@ def dial_leader(route: Route, login: tuple[str, str] | None) -> SocketLink:
             except ClientError as error:
                 if not concerns_one_node(error):
                     raise
-                failure = error
+                if route.is_time_enough(left):
+                    failure = error
                 continue
             status = NodeStatus.of(health)
-            if status.accepts_writes:
-                route.note_connected(node)
-                link.watch_leader(LeaderWatch(route, node, status), partial(_health_of, login))
+            if route.accepts(node, status):
+                link.watch_leader(LeaderWatch(route, node, status, login), _health_of)
                 return link
-            route.note_leader(status.leader_address)
             link.abort(_GIVEN_UP)
         time.sleep(PAUSE_SECONDS)
     raise failure
@@ -109,7 +109,7 @@ def _dial_for_health(settings: Settings, login: tuple[str, str] | None) -> tuple
     return link, health
 
 
-def _health_of(login: tuple[str, str] | None, node: Settings) -> Outcome:
+def _health_of(node: Settings, login: tuple[str, str] | None) -> Outcome:
     try:
         link, health = _dial_for_health(node, login)
     except ClientError as error:

@@ -32,6 +32,8 @@ if TYPE_CHECKING:
     from vaylix_client.errors import ClientError
     from vaylix_protocol import Command, Reply
 
+    _AskHealth = Callable[[Settings, tuple[str, str] | None], Outcome]
+
 __all__ = ["RawCommand", "SocketLink"]
 
 _READ_BYTES: Final = 1 << 16
@@ -74,7 +76,8 @@ class SocketLink:
         # Stays true when an exception from outside ends an exchange at any point.
         self._is_amid_exchange = False
         self._watch: LeaderWatch | None = None
-        self._ask: Callable[[Settings], Outcome] | None = None
+        self._ask: _AskHealth | None = None
+        self.address = settings.address
 
     @property
     def is_usable(self) -> bool:
@@ -94,12 +97,17 @@ class SocketLink:
             if not self._step(deadline):
                 raise TimeoutError
 
-    def watch_leader(self, watch: LeaderWatch, ask: Callable[[Settings], Outcome]) -> None:
+    def watch_leader(self, watch: LeaderWatch, ask: _AskHealth) -> None:
         """Give the connection up if its node stops answering and another one leads.
 
         `ask` returns the answer of a node to HEALTH, on a connection of its own.
         """
         self._watch, self._ask = watch, ask
+
+    def note_login(self, login: tuple[str, str]) -> None:
+        """Record that the connection has logged in anew."""
+        if self._watch is not None:
+            self._watch.login = login
 
     def poll(self) -> None:
         """Handle what has arrived since the last call: late replies, or the end of the connection.
@@ -249,7 +257,7 @@ class SocketLink:
             seconds = min(node.connect_timeout_seconds, inf if deadline is None else deadline - now)
             if seconds <= 0 or self._wait(now):
                 break
-            watch.on_health(node, ask(replace(node, connect_timeout_seconds=seconds)))
+            watch.on_health(node, ask(replace(node, connect_timeout_seconds=seconds), watch.login))
         watch.on_round_end(time.monotonic())
         if watch.is_replaced and not self._wait(time.monotonic()):
             self.abort(REPLACED)
