@@ -95,6 +95,7 @@ def test_settings_that_no_server_would_start_with_are_refused_when_shown() -> No
     [
         "--transport=MEMORY",
         "--write-ack-mode=most",
+        "--bind=127.0.0.1:9000",
         "--storage-backend=memory --password=p --node-id=a --cluster-peers=a@127.0.0.1:1",
         "--key-provider=env",
         "--ssl --tls-cert=missing.pem --tls-key=missing.key",

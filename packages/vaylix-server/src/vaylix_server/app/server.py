@@ -145,6 +145,8 @@ class Server:
         Opens no port and no data directory, and connects to nothing.
         """
         self._certificates.load()
+        if self._transport.name == "tcp":
+            await self._look_up_bind_hosts()
         if self._backend.name == "memory" and self._settings.forms_cluster:
             raise unfit_backend(self._settings)
         if self._backend.name == "wal":
@@ -261,6 +263,14 @@ class Server:
             return await Listeners.open(
                 transport, settings.bind_hosts, settings.port, self._make_session
             )
+        except (OSError, UnicodeError) as error:
+            raise self._listening_failure(error) from error
+
+    async def _look_up_bind_hosts(self) -> None:
+        try:
+            for host in self._settings.bind_hosts:
+                bare_host = host.removeprefix("[").removesuffix("]")
+                await asyncio.get_running_loop().getaddrinfo(bare_host, None)
         except (OSError, UnicodeError) as error:
             raise self._listening_failure(error) from error
 

@@ -34,7 +34,7 @@ def show(read: Callable[[], Configuration]) -> None:
     """Print each setting and its source.
 
     Defaults are commented out and secrets omitted. The output is a valid file for --config.
-    Settings that a start would refuse are refused; ports and the data directory are not tried.
+    Settings that a start would refuse are refused; ports and writing to paths are not tried.
     """
     configuration = read()
     check_settings(configuration.settings)
