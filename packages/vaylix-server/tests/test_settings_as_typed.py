@@ -12,7 +12,7 @@ from click.testing import CliRunner
 
 from vaylix_server.app.server import compose
 from vaylix_server.cli.command import root_command
-from vaylix_server.errors import SettingsError
+from vaylix_server.errors import SettingsError, StartupError
 from vaylix_server.settings import Settings, read_configuration, settings_from_text, variable_of
 from vaylix_server.telemetry.event_log import EventLog
 
@@ -41,7 +41,7 @@ def read(name: str, text: str) -> tuple[object, tuple[str, ...]]:
         ("log_timestamps", "true", "on"),
         ("port", " '9000'\r", 9000),
         ("bind", '"0.0.0.0"', "0.0.0.0"),
-        ("local_socket", '"off"', "off"),
+        *(("local_socket", word, "off") for word in ('"off"', "OFF", "false", "0")),
         ("max_memory_bytes", "64MB", 64_000_000),
         ("max_memory_bytes", "64 MiB", 64 * 2**20),
         ("max_memory_bytes", "8Gi", 8 * 2**30),
@@ -169,3 +169,9 @@ def test_the_variables_of_our_other_commands_get_no_warning() -> None:
     others = set(re.findall(r"\bVAYLIX_[A-Z_]*[A-Z]\b", text)) - settings
     assert {"VAYLIX_URL", "VAYLIX_STORAGE_KEY", "VAYLIX_RUNTIME_UID"} <= others
     assert read_configuration({}, dict.fromkeys(others, "1")).notes == ()
+
+
+async def test_a_directory_as_the_audit_log_is_refused_with_the_remedy() -> None:
+    settings = settings_from_text({"audit_log_path": ".", "port": "0"}, {})
+    with pytest.raises(StartupError, match=r"is a directory.*--audit-log-path audit\.log"):
+        await compose(settings, log=EventLog(io.StringIO())).start()

@@ -35,6 +35,13 @@ def open_trail(
         settings.audit_log_path or settings.data_dir / LOG_NAME,
         settings.data_dir / KEY_NAME,
     )
+    if path.is_dir():
+        raise StartupError(
+            "SRV-004",
+            "Filesystem I/O Failure",
+            f"the audit log {path} is a directory",
+            f"name a file, as in --audit-log-path {path / LOG_NAME}",
+        )
     checkpoints = checkpoints_path(path)
     if not key.exists() and checkpoints.is_file():
         raise StartupError(

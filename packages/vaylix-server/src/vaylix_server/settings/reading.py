@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, NamedTuple
 from vaylix_protocol.text_files import TextFileError, decode_text
 from vaylix_server.errors import SettingsError
 from vaylix_server.settings._settings import Settings
-from vaylix_server.settings.kinds import Choice, Number, PathText, Switch, Text
+from vaylix_server.settings.kinds import Choice, Number, PathText, Switch, Text, switch_value
 from vaylix_server.settings.quoting import has_stray_ends, read_path, unwrapped
 from vaylix_server.settings.units import unit_of
 from vaylix_server.settings.unknown_names import (
@@ -161,6 +161,8 @@ def _meant_text(
         if has_stray_ends(text):
             notes.append(f"{source}: the name {text!r} {_KEPT}")
         return text
+    if setting.name == "local_socket" and switch_value(unwrapped(text)) is False:
+        return "off"
     if isinstance(setting.metadata["kind"], PathText) or setting.name == "local_socket":
         return _path_text(text, source, notes)
     return unwrapped(text)
