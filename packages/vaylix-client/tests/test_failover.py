@@ -11,6 +11,7 @@ import pytest
 import trustme
 
 from vaylix_client import ConnectError, OutcomeUnknownError, Pool, blocking, connect
+from vaylix_client.leader import find_leader
 from vaylix_client.testing import Fault, ToyServer
 from vaylix_protocol import Auth, Entries, ErrorReply, Health, Set
 
@@ -206,3 +207,8 @@ async def test_other_nodes_are_asked_with_the_latest_login(kind):
         elect(b, (b, c), 2)
         with pytest.raises(OutcomeUnknownError, match="another one leads"):
             await call(client.set, "k", "v")
+
+
+async def test_the_leader_is_found_through_one_follower():
+    async with cluster() as (a, b, _):
+        assert await find_leader(url(b)) == ("127.0.0.1", a.port)

@@ -7,24 +7,20 @@ from typing import TYPE_CHECKING, Unpack
 from vaylix_client._dial import dial_leader
 from vaylix_client._route import Route
 from vaylix_client._settings import resolve
+from vaylix_client.url import split_address
 
 if TYPE_CHECKING:
-    from vaylix_client._settings import ConnectOptions, Settings
+    from vaylix_client._settings import ConnectOptions
 
 __all__ = ["find_leader"]
 
 
 class _Search(Route):
-    """A route that also checks the role of a single server, and remembers where it ended."""
-
-    found: Settings
+    """A route that also checks the role of a single server."""
 
     @property
     def is_single(self) -> bool:
         return False
-
-    def note_connected(self, node: Settings) -> None:
-        self.found = node
 
 
 async def find_leader(url: str, **options: Unpack[ConnectOptions]) -> tuple[str, int]:
@@ -33,8 +29,9 @@ async def find_leader(url: str, **options: Unpack[ConnectOptions]) -> tuple[str,
     Wait for an election for up to `connect_timeout_seconds`. Raise the same as `connect`.
     """
     settings = resolve(url, options)
-    search = _Search(settings)
     login = (settings.user, settings.password) if settings.authenticate else None
-    link = await dial_leader(search, login)
+    link = await dial_leader(_Search(settings), login, None)
     await link.close()
-    return search.found.host, search.found.port
+    if settings.socket_path is not None:
+        return settings.host, settings.port
+    return split_address(link.address)
