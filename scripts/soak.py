@@ -77,6 +77,13 @@ class Watch:
         """Return the number of open files and sockets."""
         return len(list((self._home / "fd").iterdir()))
 
+    def descriptors_beyond(self, count: int) -> int:
+        """Return how many more stay open; closing connections and snapshots get five seconds."""
+        deadline = time.monotonic() + 5
+        while (more := self.descriptors() - count) > 0 and time.monotonic() < deadline:
+            time.sleep(0.05)
+        return more
+
 
 class Reader(threading.Thread):
     """A client that only reads, so that it never waits for the disk."""
@@ -205,7 +212,7 @@ def soak(directory: Path, seconds: float) -> list[str]:
             if running.returncode:
                 keeper.problems.append("vaylix-bench has failed")
         problems = keeper.problems + reader.stop()
-        grown = watch.descriptors() - descriptors
+        grown = watch.descriptors_beyond(descriptors)
         if grown > 0:
             problems.append(f"{grown} descriptors more are open than at the beginning")
         quarter = len(memory) // 4
