@@ -317,6 +317,41 @@ def test_a_leader_whose_old_entries_are_damaged_sends_a_snapshot_instead() -> No
     simulate(scenario)
 
 
+def test_old_entries_are_read_once_for_a_silent_member_and_may_be_damaged() -> None:
+    async def scenario(world):
+        def flip_old_entries():
+            for segment in leader.storage.log.segments()[:-1]:
+                if segment.size_bytes > 1_000_000:
+                    path = segment.path
+                    leader.vfs.overwrite(path, flip(500_000)(leader.vfs.content(path)))
+
+        world.expects_damage = True
+        leader, behind, _ = await settle(world)
+        behind.crash()
+        await asyncio.sleep(5)
+        await write(leader, 12, size=1_000_000)
+        await asyncio.sleep(1)
+        await write(leader, 22, size=1_000_000)
+        # A read would wait for a sync in progress, or for a disk that hangs.
+        flip_old_entries()
+        await asyncio.sleep(5)
+        assert not leader.journal.count("log_damaged")
+        flip_old_entries()
+
+        # It falls silent again while it catches up.
+        behind.start()
+        limit = behind.driver.status.last_index + 3
+        world.drops = lambda _, message: (
+            message.sender == behind.name and behind.driver.status.durable_index > limit
+        )
+        await until(lambda: behind.driver.status.durable_index > limit)
+        flip_old_entries()
+        await until(lambda: leader.journal.count("log_damaged: old entries"))
+        await write(leader, 1)
+
+    simulate(scenario)
+
+
 def test_a_snapshot_that_cannot_be_replaced_is_tried_again_after_a_pause() -> None:
     async def scenario(world):
         async def fail(_node):

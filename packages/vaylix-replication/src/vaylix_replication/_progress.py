@@ -51,6 +51,7 @@ class Progress:
         "mode",
         "next_index",
         "probe_sent",
+        "probed",
         "semantics_version_max",
         "snapshot",
         "snapshot_offset_bytes",
@@ -63,6 +64,8 @@ class Progress:
         self.match_round = 0
         # What `match` was when the member was last found to have lost entries.
         self.lost_index = 0
+        # Index and checksum of the entry that the last empty append has named.
+        self.probed: tuple[int, int | None] | None = None
         self.next_index = next_index
         self.mode = ProgressMode.PROBE
         self.probe_sent = False

@@ -114,7 +114,10 @@ def send_empty_append(
         _begin_snapshot(state, leading, peer, progress)
         return
     prev_index = progress.next_index - 1
-    state.send(peer, _append(state, leading, prev_index, ()))
+    if progress.probed is None or progress.probed[0] != prev_index:
+        # An absent member is probed with every heartbeat, and its entry may be only on the disk.
+        progress.probed = (prev_index, state.log.checksum_at(prev_index))
+    state.send(peer, _append(state, leading, prev_index, progress.probed[1], ()))
 
 
 def send_timeout_now(state: NodeState, leading: LeaderState, peer: str) -> None:
@@ -162,13 +165,17 @@ def _begin_snapshot(state: NodeState, leading: LeaderState, peer: str, progress:
 def _append_from(state: NodeState, leading: LeaderState, index: int, bytes_max: int) -> Append:
     # The limit in bytes does not limit the number: a `LogReader` counts payloads only.
     batches = state.log.read(index, bytes_max)[:BATCHES_MAX]
-    return _append(state, leading, index - 1, batches)
+    return _append(state, leading, index - 1, state.log.checksum_at(index - 1), batches)
 
 
 def _append(
-    state: NodeState, leading: LeaderState, prev_index: int, batches: tuple[Batch, ...]
+    state: NodeState,
+    leading: LeaderState,
+    prev_index: int,
+    prev_checksum: int | None,
+    batches: tuple[Batch, ...],
 ) -> Append:
-    prev_term, prev_checksum = state.log.term_at(prev_index), state.log.checksum_at(prev_index)
+    prev_term = state.log.term_at(prev_index)
     assert prev_term is not None
     assert prev_checksum is not None
     return Append(

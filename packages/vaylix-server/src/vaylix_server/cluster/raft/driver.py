@@ -538,7 +538,12 @@ class Driver:
             return
         self._ticker = self._loop.call_later(self._times.tick_seconds, self._tick)
         self.tick_count += 1
-        node.tick(time_ms=0 if self._lead is None else self._lead.clock.now())
+        try:
+            node.tick(time_ms=0 if self._lead is None else self._lead.clock.now())
+        except StorageError as error:
+            self._give_up_history(node, error)
+            if self._has_stopped:
+                return
         if self._lead is not None:
             self._lead.begin()
         self._sync_role()
@@ -650,7 +655,7 @@ class Driver:
         """Shut or open the gates as soon as the core has changed its role."""
         node = self._node
         assert node is not None
-        leads = node.role is Role.LEADER
+        leads = node.role is Role.LEADER and not self._has_stopped
         if self._lead is not None and (not leads or node.term != self._lead.term):
             self._step_down()
         if leads and self._lead is None:
