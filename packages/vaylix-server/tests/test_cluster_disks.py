@@ -173,6 +173,21 @@ def test_what_waits_for_a_hung_disk_is_bounded() -> None:
     simulate(scenario)
 
 
+def test_a_hung_disk_that_then_fails_is_no_longer_reported_as_stalled() -> None:
+    async def scenario(world):
+        leader, node, _ = await settle(world)
+        node.sync_seconds = HUNG
+        await write(leader, 1)
+        await until(lambda: reason(node) == "disk_stalled")
+        node.fail_disk()
+        node.vfs.fail_at(node.vfs.call_count + 1)
+        node.sync_seconds = 0
+        await until(lambda: world.failed_disks)
+        assert not reason(node)
+
+    simulate(scenario)
+
+
 # Full disks
 
 

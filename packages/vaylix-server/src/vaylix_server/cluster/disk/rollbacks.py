@@ -47,7 +47,11 @@ class RollbackWatch:
                 stops_service=True,
             )
         else:
-            self._problems.resolve(_PROBLEM)
+            self.end()
+
+    def end(self) -> None:
+        """Report no longer that this node waits for its repair."""
+        self._problems.resolve(_PROBLEM)
 
     def note_diverged(self, node_id: str) -> None:
         """Log that a member has committed entries which this leader lacks."""

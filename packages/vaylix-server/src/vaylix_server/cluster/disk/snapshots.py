@@ -41,6 +41,10 @@ class SnapshotWatch:
         self._check_log()
         self._check_refusal(status)
 
+    def end(self) -> None:
+        """Report no longer that this node waits for a snapshot."""
+        self._problems.resolve(_REFUSED)
+
     def _check_snapshot(self, status: Status) -> None:
         damage = self._transfers.damage
         if damage is None:

@@ -53,7 +53,7 @@ class StallWatch:
         number = driver.write_number
         if number is None or number != self._write_number:
             self._write_number = number
-            self._end()
+            self.end()
             return
         self._ticks += 1
         if self._ticks < self._timeout_ticks:
@@ -71,7 +71,8 @@ class StallWatch:
         if leads:
             self._seek_successor()
 
-    def _end(self) -> None:
+    def end(self) -> None:
+        """End a stall, if there is one."""
         if self._ticks >= self._timeout_ticks:
             self._driver.abstain(abstains=False)
             self._problems.resolve(_PROBLEM)

@@ -33,5 +33,12 @@ def watch_disks(
         rollbacks.tick(status)
         snapshots.tick(status)
 
+    def end() -> None:
+        # These promise a recovery, and would stand before the reason for which the node has left.
+        stalls.end()
+        rollbacks.end()
+        snapshots.end()
+
     driver.on_tick = tick
+    driver.on_left = end
     driver.on_diverged_peer = rollbacks.note_diverged

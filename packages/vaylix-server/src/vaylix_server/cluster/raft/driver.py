@@ -124,6 +124,7 @@ class Driver:
         self._log_damage: Failure | None = None
         # Set by `cluster.disk`.
         self.on_tick: Callable[[], None] = _nothing
+        self.on_left: Callable[[], None] = _nothing
         self.on_diverged_peer: Callable[[str], None] = _nothing
         # See `pause`.
         self.is_paused = False
@@ -212,9 +213,7 @@ class Driver:
 
     def leave(self) -> None:
         """Stop taking part although nothing has failed; writes in flight end as unknown."""
-        self.stop()
-        self._read_requests.drop()
-        self._step_down()
+        self._withdraw()
         assert self._pipeline is not None
         self._pipeline.time_out(inf)
         self.on_progress()
@@ -222,13 +221,17 @@ class Driver:
     def _fail(self, error: Exception) -> None:
         """Stop for good: only the next start can find out what is on the disk."""
         if not self._has_stopped:
-            self.stop()
             self.has_diverged = isinstance(error, CorruptionError)
-            self._read_requests.drop()
-            self._step_down()
+            self._withdraw()
             assert self._pipeline is not None
             self._pipeline.failed(error)
             self.on_progress()
+
+    def _withdraw(self) -> None:
+        self.stop()
+        self._read_requests.drop()
+        self._step_down()
+        self.on_left()
 
     # The `Persister` of the write path
 
