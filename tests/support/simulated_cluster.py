@@ -287,6 +287,7 @@ class World:
 
     def __init__(self, seed: int, count: int, ack_timeout_seconds: float) -> None:
         self.ack_timeout_seconds = ack_timeout_seconds
+        self.seed = seed
         self.chance = random.Random(seed)
         self.names = [f"n{number}" for number in range(count)]
         self.initial_members = tuple(self.names)
@@ -439,6 +440,24 @@ class World:
             await fault(node)
             if chance.random() < 0.5:
                 self.clocks.step(self.nodes[chance.choice(self.names)])
+
+    async def pause_and_report(self) -> None:
+        """Pause followers, and report nodes as down: those that are, and at times others."""
+        chance = random.Random(f"{self.seed} pauses")
+        while not self.is_over:
+            running = [node for node in self.nodes.values() if node.driver is not None]
+            for node in running:
+                for other in self.nodes.values():
+                    if chance.random() < (0.5 if other.driver is None else 0.002):
+                        node.driver.report_down(other.name)
+                if chance.random() < 0.008 and node.driver.is_following.is_set():
+                    node.driver.pause(ignores_messages=False)
+                elif chance.random() < 0.015:
+                    node.driver.resume()
+            await asyncio.sleep(0.05)
+        for node in self.nodes.values():
+            if node.driver is not None:
+                node.driver.resume()
 
     async def fail_disk(self, node) -> None:
         node.fail_disk()

@@ -28,6 +28,7 @@ def test_no_acknowledged_write_is_lost_and_every_history_is_linearizable(seed) -
                 tasks.create_task(world.clocks.watch_lifetimes(number))
             tasks.create_task(world.inject_faults())
             tasks.create_task(world.disks.inject())
+            tasks.create_task(world.pause_and_report())
             await asyncio.sleep(30)
             await world.heal()
         await world.heal()
