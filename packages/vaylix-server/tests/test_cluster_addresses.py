@@ -142,6 +142,11 @@ async def test_cluster_join_refuses_an_address_where_the_node_is_not(tmp_path, m
         shutil.rmtree(first.settings.data_dir)
         await first.start()
         assert "another data directory" in await refusal(leader, first.name, address_of(first))
+        # It refuses the leader's hello, and does not send its own.
+        await first.stop()
+        first.settings = replace(first.settings, replication_group_id="another")
+        await first.start()
+        assert "refused by the other node" in await refusal(leader, first.name, address_of(first))
 
         # The flags have this name at an address where it answers; that must not count.
         assert await leader.ask(vtp.ClusterRemove(first.name)) == vtp.Ok()

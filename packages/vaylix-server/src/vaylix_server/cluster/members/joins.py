@@ -84,8 +84,8 @@ class Joins:
             await self._wait_for(member, address)
         except ProbeError as error:
             # A repeated command is harmless while its member is down.
-            if error.is_other_node or address != member.address:
-                remedy = "" if error.is_other_node else f"; start {name} there first"
+            if not error.is_silent or address != member.address:
+                remedy = f"; start {name} there first" if error.is_silent else ""
                 known = f"{name} is a member at {member.address}"
                 answer(_refuse(f"{known}, and was not found at {address}: {error}{remedy}"))
                 return

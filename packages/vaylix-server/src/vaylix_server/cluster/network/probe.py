@@ -15,10 +15,15 @@ __all__ = ["Probe", "ProbeError"]
 
 
 class ProbeError(Exception):
-    """The expected node is not at an address. `is_other_node` says that another one is."""
+    """The expected node is not at an address.
 
-    def __init__(self, reason: str, *, is_other_node: bool) -> None:
+    `is_silent` says that nothing has answered there, `is_other_node` that another node has.
+    Neither holds for a refusal, which may pass.
+    """
+
+    def __init__(self, reason: str, *, is_silent: bool, is_other_node: bool) -> None:
         super().__init__(reason)
+        self.is_silent = is_silent
         self.is_other_node = is_other_node
 
 
@@ -29,6 +34,7 @@ class Probe(Sender):
         super().__init__(peers, name)
         self._directory_id = directory_id
         self._has_answer = False
+        self._is_silent = True
         self.address = ""
 
     async def run(self, address: str) -> None:
@@ -37,9 +43,16 @@ class Probe(Sender):
         try:
             await self.connect(address)
         except Exception as error:
-            raise ProbeError(describe_failure(error), is_other_node=self._has_answer) from error
+            raise ProbeError(
+                describe_failure(error), is_silent=self._is_silent, is_other_node=self._has_answer
+            ) from error
         finally:
             self.end("")
+
+    def data_received(self, data: bytes) -> None:
+        """Handle the replies of the handshake."""
+        self._is_silent = False
+        super().data_received(data)
 
     def on_reached_self(self) -> None:
         """Note that the hello of this probe has arrived at the node that has sent it."""
