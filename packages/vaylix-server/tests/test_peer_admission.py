@@ -22,6 +22,7 @@ from vaylix_server.access.passwords import hash_password
 from vaylix_server.app.server import compose
 from vaylix_server.cluster.members.admission import REMEMBERED_NODES_MAX, Admission
 from vaylix_server.cluster.members.credentials import Credentials
+from vaylix_server.cluster.members.notices import Kind, make_notice
 from vaylix_server.cluster.network import peers
 from vaylix_server.cluster.network.wire import NONCE_BYTES, Hello, StreamError
 from vaylix_server.settings import Settings
@@ -85,6 +86,45 @@ async def test_only_the_present_password_of_the_administrator_admits_a_node(tmp_
     assert admitted >= {("replica", "127.0.0.1"), ("voter", address)}
     assert {name for name, _ in admitted} == {"replica", "voter"}
     assert {one["node_id"] for one in audited(leader, "peer_auth_failure")} == {"outdated"}
+
+
+async def test_a_paused_follower_admits_no_node_with_the_password_that_it_still_has(
+    tmp_path,
+) -> None:
+    async with LocalCluster(tmp_path, count=2, **WITH_LOGINS) as cluster:
+        leader, follower = await cluster.roles()
+        assert await leader.ask(Set(b"k", b"v")) == Ok()
+        await wait_for_data(follower)
+        assert await follower.ask(vtp.PauseReplication()) == Ok()
+        assert await leader.ask(vtp.AlterUserPassword("vaylix", NEW)) == Ok()
+        upstream = f"127.0.0.1:{follower.settings.port}"
+        outdated = await cluster.add("outdated", replication_upstream=upstream)
+        await follower.wait_for_line("calls itself outdated")
+        assert "is paused or catching up" in follower.output.getvalue()
+        await outdated.stop()
+        assert "member.outdated.voter" not in await leader.fields(vtp.ShowCluster())
+
+
+async def test_only_one_proof_of_the_present_password_stops_a_single_node(tmp_path) -> None:
+    async with LocalCluster(tmp_path, count=1, **WITH_LOGINS) as cluster:
+        (node,) = await cluster.roles()
+        assert await node.ask(Set(b"k", b"v")) == Ok()
+        peer = node.server.services.cluster
+        key = Credentials(node.settings, AccessState()).configured_key()
+        caller = msgspec.structs.replace(NEW_NODE, cluster_id="another")
+
+        async def serves_after(*keys: bytes) -> bool:
+            hello = peer.hello()
+            notice = make_notice(Kind.NAME_TAKEN, caller.node_id, keys, hello)
+            peer.on_caller_notice(notice, hello, caller, "127.0.0.1")
+            return await node.ask(Get(b"k")) == Value(b"v")
+
+        # Many guesses would count as one failure.
+        assert await serves_after(b"guess", b"another guess", key)
+        assert await node.ask(vtp.AlterUserPassword("vaylix", NEW)) == Ok()
+        assert await serves_after(key)
+        assert await node.ask(vtp.AlterUserPassword("vaylix", OLD)) == Ok()
+        assert not await serves_after(key)
 
 
 async def test_a_replication_password_is_unaffected_by_that_of_the_administrator(tmp_path) -> None:

@@ -111,7 +111,7 @@ class ClusterNode:
             events=events,
             contact_timeout_ms=settings.replication_election_timeout_max_ms,
         )
-        credentials = Credentials(settings, host.access)
+        self._credentials = credentials = Credentials(settings, host.access)
         self._handshake = Handshake(store, driver, credentials)
         self.secret = SecretKeeper(
             store=store, driver=driver, peers=peers, access=host.access, events=events
@@ -284,6 +284,9 @@ class ClusterNode:
 
     def add_learner(self, hello: Hello, request: AddLearner) -> str:
         """Add a new node as a read replica; return the outcome, for its log."""
+        is_behind = self.driver.leader is not None and not self.catch_up.is_current
+        if is_behind and not self._credentials.is_fixed:
+            return f"{self.node_id} is paused or catching up, so it may not know the password"
         # Name and directory are those that it has authenticated with.
         verified = AddLearner(hello.node_id, request.address, hello.directory_id)
         return self.membership.add_learner(verified)

@@ -32,7 +32,8 @@ class Credentials:
     def __init__(self, settings: Settings, access: AccessState) -> None:
         self._user, self._password = settings.peer_credentials
         self._explicit_user = settings.replication_user
-        self._is_explicit = settings.replication_password is not None or settings.disable_auth
+        # Whether no change in the log affects the credentials.
+        self.is_fixed = settings.replication_password is not None or settings.disable_auth
         self._access = access
         self._configured_key = b""
         # The last salt that a member has sent, and the key for it.
@@ -54,6 +55,15 @@ class Credentials:
             )
         return self._configured_key
 
+    def is_configured_valid(self) -> bool:
+        """Return False if the log has replaced the credentials of the flags."""
+        if not self._follows_log:
+            return True
+        phc = self._logged_hash
+        if phc != self._verified[0]:
+            self._verified = phc, verify_password(self._password, phc)
+        return self._logged_user == self._user and self._verified[1]
+
     def key_of_new_node(self, peer: Hello) -> bytes:
         """Return the key that this node, which is new, shares with a peer."""
         salt = peer.password_salt
@@ -67,7 +77,7 @@ class Credentials:
         """Return the key that a new node must know; raises `StreamError` if there is none."""
         if not self._follows_log:
             return self.configured_key()
-        phc, user = self._logged_hash, self._explicit_user or self._access.managed_admin or ""
+        phc = self._logged_hash
         if not phc:
             raise StreamError(
                 "the administrator was dropped, so its password admits no node; set "
@@ -76,10 +86,8 @@ class Credentials:
         if sent_salt and peer.semantics_version >= _READS_SALT_SINCE:
             if sent_salt != _salt_of(phc):
                 raise StreamError("the administrator's password has just changed")
-            return _key_of(user, phc)
-        if phc != self._verified[0]:
-            self._verified = phc, verify_password(self._password, phc)
-        if user != self._user or not self._verified[1]:
+            return _key_of(self._logged_user, phc)
+        if not self.is_configured_valid():
             raise StreamError(
                 f"the administrator's password has changed; to admit {peer.node_id} "
                 f"({peer.program}), upgrade it, or restart the members with the new password"
@@ -88,7 +96,11 @@ class Credentials:
 
     @property
     def _follows_log(self) -> bool:
-        return not self._is_explicit and self._access.managed_admin is not None
+        return not self.is_fixed and self._access.managed_admin is not None
+
+    @property
+    def _logged_user(self) -> str:
+        return self._explicit_user or self._access.managed_admin or ""
 
     @property
     def _logged_hash(self) -> str:

@@ -162,8 +162,11 @@ class IdentityGuard:
             return
         if peer.cluster_id in {"", own_hello.cluster_id} or self._admission.is_locked(address):
             return
+        if not self._credentials.is_configured_valid():
+            # The password may have been changed because it had leaked.
+            return
         keys = self._credentials.configured_key(), self._credentials.key_of_new_node(peer)
-        is_correct = is_proven(notice, keys, own_hello)
+        is_correct = len(notice.codes) <= len(keys) and is_proven(notice, keys, own_hello)
         self._admission.on_proof(peer, address, is_correct)
         if is_correct:
             is_new = self._store.state is None

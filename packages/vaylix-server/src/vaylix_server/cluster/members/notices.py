@@ -12,7 +12,7 @@ nonce of the recipient's hello, and is therefore good for that one connection on
 Keys from secrets are derived one way, for one kind and, but for RECOVERED, for one directory. So
 they can stay in `cluster-state.json` after the secret has changed: they admit nobody. They are also
 too long to guess, so a node may answer with them before the other has authenticated. A password can
-be guessed, so NAME_TAKEN goes only to an address that the log names.
+be guessed, so NAME_TAKEN goes only to what a member has dialed in the place of another member.
 """
 
 from __future__ import annotations
