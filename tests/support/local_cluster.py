@@ -34,6 +34,14 @@ async def until(condition):
     return result
 
 
+async def stop_all(nodes) -> None:
+    """Stop nodes together; their leader does not wait for a successor."""
+    for node in nodes:
+        if node.is_running and (cluster := node.server.services.cluster) is not None:
+            cluster._leadership._election_seconds = 0
+    await asyncio.gather(*(node.stop() for node in nodes))
+
+
 def lose_messages(monkeypatch, node, is_lost) -> list:
     """Let a node miss messages, also after a restart; return a list that collects them."""
     receive, lost = Driver.receive, []
@@ -122,7 +130,7 @@ class LocalCluster:
         return self
 
     async def __aexit__(self, *_) -> None:
-        await asyncio.gather(*(node.stop() for node in self.nodes))
+        await stop_all(self.nodes)
 
     async def add(self, name: str, **settings) -> LocalNode:
         """Start a node that waits for CLUSTER JOIN, or with an upstream a read replica."""

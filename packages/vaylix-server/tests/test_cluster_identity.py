@@ -12,8 +12,10 @@ import pytest
 from click.testing import CliRunner
 
 import vaylix_protocol as vtp
-from support.local_cluster import QUICK, LocalCluster, LocalNode, until
+from support.local_cluster import QUICK, LocalCluster, LocalNode, stop_all, until
+from vaylix_server.app import housekeeping
 from vaylix_server.cli.tools.cluster import cluster as cluster_tool
+from vaylix_server.cluster.network import peers
 from vaylix_server.errors import StartupError
 from vaylix_server.testing import free_ports
 
@@ -22,10 +24,18 @@ ALONE = {"replication_election_timeout_min_ms": 150, "replication_election_timeo
 PATIENT = {"replication_election_timeout_max_ms": 3000}
 
 
+@pytest.fixture(autouse=True)
+def _quick_ticks_and_refusals(monkeypatch) -> None:
+    monkeypatch.setattr(housekeeping, "CLUSTER_TICK_SECONDS", 0.0)
+    monkeypatch.setattr(peers, "REFUSAL_DELAY_SECONDS", 0.01)
+
+
 @asynccontextmanager
 async def machines(tmp_path):
     """Yield a function that starts a node, by default one that waits for CLUSTER JOIN."""
+    nodes = []
     async with AsyncExitStack() as running:
+        running.push_async_callback(stop_all, nodes)
 
         async def start_node(name, **settings):
             (port,) = free_ports(1)
@@ -37,7 +47,7 @@ async def machines(tmp_path):
                 "replication_advertise_addr": f"127.0.0.1:{port}",
             }
             node = LocalNode(replace(QUICK, **usual | settings), ())
-            running.push_async_callback(node.stop)
+            nodes.append(node)
             await node.start()
             return node
 
@@ -194,8 +204,7 @@ async def test_old_members_stop_serving_when_they_reach_the_recovered_node(tmp_p
     async with LocalCluster(tmp_path) as cluster:
         a, b, c = await cluster.roles()
         await write(a, b"old", b, c)
-        for node in (a, b, c):
-            await node.stop()
+        await stop_all(cluster.nodes)
         assert "destroy the directories" in recover(a.settings.data_dir)
         await b.start()
         await c.start()

@@ -10,12 +10,13 @@ import msgspec
 import pytest
 
 import vaylix_protocol as vtp
-from support.local_cluster import LocalCluster, until
+from support.local_cluster import LocalCluster, stop_all, until
 from support.peer_client import dial_as
 from vaylix_protocol import Get, Ok, Set, Value
 from vaylix_replication import Configuration, Member
 from vaylix_server.app import housekeeping
 from vaylix_server.cluster.members.secret import secret_id
+from vaylix_server.cluster.network import peers
 from vaylix_server.cluster.network.wire import StreamError
 from vaylix_server.cluster.raft import driver
 from vaylix_server.state.cluster_secret import ClusterSecret, after_configuration, after_entry
@@ -24,7 +25,8 @@ from vaylix_storage import BatchKind, Engine
 
 
 @pytest.fixture(autouse=True)
-def _quick_ticks(monkeypatch) -> None:
+def _quick_ticks_and_refusals(monkeypatch) -> None:
+    monkeypatch.setattr(peers, "REFUSAL_DELAY_SECONDS", 0.01)
     monkeypatch.setattr(housekeeping, "CLUSTER_TICK_SECONDS", 0.0)
 
 
@@ -174,12 +176,12 @@ async def test_all_nodes_may_stop_right_after_the_removal_or_the_rotation(tmp_pa
             node.server.services.cluster.secret.reconcile = lambda **_: None
         assert await leader.ask(vtp.ClusterRemove(removed.name)) == Ok()
         await wait_for_status(other, "rotation_pending")
-        await asyncio.gather(*(node.stop() for node in cluster.nodes))
+        await stop_all(cluster.nodes)
         for node in (leader, other):
             await node.start()
         new = await one_secret([leader, other], but=old)
 
-        await asyncio.gather(leader.stop(), other.stop())
+        await stop_all([leader, other])
         # A node stores its commit point only with its next write.
         with closing(Engine.open(other.settings.data_dir, now_ms=0)) as engine:
             engine.log.append((), msgspec.structs.replace(engine.log.hard_state, commit=0))
@@ -201,7 +203,7 @@ async def test_a_removal_before_the_upgrade_leads_to_a_rotation_after_it(
         await wait_for_status(leader, "rotation_pending")
         leader.server.services.cluster.tick()
         await assert_replicates(cluster, [leader, other])
-        await asyncio.gather(leader.stop(), other.stop())
+        await stop_all([leader, other])
         assert logged_secrets(leader) == {old}
         monkeypatch.setattr(driver, "SEMANTICS_VERSION", version)
         for node in (leader, other):
