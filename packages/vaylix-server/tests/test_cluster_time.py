@@ -175,6 +175,16 @@ def test_the_time_of_reads_does_not_go_back_when_a_message_was_slow() -> None:
     assert clock.now() == 6_000
 
 
+def test_a_node_that_was_frozen_learns_from_a_voter_how_old_the_last_heartbeat_is() -> None:
+    clock, machine = make_clock()
+    machine.elapsed += 20_000
+    # It has waited in the socket, and its leader has ended since.
+    clock.hear(1, 1_000_000)
+    clock.hear(1, 1_000_000, 20_000)
+    clock.hear(1, 1_000_000, 19_000)
+    assert clock.lead(2, 1_000_000).now() == 1_020_000
+
+
 def test_a_wrong_clock_leaves_no_trace_on_a_node_that_has_heard_no_leader_yet() -> None:
     clock, machine = make_clock()
     machine.wall += YEAR_MS

@@ -109,12 +109,14 @@ class ClusterClock:
 
     def hear(self, term: int, time_ms: int, age_ms: int = 0) -> None:
         """Record the time that a leader had `age_ms` ago, unless a later one is known."""
-        is_later = term > self._heard_term or (
-            term == self._heard_term and time_ms > self._heard_ms
-        )
-        if is_later and time_ms and self._keeper is None:
+        if not time_ms or self._keeper is not None:
+            return
+        if term > self._heard_term or (term == self._heard_term and time_ms > self._heard_ms):
             self._heard_term, self._heard_ms = term, time_ms
             self._heard_at_ms = self._elapsed_ms() - age_ms
+        elif age_ms and term == self._heard_term and time_ms == self._heard_ms:
+            # The message may have waited here, as while this process was frozen.
+            self._heard_at_ms = min(self._heard_at_ms, self._elapsed_ms() - age_ms)
 
     def lead(self, term: int, time_ms: int) -> TimeKeeper:
         """Return the clock of this node as a leader, which begins at `time_ms` or later."""
