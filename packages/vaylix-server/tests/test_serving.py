@@ -142,3 +142,37 @@ async def test_a_backup_without_a_leader_says_that_it_may_be_old(tmp_path) -> No
         await leader.start()
         leader, _ = await cluster.roles()
         assert isinstance(await leader.ask(vtp.Restore(dump)), vtp.CountReply)
+
+
+async def test_a_backup_says_that_it_may_be_old_as_soon_as_its_node_stops_following(
+    tmp_path,
+) -> None:
+    async with LocalCluster(tmp_path, count=1, replication_stale_after_seconds=600) as cluster:
+        (leader,) = await cluster.roles()
+        upstream = f"127.0.0.1:{leader.settings.port}"
+        replica = await cluster.add("replica", replication_upstream=upstream)
+        await replica.wait_for(ready="true")
+
+        async def warning() -> str:
+            return json.loads((await replica.ask(vtp.Backup())).data).get("warning", "")
+
+        problems = replica.server.services.problems
+        problems.report("disk_stalled", "a write waits", stops_service=True)
+        assert "(disk_stalled)" in await warning()
+        problems.resolve("disk_stalled")
+        await leader.stop()
+        await replica.wait_for_line("lost contact with")
+        assert (await replica.health())["ready"] == "true"
+        assert "may be old" in await warning()
+
+
+async def test_a_warning_does_not_hide_why_a_node_is_not_ready(tmp_path) -> None:
+    node = LocalCluster(tmp_path).nodes[0]
+    await node.start()
+    try:
+        node.server.services.problems.report("memory_low", "little is left")
+        health = await node.health()
+    finally:
+        await node.stop()
+    assert health["ready"] == "false"
+    assert health["reason"] == "awaiting_leader; memory_low: little is left"

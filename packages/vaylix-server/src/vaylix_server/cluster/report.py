@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from vaylix_replication import MemberKind, Role
-from vaylix_server.cluster.health import NodeView, degraded_reasons, unavailable_reason
+from vaylix_server.cluster.health import NodeView, unavailable_reason
 
 if TYPE_CHECKING:
     from vaylix_replication import Status
@@ -29,7 +29,10 @@ _ROLES = {
 
 
 class ClusterReport:
-    """The cluster as this node sees it now. `problem` is a fault of the node itself, if any."""
+    """The cluster as this node sees it now.
+
+    `problem` is a fault of the node itself, if any; `is_serving` is False if that stops service.
+    """
 
     def __init__(
         self,
@@ -39,11 +42,13 @@ class ClusterReport:
         directory_id: str,
         applied: int,
         problem: str | None,
+        is_serving: bool = True,
     ) -> None:
         self._node = node
         self._settings = settings
         self._applied = applied
         self._problem = problem
+        self._is_serving = is_serving
         self._status: Status | None = None if node is None else node.driver.status
         self._leader = None if node is None else node.driver.leader
         self.node_id = (settings.node_id or directory_id) if node is None else node.node_id
@@ -60,17 +65,29 @@ class ClusterReport:
 
     @property
     def reason(self) -> str | None:
-        """Why the node is degraded, None if it is not."""
-        if self._node is None:
+        """Why the node is degraded, None if it is not. Why it is not `ready` comes first."""
+        if not self._is_serving:
             return self._problem
-        view = self._view(self._node)
-        reasons = (self._problem or unavailable_reason(view), *degraded_reasons(view))
-        return "; ".join(filter(None, reasons)) or None
+        return "; ".join(filter(None, (self.unavailable_reason, self._problem))) or None
 
     @property
     def unavailable_reason(self) -> str | None:
         """Why the cluster keeps this node from serving clients, None if it does not."""
         return None if self._node is None else unavailable_reason(self._view(self._node))
+
+    @property
+    def outdated_reason(self) -> str | None:
+        """Why this node may lack writes of its cluster, None if it follows a leader or is one."""
+        node, status = self._node, self._status
+        reason = self.unavailable_reason
+        if reason is not None or node is None or status is None or self.role != "follower":
+            return reason
+        if not self._is_serving:
+            return self._problem
+        # A read replica stays ready for longer than that.
+        silent_ms = status.contact_ticks * node.driver.tick_ms
+        is_silent = silent_ms > self._settings.replication_election_timeout_max_ms
+        return "awaiting_leader" if is_silent else None
 
     def _view(self, node: ClusterNode) -> NodeView:
         return NodeView(

@@ -100,7 +100,7 @@ class Diagnostics:
 
     def cluster_reason(self) -> str | None:
         """Return why this node is not up to date with its cluster, None if it is."""
-        return self._report().unavailable_reason
+        return self._report().outdated_reason
 
     def missing_voters(self) -> dict[str, bool]:
         """Return whether this leader misses each of the other voters."""
@@ -125,6 +125,7 @@ class Diagnostics:
             directory_id=self._storage.node_id,
             applied=self._write_path.commit_index,
             problem=self._problems.reason,
+            is_serving=self._problems.is_serving,
         )
 
     def whoami(self, username: str, rights: Rights) -> Entries:
