@@ -545,8 +545,7 @@ class Driver:
             node.tick(time_ms=0 if self._lead is None else self._lead.clock.now())
         except StorageError as error:
             self._give_up_history(node, error)
-            if self._has_stopped:
-                return
+            return
         if self._lead is not None:
             self._lead.begin()
         self._sync_role()
