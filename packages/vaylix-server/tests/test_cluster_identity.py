@@ -143,6 +143,7 @@ async def leader_of(*nodes):
     return await until(find)
 
 
+@pytest.mark.long
 async def test_a_wiped_first_node_starts_no_second_cluster_and_can_join_again(tmp_path) -> None:
     async with machines(tmp_path) as start:
         a, b, c = await grow(start, "b", "c")
@@ -200,6 +201,7 @@ async def test_a_single_node_keeps_serving_if_it_is_exempt_or_the_caller_has_no_
         await write(a, b"4")
 
 
+@pytest.mark.long
 async def test_old_members_stop_serving_when_they_reach_the_recovered_node(tmp_path) -> None:
     async with LocalCluster(tmp_path) as cluster:
         a, b, c = await cluster.roles()
@@ -224,6 +226,7 @@ async def test_old_members_stop_serving_when_they_reach_the_recovered_node(tmp_p
         await wait_for_value(await leader_of(b, c), b"old")
 
 
+@pytest.mark.long
 async def test_a_recovery_drill_on_a_copy_dials_and_stops_no_member(tmp_path) -> None:
     async with LocalCluster(tmp_path) as cluster, machines(tmp_path) as start:
         leader, source, other = await cluster.roles()
@@ -249,6 +252,7 @@ async def test_a_recovery_drill_on_a_copy_dials_and_stops_no_member(tmp_path) ->
         assert drill.server.services.cluster.peers.addresses == {}
 
 
+@pytest.mark.long
 async def test_a_node_that_was_removed_while_it_was_down_says_so(tmp_path) -> None:
     """Meanwhile the secret has changed, and the only member that runs has restarted."""
     async with LocalCluster(tmp_path) as cluster, machines(tmp_path) as start:

@@ -132,6 +132,7 @@ async def test_a_member_that_misses_several_removals_comes_back_by_itself(
         assert bool(installed) == by_snapshot
 
 
+@pytest.mark.long
 async def test_a_node_joins_during_a_rotation_and_an_absent_one_learns_of_its_removal(
     tmp_path,
 ) -> None:
@@ -168,6 +169,7 @@ async def test_a_node_joins_during_a_rotation_and_an_absent_one_learns_of_its_re
     assert logged_secrets(removed) == {old}
 
 
+@pytest.mark.long
 async def test_all_nodes_may_stop_right_after_the_removal_or_the_rotation(tmp_path) -> None:
     async with LocalCluster(tmp_path) as cluster:
         leader, other, removed = await cluster.roles()
