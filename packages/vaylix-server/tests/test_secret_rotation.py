@@ -18,7 +18,7 @@ from vaylix_server.app import housekeeping
 from vaylix_server.cluster.members.secret import secret_id
 from vaylix_server.cluster.network import peers
 from vaylix_server.cluster.network.wire import StreamError
-from vaylix_server.cluster.raft import driver
+from vaylix_server.cluster.raft import driver, lead
 from vaylix_server.state.cluster_secret import ClusterSecret, after_configuration, after_entry
 from vaylix_server.state.machine import StateMachine
 from vaylix_storage import BatchKind, Engine
@@ -197,7 +197,8 @@ async def test_a_removal_before_the_upgrade_leads_to_a_rotation_after_it(
     tmp_path, monkeypatch
 ) -> None:
     version = driver.SEMANTICS_VERSION
-    monkeypatch.setattr(driver, "SEMANTICS_VERSION", 3)
+    for module in (driver, lead):
+        monkeypatch.setattr(module, "SEMANTICS_VERSION", 3)
     async with LocalCluster(tmp_path) as cluster:
         leader, other, removed = await cluster.roles()
         old = await one_secret(cluster.nodes)
@@ -207,7 +208,8 @@ async def test_a_removal_before_the_upgrade_leads_to_a_rotation_after_it(
         await assert_replicates(cluster, [leader, other])
         await stop_all([leader, other])
         assert logged_secrets(leader) == {old}
-        monkeypatch.setattr(driver, "SEMANTICS_VERSION", version)
+        for module in (driver, lead):
+            monkeypatch.setattr(module, "SEMANTICS_VERSION", version)
         for node in (leader, other):
             await node.start()
         await one_secret([leader, other], but=old)
