@@ -176,3 +176,20 @@ async def test_a_warning_does_not_hide_why_a_node_is_not_ready(tmp_path) -> None
         await node.stop()
     assert health["ready"] == "false"
     assert health["reason"] == "awaiting_leader; memory_low: little is left"
+
+
+async def test_a_node_that_hears_its_leader_and_falls_behind_is_not_ready(
+    tmp_path, monkeypatch
+) -> None:
+    """Each node dials its own connection, so a firewall can cut one direction."""
+    async with LocalCluster(tmp_path, count=1, replication_stale_after_seconds=1) as cluster:
+        (leader,) = await cluster.roles()
+        upstream = f"127.0.0.1:{leader.settings.port}"
+        replica = await cluster.add("replica", replication_upstream=upstream)
+        await replica.wait_for(ready="true")
+        with monkeypatch.context() as patch:
+            lose_messages(patch, leader, lambda _message: True)
+            assert await leader.ask(Set(b"k", b"v")) == Ok()
+            await replica.wait_for(ready="false", reason="catching_up")
+        await replica.wait_for(ready="true")
+        assert await replica.ask(Get(b"k")) == Value(b"v")

@@ -2,9 +2,10 @@
 
 A follower cannot tell that from what it is sent: a heartbeat names only the commit index that the
 follower has acknowledged. So it sends read index requests. One that completes within an election
-timeout shows that the node has applied all that was committed a moment ago.
+timeout shows that the node has applied all that was committed a moment ago. A node that is current
+goes on asking: it may hear its leader and still fall behind, as when it cannot reach the leader.
 
-    not current          after a start, a pause or the loss of its leader: not `ready`
+    not current          after a start, a pause, the loss of its leader or a long lag: not `ready`
     never been current   its data may be empty or partial: it also refuses reads and backups
 
 `cluster-state.json` keeps the second over a restart.
@@ -50,6 +51,8 @@ class CatchUp:
         self._request_count = 0
         self._next_request_tick = 0
         self._checked_tick = 0
+        # The node has all that was committed at this tick.
+        self._confirmed_tick = 0
         self._update_gate()
 
     def is_stale(self, status: Status) -> bool:
@@ -62,29 +65,45 @@ class CatchUp:
         tick = driver.tick_count
         if driver.is_paused or driver.is_state_outdated:
             self.is_current = False
+            self._next_request_tick = 0
         elif not self.is_current:
             if self._is_new:
                 self._update_gate()
                 self._store_is_new()
-            is_due = tick >= self._next_request_tick and self._request_count < REQUESTS_MAX
-            if is_due and driver.read_index(partial(self._on_answer, tick)):
-                self._request_count += 1
-                self._next_request_tick = tick + _REPEAT_TICKS
-        elif tick != self._checked_tick and driver.is_following.is_set():
+            self._ask(tick, repeat_ticks=_REPEAT_TICKS)
+        elif not driver.is_following.is_set():
+            self._confirmed_tick = tick
+        elif tick != self._checked_tick:
             self._checked_tick = tick
-            status = driver.status
-            assert status is not None
-            if status.leader_id is None or status.receives_snapshot or self.is_stale(status):
+            if self._has_fallen_behind(tick):
                 self.is_current = False
+                self._next_request_tick = 0
+            else:
+                self._ask(tick, repeat_ticks=driver.election_ticks_min // 2)
+
+    def _has_fallen_behind(self, tick: int) -> bool:
+        status = self._driver.status
+        assert status is not None
+        if status.leader_id is None or status.receives_snapshot or self.is_stale(status):
+            return True
+        unconfirmed_ms = (tick - self._confirmed_tick) * self._driver.tick_ms
+        return unconfirmed_ms > self._stale_ms + self._timeout_ms
+
+    def _ask(self, tick: int, *, repeat_ticks: int) -> None:
+        is_due = tick >= self._next_request_tick and self._request_count < REQUESTS_MAX
+        if is_due and self._driver.read_index(partial(self._on_answer, tick)):
+            self._request_count += 1
+            self._next_request_tick = tick + repeat_ticks
 
     def _on_answer(self, sent_tick: int, time_ms: int | None) -> None:
         driver = self._driver
         self._request_count -= 1
-        waited_ms = (driver.tick_count - sent_tick) * driver.tick_ms
-        if time_ms is None or waited_ms > self._timeout_ms or driver.is_state_outdated:
+        if time_ms is None or driver.is_state_outdated:
+            return
+        self._confirmed_tick = max(self._confirmed_tick, sent_tick)
+        if (driver.tick_count - sent_tick) * driver.tick_ms > self._timeout_ms:
             return
         self.is_current = True
-        self._next_request_tick = 0
         if self._is_new:
             self._is_new = False
             self._update_gate()
