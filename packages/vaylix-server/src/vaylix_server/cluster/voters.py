@@ -131,7 +131,7 @@ class VoterWatch:
             return
         text = (
             f"--write-ack-mode {self._write_path.ack_mode.name} waits for {', '.join(names)}, so "
-            "writes are refused; bring that back, or use CLUSTER REMOVE"
+            "writes are refused; bring each missing voter back, or use CLUSTER REMOVE"
         )
         code = ErrorCode.ACK_UNAVAILABLE
         self._write_path.refuse_data(

@@ -86,8 +86,8 @@ class Joins:
             # A repeated command is harmless while its member is down.
             if not error.is_silent or address != member.address:
                 remedy = f"; start {name} there first" if error.is_silent else ""
-                known = f"{name} is a member at {member.address}"
-                answer(_refuse(f"{known}, and was not found at {address}: {error}{remedy}"))
+                known = "" if address == member.address else f", a member at {member.address},"
+                answer(_refuse(f"{name}{known} was not found at {address}: {error}{remedy}"))
                 return
         self._membership.join(name, address, answer)
 
