@@ -7,7 +7,7 @@ import re
 from types import SimpleNamespace
 
 from support.simulated_cluster import simulate
-from vaylix_server.cluster.election_log import ElectionLog
+from vaylix_server.cluster.monitors.election_log import ElectionLog
 from vaylix_server.settings import Settings
 
 

@@ -9,7 +9,7 @@ import vaylix_protocol as vtp
 from support.local_cluster import LocalCluster, lose_messages, until
 from vaylix_protocol import ErrorReply, Get, Ok, Set, Value
 from vaylix_replication.messages import Append, PreVoteReply, ReadIndexReply
-from vaylix_server.cluster import catch_up
+from vaylix_server.cluster.monitors import catch_up
 
 READS = [
     Get(b"k"),

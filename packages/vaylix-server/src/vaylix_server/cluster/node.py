@@ -15,8 +15,6 @@ from typing import TYPE_CHECKING, Final, assert_never
 
 from vaylix_replication.messages import Append, Heartbeat, InstallSnapshot, PreVote, Vote
 from vaylix_server.access import ReconcileAdmin
-from vaylix_server.cluster.catch_up import CatchUp
-from vaylix_server.cluster.election_log import ElectionLog
 from vaylix_server.cluster.members.addresses import Addresses
 from vaylix_server.cluster.members.administrator import Administrator
 from vaylix_server.cluster.members.admission import Admission
@@ -31,6 +29,9 @@ from vaylix_server.cluster.members.leadership import Leadership
 from vaylix_server.cluster.members.membership import Membership
 from vaylix_server.cluster.members.secret import SecretKeeper
 from vaylix_server.cluster.members.state import NewNode
+from vaylix_server.cluster.monitors.catch_up import CatchUp
+from vaylix_server.cluster.monitors.election_log import ElectionLog
+from vaylix_server.cluster.monitors.voters import VoterWatch
 from vaylix_server.cluster.network.peers import Peers
 from vaylix_server.cluster.network.wire import (
     AddLearner,
@@ -47,7 +48,6 @@ from vaylix_server.cluster.network.wire import (
 )
 from vaylix_server.cluster.pause import Pause
 from vaylix_server.cluster.serving import Serving
-from vaylix_server.cluster.voters import VoterWatch
 from vaylix_server.system.system_time import boot_ms
 
 if TYPE_CHECKING:
