@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
@@ -34,6 +35,16 @@ def test_contexts_overlap() -> None:
             assert not collects_old_ones()
             assert gc.get_threshold()[0] < before[0]
         assert not collects_old_ones()
+    assert gc.get_threshold() == before
+
+
+def test_the_contexts_of_two_servers_may_end_in_any_order() -> None:
+    before = gc.get_threshold()
+    with ExitStack() as first:
+        first.enter_context(GcPause())
+        with GcPause():
+            first.close()
+            assert not collects_old_ones()
     assert gc.get_threshold() == before
 
 

@@ -10,7 +10,8 @@ a million items.
 from __future__ import annotations
 
 import gc
-from typing import TYPE_CHECKING, Self
+import threading
+from typing import TYPE_CHECKING, ClassVar, Self
 
 if TYPE_CHECKING:
     from types import TracebackType
@@ -42,19 +43,20 @@ class GcPause:
     """A context in which only the youngest generation is collected, but often; they may overlap.
 
     For work of a few seconds that holds large containers: each of them is visited once, and few
-    of them at a time. For one thread.
+    of them at a time. The thresholds belong to the process, so all servers in it share the state.
     """
 
-    def __init__(self) -> None:
-        self._depth = 0
-        self._thresholds = (0, 0, 0)
+    _lock: ClassVar = threading.RLock()
+    _depth: ClassVar[int] = 0
+    _thresholds: ClassVar[tuple[int, int, int]] = (0, 0, 0)
 
     def __enter__(self) -> Self:
         """Put the older generations off, and keep the youngest small."""
-        if self._depth == 0:
-            self._thresholds = gc.get_threshold()
-            gc.set_threshold(_LARGE_YOUNG_MAX, _NEVER, _NEVER)
-        self._depth += 1
+        with GcPause._lock:
+            if GcPause._depth == 0:
+                GcPause._thresholds = gc.get_threshold()
+                gc.set_threshold(_LARGE_YOUNG_MAX, _NEVER, _NEVER)
+            GcPause._depth += 1
         return self
 
     def __exit__(
@@ -65,6 +67,7 @@ class GcPause:
     ) -> None:
         """Restore the thresholds when the last context ends."""
         del kind, error, traceback
-        self._depth -= 1
-        if self._depth == 0:
-            gc.set_threshold(*self._thresholds)
+        with GcPause._lock:
+            GcPause._depth -= 1
+            if GcPause._depth == 0:
+                gc.set_threshold(*GcPause._thresholds)
