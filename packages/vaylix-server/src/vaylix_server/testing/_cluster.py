@@ -8,7 +8,7 @@ import time
 from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, Self
 
-from vaylix_protocol import Entries, Health
+from vaylix_protocol import Entries, ErrorCode, ErrorReply, Health
 from vaylix_server.testing._process import ServerProcess, SocketClient
 
 if TYPE_CHECKING:
@@ -150,7 +150,12 @@ class ClusterProcesses:
         if name not in self._watchers:
             self._watchers[name] = self.admin(name, timeout_seconds=_ANSWER_SECONDS)
         try:
-            reply = self._watchers[name].ask(Health())
+            watcher = self._watchers[name]
+            reply = watcher.ask(Health())
+            if isinstance(reply, ErrorReply) and reply.code == ErrorCode.AUTH_REQUIRED.code:
+                # The users of a snapshot end the logins from before a new node had any.
+                watcher.login(password=self.password)
+                reply = watcher.ask(Health())
         except OSError:
             # An answer that comes too late would be mistaken for that to the next request.
             self._watchers.pop(name).close()
