@@ -101,7 +101,7 @@ class ClusterNode:
         settings, events = host.settings, host.events
         self._host = host
         self._store = store
-        self.driver: Driver = driver
+        self.driver = driver
         self.serving = Serving(host.write_path.read_gate, host.problems)
         self.peers = peers = Peers(self, dial, events.warn, on_down=driver.report_down)
         self.membership = Membership(
@@ -154,7 +154,7 @@ class ClusterNode:
             inform=events.inform,
             on_done=self._on_bootstrapped,
         )
-        self.catch_up: CatchUp = CatchUp(
+        self.catch_up = CatchUp(
             settings=settings, store=store, driver=driver, write_path=host.write_path
         )
         # After `CatchUp`: clients are given the newest reason for a refusal.

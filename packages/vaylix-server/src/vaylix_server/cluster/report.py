@@ -9,7 +9,6 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from vaylix_replication import MemberKind, Role
-from vaylix_server.cluster.health import NodeView, unavailable_reason
 
 if TYPE_CHECKING:
     from vaylix_replication import Status
@@ -73,7 +72,7 @@ class ClusterReport:
     @property
     def unavailable_reason(self) -> str | None:
         """Why the cluster keeps this node from serving clients, None if it does not."""
-        return None if self._node is None else unavailable_reason(self._view(self._node))
+        return None if self._node is None else self._unavailable_reason(self._node)
 
     @property
     def outdated_reason(self) -> str | None:
@@ -89,14 +88,19 @@ class ClusterReport:
         is_silent = silent_ms > self._settings.replication_election_timeout_max_ms
         return "awaiting_leader" if is_silent else None
 
-    def _view(self, node: ClusterNode) -> NodeView:
-        return NodeView(
-            node=node,
-            status=self._status,
-            role=self.role,
-            has_leader=self._leader is not None,
-            is_stale=self._is_stale,
-        )
+    def _unavailable_reason(self, node: ClusterNode) -> str | None:
+        """Return the first reason that follows from the state; events report to `Problems`."""
+        if self._status is not None and self._status.semantics_barrier is not None:
+            return "upgrade_needed"
+        if node.driver.is_paused:
+            return "replication_paused"
+        if self.role != "follower":
+            return None if node.driver.is_active_leader else "election_in_progress"
+        if self._leader is None:
+            return "awaiting_leader"
+        if self._is_stale:
+            return "replication_stale"
+        return None if node.catch_up.is_current else "catching_up"
 
     @property
     def health(self) -> str:
