@@ -305,12 +305,14 @@ def test_sighup_reloads_the_certificate_and_keeps_connections_open(tmp_path):
         assert found["cert_not_after_ms"] == f"{later.timestamp():.0f}000"
         assert found["cert_days_remaining"] == "31"
         assert found["last_tls_reload_success_at_ms"].isdigit()
-        # The server leaves the check of `notBefore` to clients.
+        # Clients would refuse one that is not valid yet.
+        old = handshake(server, context)
         authority.issue(not_before=in_days(1))
-        assert send_sighup(server).startswith("[INFO]")
+        assert "is not valid before" in send_sighup(server)
+        assert handshake(server, context) == old
     (warning,) = (line for line in server.lines if line.startswith("[WARN] [server.tls]"))
     assert "30 days" in warning
-    assert reloads(tmp_path / "data") == {("ok", None)}
+    assert reloads(tmp_path / "data") == {("ok", None), ("error", "SRV-010")}
 
 
 def test_nodes_of_a_cluster_speak_tls_with_each_other(authority, tmp_path):
