@@ -7,6 +7,7 @@ import socket
 
 from vaylix_server.hookspecs import hookimpl
 from vaylix_server.interfaces import Listener, SessionFactory, Transport
+from vaylix_server.system.listening import close_server
 
 __all__ = ["TcpListener", "vaylix_transports"]
 
@@ -38,7 +39,7 @@ class TcpListener:
 
     def stop_accepting(self) -> None:
         """Accept no further client, and refuse those that wait in the kernel."""
-        self._server.close()
+        close_server(self._server)
 
     async def wait_closed(self) -> None:
         """Return when the sockets are closed."""

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final, cast
 from vaylix_server.access import Rights
 from vaylix_server.commands.caller import Caller
 from vaylix_server.connections.session import Session
+from vaylix_server.system.listening import close_server
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -113,7 +114,7 @@ class LocalSocket:
 
     def stop_accepting(self) -> None:
         """Accept no further client, and remove the file unless another server has replaced it."""
-        self._server.close()
+        close_server(self._server)
         with suppress(OSError):
             if self._path.stat().st_ino == self._inode:
                 self._path.unlink()

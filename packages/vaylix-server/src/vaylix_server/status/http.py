@@ -19,6 +19,7 @@ from prometheus_client.metrics_core import (
 )
 
 from vaylix_server.errors import StartupError
+from vaylix_server.system.listening import close_server
 from vaylix_server.telemetry.event_log import trace_of
 from vaylix_server.telemetry.metrics import MetricKind
 
@@ -77,7 +78,7 @@ class HttpListener:
     async def stop(self) -> None:
         """Accept nothing more; a request under way is answered."""
         if self._server is not None:
-            self._server.close()
+            close_server(self._server)
             await self._server.wait_closed()
 
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
