@@ -10,7 +10,7 @@ from contextlib import AsyncExitStack, asynccontextmanager
 import pytest
 import trustme
 
-from vaylix_client import ConnectError, OutcomeUnknownError, Pool, blocking, connect
+from vaylix_client import ConnectError, OutcomeUnknownError, Pool, _leader_watch, blocking, connect
 from vaylix_client.leader import find_leader
 from vaylix_client.testing import Fault, ToyServer
 from vaylix_protocol import Auth, Entries, ErrorReply, Health, Set
@@ -19,9 +19,15 @@ kinds = pytest.mark.parametrize("kind", ["asyncio", "blocking"])
 
 
 @pytest.fixture(autouse=True)
-def _short_waits(monkeypatch):
-    monkeypatch.setattr("vaylix_client._leader_watch.UNANSWERED_SECONDS", 0.01)
-    monkeypatch.setattr("vaylix_client._leader_watch.PAUSE_SECONDS_MIN", 0.01)
+def _waits(monkeypatch):
+    # Until `freeze`, so that a slow machine makes no client ask other nodes.
+    monkeypatch.setattr(_leader_watch, "UNANSWERED_SECONDS", 60)
+    monkeypatch.setattr(_leader_watch, "PAUSE_SECONDS_MIN", 0.01)
+
+
+def freeze(server):
+    server.faults[Set] = Fault.HOLD
+    _leader_watch.UNANSWERED_SECONDS = 0.01
 
 
 def address(server):
@@ -89,7 +95,7 @@ async def asked(server, times):
 @pytest.mark.parametrize("is_old", [False, True], ids=["terms", "older servers"])
 async def test_an_unresponsive_leader_is_left_once_another_leads(kind, is_old):
     async with cluster(is_old=is_old) as (a, b, c), connected(kind, url(a, b, c)) as client:
-        a.faults[Set] = Fault.HOLD
+        freeze(a)
         write = asyncio.create_task(call(client.set, "k", "first"))
         await asked(c, 2)
         assert not write.done()
@@ -111,7 +117,7 @@ async def test_a_slow_call_is_no_failure(kind, other):
             elect(b, (b,), 0)
         elif other == "standalone":
             b.replies.clear()
-        a.faults[Set] = Fault.HOLD
+        freeze(a)
         write = asyncio.create_task(call(client.set, "k", "v"))
         await asked(b, 3)
         a.release()
@@ -123,7 +129,7 @@ async def test_a_slow_call_is_no_failure(kind, other):
 async def test_a_password_that_other_nodes_refuse_is_tried_once(kind):
     async with cluster() as (a, b, c), connected(kind, url(a, b, c)) as client:
         b.credentials = c.credentials = ("vaylix", "changed")
-        a.faults[Set] = Fault.HOLD
+        freeze(a)
         write = asyncio.create_task(call(client.set, "k", "v"))
         await b.arrival()
         await asyncio.sleep(0.1)  # The time of three more rounds.
@@ -136,7 +142,7 @@ async def test_a_password_that_other_nodes_refuse_is_tried_once(kind):
 async def test_the_idle_connections_of_a_pool_leave_with_the_one_that_found_out(kind):
     async with cluster() as (a, b, c), AsyncExitStack() as stack:
         first, second = await two_of_a_pool(kind, url(a, b, c), stack)
-        a.faults[Set] = Fault.HOLD
+        freeze(a)
         elect(b, (b, c), 2)
         with pytest.raises(OutcomeUnknownError):
             await call(first.set, "k", "first")
@@ -188,10 +194,11 @@ async def test_the_connections_of_a_pool_go_straight_to_the_known_leader(kind):
     async with cluster() as (a, b, c), AsyncExitStack() as stack:
         first, second = await two_of_a_pool(kind, url(a, b, c), stack)
         assert b.received == c.received == []
-        a.faults[Set] = Fault.HOLD
+        freeze(a)
         elect(c, (b, c), 2)
         with pytest.raises(OutcomeUnknownError):
             await call(first.set, "k", "first")
+        _leader_watch.UNANSWERED_SECONDS = 60
         await call(first.ping)
         before = len(a.received)
         await call(second.ping)
@@ -203,7 +210,7 @@ async def test_other_nodes_are_asked_with_the_latest_login(kind):
     async with cluster() as (a, b, c), connected(kind, url(a, b, c)) as client:
         a.credentials = b.credentials = c.credentials = ("vaylix", "changed")
         await call(client.auth, "vaylix", "changed")
-        a.faults[Set] = Fault.HOLD
+        freeze(a)
         elect(b, (b, c), 2)
         with pytest.raises(OutcomeUnknownError, match="another one leads"):
             await call(client.set, "k", "v")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from math import inf
 from typing import TYPE_CHECKING, TypeAlias
 
 if TYPE_CHECKING:
@@ -26,8 +27,9 @@ class Watchdog:
         self.watch = watch
         self._ask = ask
         self._give_up = give_up
-        # Not moved for each answer, which would cost every call; it checks the time when it fires.
+        # Never postponed, which would cost every call; it checks the time when it fires.
         self._timer: asyncio.TimerHandle | None = None
+        self._timer_at = inf
         self.task: asyncio.Task[None] | None = None
 
     def on_request(self) -> None:
@@ -44,11 +46,13 @@ class Watchdog:
 
     def _schedule(self) -> None:
         due_at = self.watch.due_at
-        if self._timer is None and self.task is None and due_at is not None:
-            self._timer = self._loop.call_at(due_at, self._on_timer, due_at)
+        if self.task is None and due_at is not None and due_at < self._timer_at:
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer, self._timer_at = self._loop.call_at(due_at, self._on_timer), due_at
 
-    def _on_timer(self, due_at: float) -> None:
-        self._timer = None
+    def _on_timer(self) -> None:
+        due_at, self._timer, self._timer_at = self._timer_at, None, inf
         if self.watch.due_at == due_at:
             self.task = self._loop.create_task(self._ask_others(due_at))
         self._schedule()
