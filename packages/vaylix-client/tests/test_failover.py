@@ -182,8 +182,8 @@ async def test_a_leader_outside_the_url_needs_a_certificate_for_its_name(kind):
 @kinds
 async def test_a_standalone_server_at_the_address_of_the_leader_gets_no_write(kind):
     """The address may mean another machine here, as a loopback address behind a tunnel does."""
-    async with cluster() as (stranger, b, c):
-        stranger.replies.clear()
+    async with cluster() as (standalone, b, c):
+        standalone.replies.clear()
         with pytest.raises(ConnectError):
             async with connected(kind, url(b, c), connect_timeout_seconds=0.3):
                 pass

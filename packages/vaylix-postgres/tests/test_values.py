@@ -54,7 +54,7 @@ async def test_an_empty_value_replaces_one_that_was_not_fetched(
     url = postgres.new_database()
     await filled(url, {b"a": Entry(b"old", 1, 0), b"b": Entry(b"old", 1, 0)})
     async with serve_in_memory(tmp_path, settings_for(url)) as server:
-        client = await server.greet()
+        client = await server.handshake()
         commands = [vtp.Del((b"a",)), vtp.Set(b"a", b""), vtp.SetNx(b"b", b"")]
         await client.ask_all([vtp.Multi(), *commands, vtp.Exec()])
         assert await client.ask(vtp.MGet((b"a", b"b"))) == vtp.Strings((b"", b"old"))
@@ -68,7 +68,7 @@ async def test_values_beyond_the_limit_halve_a_batch_and_refuse_a_single_request
     url, keys, value = postgres.new_database(), (b"a", b"b", b"c"), bytes(400)
     await filled(url, dict.fromkeys(keys, Entry(value, 1, 0)))
     async with serve_in_memory(tmp_path, settings_for(url)) as server:
-        client = await server.greet()
+        client = await server.handshake()
         requests = [client.connection.send_request(bytes(16), vtp.Get(key)) for key in keys]
         client.send_bytes(b"".join(requests))
         assert [await client.receive() for _ in keys] == [vtp.Value(value)] * 3

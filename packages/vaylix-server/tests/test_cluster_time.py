@@ -203,7 +203,7 @@ def test_readings_go_to_upgraded_members_and_only_the_clocks_of_members_count() 
     for name, version, cluster_id, wall_ms, heard in (
         ("old", 3, "id", 1_010_000, None),
         ("new", 4, "id", 1_020_000, (2, 900_000, 50)),
-        ("stranger", 4, "", 0, (9, 1, 0)),
+        ("unknown", 4, "", 0, (9, 1, 0)),
     ):
         hello = SimpleNamespace(
             node_id=name,

@@ -55,7 +55,7 @@ async def test_a_pipeline_is_cut_into_batches_by_its_keys(
     engine.entries = {key: Entry(b"v", 1, 0) for n, keys in enumerate(groups) for key in keys[:n]}
     settings = replace(WITH_ENGINE, max_value_bytes=value_bytes_max)
     async with serve_in_memory(tmp_path, settings, extra_plugins=[engine]) as server:
-        replies = await pipelined(await server.greet(), [vtp.Del(keys) for keys in groups])
+        replies = await pipelined(await server.handshake(), [vtp.Del(keys) for keys in groups])
     assert replies == [vtp.CountReply(n) for n in range(5)]
     assert list(map(len, engine.asked)) == sizes
 
@@ -63,7 +63,7 @@ async def test_a_pipeline_is_cut_into_batches_by_its_keys(
 async def test_a_pipeline_on_one_key_is_cut_by_its_commands(tmp_path: Path) -> None:
     engine = Recording()
     async with serve_in_memory(tmp_path, WITH_ENGINE, extra_plugins=[engine]) as server:
-        replies = await pipelined(await server.greet(), [vtp.Incr(b"n")] * 257)
+        replies = await pipelined(await server.handshake(), [vtp.Incr(b"n")] * 257)
     assert replies == [vtp.Integer(n) for n in range(1, 258)]
     assert len(engine.asked) == 2
 
@@ -71,7 +71,7 @@ async def test_a_pipeline_on_one_key_is_cut_by_its_commands(tmp_path: Path) -> N
 async def test_large_requests_of_several_clients_are_cut_by_their_bytes(tmp_path: Path) -> None:
     engine, value = Recording(), bytes(BATCH_BYTES_MAX // 4 - 100)
     async with serve_in_memory(tmp_path, WITH_ENGINE, extra_plugins=[engine]) as server:
-        clients = [await server.greet() for _ in range(10)]
+        clients = [await server.handshake() for _ in range(10)]
         await asyncio.gather(*(c.ask(vtp.Set(b"%d" % n, value)) for n, c in enumerate(clients)))
     assert len(engine.entries) == 10
     assert max(map(len, engine.asked)) == 4
@@ -81,7 +81,7 @@ async def test_a_transaction_beyond_the_bound_stays_whole(tmp_path: Path) -> Non
     engine = Recording()
     deletes = [vtp.Del(tuple(b"%d:%d" % (group, n) for n in range(200))) for group in range(2)]
     async with serve_in_memory(tmp_path, WITH_ENGINE, extra_plugins=[engine]) as server:
-        await pipelined(await server.greet(), [vtp.Multi(), *deletes, vtp.Exec()])
+        await pipelined(await server.handshake(), [vtp.Multi(), *deletes, vtp.Exec()])
     assert list(map(len, engine.asked)) == [400]
 
 
@@ -96,7 +96,7 @@ async def test_only_values_that_commands_use_are_asked_for(tmp_path: Path) -> No
         vtp.Get(b"get"),
     ]
     async with serve_in_memory(tmp_path, WITH_ENGINE, extra_plugins=[engine]) as server:
-        await pipelined(await server.greet(), commands)
+        await pipelined(await server.handshake(), commands)
     (keys,) = engine.asked
     assert set(keys.without_value) == {b"del", b"exists", b"ttl", b"set"}
 
@@ -107,7 +107,7 @@ async def test_a_store_that_has_not_opted_in_itself_gets_a_plain_list(tmp_path: 
 
     engine = Derived()
     async with serve_in_memory(tmp_path, WITH_ENGINE, extra_plugins=[engine]) as server:
-        await (await server.greet()).ask(vtp.Del((b"a",)))
+        await (await server.handshake()).ask(vtp.Del((b"a",)))
     assert engine.asked == [[b"a"]]
     assert not isinstance(engine.asked[0], EngineKeys)
 
@@ -124,7 +124,7 @@ class Contended(MemoryEngine):
 async def test_a_batch_that_keeps_conflicting_is_halved_and_keeps_its_order(tmp_path: Path) -> None:
     engine = Contended()
     async with serve_in_memory(tmp_path, WITH_ENGINE, extra_plugins=[engine]) as server:
-        client = await server.greet()
+        client = await server.handshake()
         commands = [vtp.Incr(b"%d" % (n % 5)) for n in range(15)]
         *counts, page = await pipelined(client, [*commands, vtp.Scan(0)])
         assert counts == [vtp.Integer(1 + n // 5) for n in range(15)]
@@ -153,7 +153,7 @@ async def test_a_timeout_leaves_the_outcome_unknown_only_in_the_commit(
     engine.is_in_commit = is_in_commit
     settings = replace(WITH_ENGINE, replication_ack_timeout_ms=200)
     async with serve_in_memory(tmp_path, settings, extra_plugins=[engine]) as server:
-        assert (await (await server.greet()).ask(vtp.Set(b"a", b"1"))).code == code
+        assert (await (await server.handshake()).ask(vtp.Set(b"a", b"1"))).code == code
 
 
 def test_an_abandoned_change_cannot_commit() -> None:
@@ -177,7 +177,7 @@ class Drifting(MemoryEngine):
 async def test_one_wrong_reading_of_the_clock_does_not_stick(tmp_path: Path) -> None:
     engine = Drifting()
     async with serve_in_memory(tmp_path, WITH_ENGINE, extra_plugins=[engine]) as server:
-        client = await server.greet()
+        client = await server.handshake()
         await client.ask_all([vtp.Set(b"lock", b"held"), vtp.Expire(b"lock", 600)])
         engine.ahead_ms = 3_600_000
         await client.ask(vtp.Get(b"other"))

@@ -66,7 +66,7 @@ class Admission:
             )
         if not is_correct:
             self._metrics.auth_failures += 1
-            # The lock also bounds what a stranger can write to the audit log.
+            # The lock also bounds what an unauthenticated client can write to the audit log.
             if not is_locked:
                 self._record_failure(hello, address)
         elif not is_member:
@@ -74,7 +74,7 @@ class Admission:
             self.on_authenticated(hello, address)
 
     def on_authenticated(self, hello: Hello, address: str) -> None:
-        """Audit a node that has proven the credentials, if it is new."""
+        """Audit a node that has authenticated with the credentials, if it is new."""
         node = (hello.node_id, hello.directory_id, address)
         if not hello.cluster_id and node not in self._admitted:
             self._admitted.append(node)

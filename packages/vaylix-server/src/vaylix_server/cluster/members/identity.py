@@ -1,8 +1,8 @@
 """Keeps a node from serving as something that it is not: sends notices, and obeys them.
 
 A node is fenced only on proof: by a notice, see `notices`, or by a member's word on an
-authenticated stream. Each kind of notice counts on one kind of connection only. Otherwise a
-stranger could take a node's answering hello, and have it signed by dialing with it.
+authenticated stream. Each kind of notice counts on one kind of connection only. Otherwise an
+unauthenticated client could take a node's answering hello, and get it signed by dialing with it.
 """
 
 from __future__ import annotations

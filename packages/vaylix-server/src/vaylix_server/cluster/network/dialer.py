@@ -45,7 +45,7 @@ class Dialer:
             try:
                 await self._connect(host, (ip, port), make_protocol)
             except ssl.SSLCertVerificationError as error:
-                raise OSError(_describe_distrust(host, error)) from None
+                raise OSError(_describe_certificate_error(host, error)) from None
             except ssl.SSLError:
                 raise
             except OSError as error:
@@ -69,7 +69,7 @@ class Dialer:
         )
 
 
-def _describe_distrust(host: str, error: ssl.SSLCertVerificationError) -> str:
+def _describe_certificate_error(host: str, error: ssl.SSLCertVerificationError) -> str:
     return (
         f"its certificate is not accepted ({error.verify_message}): it must be valid for {host}, "
         "and come from an authority that --tls-peer-ca names on this node"
