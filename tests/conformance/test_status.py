@@ -116,6 +116,13 @@ transport.max_decompressed_frame_len        8388608
 transport.max_frame_len                     8388608
 transport.protocol_magic                    VTP2
 transport.protocol_version                  2
+usage.disk_free_bytes                       \d+|none
+usage.disk_total_bytes                      \d+|none
+usage.error_replies                         \d+
+usage.latency_us                            none|[\w:,]+
+usage.memory_bytes                          \d+
+usage.memory_limit_bytes                    \d+|none
+usage.uptime_seconds                        \d+
 """
 # Requests, and what they add to counters other than those of connections and requests.
 COUNTED = {

@@ -34,6 +34,7 @@ from vaylix_server.snapshots.iteration_lock import IterationLock
 from vaylix_server.snapshots.snapshotter import Snapshotter
 from vaylix_server.state.recovery import bootstrap, rebuild, replay, restore
 from vaylix_server.status.info import Diagnostics, StartFacts
+from vaylix_server.status.usage import Usage
 from vaylix_server.system.clock import TimeKeeper
 from vaylix_server.system.ids import uuid7
 from vaylix_server.system.system_time import boot_ms, wall_ms
@@ -276,6 +277,7 @@ class Foundation:
                 clock=clock,
                 snapshotter=snapshotter,
                 start=start,
+                usage=Usage(self.metrics, limit_bytes, loop.time),
                 maintenance_scope=lambda: maintenance.scope,
                 cluster=cluster,
             ),

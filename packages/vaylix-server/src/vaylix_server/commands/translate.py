@@ -108,6 +108,7 @@ def send_result(
     that.
     """
     if isinstance(result, vtp.ErrorReply):
+        metrics.error_replies += 1
         return connection.send_reply(request_id, result)
     if isinstance(result, ExecResult):
         metrics.transactions_committed += 1
@@ -121,6 +122,8 @@ def send_result(
             reply_bytes=reply_bytes(result),
             reply_bytes_max=bytes_max,
         )
+    if isinstance(result, CommandFailure):
+        metrics.error_replies += 1
     return connection.send_reply(request_id, reply_of(command, result))
 
 

@@ -72,11 +72,14 @@ class ReplyQueue:
 
     def encode(self, request_id: bytes, reply: Reply) -> bytes:
         """Return the bytes of a reply; LocalProtocolError when not even SRV-013 fits."""
+        if isinstance(reply, ErrorReply):
+            self._metrics.error_replies += 1
         try:
             return self._connection.send_reply(request_id, reply)
         except LocalProtocolError as error:
             if isinstance(reply, ErrorReply):
                 raise
+            self._metrics.error_replies += 1
             quota = ErrorCode.QUOTA_EXCEEDED
             too_large = ErrorReply(quota.code, quota.title, f"no reply: {error.message}")
             return self._connection.send_reply(request_id, too_large)

@@ -103,6 +103,7 @@ class DiskWatch:
         wanted = self._disk.snapshot_bytes + log_bytes
         # Some file systems do not know their size.
         self.missing_bytes = max(wanted - space.free, 0) if space.total else 0
+        self._metrics.disk_free_bytes, self._metrics.disk_total_bytes = space.free, space.total
         used_percent = 100 - 100 * space.free // max(space.total, 1)
         self._metrics.disk_used_percent = used_percent if self.missing_bytes else 0
 

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from vaylix_server.cluster.node import ClusterNode
     from vaylix_server.settings import Settings
     from vaylix_server.snapshots.snapshotter import Snapshotter
+    from vaylix_server.status.usage import Usage
     from vaylix_server.system.certificates import Certificates
     from vaylix_server.system.clock import Clock
     from vaylix_server.telemetry.metrics import Metrics
@@ -55,9 +56,11 @@ class Diagnostics:
         clock: Clock,
         snapshotter: Snapshotter,
         start: StartFacts,
+        usage: Usage,
         maintenance_scope: Callable[[], str],
         cluster: ClusterNode | None = None,
     ) -> None:
+        self.usage = usage
         self._cluster = cluster
         self._settings = settings
         self._storage = storage
@@ -143,7 +146,7 @@ class Diagnostics:
         return Value(self.measured().exposition().encode())
 
     def info(self) -> Entries:
-        """Return INFO, sorted by key."""
+        """Return INFO, sorted by key; the `usage.` fields come last."""
         sections: tuple[Callable[[], dict[str, object]], ...] = (
             self._server_info,
             self._transport_info,
@@ -154,7 +157,7 @@ class Diagnostics:
         )
         pairs = {name: value for section in sections for name, value in section().items()}
         pairs |= {f"metrics.{spec.name}": value for spec, value in self.measured().values()}
-        return _entries(sorted(pairs.items()))
+        return _entries([*sorted(pairs.items()), *sorted(self.usage.info().items())])
 
     @property
     def clock_problem(self) -> str | None:

@@ -1,7 +1,7 @@
 """Distributions for `/metrics`: how long requests, syncs and event loop iterations take.
 
-They are kept only where `--http-bind` shows them. Requests that are answered together are counted
-together, so a run of thousands costs one observation.
+They are kept only where `--http-bind` shows them, or while INFO is polled. Requests that are
+answered together are counted together, so a run of thousands costs one observation.
 """
 
 from __future__ import annotations

@@ -266,6 +266,9 @@ class Metrics:
 
     __slots__ = (
         *(spec.attribute for spec in (*METRICS, *_OPTIONAL, _CERTIFICATE_DAYS)),
+        "disk_free_bytes",
+        "disk_total_bytes",
+        "error_replies",
         "histograms",
     )
 
@@ -300,7 +303,11 @@ class Metrics:
         self.engine_failures = 0
         self.problems_reported = 0
         self.problems_active = 0
-        # None where nothing shows them.
+        # These three are fields of INFO.
+        self.disk_free_bytes = 0
+        self.disk_total_bytes = 0
+        self.error_replies = 0
+        # None while nothing shows them.
         self.histograms: Histograms | None = None
         # None without TLS.
         self.certificate_days_left: int | None = None
