@@ -100,6 +100,11 @@ class ReplyKind(enum.Enum):
     ERROR = "ERROR"
     JSON = "JSON"
     QUEUED = "QUEUED"
+    ITEMS = "ITEMS"
+    ITEM_PAGE = "ITEM_PAGE"
+    CHANGED = "CHANGED"
+    ATOMIC_RESULT = "ATOMIC_RESULT"
+    SUM = "SUM"
 
 
 class SetCondition(enum.IntEnum):
@@ -201,6 +206,11 @@ class Opcode(enum.IntEnum):
     CLOSE_CLIENT = 0xE4
     SHOW_AUDIT = 0xE5
     SHOW_BACKUPS = 0xE6
+    READ = 0xE7
+    READ_PREFIX = 0xE8
+    WAIT = 0xE9
+    ATOMIC = 0xEA
+    ADD = 0xEB
     CLUSTER_MAINTENANCE_ON = 0xEE
     CLUSTER_MAINTENANCE_OFF = 0xEF
     # Not of VTP2: the connection switches to the peer protocol.

@@ -14,18 +14,22 @@ from vaylix_protocol._expiration import Expiration
 from vaylix_protocol._primitives import (
     Reader,
     write_bool,
+    write_i64,
     write_key16,
     write_key32,
     write_text16,
     write_text32,
     write_u16,
+    write_u32,
     write_u64,
     write_value,
 )
 from vaylix_protocol.errors import ErrorCode, RemoteProtocolError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping
+
+    import msgspec
 
 __all__ = [
     "ADDRESS",
@@ -33,6 +37,7 @@ __all__ = [
     "CONDITION",
     "CURSOR",
     "EXPIRATION",
+    "I64",
     "JSON",
     "KEY",
     "KEY32",
@@ -44,10 +49,16 @@ __all__ = [
     "OPTIONAL_U64",
     "PAIRS",
     "TEXT",
+    "U16",
+    "U32",
     "U64",
     "VALUE",
     "VERSION",
     "Field",
+    "one_of",
+    "optional",
+    "record",
+    "repeated",
 ]
 
 T = TypeVar("T")
@@ -75,7 +86,7 @@ def _field(
     return Field(name, read, write_checked)
 
 
-def _optional(field: Field) -> Field:
+def optional(field: Field) -> Field:
     """Make the field optional: a flag in front, and None if it is absent."""
 
     def read(reader: Reader) -> object:
@@ -85,6 +96,50 @@ def _optional(field: Field) -> Field:
         return b"\x00" if value is None else b"\x01" + field.write(value)
 
     return Field(f"optional {field.name}", read, write)
+
+
+def repeated(field: Field) -> Field:
+    """Make a tuple of the field, with a count of 16 bits in front."""
+
+    def read(reader: Reader) -> tuple[object, ...]:
+        return tuple([field.read(reader) for _ in range(reader.u16())])
+
+    def write(values: tuple[object, ...]) -> bytes:
+        return write_u16(len(values)) + b"".join([field.write(value) for value in values])
+
+    return _field(f"repeated {field.name}", tuple, read, write)
+
+
+def record(kind: type[msgspec.Struct], *layout: Field) -> Field:
+    """Make the field of a struct from one field for each of its attributes."""
+    attributes = tuple(zip(kind.__struct_fields__, layout, strict=True))
+
+    def read(reader: Reader) -> msgspec.Struct:
+        return kind(*[field.read(reader) for field in layout])
+
+    def write(value: msgspec.Struct) -> bytes:
+        return b"".join([field.write(getattr(value, name)) for name, field in attributes])
+
+    return _field(kind.__name__, kind, read, write)
+
+
+def one_of(name: str, choices: Mapping[int, tuple[type, Field]]) -> Field:
+    """Make a field for several types; a byte in front says which one follows."""
+    by_type = {kind: (bytes((tag,)), field) for tag, (kind, field) in choices.items()}
+
+    def read(reader: Reader) -> object:
+        choice = choices.get(reader.u8())
+        if choice is None:
+            raise RemoteProtocolError.of(ErrorCode.CORRUPTED_PAYLOAD)
+        return choice[1].read(reader)
+
+    def write(value: object) -> bytes:
+        choice = by_type.get(type(value))
+        if choice is None:
+            raise TypeError(f"expected a {name}, got {type(value).__name__}")
+        return choice[0] + choice[1].write(value)
+
+    return Field(name, read, write)
 
 
 def _read_keys(reader: Reader) -> tuple[bytes, ...]:
@@ -168,11 +223,14 @@ NAME: Final = _field("text16", str, Reader.text16, write_text16)
 TEXT: Final = _field("text32", str, Reader.text32, write_text32)
 VALUE: Final = _field("value", bytes, Reader.value, write_value)
 BOOL: Final = _field("bool", bool, Reader.flag, write_bool)
+U16: Final = _field("u16", int, Reader.u16, write_u16)
+U32: Final = _field("u32", int, Reader.u32, write_u32)
+I64: Final = _field("i64", int, Reader.i64, write_i64)
 U64: Final = _field("u64", int, Reader.u64, write_u64)
-OPTIONAL_KEY32: Final = _optional(KEY32)
-OPTIONAL_NAME: Final = _optional(NAME)
-OPTIONAL_U16: Final = _optional(_field("u16", int, Reader.u16, write_u16))
-OPTIONAL_U64: Final = _optional(U64)
+OPTIONAL_KEY32: Final = optional(KEY32)
+OPTIONAL_NAME: Final = optional(NAME)
+OPTIONAL_U16: Final = optional(U16)
+OPTIONAL_U64: Final = optional(U64)
 KEYS: Final = _field("keys", tuple, _read_keys, _write_keys)
 PAIRS: Final = _field("pairs", tuple, _read_pairs, _write_pairs)
 EXPIRATION: Final = Field("expiration", _read_expiration, _write_expiration)

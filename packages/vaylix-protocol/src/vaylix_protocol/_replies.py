@@ -7,14 +7,19 @@ from typing import ClassVar, TypeAlias
 import msgspec
 
 from vaylix_protocol._constants import ReplyKind
+from vaylix_protocol._coordination import Item, Tag
 
 __all__ = [
+    "AtomicResult",
     "Bool",
+    "Changed",
     "CountReply",
     "Entries",
     "ErrorReply",
     "ExecResults",
     "Integer",
+    "ItemPage",
+    "Items",
     "Json",
     "NotFound",
     "Ok",
@@ -22,6 +27,7 @@ __all__ = [
     "Reply",
     "ScanPage",
     "Strings",
+    "Sum",
     "Value",
 ]
 
@@ -131,6 +137,64 @@ class Queued(msgspec.Struct, frozen=True, gc=False):
     kind: ClassVar[ReplyKind] = ReplyKind.QUEUED
 
 
+class Sum(msgspec.Struct, frozen=True, gc=False):
+    """The number after ADD, and the time to live of its key; None if it does not expire."""
+
+    kind: ClassVar[ReplyKind] = ReplyKind.SUM
+
+    value: int
+    ttl_ms: int | None
+
+
+class Items(msgspec.Struct, frozen=True, gc=False):
+    """One item for each key of a READ, as of the server's time `now_ms`."""
+
+    kind: ClassVar[ReplyKind] = ReplyKind.ITEMS
+
+    now_ms: int
+    items: tuple[Item, ...]
+
+
+class ItemPage(msgspec.Struct, frozen=True, gc=False):
+    """Sorted items below a prefix. Pages with equal tags are one state.
+
+    `tag` is that of the whole prefix; None if it has more than `PREFIX_KEYS_MAX` keys.
+    """
+
+    kind: ClassVar[ReplyKind] = ReplyKind.ITEM_PAGE
+
+    now_ms: int
+    items: tuple[Item, ...]
+    has_more: bool
+    tag: Tag | None
+
+
+class Changed(msgspec.Struct, frozen=True, gc=False):
+    """The positions of the selectors of a WAIT whose tags differ; none after a timeout."""
+
+    kind: ClassVar[ReplyKind] = ReplyKind.CHANGED
+
+    positions: tuple[int, ...]
+
+
+class AtomicResult(msgspec.Struct, frozen=True, gc=False):
+    """The outcome of ATOMIC.
+
+    If it `succeeded` there is a result for each command, and `revision` is that of its writes (0
+    without any). Otherwise `items` has one item for each guard. With `is_repeat` nothing ran: this
+    is the outcome that ONCE had recorded, which holds no items.
+    """
+
+    kind: ClassVar[ReplyKind] = ReplyKind.ATOMIC_RESULT
+
+    now_ms: int
+    succeeded: bool
+    revision: int
+    results: tuple[Reply, ...]
+    items: tuple[Item, ...]
+    is_repeat: bool
+
+
 Reply: TypeAlias = (
     Ok
     | NotFound
@@ -145,4 +209,9 @@ Reply: TypeAlias = (
     | ErrorReply
     | Json
     | Queued
+    | Sum
+    | Items
+    | ItemPage
+    | Changed
+    | AtomicResult
 )

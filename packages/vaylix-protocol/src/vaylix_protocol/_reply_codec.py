@@ -17,9 +17,21 @@ their bytes. So the count of a list is checked before anything of it is read:
 from __future__ import annotations
 
 from types import MappingProxyType
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final, TypeAlias, cast
 
 from vaylix_protocol._constants import REQUEST_ID_BYTES, U16_MAX, ReplyKind, Status
+from vaylix_protocol._coordination_fields import ITEMS, TAG
+from vaylix_protocol._fields import (
+    BOOL,
+    I64,
+    OPTIONAL_U64,
+    U16,
+    U64,
+    Field,
+    optional,
+    record,
+    repeated,
+)
 from vaylix_protocol._primitives import (
     Reader,
     write_bool,
@@ -32,12 +44,16 @@ from vaylix_protocol._primitives import (
     write_value,
 )
 from vaylix_protocol._replies import (
+    AtomicResult,
     Bool,
+    Changed,
     CountReply,
     Entries,
     ErrorReply,
     ExecResults,
     Integer,
+    ItemPage,
+    Items,
     Json,
     NotFound,
     Ok,
@@ -45,6 +61,7 @@ from vaylix_protocol._replies import (
     Reply,
     ScanPage,
     Strings,
+    Sum,
     Value,
 )
 from vaylix_protocol.errors import ErrorCode, LocalProtocolError, RemoteProtocolError
@@ -163,6 +180,38 @@ def _read_untagged_bool(reader: Reader, _: Expected) -> Bool:
     return Bool(reader.flag())
 
 
+def _read_parts(reader: Reader) -> object:
+    return tuple([_read_exec_result(reader, None) for _ in range(reader.u16())])
+
+
+def _write_parts(value: object) -> bytes:
+    results = cast("tuple[Reply, ...]", value)
+    return U16.write(len(results)) + b"".join([_write_exec_result(each) for each in results])
+
+
+# The replies of extensions, whose layouts serve reader and writer.
+_LAYOUTS: Final[Mapping[ReplyKind, Field]] = MappingProxyType(
+    {
+        ReplyKind.SUM: record(Sum, I64, OPTIONAL_U64),
+        ReplyKind.ITEMS: record(Items, U64, ITEMS),
+        ReplyKind.ITEM_PAGE: record(ItemPage, U64, ITEMS, BOOL, optional(TAG)),
+        ReplyKind.CHANGED: record(Changed, repeated(U16)),
+        ReplyKind.ATOMIC_RESULT: record(
+            AtomicResult, U64, BOOL, U64, Field("results", _read_parts, _write_parts), ITEMS, BOOL
+        ),
+    }
+)
+
+
+def _reader_of(kind: ReplyKind) -> _Read:
+    layout = _LAYOUTS[kind]
+
+    def read(reader: Reader, _: Expected) -> Reply:
+        return cast("Reply", layout.read(reader))
+
+    return read
+
+
 # The forms of a payload that can also be a result of EXEC, by their tag there.
 _TAGGED: Final[tuple[tuple[ReplyKind, _Read], ...]] = (
     (ReplyKind.OK, lambda _reader, _: _OK),
@@ -174,6 +223,7 @@ _TAGGED: Final[tuple[tuple[ReplyKind, _Read], ...]] = (
     (ReplyKind.ENTRIES, _read_entries),
     (ReplyKind.STRINGS, _read_strings),
     (ReplyKind.SCAN, _read_scan_page),
+    (ReplyKind.SUM, _reader_of(ReplyKind.SUM)),
 )
 _EXEC_READERS: Final = tuple(read for _, read in _TAGGED)
 _EXEC_TAGS: Final[Mapping[ReplyKind, int]] = MappingProxyType(
@@ -182,6 +232,7 @@ _EXEC_TAGS: Final[Mapping[ReplyKind, int]] = MappingProxyType(
 _READERS: Final[Mapping[ReplyKind, _Read]] = MappingProxyType(
     {
         **dict(_TAGGED),
+        **{kind: _reader_of(kind) for kind in _LAYOUTS},
         ReplyKind.BOOL: _read_untagged_bool,
         ReplyKind.EXEC_RESULTS: _read_exec_results,
         ReplyKind.JSON: lambda reader, _: Json(reader.rest()),
@@ -239,8 +290,9 @@ def _write_payload(reply: Reply) -> bytes:  # noqa: C901 - one branch for each k
         return write_u32(len(results)) + b"".join(results)
     if isinstance(reply, Json):
         return reply.data
-    assert isinstance(reply, Queued)
-    return QUEUED_BODY
+    if isinstance(reply, Queued):
+        return QUEUED_BODY
+    return _LAYOUTS[reply.kind].write(reply)
 
 
 def _write_nullable(value: bytes | None) -> bytes:

@@ -141,6 +141,15 @@ class ErrorCode(enum.Enum):
     )
     ENG_016 = ("ENG-016", "Numeric Overflow", "numeric overflow for key '{key}'")
     ENG_017 = ("ENG-017", "Unsupported Command", "command is not supported inside transactions")
+    ENG_018 = (
+        "ENG-018",
+        "Once Key In Use",
+        (
+            "key '{key}' holds the record of another request, or another value; give each request "
+            "a once key of its own"
+        ),
+    )
+    ENG_019 = ("ENG-019", "Invalid Atomic Request", "invalid ATOMIC: {detail}")
     TRN_001 = ("TRN-001", "Invalid Frame", "invalid frame")
     TRN_002 = ("TRN-002", "Unknown Opcode", "unknown opcode: 0x{opcode:02x}")
     TRN_003 = ("TRN-003", "Unknown Status", "unknown status: 0x{status:02x}")
@@ -308,6 +317,8 @@ class ErrorCode(enum.Enum):
     NOT_AN_INTEGER = ENG_015
     NUMERIC_OVERFLOW = ENG_016
     UNSUPPORTED_IN_TRANSACTION = ENG_017
+    ONCE_KEY_IN_USE = ENG_018
+    INVALID_ATOMIC = ENG_019
     INVALID_FRAME = TRN_001
     UNKNOWN_OPCODE = TRN_002
     UNKNOWN_STATUS = TRN_003

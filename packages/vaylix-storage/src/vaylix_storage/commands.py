@@ -23,6 +23,9 @@ if TYPE_CHECKING:
 
 __all__ = [
     "U64_MAX",
+    "Add",
+    "Atomic",
+    "AtomicPart",
     "Bounded",
     "Clear",
     "Command",
@@ -33,15 +36,20 @@ __all__ = [
     "Exec",
     "Exists",
     "Expire",
+    "ExpireAt",
     "Get",
     "GetDel",
     "GetEx",
+    "Guard",
     "Incr",
     "List",
     "MGet",
     "MSet",
+    "Once",
     "Persist",
     "Ping",
+    "Read",
+    "ReadPrefix",
     "Rename",
     "RenameNx",
     "RestoreBegin",
@@ -49,6 +57,7 @@ __all__ = [
     "RestoreCommand",
     "RestoreCommit",
     "ReturningWrite",
+    "RevisionGuard",
     "Scan",
     "Set",
     "SetCondition",
@@ -56,6 +65,7 @@ __all__ = [
     "SetOptions",
     "SimpleCommand",
     "Ttl",
+    "ValueGuard",
     "decode_commands",
     "encode_commands",
     "milliseconds",
@@ -178,6 +188,21 @@ class Clear(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=13):
     """Remove all keys."""
 
 
+class Add(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=14):
+    """Add to a canonical decimal and keep its expiry; `ttl_ms` applies if the key has none."""
+
+    key: bytes
+    delta: int
+    ttl_ms: Unsigned | None = None
+
+
+class ExpireAt(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=15):
+    """Let a key expire at a Unix time in ms; a time that has passed deletes it."""
+
+    key: bytes
+    expires_at_ms: Unsigned
+
+
 class Get(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=32):
     """Read a value."""
 
@@ -228,7 +253,22 @@ class Ping(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=40):
     message: bytes
 
 
-SimpleCommand: TypeAlias = (
+class Read(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=41):
+    """Read the items of keys, in the order asked."""
+
+    keys: tuple[bytes, ...]
+
+
+class ReadPrefix(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=42):
+    """Read a page of the sorted items below a literal prefix. It is never logged."""
+
+    prefix: bytes
+    after: bytes | None = None
+    count: Unsigned | None = None
+
+
+# The commands on named keys.
+AtomicPart: TypeAlias = (
     Set
     | SetNx
     | GetDel
@@ -237,21 +277,52 @@ SimpleCommand: TypeAlias = (
     | MSet
     | Incr
     | Decr
+    | Add
     | Expire
+    | ExpireAt
     | Persist
     | Rename
     | RenameNx
-    | Clear
     | Get
     | Exists
     | MGet
     | Ttl
-    | Scan
-    | DbSize
-    | Count
-    | List
-    | Ping
 )
+SimpleCommand: TypeAlias = AtomicPart | Clear | Scan | DbSize | Count | List | Ping
+
+
+class RevisionGuard(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=1):
+    """Holds if the key has this revision (0: is absent) and, if given, this expiry (0: none)."""
+
+    key: bytes
+    revision: Unsigned
+    expires_at_ms: Unsigned | None = None
+
+
+class ValueGuard(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=2):
+    """Holds if the key exists with this value."""
+
+    key: bytes
+    value: bytes
+
+
+Guard: TypeAlias = RevisionGuard | ValueGuard
+
+
+class Once(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """Where and how long `Atomic` records its outcome. `digest` identifies user and request."""
+
+    key: bytes
+    ttl_ms: Unsigned
+    digest: bytes
+
+
+class Atomic(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=69):
+    """Carry out all commands as `Exec` does if all guards hold, and none otherwise."""
+
+    guards: tuple[Guard, ...]
+    commands: tuple[AtomicPart, ...]
+    once: Once | None = None
 
 
 class Exec(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=64):
@@ -284,7 +355,7 @@ class RestoreCommit(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=
 
 
 # The writes whose result can have any size.
-ReturningWrite: TypeAlias = Set | GetDel | GetEx | Exec
+ReturningWrite: TypeAlias = Set | GetDel | GetEx | Exec | Atomic
 
 
 class Bounded(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=68):
@@ -299,7 +370,7 @@ class Bounded(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=68):
 
 
 RestoreCommand: TypeAlias = RestoreBegin | RestoreChunk | RestoreCommit
-Command: TypeAlias = SimpleCommand | Exec | RestoreCommand | Bounded
+Command: TypeAlias = SimpleCommand | Read | ReadPrefix | Exec | Atomic | RestoreCommand | Bounded
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _DECODER: Final = msgspec.msgpack.Decoder(list[Command])

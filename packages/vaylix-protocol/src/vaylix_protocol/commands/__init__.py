@@ -43,6 +43,7 @@ from vaylix_protocol.commands._cluster import (
     ShowCluster,
     ShowReplication,
 )
+from vaylix_protocol.commands._coordination import Add, Atomic, AtomicPart, Read, ReadPrefix, Wait
 from vaylix_protocol.commands._data import (
     Clear,
     Count,
@@ -108,7 +109,10 @@ if TYPE_CHECKING:
 
 __all__ = [
     "COMMAND_TYPES",
+    "Add",
     "AlterUserPassword",
+    "Atomic",
+    "AtomicPart",
     "Auth",
     "Backup",
     "BackupTo",
@@ -162,6 +166,8 @@ __all__ = [
     "Persist",
     "Ping",
     "PromoteFollower",
+    "Read",
+    "ReadPrefix",
     "Rename",
     "RenameNx",
     "ReplicationAck",
@@ -197,6 +203,7 @@ __all__ = [
     "Snapshot",
     "Ttl",
     "UnlockUser",
+    "Wait",
     "WhoAmI",
     "reply_kind_of",
 ]
@@ -216,11 +223,16 @@ Command: TypeAlias = (
     | Exists
     | Incr
     | Decr
+    | Add
     | Expire
     | Ttl
     | Persist
     | Rename
     | RenameNx
+    | Read
+    | ReadPrefix
+    | Wait
+    | Atomic
     | Scan
     | DbSize
     | Count

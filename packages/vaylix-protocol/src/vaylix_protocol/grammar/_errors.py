@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import enum
 import re
 from typing import Final
@@ -9,7 +10,7 @@ from typing import Final
 from vaylix_protocol._constants import U64_MAX
 from vaylix_protocol.errors import CommandError, ErrorCode
 
-__all__ = ["Conflict", "bad_option", "conflict", "parse_number", "wrong_arity"]
+__all__ = ["Conflict", "bad_option", "conflict", "parse_number", "parse_signed", "wrong_arity"]
 
 _NUMBER: Final = re.compile(r"\+?[0-9]+")
 # The longest number in range has 20 digits; a limit on the text keeps `int` cheap.
@@ -59,4 +60,14 @@ def parse_number(field: str, text: str, maximum: int = U64_MAX) -> int:
         digits = text.lstrip("+").lstrip("0") or "0"
         if len(digits) <= _SIGNIFICANT_DIGITS_MAX and int(digits) <= maximum:
             return int(digits)
+    raise CommandError.of(ErrorCode.INVALID_INTEGER_ARGUMENT, field=field, value=text)
+
+
+def parse_signed(field: str, text: str) -> int:
+    """Return the signed number of 64 bits in `text`; raise CMD-004 if it is none."""
+    if not text.startswith("-"):
+        return parse_number(field, text, 2**63 - 1)
+    if text[1:].isascii() and text[1:].isdigit():
+        with contextlib.suppress(CommandError):
+            return -parse_number(field, text[1:], 2**63)
     raise CommandError.of(ErrorCode.INVALID_INTEGER_ARGUMENT, field=field, value=text)

@@ -6,6 +6,8 @@ import base64
 import json
 from typing import assert_never
 
+import msgspec
+
 from vaylix_protocol import _replies as r
 
 __all__ = ["json_line"]
@@ -16,7 +18,7 @@ def json_line(reply: r.Reply) -> str:
     return json.dumps(_object(reply), separators=(",", ":"), default=_data)
 
 
-def _object(reply: r.Reply) -> dict[str, object]:
+def _object(reply: r.Reply) -> dict[str, object]:  # noqa: C901 - one case for each kind
     fields: dict[str, object]
     match reply:
         case r.Ok() | r.NotFound() | r.Queued():
@@ -36,6 +38,11 @@ def _object(reply: r.Reply) -> dict[str, object]:
             fields = {"results": [_object(result) for result in results]}
         case r.ErrorReply(code, name, message):
             fields = {"code": code, "name": name, "message": message}
+        case r.Sum() | r.Items() | r.ItemPage() | r.Changed():
+            fields = msgspec.to_builtins(reply, builtin_types=(bytes,))
+        case r.AtomicResult():
+            fields = msgspec.to_builtins(reply, builtin_types=(bytes,))
+            fields["results"] = [_object(result) for result in reply.results]
         case _:
             assert_never(reply)
     return {"type": reply.kind.name.lower(), **fields}

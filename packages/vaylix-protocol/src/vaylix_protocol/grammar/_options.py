@@ -1,24 +1,25 @@
-"""The commands with options in any order: SET, GETEX, SCAN and SHOW AUDIT."""
+"""The commands with options in any order: SET, GETEX, ADD, READ, SCAN and SHOW AUDIT."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 from typing import Final, TypeAlias
 
-from vaylix_protocol._constants import U16_MAX, SetCondition, TimeUnit
+from vaylix_protocol._constants import U16_MAX, U64_MAX, SetCondition, TimeUnit
 from vaylix_protocol._primitives import encode_text
-from vaylix_protocol.commands import Expiration, GetEx, Scan, Set, ShowAudit
+from vaylix_protocol.commands import Add, Expiration, GetEx, Read, ReadPrefix, Scan, Set, ShowAudit
 from vaylix_protocol.grammar._errors import (
     Conflict,
     bad_option,
     conflict,
     parse_number,
+    parse_signed,
     wrong_arity,
 )
 from vaylix_protocol.grammar._lexer import fold
 from vaylix_protocol.grammar._table import USAGE
 
-__all__ = ["parse_getex", "parse_scan", "parse_set", "parse_show_audit"]
+__all__ = ["parse_add", "parse_getex", "parse_read", "parse_scan", "parse_set", "parse_show_audit"]
 
 Tokens: TypeAlias = Sequence[str]
 
@@ -170,6 +171,42 @@ def parse_getex(tokens: Tokens) -> GetEx:
         else:
             raise bad_option("getex", keyword)
     return GetEx(encode_text(tokens[1]), expiration, persist)
+
+
+def parse_add(tokens: Tokens) -> Add:
+    """Parse ADD with its expiration."""
+    if len(tokens) not in (3, 5):
+        raise wrong_arity(USAGE["add"])
+    key, delta = encode_text(tokens[1]), parse_signed("delta", tokens[2])
+    options = _Options("add", tokens[3:])
+    if not options:
+        return Add(key, delta)
+    keyword = fold(options.pop())
+    if keyword not in _UNITS:
+        raise bad_option("add", keyword)
+    expiration = options.pop_expiration(keyword)
+    factor = 1000 if expiration.unit is TimeUnit.SECONDS else 1
+    return Add(key, delta, min(expiration.amount * factor, U64_MAX))
+
+
+def parse_read(tokens: Tokens) -> Read | ReadPrefix:
+    """Parse READ. Followed by more words, `prefix` is the keyword and not a key."""
+    if len(tokens) < 2:
+        raise wrong_arity(f"{USAGE['read']} | {USAGE['read prefix']}")
+    if len(tokens) == 2 or fold(tokens[1]) != "prefix":
+        return Read(tuple(encode_text(token) for token in tokens[1:]))
+    options = _Options("read prefix", tokens[3:])
+    after: bytes | None = None
+    count: int | None = None
+    while options:
+        keyword = fold(options.pop())
+        if keyword == "after" and after is None:
+            after = encode_text(options.pop())
+        elif keyword == "count" and count is None:
+            count = parse_number("count", options.pop(), U16_MAX)
+        else:
+            raise bad_option("read prefix", keyword)
+    return ReadPrefix(encode_text(tokens[2]), after, count)
 
 
 def parse_scan(tokens: Tokens) -> Scan:

@@ -18,7 +18,14 @@ from vaylix_protocol._primitives import encode_text
 from vaylix_protocol.errors import CommandError, ErrorCode, LocalProtocolError
 from vaylix_protocol.grammar._errors import bad_option, parse_number, wrong_arity
 from vaylix_protocol.grammar._lexer import fold, tokenize
-from vaylix_protocol.grammar._options import parse_getex, parse_scan, parse_set, parse_show_audit
+from vaylix_protocol.grammar._options import (
+    parse_add,
+    parse_getex,
+    parse_read,
+    parse_scan,
+    parse_set,
+    parse_show_audit,
+)
 from vaylix_protocol.grammar._table import COMMANDS, FAMILY_USAGE, USAGE
 
 if TYPE_CHECKING:
@@ -277,6 +284,7 @@ _SHOWN: Final[Mapping[str, Callable[..., c.Command]]] = MappingProxyType(
 # The root words that have options, repeated operands or several commands, and the local ones.
 _CUSTOM: Final[Mapping[str, Parser]] = MappingProxyType(
     {
+        "add": parse_add,
         "backup": _backup,
         "cluster": _cluster,
         "create": _create,
@@ -293,6 +301,7 @@ _CUSTOM: Final[Mapping[str, Parser]] = MappingProxyType(
         "mset": _mset,
         "ping": _ping,
         "quit": _positional("exit", c.Exit),
+        "read": parse_read,
         "restore": _restore,
         "revoke": _revoke,
         "scan": parse_scan,

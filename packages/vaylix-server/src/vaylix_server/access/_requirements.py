@@ -35,6 +35,14 @@ def may_apply(command: log.Command, rights: Rights) -> bool:
         return may_apply(command.command, rights)
     if isinstance(command, log.Exec):
         return all(may_apply(part, rights) for part in command.commands)
+    if isinstance(command, log.Atomic):
+        once = () if command.once is None else (command.once.key,)
+        compared = (*(guard.key for guard in command.guards), *once)
+        return (
+            (not compared or rights.permits_keys(Permission.READ, compared))
+            and (not once or rights.permits_keys(Permission.WRITE, once))
+            and all(may_apply(part, rights) for part in command.commands)
+        )
     permission, operands = _REQUIREMENTS[type(command)]
     if permission is None:
         return True

@@ -33,7 +33,7 @@ __all__ = [
 # Handlers are called once all checks of the request have passed.
 Handler: TypeAlias = Callable[[Caller, vtp.Request], Action]
 # Gets the log command and the size of the request's payload.
-DataHandler: TypeAlias = Callable[[Caller, log.SimpleCommand, int], Action]
+DataHandler: TypeAlias = Callable[[Caller, log.Command, int], Action]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -41,8 +41,8 @@ class DataCommand:
     """A command that the keyspace answers, and that a transaction can queue."""
 
     # The log command that `translate` makes of the wire command.
-    logged_as: type[log.SimpleCommand]
-    translate: Callable[[Any], log.SimpleCommand]
+    logged_as: type[log.Command]
+    translate: Callable[[Any], log.Command]
     handle: DataHandler
     # What answers it where a data engine keeps the keys.
     handle_with_engine: DataHandler
@@ -51,7 +51,7 @@ class DataCommand:
     grows: bool
     since: int
 
-    def fits(self, command: log.SimpleCommand, limits: Limits) -> bool:
+    def fits(self, command: log.Command, limits: Limits) -> bool:
         """Return whether the translated command is within all quotas."""
         operands = self.operands
         keys = operands.keys(command)

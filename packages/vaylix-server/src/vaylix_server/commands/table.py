@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Final, get_args
 
 import vaylix_protocol as vtp
 from vaylix_server.commands.handlers import (
+    atomic,
     backups,
     clients,
     cluster,
@@ -14,6 +15,7 @@ from vaylix_server.commands.handlers import (
     session,
     transactions,
     users,
+    wait,
 )
 from vaylix_server.state.machine import BASELINE_VERSION
 
@@ -37,6 +39,8 @@ def extensions(version: int) -> list[vtp.Opcode]:
 
 COMMANDS: Final[Records] = {
     **data.COMMANDS,
+    **atomic.COMMANDS,
+    **wait.COMMANDS,
     **transactions.COMMANDS,
     **session.COMMANDS,
     **users.COMMANDS,

@@ -8,11 +8,16 @@ import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, error_reply
 from vaylix_storage import (
     Answer,
+    AtomicResult,
     CommandFailure,
     ExecResult,
     FailureCode,
+    Item,
+    ItemPage,
+    Items,
     Result,
     ScanPage,
+    Sum,
     reply_bytes,
 )
 from vaylix_storage import commands as log
@@ -92,7 +97,31 @@ def reply_of(command: log.Command, result: Result) -> vtp.Reply:
         return vtp.ExecResults(tuple(reply_of(part, outcome) for part, outcome in parts))
     if isinstance(result, CommandFailure):
         return _failure(result)
-    return vtp.Strings(result)
+    if isinstance(result, tuple):
+        return vtp.Strings(result)
+    return _extension_reply(command, result)
+
+
+def _extension_reply(
+    command: log.Command, result: Sum | Items | ItemPage | AtomicResult
+) -> vtp.Reply:
+    if isinstance(result, Sum):
+        return vtp.Sum(result.value, result.ttl_ms)
+    items = tuple(map(_item, result.items))
+    if isinstance(result, Items):
+        return vtp.Items(result.now_ms, items)
+    if isinstance(result, ItemPage):
+        tag = None if result.tag is None else vtp.Tag(result.tag.revision, result.tag.count)
+        return vtp.ItemPage(result.now_ms, items, result.has_more, tag)
+    assert isinstance(command, log.Atomic)
+    results = tuple(map(reply_of, command.commands, result.results))
+    return vtp.AtomicResult(
+        result.now_ms, result.succeeded, result.revision, results, items, result.is_repeat
+    )
+
+
+def _item(item: Item) -> vtp.Item:
+    return vtp.Item(item.key, item.value, item.revision, item.expires_at_ms)
 
 
 def send_result(
@@ -146,6 +175,8 @@ def _failure(failure: CommandFailure) -> vtp.ErrorReply:
     if failure.code is FailureCode.NOT_AN_INTEGER:
         value = failure.value.decode(errors="replace")
         return error_reply(ErrorCode.NOT_AN_INTEGER, key=key, value=value)
+    if failure.code is FailureCode.ONCE_KEY_IN_USE:
+        return error_reply(ErrorCode.ONCE_KEY_IN_USE, key=key)
     if failure.code is FailureCode.NO_SUCH_RESTORE:
         return error_reply(ErrorCode.INVALID_STORAGE_OPERATION, detail=failure.message)
     return error_reply(ErrorCode.NUMERIC_OVERFLOW, key=key)

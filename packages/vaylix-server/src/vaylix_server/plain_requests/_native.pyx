@@ -25,8 +25,9 @@ from vaylix_protocol import GetRun, SetRun
 include "_bytes.pxi"
 
 cdef enum:
-    # In a shard the version stands before the value.
-    VERSION_BYTES = 8
+    # In a shard version and revision stand before the value, 8 bytes each.
+    NUMBER_BYTES = 8
+    PACKED_BYTES = 16
     SHARD_SHIFT = 32 - 12
     # For so many requests at a time the shards are fetched into the cache.
     AHEAD = 16
@@ -320,9 +321,9 @@ cdef class PlainRun:
                 elif held is NULL:
                     _reply(&output, frame + ID_AT, NOT_FOUND)
                 elif PyBytes_CheckExact(<object>held) and (
-                    PyBytes_GET_SIZE(<object>held) - VERSION_BYTES <= self.plain_value_bytes_max
+                    PyBytes_GET_SIZE(<object>held) - PACKED_BYTES <= self.plain_value_bytes_max
                 ):
-                    _reply_value(&output, frame + ID_AT, <object>held, VERSION_BYTES)
+                    _reply_value(&output, frame + ID_AT, <object>held, PACKED_BYTES)
                 else:
                     value = table.value(key, now_ms)
                     if value is None:
@@ -397,6 +398,9 @@ cdef class Setter:
     cdef Py_ssize_t value_bytes_max
     cdef Py_ssize_t new_count
     cdef Py_ssize_t new_bytes
+    # That of the latest SET, 0 before the first; and by how much each raises it.
+    cdef uint64_t revision
+    cdef uint64_t step
 
     def __init__(self, table, now_ms):
         self.table = table
@@ -410,11 +414,17 @@ cdef class Setter:
         cdef bytes packed
         cdef uint8_t *at
         cdef int index
+        if self.revision:
+            self.revision += self.step
+        else:
+            self.revision = self.table.next_revision(self.now_ms)
+            self.step = self.table.has_revisions
         if (
             value_bytes > self.value_bytes_max
             or (held is NULL and len(shard) >= self.shard_keys_max)
             or (held is not NULL and not PyBytes_CheckExact(<object>held))
         ):
+            self.table.revision = self.revision
             self.table.set_plain(key, value[:value_bytes], self.now_ms)
             return 0
         if held is NULL:
@@ -423,19 +433,22 @@ cdef class Setter:
         else:
             at = <uint8_t *>PyBytes_AS_STRING(<object>held)
             version = 0
-            for index in range(VERSION_BYTES):
+            for index in range(NUMBER_BYTES):
                 version |= <uint64_t>at[index] << (8 * index)
             version += version != <uint64_t>-1
-            self.new_bytes += VERSION_BYTES + value_bytes - PyBytes_GET_SIZE(<object>held)
-        packed = PyBytes_FromStringAndSize(NULL, VERSION_BYTES + value_bytes)
+            self.new_bytes += PACKED_BYTES + value_bytes - PyBytes_GET_SIZE(<object>held)
+        packed = PyBytes_FromStringAndSize(NULL, PACKED_BYTES + value_bytes)
         at = <uint8_t *>PyBytes_AS_STRING(packed)
-        for index in range(VERSION_BYTES):
+        for index in range(NUMBER_BYTES):
             at[index] = <uint8_t>(version >> (8 * index))
-        memcpy(at + VERSION_BYTES, value, value_bytes)
+            at[NUMBER_BYTES + index] = <uint8_t>(self.revision >> (8 * index))
+        memcpy(at + PACKED_BYTES, value, value_bytes)
         shard[key] = packed
         return 0
 
     cdef int finish(self) except -1:
+        if self.revision:
+            self.table.revision = self.revision
         self.table.entry_count += self.new_count
         self.table.content_bytes += self.new_bytes
         return 0

@@ -53,7 +53,8 @@ __all__ = [
 # principal's rights have changed since they were admitted.
 # Version 3 has a principal for the user with the empty name.
 # Version 4 adds maintenance of the whole cluster, and changes of the cluster secret.
-SEMANTICS_VERSION = 4
+# Version 5 adds revisions, and the commands READ, WAIT, ATOMIC and ADD.
+SEMANTICS_VERSION = 5
 # Every server that can be a member of a cluster supports this version, so its commands are admitted
 # even while the log still names an older one, or none yet.
 BASELINE_VERSION: Final = 2
@@ -77,6 +78,7 @@ class KeyspacePayload(msgspec.Struct, frozen=True, array_like=True):
 
 _CHECKS_AGAIN: Final = 2
 _KNOWS_EMPTY_NAME: Final = 3
+_HAS_REVISIONS: Final = 5
 _ENCODER = msgspec.msgpack.Encoder()
 _DECODER = msgspec.msgpack.Decoder(KeyspacePayload)
 
@@ -265,3 +267,5 @@ class StateMachine:
                 "start a newer server",
             )
         self.semantics_version = version
+        if version >= _HAS_REVISIONS:
+            self.keyspace.enable_revisions()

@@ -12,6 +12,8 @@ __all__ = ["Before", "Entry", "Held", "Shard"]
 class Entry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
     """The value of a key, its version from 1 on, and when it expires: absolute, 0 for never.
 
+    `revision` is that of the command that stored the value; 1 if that was before revisions.
+
     It is a struct that the garbage collector does not know. Tuples leave the collector's youngest
     generation only when that is collected, which allocations less releases bring about; writes that
     replace one entry by another never do, until a million of them are traversed in one go.
@@ -20,6 +22,7 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
     value: bytes
     version: Annotated[int, msgspec.Meta(ge=1)]
     expires_at_ms: Annotated[int, msgspec.Meta(ge=0)]
+    revision: Annotated[int, msgspec.Meta(ge=1)] = 1
 
 
 # A small entry that never expires is kept as one string, any other as it is; see `_packing`.

@@ -16,7 +16,8 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from vaylix_storage import commands as c
 from vaylix_storage.keyspace import _semantics as semantics
-from vaylix_storage.keyspace._operations import OPERATIONS
+from vaylix_storage.keyspace._atomic import apply_atomic
+from vaylix_storage.keyspace._operations import OPERATIONS, is_write
 from vaylix_storage.keyspace._results import (
     Answer,
     CommandFailure,
@@ -96,11 +97,15 @@ class Keyspace(KeyspaceState):
                     results += [_OK] * len(keys)
                 continue
             position += 1
+            if type(command) not in _READS and is_write(command):
+                table.next_revision(now_ms)
             result: Result
             if type(command) is c.Exec:
                 result = self._execute(command, now_ms, want_results=want_results)
             elif type(command) is c.Bounded:
                 result = self._apply_bounded(command, now_ms)
+            elif type(command) is c.Atomic:
+                result = apply_atomic(self, command, now_ms, None)
             else:
                 if not want_results and type(command) in _READS:
                     continue
@@ -114,6 +119,16 @@ class Keyspace(KeyspaceState):
         assert len(keys) == len(values)
         self.reclaim_for(len(keys), now_ms)
         self._table.set_all(keys, values, now_ms)
+
+    def enable_revisions(self) -> None:
+        """Give each write from now on a revision of its own. Replicas do this at the same entry.
+
+        An unfinished restore is dropped: its entries would have revision 1, like those that it
+        replaces, so that equal tags would not mean equal content.
+        """
+        if not self._table.has_revisions:
+            self._table.has_revisions = True
+            self.drop_restore()
 
     def reclaim_for(self, command_count: int, now_ms: int) -> None:
         """Free what is no longer needed before commands are carried out."""
@@ -132,6 +147,8 @@ class Keyspace(KeyspaceState):
         inner, bytes_max = command.command, command.reply_bytes_max
         if type(inner) is c.Exec:
             return self._execute(inner, now_ms, want_results=True, bytes_max=bytes_max)
+        if type(inner) is c.Atomic:
+            return apply_atomic(self, inner, now_ms, bytes_max)
         self._table.begin()
         result = _APPLY[type(inner)](self, inner, now_ms)
         if reply_bytes(result) > bytes_max:
@@ -291,6 +308,8 @@ class Keyspace(KeyspaceState):
         """Hold what another keyspace held, which is left empty; costs no pass over the keys."""
         self.drop_restore()
         self._table.replace_with(other.table)
+        self._table.revision = other.table.revision
+        self._table.has_revisions = other.table.has_revisions
         self.restore, other.restore = other.restore, None
 
 

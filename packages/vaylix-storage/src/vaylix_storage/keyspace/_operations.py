@@ -76,7 +76,7 @@ class Operation(Generic[_C]):
     """The record of one log command."""
 
     command: type[_C]
-    # None for `Exec` and `Bounded`: the keyspace applies the commands that they hold.
+    # None for `Exec`, `Atomic` and `Bounded`: the keyspace applies the commands that they hold.
     apply: Callable[[semantics.KeyspaceState, _C, int], SimpleResult] | None
     _: KW_ONLY
     operands: Operands
@@ -146,6 +146,9 @@ _PATTERN: Final = Operands(
 _OF_PARTS: Final = _only_keys(
     lambda command: [key for part in command.commands for key in keys_of(part)], is_batch=False
 )
+_PREFIX: Final = Operands(
+    keys=_nothing, values=_nothing, pattern=lambda command: command.prefix + b"*", is_batch=False
+)
 _OF_INNER: Final = _only_keys(lambda command: keys_of(command.command), is_batch=False)
 
 # OK, a boolean or an integer.
@@ -184,8 +187,25 @@ def _source(command: c.Rename | c.RenameNx) -> Sequence[bytes]:
     return (command.source,)
 
 
-def _value_keys_of_parts(command: c.Exec) -> Sequence[bytes]:
+def _value_keys_of_parts(command: c.Exec | c.Atomic) -> Sequence[bytes]:
     return [key for part in command.commands for key in value_keys_of(part)]
+
+
+def _atomic_writes(command: c.Atomic) -> bool:
+    return command.once is not None or any(map(is_write, command.commands))
+
+
+def _compared_keys(command: c.Atomic) -> list[bytes]:
+    keys = [guard.key for guard in command.guards]
+    return keys if command.once is None else [*keys, command.once.key]
+
+
+def _atomic_keys(command: c.Atomic) -> Sequence[bytes]:
+    return _compared_keys(command) + [key for part in command.commands for key in keys_of(part)]
+
+
+def _atomic_value_keys(command: c.Atomic) -> Sequence[bytes]:
+    return [*_compared_keys(command), *_value_keys_of_parts(command)]
 
 
 # fmt: off
@@ -217,6 +237,11 @@ _RECORDS: Final[tuple[Operation[Any], ...]] = (
         value_keys=_KEY.keys,
     ),
     Operation(
+        c.Add, semantics.add, operands=_KEY, returns=_SCALAR,
+        access=Access.WRITE, writes=True, grows=True, can_fail=True, since=5,
+        value_keys=_KEY.keys,
+    ),
+    Operation(
         c.GetDel, semantics.get_and_delete, operands=_KEY, returns=_VALUE,
         access=Access.WRITE, writes=True, grows=False, can_fail=False, since=1,
         value_keys=_KEY.keys,
@@ -234,6 +259,11 @@ _RECORDS: Final[tuple[Operation[Any], ...]] = (
     Operation(
         c.Expire, semantics.expire, operands=_KEY, returns=_SCALAR,
         access=Access.WRITE, writes=True, grows=False, can_fail=False, since=1,
+        value_keys=_KEY.keys,
+    ),
+    Operation(
+        c.ExpireAt, semantics.expire_at, operands=_KEY, returns=_SCALAR,
+        access=Access.WRITE, writes=True, grows=False, can_fail=False, since=5,
         value_keys=_KEY.keys,
     ),
     Operation(
@@ -266,6 +296,16 @@ _RECORDS: Final[tuple[Operation[Any], ...]] = (
         c.MGet, semantics.get_many, operands=_KEYS, returns=_VALUE_PER_KEY,
         access=Access.READ, writes=False, grows=False, can_fail=False, since=1,
         value_keys=_KEYS.keys,
+    ),
+    Operation(
+        c.Read, semantics.read, operands=_KEYS, returns=_VALUE_PER_KEY,
+        access=Access.READ, writes=False, grows=False, can_fail=False, since=5,
+        value_keys=_KEYS.keys,
+    ),
+    Operation(
+        c.ReadPrefix, semantics.read_prefix, operands=_PREFIX, returns=_LISTING,
+        access=Access.READ, writes=False, grows=False, can_fail=False, since=5,
+        value_keys=_nothing,
     ),
     Operation(
         c.Exists, semantics.exists, operands=_KEY, returns=_SCALAR,
@@ -323,6 +363,11 @@ _RECORDS: Final[tuple[Operation[Any], ...]] = (
         c.Exec, None, operands=_OF_PARTS, returns=_RESULTS,
         access=Access.NONE, writes=_has_write, grows=True, can_fail=True, since=1,
         value_keys=_value_keys_of_parts,
+    ),
+    Operation(
+        c.Atomic, None, operands=_only_keys(_atomic_keys, is_batch=False), returns=_LISTING,
+        access=Access.NONE, writes=_atomic_writes, grows=True, can_fail=True, since=5,
+        value_keys=_atomic_value_keys,
     ),
     Operation(
         c.Bounded, None, operands=_OF_INNER, returns=_BOUNDED_RESULT,

@@ -1,4 +1,4 @@
-"""Small entries as one string of bytes: the version (8 bytes), then the value.
+"""Small entries as one string of bytes: version and revision (8 bytes each), then the value.
 
 Why: a million keys are far more than fits the caches of a processor, and each cache miss costs a
 tenth of a microsecond. An entry whose value and version are objects of their own is three objects
@@ -19,10 +19,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 __all__ = [
+    "HEADER",
+    "HEADER_BYTES",
     "PACKED_VALUE_BYTES_MAX",
-    "VERSION",
-    "VERSION_1",
-    "VERSION_BYTES",
     "expiry_of",
     "live_value",
     "pack",
@@ -33,33 +32,33 @@ __all__ = [
     "version_of",
 ]
 
-# With its version and the 33 bytes of a bytes object still one that CPython calls small, 512 bytes.
+# With its header and the 33 bytes of a bytes object still one that CPython calls small, 512 bytes.
 PACKED_VALUE_BYTES_MAX: Final = 448
 
-VERSION: Final = Struct("<Q")
-VERSION_BYTES: Final = VERSION.size
-VERSION_1: Final = VERSION.pack(1)
+HEADER: Final = Struct("<QQ")
+HEADER_BYTES: Final = HEADER.size
 # Looked up once; and compiled code needs the result types.
-_encode_version: Final[Callable[[int], bytes]] = VERSION.pack
-_decode_version: Final[Callable[[bytes], tuple[int]]] = VERSION.unpack_from
+_encode_header: Final[Callable[[int, int], bytes]] = HEADER.pack
+_decode_header: Final[Callable[[bytes], tuple[int, int]]] = HEADER.unpack_from
 
 
 def pack(entry: Entry) -> Held:
     """Return the form in which an entry is held."""
-    return entry if entry.expires_at_ms else pack_plain(entry.value, entry.version)
+    return entry if entry.expires_at_ms else pack_plain(entry.value, entry.version, entry.revision)
 
 
-def pack_plain(value: bytes, version: int) -> Held:
+def pack_plain(value: bytes, version: int, revision: int) -> Held:
     """Return the form in which an entry is held that never expires."""
     if len(value) > PACKED_VALUE_BYTES_MAX:
-        return Entry(value, version, 0)
-    return _encode_version(version) + value
+        return Entry(value, version, 0, revision)
+    return _encode_header(version, revision) + value
 
 
 def unpack(held: Held) -> Entry:
     """Return the entry that is held."""
     if isinstance(held, bytes):
-        return Entry(held[VERSION_BYTES:], _decode_version(held)[0], 0)
+        version, revision = _decode_header(held)
+        return Entry(held[HEADER_BYTES:], version, 0, revision)
     return held
 
 
@@ -71,18 +70,18 @@ def unpack_all(shard: Shard) -> dict[bytes, Entry]:
 def live_value(held: Held, now_ms: int) -> bytes | None:
     """Return the value of the entry that is held, None if it is dead by now."""
     if isinstance(held, bytes):
-        return held[VERSION_BYTES:]
+        return held[HEADER_BYTES:]
     return None if 0 < held.expires_at_ms <= now_ms else held.value
 
 
 def value_bytes_of(held: Held) -> int:
     """Return the length of the value of the entry that is held."""
-    return len(held) - VERSION_BYTES if isinstance(held, bytes) else len(held.value)
+    return len(held) - HEADER_BYTES if isinstance(held, bytes) else len(held.value)
 
 
 def version_of(held: Held) -> int:
     """Return the version of the entry that is held."""
-    return _decode_version(held)[0] if isinstance(held, bytes) else held.version
+    return _decode_header(held)[0] if isinstance(held, bytes) else held.version
 
 
 def expiry_of(held: Held) -> int:

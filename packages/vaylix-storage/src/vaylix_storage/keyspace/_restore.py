@@ -38,14 +38,17 @@ class Restore:
     __slots__ = (
         "_begun_at_ms",
         "_gives_up_at_ms",
+        "_revision",
         "chunk_count",
         "entry_count",
         "restore_id",
         "table",
     )
 
-    def __init__(self, restore_id: bytes, now_ms: int) -> None:
+    def __init__(self, restore_id: bytes, now_ms: int, revision: int) -> None:
         self.restore_id = restore_id
+        # That of its begin, which no other write has; all its entries get it.
+        self._revision = revision
         self.table = Table()
         self.chunk_count = 0
         # Every entry that was alive, also those that a later one with the same key replaced.
@@ -65,6 +68,6 @@ class Restore:
         self.chunk_count += 1
         for key, value, version, expires_at_ms in chunk.entries:
             if not 0 < expires_at_ms <= self._begun_at_ms:
-                self.table.put(key, Entry(value, version or 1, expires_at_ms))
+                self.table.put(key, Entry(value, version or 1, expires_at_ms, self._revision))
                 self.entry_count += 1
         return Answer.OK

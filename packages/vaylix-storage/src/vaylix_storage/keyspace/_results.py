@@ -10,6 +10,7 @@
 | SCAN | `ScanPage` |
 | ENTRIES of LIST | `list` of (key, value) |
 | EXEC | `ExecResult` |
+| SUM, ITEMS, ITEM_PAGE, ATOMIC_RESULT | `Sum`, `Items`, `ItemPage`, `AtomicResult` |
 | ERROR | `CommandFailure` |
 """
 
@@ -21,15 +22,25 @@ from typing import Final, TypeAlias
 import msgspec
 
 __all__ = [
+    "PREFIX_KEYS_MAX",
     "Answer",
+    "AtomicResult",
     "CommandFailure",
     "ExecResult",
     "FailureCode",
+    "Item",
+    "ItemPage",
+    "Items",
     "Result",
     "ScanPage",
     "SimpleResult",
+    "Sum",
+    "Tag",
     "reply_bytes",
 ]
+
+# A prefix with more keys has no tag. It is also the largest page.
+PREFIX_KEYS_MAX: Final = 10_000
 
 
 class Answer(Enum):
@@ -47,6 +58,7 @@ class FailureCode(Enum):
     REPLY_TOO_LARGE = "SRV-013"
     LIST_TOO_LARGE = "SRV-013"  # noqa: PIE796  # Its earlier name.
     NO_SUCH_RESTORE = "ENG-011"
+    ONCE_KEY_IN_USE = "ENG-018"
 
 
 class CommandFailure(msgspec.Struct, frozen=True, gc=False):
@@ -72,6 +84,11 @@ class CommandFailure(msgspec.Struct, frozen=True, gc=False):
             return f"value for key '{key}' is not a valid integer: {value}"
         if self.code is FailureCode.NUMERIC_OVERFLOW:
             return f"numeric overflow for key '{key}'"
+        if self.code is FailureCode.ONCE_KEY_IN_USE:
+            return (
+                f"key '{key}' holds the record of another request, or another value; give each "
+                "request a once key of its own"
+            )
         if self.code is FailureCode.NO_SUCH_RESTORE:
             return "invalid storage operation: this restore was given up or has lost a part"
         return (
@@ -87,6 +104,49 @@ class ScanPage(msgspec.Struct, frozen=True, gc=False):
     keys: list[bytes]
 
 
+class Sum(msgspec.Struct, frozen=True, gc=False):
+    """The number after ADD, and the time to live of its key; None if it does not expire."""
+
+    value: int
+    ttl_ms: int | None
+
+
+class Item(msgspec.Struct, frozen=True, gc=False):
+    """A key as of one moment. An absent one has no value and revision 0; expiry 0 means never."""
+
+    key: bytes
+    value: bytes | None
+    revision: int
+    expires_at_ms: int
+
+
+class Tag(msgspec.Struct, frozen=True, gc=False):
+    """The highest revision and the number of the live entries of a key or a prefix.
+
+    Equal tags mean equal keys and values: a write raises the highest revision, and without one the
+    set can only shrink. So deletes and expiry need no tombstones.
+    """
+
+    revision: int
+    count: int
+
+
+class Items(msgspec.Struct, frozen=True, gc=False):
+    """One item for each key of a READ, as of `now_ms`."""
+
+    now_ms: int
+    items: tuple[Item, ...]
+
+
+class ItemPage(msgspec.Struct, frozen=True, gc=False):
+    """Sorted items below a prefix, and its tag unless it has more than `PREFIX_KEYS_MAX` keys."""
+
+    now_ms: int
+    items: tuple[Item, ...]
+    has_more: bool
+    tag: Tag | None
+
+
 SimpleResult: TypeAlias = (
     Answer
     | bytes
@@ -95,6 +155,9 @@ SimpleResult: TypeAlias = (
     | tuple[bytes | None, ...]
     | ScanPage
     | list[tuple[bytes, bytes]]
+    | Sum
+    | Items
+    | ItemPage
     | CommandFailure
 )
 
@@ -105,7 +168,21 @@ class ExecResult(msgspec.Struct, frozen=True):
     results: tuple[SimpleResult, ...]
 
 
-Result: TypeAlias = SimpleResult | ExecResult
+class AtomicResult(msgspec.Struct, frozen=True):
+    """The results and the revision of an ATOMIC, or the item of each guard if one did not hold.
+
+    With `is_repeat` nothing ran: this is the outcome that ONCE had recorded, which holds no items.
+    """
+
+    now_ms: int
+    succeeded: bool
+    revision: int
+    results: tuple[SimpleResult, ...]
+    items: tuple[Item, ...]
+    is_repeat: bool
+
+
+Result: TypeAlias = SimpleResult | ExecResult | AtomicResult
 
 # Payloads of VTP2 replies: lengths and counts take 4 bytes, lengths of keys 2, flags and tags 1.
 _KEY_OVERHEAD_BYTES: Final = 2
@@ -132,4 +209,28 @@ def reply_bytes(result: Result) -> int:
         return 8 + _COUNT_BYTES + sum(_KEY_OVERHEAD_BYTES + len(key) for key in result.keys)
     if isinstance(result, ExecResult):
         return _COUNT_BYTES + sum(1 + reply_bytes(part) for part in result.results)
+    return _extension_bytes(result)
+
+
+def _extension_bytes(result: Result) -> int:
+    """Do the same for the replies of extensions, whose counts take 2 bytes."""
+    if isinstance(result, Sum):
+        return 9 if result.ttl_ms is None else 17
+    if isinstance(result, Items):
+        return 8 + _items_bytes(result.items)
+    if isinstance(result, ItemPage):
+        return 8 + _items_bytes(result.items) + (2 if result.tag is None else 14)
+    if isinstance(result, AtomicResult):
+        parts = sum(1 + reply_bytes(part) for part in result.results)
+        return 20 + parts + _items_bytes(result.items)
     return 0
+
+
+def item_bytes(item: Item) -> int:
+    """Return what an item takes of a reply: key, optional value, revision and expiry."""
+    value = 0 if item.value is None else _VALUE_OVERHEAD_BYTES + len(item.value)
+    return _KEY_OVERHEAD_BYTES + len(item.key) + 1 + value + 16
+
+
+def _items_bytes(items: tuple[Item, ...]) -> int:
+    return 2 + sum(map(item_bytes, items))

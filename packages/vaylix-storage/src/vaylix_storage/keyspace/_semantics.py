@@ -13,11 +13,17 @@ from vaylix_storage.keyspace._entry import Entry
 from vaylix_storage.keyspace._packing import expiry_of, live_value, value_bytes_of
 from vaylix_storage.keyspace._restore import Restore
 from vaylix_storage.keyspace._results import (
+    PREFIX_KEYS_MAX,
     Answer,
     CommandFailure,
     FailureCode,
+    Item,
+    ItemPage,
+    Items,
     ScanPage,
     SimpleResult,
+    Sum,
+    Tag,
 )
 from vaylix_storage.keyspace._scan import VISITS_MAX, scan_page
 from vaylix_storage.keyspace._table import Table
@@ -102,7 +108,7 @@ def _store(
     elif options.keep_ttl and previous is not None:
         expires_at_ms = previous.expires_at_ms
     version = 1 if previous is None else min(previous.version + 1, c.U64_MAX)
-    table.put(command.key, Entry(command.value, version, expires_at_ms))
+    table.put(command.key, Entry(command.value, version, expires_at_ms, table.revision))
 
 
 def set_unless_exists(state: KeyspaceState, command: c.SetNx, now_ms: int) -> bool:
@@ -141,7 +147,7 @@ def get_and_expire(state: KeyspaceState, command: c.GetEx, now_ms: int) -> Simpl
     if command.ttl_ms is not None:
         _set_expiry(table, command.key, entry, command.ttl_ms, now_ms)
     elif command.persist and entry.expires_at_ms:
-        table.put(command.key, Entry(entry.value, entry.version, 0))
+        table.put(command.key, Entry(entry.value, entry.version, 0, entry.revision))
     return entry.value
 
 
@@ -181,6 +187,27 @@ def _add(table: Table, key: bytes, delta: int, now_ms: int) -> int | CommandFail
     return number
 
 
+def add(state: KeyspaceState, command: c.Add, now_ms: int) -> Sum | CommandFailure:
+    """ADD: unlike INCR it keeps the expiry, and refuses a number that is not in canonical form."""
+    table, key = state.table, command.key
+    entry = table.find(key, now_ms) or Entry(b"0", 0, 0)
+    number = _parse_decimal(entry.value)
+    if number is None or b"%d" % number != entry.value:
+        return CommandFailure(FailureCode.NOT_AN_INTEGER, key, entry.value[:_QUOTED_BYTES_MAX])
+    number += command.delta
+    if not _I64_MIN <= number <= _I64_MAX:
+        return CommandFailure(FailureCode.NUMERIC_OVERFLOW, key)
+    expires_at_ms = entry.expires_at_ms
+    if not expires_at_ms and command.ttl_ms is not None:
+        if command.ttl_ms == 0:
+            table.drop(key)
+            return Sum(number, 0)
+        expires_at_ms = absolute_expiry(command.ttl_ms, now_ms)
+    version = min(entry.version + 1, c.U64_MAX)
+    table.put(key, Entry(b"%d" % number, version, expires_at_ms, table.revision))
+    return Sum(number, expires_at_ms - now_ms if expires_at_ms else None)
+
+
 def _parse_decimal(text: bytes) -> int | None:
     """Return a decimal that fits i64, leading zeros and a sign allowed, or None.
 
@@ -210,11 +237,18 @@ def expire(state: KeyspaceState, command: c.Expire, now_ms: int) -> bool:
     return True
 
 
+def expire_at(state: KeyspaceState, command: c.ExpireAt, now_ms: int) -> bool:
+    """EXPIRE with a point in time."""
+    return expire(state, c.Expire(command.key, max(command.expires_at_ms - now_ms, 0)), now_ms)
+
+
 def _set_expiry(table: Table, key: bytes, entry: Entry, ttl_ms: int, now_ms: int) -> None:
+    """Change the expiry and keep the revision, so that a renewed lock keeps its token."""
     if ttl_ms == 0:
         table.drop(key)
     else:
-        table.put(key, Entry(entry.value, entry.version, absolute_expiry(ttl_ms, now_ms)))
+        expires_at_ms = absolute_expiry(ttl_ms, now_ms)
+        table.put(key, Entry(entry.value, entry.version, expires_at_ms, entry.revision))
 
 
 def persist(state: KeyspaceState, command: c.Persist, now_ms: int) -> bool:
@@ -223,7 +257,7 @@ def persist(state: KeyspaceState, command: c.Persist, now_ms: int) -> bool:
     entry = table.find(command.key, now_ms)
     if entry is None or not entry.expires_at_ms:
         return False
-    table.put(command.key, Entry(entry.value, entry.version, 0))
+    table.put(command.key, Entry(entry.value, entry.version, 0, entry.revision))
     return True
 
 
@@ -239,7 +273,7 @@ def _move(table: Table, source: bytes, destination: bytes, now_ms: int) -> bool:
     # The source goes first, so renaming a key to itself finds no destination: version 1.
     table.drop(source)
     version = table.next_version(destination, now_ms)
-    table.put(destination, Entry(entry.value, version, entry.expires_at_ms))
+    table.put(destination, Entry(entry.value, version, entry.expires_at_ms, table.revision))
     return True
 
 
@@ -266,6 +300,31 @@ def get(state: KeyspaceState, command: c.Get, now_ms: int) -> SimpleResult:
 def get_many(state: KeyspaceState, command: c.MGet, now_ms: int) -> tuple[bytes | None, ...]:
     """MGET."""
     return tuple(state.table.values(list(command.keys), now_ms))
+
+
+def read(state: KeyspaceState, command: c.Read, now_ms: int) -> Items:
+    """READ."""
+    return Items(now_ms, tuple([item_of(state.table, key, now_ms) for key in command.keys]))
+
+
+def item_of(table: Table, key: bytes, now_ms: int) -> Item:
+    """Return the item of a key, whether it exists or not."""
+    entry = table.find(key, now_ms)
+    if entry is None:
+        return Item(key, None, 0, 0)
+    return Item(key, entry.value, entry.revision, entry.expires_at_ms)
+
+
+def read_prefix(state: KeyspaceState, command: c.ReadPrefix, now_ms: int) -> ItemPage:
+    """READ PREFIX."""
+    table = state.table
+    keys = sorted(key for shard in table.shards for key in shard if key.startswith(command.prefix))
+    items = [item for key in keys if (item := item_of(table, key, now_ms)).revision]
+    tag = Tag(max([item.revision for item in items], default=0), len(items))
+    rest = [item for item in items if command.after is None or item.key > command.after]
+    page = rest[: min(command.count or PREFIX_KEYS_MAX, PREFIX_KEYS_MAX)]
+    has_tag = len(items) <= PREFIX_KEYS_MAX
+    return ItemPage(now_ms, tuple(page), len(page) < len(rest), tag if has_tag else None)
 
 
 def exists(state: KeyspaceState, command: c.Exists, now_ms: int) -> bool:
@@ -354,7 +413,7 @@ def ping(_state: KeyspaceState, command: c.Ping, _now_ms: int) -> bytes:
 def begin_restore(state: KeyspaceState, command: c.RestoreBegin, now_ms: int) -> Answer:
     """Start a restore, and drop an unfinished one."""
     state.drop_restore()
-    state.restore = Restore(command.restore_id, now_ms)
+    state.restore = Restore(command.restore_id, now_ms, state.table.revision)
     return Answer.OK
 
 

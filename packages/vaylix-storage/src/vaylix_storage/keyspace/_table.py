@@ -28,10 +28,9 @@ from vaylix_storage.commands import U64_MAX
 from vaylix_storage.errors import StorageBusyError
 from vaylix_storage.keyspace._expiry import ExpiryIndex, expiry_item
 from vaylix_storage.keyspace._packing import (
+    HEADER,
+    HEADER_BYTES,
     PACKED_VALUE_BYTES_MAX,
-    VERSION,
-    VERSION_1,
-    VERSION_BYTES,
     expiry_of,
     live_value,
     pack,
@@ -54,6 +53,8 @@ __all__ = ["SHARD_BITS", "SHARD_COUNT", "SHARD_SHIFT", "Table"]
 SHARD_BITS: Final = 12
 SHARD_COUNT: Final = 1 << SHARD_BITS
 SHARD_SHIFT: Final = 32 - SHARD_BITS
+
+REVISIONS_PER_MS: Final = 1024
 
 # A shard is crowded when it holds more than this and twice its share.
 _CROWD_KEYS_MIN: Final = 1024
@@ -94,6 +95,8 @@ class Table:
         "entry_count",
         "expired_count",
         "expiry",
+        "has_revisions",
+        "revision",
         "shards",
     )
 
@@ -107,6 +110,10 @@ class Table:
         self.content_bytes = 0
         # How many dead entries have left memory so far; those that were cleared do not count.
         self.expired_count = 0
+        # The revision of the latest command that could write; stored values get it. It stays 1
+        # until `has_revisions`.
+        self.revision = 1
+        self.has_revisions = False
         # Containers that the keyspace does not use any more, freed one at a time.
         self._retired: list[list[Shard] | list[list[bytes]]] = []
         self._journal: list[tuple[bytes, Held | None] | _Contents] | None = None
@@ -146,27 +153,40 @@ class Table:
         held = self._find(key, now_ms)
         return 1 if held is None else min(version_of(held) + 1, U64_MAX)
 
+    def next_revision(self, now_ms: int) -> int:
+        """Advance `revision` for a command that can write, and return it.
+
+        The time is a floor, so that revisions also grow when a database goes back to a backup.
+        """
+        if self.has_revisions:
+            self.revision = max(self.revision + 1, now_ms * REVISIONS_PER_MS)
+        return self.revision
+
     def put(self, key: bytes, entry: Entry) -> None:
         """Store an entry, or replace it."""
         self._put(key, pack(entry))
 
     def set_plain(self, key: bytes, value: bytes, now_ms: int) -> None:
         """Store a value without a time to live."""
-        self._put(key, pack_plain(value, self.next_version(key, now_ms)))
+        self._put(key, pack_plain(value, self.next_version(key, now_ms), self.revision))
 
     def set_all(self, keys: list[bytes], values: list[bytes], now_ms: int) -> None:
-        """Store values without a time to live, in order.
+        """Store values without a time to live, in order, each with a revision of its own.
 
         It is `set_plain` for each, with the fast path inlined: there is no hotter write.
         """
-        encode_version: Callable[[int], bytes] = VERSION.pack
-        decode_version: Callable[[bytes], tuple[int]] = VERSION.unpack_from
+        if not keys:
+            return
+        encode_header: Callable[[int, int], bytes] = HEADER.pack
+        decode_header: Callable[[bytes], tuple[int, int]] = HEADER.unpack_from
+        first, step = self.next_revision(now_ms), int(self.has_revisions)
         shards = self._shards_of(keys)
         # Kept until the end, so that what is replaced is freed in one loop, too.
         before = _look_up(keys, shards)
         new_count = new_bytes = 0
         crowd_keys = 0 if self.crowds else self._crowd_keys
         for position, key in enumerate(keys):
+            revision = self.revision = first + position * step
             value = values[position]
             shard = shards[position]
             # Not from `before`: the same key may have been set a moment ago.
@@ -178,13 +198,13 @@ class Table:
             ):
                 self.set_plain(key, value, now_ms)
             elif old is None:
-                shard[key] = VERSION_1 + value
+                shard[key] = encode_header(1, revision) + value
                 new_count += 1
                 new_bytes += len(key) + len(value)
             elif isinstance(old, bytes):
-                version = decode_version(old)[0]
-                shard[key] = encode_version(version + 1 if version < U64_MAX else version) + value
-                new_bytes += VERSION_BYTES + len(value) - len(old)
+                version = decode_header(old)[0]
+                shard[key] = encode_header(version + (version < U64_MAX), revision) + value
+                new_bytes += HEADER_BYTES + len(value) - len(old)
             else:
                 self.set_plain(key, value, now_ms)
         self.entry_count += new_count
@@ -195,7 +215,7 @@ class Table:
         """Return the limits for code that stores packed values in `shards` itself.
 
         It leaves to `set_plain` a new key in a shard of at least the first number of keys, a value
-        longer than the second, and a key that holds an `Entry`. It has to keep the totals, too.
+        longer than the second, and a key that holds an `Entry`. It keeps totals and revision.
         """
         shard_keys_max = 0 if self.crowds else self._crowd_keys
         return shard_keys_max, -1 if self._is_watched else PACKED_VALUE_BYTES_MAX

@@ -71,16 +71,18 @@ def _getex(command: vtp.GetEx) -> log.GetEx:
     return log.GetEx(command.key, _ttl_ms(command.expiration), command.persist)
 
 
-def _run(caller: Caller, command: log.SimpleCommand, payload_bytes: int) -> Action:
+def _run(caller: Caller, command: log.Command, payload_bytes: int) -> Action:
     """Submit a write, read, or queue either in the open transaction."""
     writes, transaction = is_write(command), caller.transaction
     if transaction is not None:
+        if not isinstance(command, log.SimpleCommand):
+            return vtp.error_reply(vtp.ErrorCode.UNSUPPORTED_COMMAND)
         transaction.add(command, payload_bytes, is_write=writes)
         return _QUEUED
     return Submit(command, payload_bytes) if writes else Read(command)
 
 
-def _ping(caller: Caller, command: log.SimpleCommand, payload_bytes: int) -> Action:
+def _ping(caller: Caller, command: log.Command, payload_bytes: int) -> Action:
     """Answer immediately: the reply does not depend on earlier writes."""
     assert isinstance(command, log.Ping)
     if caller.transaction is not None:
@@ -89,8 +91,8 @@ def _ping(caller: Caller, command: log.SimpleCommand, payload_bytes: int) -> Act
 
 
 def data(
-    logged_as: type[log.SimpleCommand],
-    translate: Callable[[Any], log.SimpleCommand],
+    logged_as: type[log.Command],
+    translate: Callable[[Any], log.Command],
     *,
     handle: DataHandler = _run,
     with_engine: DataHandler | None = None,
@@ -117,6 +119,7 @@ COMMANDS: Final[Records] = {
     vtp.MSet: data(log.MSet, lambda c: log.MSet(c.pairs)),
     vtp.Incr: data(log.Incr, lambda c: log.Incr(c.key)),
     vtp.Decr: data(log.Decr, lambda c: log.Decr(c.key)),
+    vtp.Add: data(log.Add, lambda c: log.Add(c.key, c.delta, c.ttl_ms)),
     vtp.GetDel: data(log.GetDel, lambda c: log.GetDel(c.key)),
     vtp.GetEx: data(log.GetEx, _getex),
     vtp.Del: data(log.Del, lambda c: log.Del(c.keys)),
@@ -127,6 +130,8 @@ COMMANDS: Final[Records] = {
     vtp.Clear: data(log.Clear, lambda _: log.Clear(), with_engine=engine.refuse_clear),
     vtp.Get: data(log.Get, lambda c: log.Get(c.key)),
     vtp.MGet: data(log.MGet, lambda c: log.MGet(c.keys)),
+    vtp.Read: data(log.Read, lambda c: log.Read(c.keys)),
+    vtp.ReadPrefix: data(log.ReadPrefix, lambda c: log.ReadPrefix(c.prefix, c.after, c.count)),
     vtp.Exists: data(log.Exists, lambda c: log.Exists(c.key)),
     vtp.Ttl: data(log.Ttl, lambda c: log.Ttl(c.key)),
     vtp.Scan: data(log.Scan, _scan, with_engine=engine.scan),

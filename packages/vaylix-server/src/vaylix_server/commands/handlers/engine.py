@@ -56,7 +56,7 @@ refuse_save: Final = _refusing(lambda _: "it keeps all keys itself")
 refuse_backup: Final = _refusing(lambda engine: engine.how_to_back_up)
 
 
-def scan(caller: Caller, command: log.SimpleCommand, _payload_bytes: int) -> Action:
+def scan(caller: Caller, command: log.Command, _payload_bytes: int) -> Action:
     """Ask the data engine for a page of keys."""
     services = caller.services
     engine = services.engine

@@ -1,0 +1,96 @@
+"""The values that READ, WAIT and ATOMIC carry, and their limits."""
+
+from __future__ import annotations
+
+from typing import Final, TypeAlias
+
+import msgspec
+
+__all__ = [
+    "GUARDS_MAX",
+    "PREFIX_KEYS_MAX",
+    "SELECTORS_MAX",
+    "WAIT_MS_MAX",
+    "ExpireMs",
+    "Guard",
+    "Item",
+    "Once",
+    "RevisionGuard",
+    "Selector",
+    "Tag",
+    "ValueGuard",
+]
+
+# A prefix with more keys has no tag. It is also the largest page.
+PREFIX_KEYS_MAX: Final = 10_000
+SELECTORS_MAX: Final = 256
+GUARDS_MAX: Final = 256
+WAIT_MS_MAX: Final = 60_000
+
+
+class Tag(msgspec.Struct, frozen=True, gc=False):
+    """The highest revision and the number of the live entries of a key or a prefix.
+
+    Equal tags mean equal keys and values, on every node. `Tag(0, 0)` means that there are none.
+    """
+
+    revision: int
+    count: int
+
+
+class Item(msgspec.Struct, frozen=True, gc=False):
+    """A key as of one moment. An absent one has no value and revision 0.
+
+    `expires_at_ms` is Unix time by the clock of the server; 0 means never.
+    """
+
+    key: bytes
+    value: bytes | None
+    revision: int
+    expires_at_ms: int
+
+    @property
+    def tag(self) -> Tag:
+        """The tag of this key, for WAIT."""
+        return Tag(self.revision, 0 if self.value is None else 1)
+
+
+class Selector(msgspec.Struct, frozen=True, gc=False):
+    """A key or a literal prefix that WAIT compares, and the tag that the client has seen."""
+
+    name: bytes
+    tag: Tag
+    is_prefix: bool = False
+
+
+class RevisionGuard(msgspec.Struct, frozen=True, gc=False):
+    """Holds if the key has this revision (0: is absent) and, if given, this expiry (0: none)."""
+
+    key: bytes
+    revision: int
+    expires_at_ms: int | None = None
+
+
+class ValueGuard(msgspec.Struct, frozen=True, gc=False):
+    """Holds if the key exists with this value."""
+
+    key: bytes
+    value: bytes
+
+
+Guard: TypeAlias = RevisionGuard | ValueGuard
+
+
+class Once(msgspec.Struct, frozen=True, gc=False):
+    """The key under which ATOMIC records its outcome, and for how long, so that a retry is safe."""
+
+    key: bytes
+    ttl_ms: int
+
+
+class ExpireMs(msgspec.Struct, frozen=True, gc=False):
+    """Within ATOMIC only: let a key expire after `ms`, or at that Unix time. Answers a boolean."""
+
+    key: bytes
+    ms: int
+    is_absolute: bool = False

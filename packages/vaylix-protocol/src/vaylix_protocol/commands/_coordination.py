@@ -1,0 +1,167 @@
+"""Commands for locks, compare-and-set and watches. They are extensions; only ADD can be queued."""
+
+from __future__ import annotations
+
+from typing import ClassVar, Final, TypeAlias, get_args
+
+from vaylix_protocol._constants import Opcode, ReplyKind
+from vaylix_protocol._coordination import ExpireMs, Guard, Once, Selector
+from vaylix_protocol._coordination_fields import EXPIRE_MS, GUARDS, ONCE, SELECTORS
+from vaylix_protocol._fields import (
+    I64,
+    KEY,
+    KEYS,
+    OPTIONAL_U16,
+    OPTIONAL_U64,
+    U32,
+    Field,
+    one_of,
+    optional,
+    record,
+    repeated,
+)
+from vaylix_protocol._spec import Change, Spec, Syntax, Target
+from vaylix_protocol.commands import _data as data
+from vaylix_protocol.commands._base import CommandBase
+
+__all__ = ["Add", "Atomic", "AtomicPart", "Read", "ReadPrefix", "Wait"]
+
+
+class Read(CommandBase, frozen=True, gc=False):
+    """Read the items of keys as of one moment. Linearizable on every node."""
+
+    opcode: ClassVar[Opcode] = Opcode.READ
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax(
+            "read <key> [key ...]",
+            "Read values with their revisions and times to live",
+            example="read greeting visits",
+        ),
+        layout=(KEYS,),
+        reply=ReplyKind.ITEMS,
+        permission="read",
+        queueable=False,
+        change=None,
+    )
+
+    keys: tuple[bytes, ...]
+
+
+class ReadPrefix(CommandBase, frozen=True, gc=False):
+    """Read a page of the sorted items below a literal prefix. Linearizable on every node."""
+
+    opcode: ClassVar[Opcode] = Opcode.READ_PREFIX
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax(
+            "read prefix <prefix> [after <key>] [count <n>]",
+            "Read the keys that begin with a prefix, in order",
+            options=(
+                ("after <key>", "begin behind this key"),
+                ("count <n>", "at most this many keys"),
+            ),
+            example="read prefix config/ count 100",
+        ),
+        layout=(KEY, optional(KEY), OPTIONAL_U16),
+        reply=ReplyKind.ITEM_PAGE,
+        permission="read",
+        queueable=False,
+        change=None,
+    )
+
+    prefix: bytes
+    after: bytes | None = None
+    count: int | None = None
+
+
+class Wait(CommandBase, frozen=True, gc=False):
+    """Wait until the tag of a selector differs. The next request of the connection ends it."""
+
+    opcode: ClassVar[Opcode] = Opcode.WAIT
+    spec: ClassVar[Spec] = Spec(
+        syntax=None,
+        layout=(U32, SELECTORS),
+        reply=ReplyKind.CHANGED,
+        permission="read",
+        queueable=False,
+        change=None,
+    )
+
+    timeout_ms: int
+    selectors: tuple[Selector, ...]
+
+
+class Add(CommandBase, frozen=True, gc=False):
+    """Add to a canonical decimal and keep its expiry; `ttl_ms` applies if the key has none."""
+
+    opcode: ClassVar[Opcode] = Opcode.ADD
+    spec: ClassVar[Spec] = Spec(
+        syntax=Syntax(
+            "add <key> <delta> [ex <seconds>|px <millis>]",
+            "Add to a number and keep its expiration",
+            options=(("ex <seconds>|px <millis>", "the expiration, if the key has none yet"),),
+            example="add visits 5 ex 60",
+        ),
+        layout=(KEY, I64, OPTIONAL_U64),
+        reply=ReplyKind.SUM,
+        permission="write",
+        queueable=True,
+        change=Change(Target.DATA, reversible=True, subject="key"),
+    )
+
+    key: bytes
+    delta: int
+    ttl_ms: int | None = None
+
+
+_OnNamedKeys: TypeAlias = (
+    data.Get
+    | data.Set
+    | data.SetNx
+    | data.GetDel
+    | data.GetEx
+    | data.MGet
+    | data.MSet
+    | data.Del
+    | data.Exists
+    | data.Incr
+    | data.Decr
+    | data.Expire
+    | data.Ttl
+    | data.Persist
+    | data.Rename
+    | data.RenameNx
+    | Add
+)
+AtomicPart: TypeAlias = _OnNamedKeys | ExpireMs
+
+
+def _part_field() -> Field:
+    """Return the field of a part: its opcode, or 0 for `ExpireMs`, and then its payload."""
+    choices: dict[int, tuple[type, Field]] = {0: (ExpireMs, EXPIRE_MS)}
+    for kind in get_args(_OnNamedKeys):
+        choices[kind.opcode] = (kind, record(kind, *kind.spec.layout))
+    return one_of("command on named keys", choices)
+
+
+_PARTS: Final = repeated(_part_field())
+
+
+class Atomic(CommandBase, frozen=True, gc=False):
+    """Carry out commands as EXEC does if all guards hold, and nothing otherwise.
+
+    Guards need the right to read, each command its own, and `once` both on its key.
+    """
+
+    opcode: ClassVar[Opcode] = Opcode.ATOMIC
+    spec: ClassVar[Spec] = Spec(
+        syntax=None,
+        layout=(GUARDS, _PARTS, ONCE),
+        reply=ReplyKind.ATOMIC_RESULT,
+        permission=None,
+        queueable=False,
+        change=Change(Target.DATA, reversible=False, subject=None),
+    )
+
+    guards: tuple[Guard, ...]
+    commands: tuple[AtomicPart, ...]
+    once: Once | None = None

@@ -1,0 +1,87 @@
+"""ATOMIC: guards, commands that run together or not at all, and ONCE.
+
+With ONCE the outcome is recorded in the same step. A failed guard is recorded too, so that a
+delayed duplicate cannot run after its client has been told that nothing ran. A failed command is an
+error that changes nothing, and so leaves no record.
+"""
+
+from __future__ import annotations
+
+from vaylix_storage import commands as c
+from vaylix_storage.keyspace._once import decode_record, encode_record
+from vaylix_storage.keyspace._operations import OPERATIONS, is_write
+from vaylix_storage.keyspace._results import (
+    AtomicResult,
+    CommandFailure,
+    FailureCode,
+    Item,
+    SimpleResult,
+    reply_bytes,
+)
+from vaylix_storage.keyspace._semantics import KeyspaceState, item_of, set_value, too_large
+
+__all__ = ["apply_atomic"]
+
+
+def apply_atomic(
+    state: KeyspaceState, command: c.Atomic, now_ms: int, bytes_max: int | None
+) -> AtomicResult | CommandFailure:
+    """Carry out ATOMIC; change nothing if it fails, or if its reply exceeds `bytes_max`."""
+    table, once = state.table, command.once
+    result = None if once is None else _recorded(table.value(once.key, now_ms), once, now_ms)
+    if result is not None:
+        return result
+    table.begin()
+    result = _run(state, command, now_ms)
+    if bytes_max is not None and reply_bytes(result) > bytes_max:
+        result = too_large(reply_bytes(result), bytes_max)
+    if isinstance(result, CommandFailure):
+        table.roll_back()
+        return result
+    if once is not None:
+        record = encode_record(once.digest, result)
+        set_value(state, c.Set(once.key, record, c.SetOptions(ttl_ms=once.ttl_ms)), now_ms)
+    table.commit()
+    return result
+
+
+def _recorded(
+    value: bytes | None, once: c.Once, now_ms: int
+) -> AtomicResult | CommandFailure | None:
+    """Return the reply that the value of the once key decides; None if the request is to run."""
+    if value is None:
+        return None
+    record = decode_record(value, now_ms)
+    if record is not None:
+        digest, repeat = record
+        if digest == once.digest:
+            return repeat
+        if not repeat.succeeded:
+            return None
+    return CommandFailure(FailureCode.ONCE_KEY_IN_USE, once.key)
+
+
+def _run(state: KeyspaceState, command: c.Atomic, now_ms: int) -> AtomicResult | CommandFailure:
+    items = tuple([item_of(state.table, guard.key, now_ms) for guard in command.guards])
+    if not all(map(_holds, command.guards, items)):
+        return AtomicResult(
+            now_ms, succeeded=False, revision=0, results=(), items=items, is_repeat=False
+        )
+    results: list[SimpleResult] = []
+    for part in command.commands:
+        apply = OPERATIONS[type(part)].apply
+        assert apply is not None
+        result = apply(state, part, now_ms)
+        if isinstance(result, CommandFailure):
+            return result
+        results.append(result)
+    revision = state.table.revision if is_write(command) else 0
+    return AtomicResult(
+        now_ms, succeeded=True, revision=revision, results=tuple(results), items=(), is_repeat=False
+    )
+
+
+def _holds(guard: c.Guard, item: Item) -> bool:
+    if isinstance(guard, c.ValueGuard):
+        return item.value == guard.value
+    return item.revision == guard.revision and guard.expires_at_ms in (None, item.expires_at_ms)
