@@ -380,7 +380,7 @@ def batch_of(kind: int, payload: bytes, first_index: int = 1) -> Batch:
         batch_of(BatchKind.KEYSPACE, msgspec.msgpack.encode([0, [["", 1]], [[1, b"k", b"v"]]])),
         batch_of(BatchKind.KEYSPACE, msgspec.msgpack.encode([[1, b"k", b"v"]])),
         batch_of(BatchKind.NOOP, b""),
-        batch_of(64, msgspec.msgpack.encode(["vaylix store", 2])),
+        batch_of(64, msgspec.msgpack.encode(["vaylix store", 3])),
     ],
 )
 def test_the_log_of_a_server_or_of_a_later_release_is_refused(batch: Batch) -> None:

@@ -25,7 +25,7 @@ from vaylix_storage.keys._key_providers import EnvKeyProvider, FileKeyProvider, 
 from vaylix_storage.keys._keyring import KeyInfo, Keyring
 from vaylix_storage.keys._keyring_changes import drop_keys, rewrap_keyring, rotate_keyring
 from vaylix_storage.keyspace._build import IS_COMPILED
-from vaylix_storage.keyspace._entry import Entry
+from vaylix_storage.keyspace._entry import Entry, make_entry
 from vaylix_storage.keyspace._excerpt import Excerpt, fetch_count, keys_of, scan_position
 from vaylix_storage.keyspace._keyspace import Keyspace
 from vaylix_storage.keyspace._keyspace_snapshot import (
@@ -133,6 +133,7 @@ __all__ = [
     "keys_of",
     "list_archive",
     "load_keyspace_chunk",
+    "make_entry",
     "position_of",
     "replace_file_durably",
     "reply_bytes",

@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
-from typing import Annotated, TypeAlias
+from typing import Annotated, Final, TypeAlias
 
 import msgspec
 
-__all__ = ["Before", "Entry", "Held", "Shard"]
+__all__ = ["REVISION_MAX", "Before", "Entry", "Held", "RevisedEntry", "Shard", "make_entry"]
+
+# Revisions are exact as floats, and so in JSON and JavaScript.
+REVISION_MAX: Final = 2**53 - 1
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):
     """The value of a key, its version from 1 on, and when it expires: absolute, 0 for never.
 
-    `revision` is that of the command that stored the value; 1 if that was before revisions.
+    It has exactly these three fields, which programs encode and unpack. `make_entry` makes one
+    with a revision.
 
     It is a struct that the garbage collector does not know. Tuples leave the collector's youngest
     generation only when that is collected, which allocations less releases bring about; writes that
@@ -22,7 +26,24 @@ class Entry(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
     value: bytes
     version: Annotated[int, msgspec.Meta(ge=1)]
     expires_at_ms: Annotated[int, msgspec.Meta(ge=0)]
+
+    @property
+    def revision(self) -> int:
+        """The revision of the command that stored the value; 1 if that was before revisions."""
+        return 1
+
+
+class RevisedEntry(Entry, frozen=True):
+    """An entry with a revision above 1. The default lets it decode the form of `Entry`, too."""
+
     revision: Annotated[int, msgspec.Meta(ge=1)] = 1
+
+
+def make_entry(value: bytes, version: int, expires_at_ms: int, revision: int) -> Entry:
+    """Return an entry with a revision. With revision 1 it equals `Entry` of the other three."""
+    if revision == 1:
+        return Entry(value, version, expires_at_ms)
+    return RevisedEntry(value, version, expires_at_ms, revision)
 
 
 # A small entry that never expires is kept as one string, any other as it is; see `_packing`.

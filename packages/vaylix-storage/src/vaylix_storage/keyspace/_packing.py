@@ -13,7 +13,7 @@ from __future__ import annotations
 from struct import Struct
 from typing import TYPE_CHECKING, Final
 
-from vaylix_storage.keyspace._entry import Entry, Held, Shard
+from vaylix_storage.keyspace._entry import Entry, Held, Shard, make_entry
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -50,7 +50,7 @@ def pack(entry: Entry) -> Held:
 def pack_plain(value: bytes, version: int, revision: int) -> Held:
     """Return the form in which an entry is held that never expires."""
     if len(value) > PACKED_VALUE_BYTES_MAX:
-        return Entry(value, version, 0, revision)
+        return make_entry(value, version, 0, revision)
     return _encode_header(version, revision) + value
 
 
@@ -58,7 +58,7 @@ def unpack(held: Held) -> Entry:
     """Return the entry that is held."""
     if isinstance(held, bytes):
         version, revision = _decode_header(held)
-        return Entry(held[HEADER_BYTES:], version, 0, revision)
+        return make_entry(held[HEADER_BYTES:], version, 0, revision)
     return held
 
 

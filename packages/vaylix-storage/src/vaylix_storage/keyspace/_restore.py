@@ -18,7 +18,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from vaylix_storage.keyspace._entry import Entry
+from vaylix_storage.keyspace._entry import make_entry
 from vaylix_storage.keyspace._results import Answer, CommandFailure, FailureCode
 from vaylix_storage.keyspace._table import Table
 
@@ -68,6 +68,6 @@ class Restore:
         self.chunk_count += 1
         for key, value, version, expires_at_ms in chunk.entries:
             if not 0 < expires_at_ms <= self._begun_at_ms:
-                self.table.put(key, Entry(value, version or 1, expires_at_ms, self._revision))
+                self.table.put(key, make_entry(value, version or 1, expires_at_ms, self._revision))
                 self.entry_count += 1
         return Answer.OK

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from vaylix_storage import commands as c
-from vaylix_storage.keyspace._entry import Entry
+from vaylix_storage.keyspace._entry import Entry, make_entry
 from vaylix_storage.keyspace._packing import expiry_of, live_value, value_bytes_of
 from vaylix_storage.keyspace._restore import Restore
 from vaylix_storage.keyspace._results import (
@@ -108,7 +108,7 @@ def _store(
     elif options.keep_ttl and previous is not None:
         expires_at_ms = previous.expires_at_ms
     version = 1 if previous is None else min(previous.version + 1, c.U64_MAX)
-    table.put(command.key, Entry(command.value, version, expires_at_ms, table.revision))
+    table.put(command.key, make_entry(command.value, version, expires_at_ms, table.revision))
 
 
 def set_unless_exists(state: KeyspaceState, command: c.SetNx, now_ms: int) -> bool:
@@ -147,7 +147,7 @@ def get_and_expire(state: KeyspaceState, command: c.GetEx, now_ms: int) -> Simpl
     if command.ttl_ms is not None:
         _set_expiry(table, command.key, entry, command.ttl_ms, now_ms)
     elif command.persist and entry.expires_at_ms:
-        table.put(command.key, Entry(entry.value, entry.version, 0, entry.revision))
+        table.put(command.key, make_entry(entry.value, entry.version, 0, entry.revision))
     return entry.value
 
 
@@ -204,7 +204,7 @@ def add(state: KeyspaceState, command: c.Add, now_ms: int) -> Sum | CommandFailu
             return Sum(number, 0)
         expires_at_ms = absolute_expiry(command.ttl_ms, now_ms)
     version = min(entry.version + 1, c.U64_MAX)
-    table.put(key, Entry(b"%d" % number, version, expires_at_ms, table.revision))
+    table.put(key, make_entry(b"%d" % number, version, expires_at_ms, table.revision))
     return Sum(number, expires_at_ms - now_ms if expires_at_ms else None)
 
 
@@ -248,7 +248,7 @@ def _set_expiry(table: Table, key: bytes, entry: Entry, ttl_ms: int, now_ms: int
         table.drop(key)
     else:
         expires_at_ms = absolute_expiry(ttl_ms, now_ms)
-        table.put(key, Entry(entry.value, entry.version, expires_at_ms, entry.revision))
+        table.put(key, make_entry(entry.value, entry.version, expires_at_ms, entry.revision))
 
 
 def persist(state: KeyspaceState, command: c.Persist, now_ms: int) -> bool:
@@ -257,7 +257,7 @@ def persist(state: KeyspaceState, command: c.Persist, now_ms: int) -> bool:
     entry = table.find(command.key, now_ms)
     if entry is None or not entry.expires_at_ms:
         return False
-    table.put(command.key, Entry(entry.value, entry.version, 0, entry.revision))
+    table.put(command.key, make_entry(entry.value, entry.version, 0, entry.revision))
     return True
 
 
@@ -273,7 +273,7 @@ def _move(table: Table, source: bytes, destination: bytes, now_ms: int) -> bool:
     # The source goes first, so renaming a key to itself finds no destination: version 1.
     table.drop(source)
     version = table.next_version(destination, now_ms)
-    table.put(destination, Entry(entry.value, version, entry.expires_at_ms, table.revision))
+    table.put(destination, make_entry(entry.value, version, entry.expires_at_ms, table.revision))
     return True
 
 

@@ -29,15 +29,21 @@ class ShardIterator:
     then each write does a little more work. Coming to the end closes it, too.
     """
 
-    __slots__ = ("_before", "_end", "_view", "shard_index")
+    __slots__ = ("_before", "_end", "_view", "revision", "shard_index")
 
     def __init__(
-        self, view: list[Shard | None], before: dict[int, Before], end: Callable[[], None]
+        self,
+        view: list[Shard | None],
+        before: dict[int, Before],
+        end: Callable[[], None],
+        revision: int = 0,
     ) -> None:
         # Notifies the table of the end; None once it has been called.
         self._end: Callable[[], None] | None = end
         self._view = view
         self._before = before
+        # The revision counter at the beginning; 0 if the table had no revisions.
+        self.revision = revision
         # Number of the shard that was returned last.
         self.shard_index = -1
 

@@ -55,6 +55,8 @@ SHARD_COUNT: Final = 1 << SHARD_BITS
 SHARD_SHIFT: Final = 32 - SHARD_BITS
 
 REVISIONS_PER_MS: Final = 1024
+# From here on, in the year 2213, time is no floor: 2**50 writes remain below `REVISION_MAX`.
+_FLOOR_MS_MAX: Final = (2**53 - 2**50) // REVISIONS_PER_MS
 
 # A shard is crowded when it holds more than this and twice its share.
 _CROWD_KEYS_MIN: Final = 1024
@@ -159,7 +161,8 @@ class Table:
         The time is a floor, so that revisions also grow when a database goes back to a backup.
         """
         if self.has_revisions:
-            self.revision = max(self.revision + 1, now_ms * REVISIONS_PER_MS)
+            floor = min(now_ms, _FLOOR_MS_MAX) * REVISIONS_PER_MS
+            self.revision = max(self.revision + 1, floor)
         return self.revision
 
     def put(self, key: bytes, entry: Entry) -> None:
@@ -367,7 +370,8 @@ class Table:
         self._view = list(self.shards)
         self._is_watched = True
         self._before = {}
-        return ShardIterator(self._view, self._before, self._end_iteration)
+        revision = self.revision if self.has_revisions else 0
+        return ShardIterator(self._view, self._before, self._end_iteration, revision)
 
     def abandon_iteration(self) -> None:
         """End an iteration that an interrupt has left without an owner, if there is one."""

@@ -21,7 +21,12 @@ from vaylix_storage.logical_backup import (
 )
 from vaylix_storage.store._arguments import check_backup_path
 from vaylix_storage.store._lock import CallLock
-from vaylix_storage.store._state import KEYSPACE_SECTION, MARKER, STORE_SECTION
+from vaylix_storage.store._state import (
+    KEYSPACE_SECTION,
+    MARKER,
+    MARKER_WITHOUT_REVISIONS,
+    STORE_SECTION,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -60,15 +65,15 @@ class Copies:
         begun = self._lock.run(self._begin_snapshot)
         if isinstance(begun, SnapshotMeta):
             return begun
-        writer, dump = begun
+        writer, marker, dump = begun
         try:
-            self._write_snapshot(writer, dump)
+            self._write_snapshot(writer, marker, dump)
         except BaseException:
             writer.abandon()
             raise
         return writer.meta
 
-    def _begin_snapshot(self) -> SnapshotMeta | tuple[SnapshotWriter, KeyspaceDump]:
+    def _begin_snapshot(self) -> SnapshotMeta | tuple[SnapshotWriter, bytes, KeyspaceDump]:
         """Begin a snapshot, or return the last one if that is current."""
         core = self._core
         core.check_usable()
@@ -77,18 +82,19 @@ class Copies:
             if current.key_id == core.engine.keyring.active_key_id:
                 return current.meta
             # Each index has one snapshot; the one under the new key needs another.
-            core.append_marker()
+            core.append_marker(core.write_time())
         meta = SnapshotMeta(core.last_index, 0, core.entry_ms, core.read_clock())
         writer = core.engine.create_snapshot(meta)
         # An open iterator has no owner: this thread has the iteration lock.
         core.keyspace.abandon_iteration()
-        return writer, KeyspaceDump(core.keyspace.begin_iteration())
+        marker = MARKER if core.keyspace.table.has_revisions else MARKER_WITHOUT_REVISIONS
+        return writer, marker, KeyspaceDump(core.keyspace.begin_iteration())
 
-    def _write_snapshot(self, writer: SnapshotWriter, dump: KeyspaceDump) -> None:
+    def _write_snapshot(self, writer: SnapshotWriter, marker: bytes, dump: KeyspaceDump) -> None:
         """Write and commit a snapshot; takes the lock for each step."""
         try:
             writer.begin_section(STORE_SECTION)
-            writer.add(MARKER, 1)
+            writer.add(marker, 1)
             writer.begin_section(KEYSPACE_SECTION)
             while (chunk := self._lock.run(dump.next_chunk)) is not None:
                 writer.add(*chunk)

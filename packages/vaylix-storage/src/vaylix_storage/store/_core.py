@@ -79,6 +79,8 @@ class Core:
 
     def log_and_apply(self, parts: Sequence[list[Command]], now_ms: int) -> list[Result]:
         """Make each part a batch of the log; when all are on the disk, apply them."""
+        if not self.keyspace.table.has_revisions:
+            self.append_marker(now_ms)
         log = self.engine.log
         last_index = log.last_index
         results: list[Result] = []
@@ -110,12 +112,16 @@ class Core:
             payload=payload,
         )
 
-    def append_marker(self) -> None:
-        """Say in the log that it belongs to a store."""
-        self._now_ms = max(self._now_ms, self.read_clock())
-        self.engine.log.append([self._batch_of(MARKER_KIND, 1, MARKER)])
-        self.engine.log.sync()
-        self.entry_ms = self._now_ms
+    def append_marker(self, now_ms: int) -> None:
+        """Mark the log as that of a store, whose writes have revisions from here on."""
+        try:
+            self.engine.log.append([self._batch_of(MARKER_KIND, 1, MARKER)])
+            self.engine.log.sync()
+            self.keyspace.enable_revisions()
+            self.entry_ms = now_ms
+        except BaseException as error:
+            self._failure = error
+            raise
 
     def close(self) -> None:
         """Stop cleanly, and close the files."""

@@ -1,7 +1,8 @@
 """The mark that tells the directory of a store from that of a server, and loading a store.
 
 The first entry of the log of a store is a marker, and the first section of each of its snapshots is
-one, too. A server writes neither.
+one, too. A server writes neither. The marker names the state machine version; version 2 has
+revisions. A directory of version 1 stays as it is until its next write, which a marker precedes.
 """
 
 from __future__ import annotations
@@ -30,6 +31,7 @@ __all__ = [
     "KEYSPACE_SECTION",
     "MARKER",
     "MARKER_KIND",
+    "MARKER_WITHOUT_REVISIONS",
     "STORE_SECTION",
     "encode_for_log",
     "load",
@@ -37,7 +39,8 @@ __all__ = [
 
 # A kind of batch that servers do not have; the payload gives the state machine version.
 MARKER_KIND: Final = 64
-MARKER: Final = msgspec.msgpack.encode(["vaylix store", 1])
+MARKER: Final = msgspec.msgpack.encode(["vaylix store", 2])
+MARKER_WITHOUT_REVISIONS: Final = msgspec.msgpack.encode(["vaylix store", 1])
 STORE_SECTION: Final = "store"
 
 
@@ -72,8 +75,7 @@ def load(engine: Engine) -> tuple[Keyspace, int]:
         entry_ms = reader.meta.timestamp_ms
     for batch in engine.read_behind_snapshot():
         if batch.kind == MARKER_KIND:
-            if batch.payload != MARKER:
-                raise _foreign(path, "a later release has written to this directory")
+            _adopt(batch.payload, keyspace, path)
             is_marked = True
         elif batch.kind == BatchKind.KEYSPACE and is_marked:
             _apply(keyspace, batch, path)
@@ -91,8 +93,7 @@ def _load_snapshot(reader: SnapshotReader, keyspace: Keyspace, path: Path) -> bo
     is_marked = False
     for name, plain in reader.chunks():
         if name == STORE_SECTION:
-            if plain != MARKER:
-                raise _foreign(path, "a later release has written to this directory")
+            _adopt(plain, keyspace, path)
             is_marked = True
         elif name == KEYSPACE_SECTION and is_marked:
             try:
@@ -109,6 +110,13 @@ def _load_snapshot(reader: SnapshotReader, keyspace: Keyspace, path: Path) -> bo
         raise reader.corruption("the snapshot holds another number of keys than it says")
     loader.finish()
     return True
+
+
+def _adopt(marker: bytes, keyspace: Keyspace, path: Path) -> None:
+    if marker == MARKER:
+        keyspace.enable_revisions()
+    elif marker != MARKER_WITHOUT_REVISIONS:
+        raise _foreign(path, "a later release has written to this directory")
 
 
 def _apply(keyspace: Keyspace, batch: Batch, path: Path) -> None:

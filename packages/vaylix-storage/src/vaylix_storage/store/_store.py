@@ -115,7 +115,7 @@ class Store:
             keyspace, entry_ms = load(engine)
             store = cls(engine, keyspace, vfs, now_ms, entry_ms)
             if engine.log.last_index == 0:
-                store._core.append_marker()
+                store._core.append_marker(store._core.write_time())
         except BaseException:
             engine.abandon()
             raise
