@@ -260,11 +260,15 @@ class Read(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=41):
 
 
 class ReadPrefix(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=42):
-    """Read a page of the sorted items below a literal prefix. It is never logged."""
+    """Read a page of the sorted items below a literal prefix. It is never logged.
+
+    The page ends before an item, other than its first, that would exceed `reply_bytes_max`.
+    """
 
     prefix: bytes
     after: bytes | None = None
     count: Unsigned | None = None
+    reply_bytes_max: Unsigned | None = None
 
 
 # The commands on named keys.

@@ -396,6 +396,8 @@ cdef class Setter:
     cdef object now_ms
     cdef Py_ssize_t shard_keys_max
     cdef Py_ssize_t value_bytes_max
+    cdef object key_index
+    cdef list changed
     cdef Py_ssize_t new_count
     cdef Py_ssize_t new_bytes
     # That of the latest SET, 0 before the first; and by how much each raises it.
@@ -406,6 +408,7 @@ cdef class Setter:
         self.table = table
         self.now_ms = now_ms
         self.shard_keys_max, self.value_bytes_max = table.fast_path_limits()
+        self.key_index, self.changed = table.index, table.changed
 
     cdef int set(
         self, dict shard, bytes key, PyObject *held, const uint8_t *value, Py_ssize_t value_bytes
@@ -444,6 +447,10 @@ cdef class Setter:
             at[NUMBER_BYTES + index] = <uint8_t>(self.revision >> (8 * index))
         memcpy(at + PACKED_BYTES, value, value_bytes)
         shard[key] = packed
+        if self.changed is not None:
+            self.changed.append(key)
+        if held is NULL and self.key_index is not None:
+            self.key_index.insert(key)
         return 0
 
     cdef int finish(self) except -1:

@@ -1,9 +1,7 @@
 """Keys in the order of a number: the time at which they expire, or their position in a SCAN.
 
-A sorted list kept in blocks of bounded size. A heap would be smaller code, but it can neither count
-the keys that are due without popping them nor forget a key whose time to live changed. Here adding
-and removing cost two binary searches and a short move, counting what is due costs one step per
-block, and nothing ever costs a pass over all keys, not even a million keys due at once.
+A heap could neither count the keys that are due without popping them nor forget a key whose time to
+live changed. Here counting costs one step per block, even with a million keys due at once.
 
 An item is a string of bytes: the time, big-endian, then the key. So items sort by time, take
 half of what a tuple takes, and are nothing to the garbage collector (see `_entry`).
@@ -11,12 +9,12 @@ half of what a tuple takes, and are nothing to the garbage collector (see `_entr
 
 from __future__ import annotations
 
-from bisect import bisect_left, insort
+from bisect import bisect_left
 from typing import Final
 
-__all__ = ["BLOCK_ITEMS_MAX", "ExpiryIndex", "expiry_item"]
+from vaylix_storage.keyspace._sorted_set import BLOCK_ITEMS_MAX, SortedSet
 
-BLOCK_ITEMS_MAX: Final = 512
+__all__ = ["BLOCK_ITEMS_MAX", "ExpiryIndex", "expiry_item"]
 
 _TIME_BYTES: Final = 8
 
@@ -26,28 +24,20 @@ def expiry_item(expires_at_ms: int, key: bytes) -> bytes:
     return expires_at_ms.to_bytes(_TIME_BYTES, "big") + key
 
 
-class ExpiryIndex:
-    """A set of keys with the absolute time, in ms and up to 2**64 - 1, at which each expires.
+class ExpiryIndex(SortedSet):
+    """A set of keys with the absolute time, in ms and up to 2**64 - 1, at which each expires."""
 
-    Every block is sorted and not empty. The bound of a block is at or behind all of its items and
-    before all items of the next block; removing an item need not lower it.
-    """
-
-    __slots__ = ("_blocks", "_bounds")
-
-    def __init__(self) -> None:
-        self._blocks: list[list[bytes]] = []
-        self._bounds: list[bytes] = []
+    __slots__ = ()
 
     def add(self, expires_at_ms: int, key: bytes) -> None:
         """Add a key that is not there yet with this time."""
-        self._add_item(expiry_item(expires_at_ms, key))
+        self.insert(expiry_item(expires_at_ms, key))
 
     def add_many(self, items: list[bytes]) -> None:
         """Add items that are not there yet; sorts the list. Into an empty index that is quick."""
         if self._blocks:
             for item in items:
-                self._add_item(item)
+                self.insert(item)
             return
         items.sort()
         step = BLOCK_ITEMS_MAX // 2
@@ -56,26 +46,8 @@ class ExpiryIndex:
 
     def remove(self, expires_at_ms: int, key: bytes) -> None:
         """Remove a key that is there with this time."""
-        item = expiry_item(expires_at_ms, key)
-        position = bisect_left(self._bounds, item)
-        block = self._blocks[position]
-        index = bisect_left(block, item)
-        assert block[index] == item
-        del block[index]
-        if not block:
-            del self._blocks[position], self._bounds[position]
-
-    def items_from(self, item: bytes) -> list[bytes]:
-        """Return some of the items from this one on, in order; none when there are no more."""
-        position = bisect_left(self._bounds, item)
-        while position < len(self._blocks):
-            block = self._blocks[position]
-            items = block[bisect_left(block, item) :]
-            if items:
-                return items
-            # The bound of a block may be behind its last item.
-            position += 1
-        return []
+        was_there = self.discard(expiry_item(expires_at_ms, key))
+        assert was_there
 
     def due_count(self, now_ms: int) -> int:
         """Count the keys that expire at or before `now_ms`."""
@@ -117,32 +89,3 @@ class ExpiryIndex:
             for block in self._blocks
             for item in block
         ]
-
-    def release_blocks(self) -> list[list[bytes]]:
-        """Empty the index and hand over what it held, to be freed block by block."""
-        blocks = self._blocks
-        self._blocks = []
-        self._bounds = []
-        return blocks
-
-    def _add_item(self, item: bytes) -> None:
-        blocks = self._blocks
-        if not blocks:
-            blocks.append([item])
-            self._bounds.append(item)
-            return
-        position = bisect_left(self._bounds, item)
-        if position == len(blocks):
-            position -= 1
-            self._bounds[position] = item
-        block = blocks[position]
-        insort(block, item)
-        if len(block) > BLOCK_ITEMS_MAX:
-            self._split(position)
-
-    def _split(self, position: int) -> None:
-        block = self._blocks[position]
-        middle = len(block) // 2
-        self._blocks.insert(position + 1, block[middle:])
-        del block[middle:]
-        self._bounds.insert(position, block[-1])

@@ -18,6 +18,7 @@ from vaylix_storage import commands as c
 from vaylix_storage.keyspace import _semantics as semantics
 from vaylix_storage.keyspace._atomic import apply_atomic
 from vaylix_storage.keyspace._operations import OPERATIONS, is_write
+from vaylix_storage.keyspace._prefix import key_tag, prefix_tag
 from vaylix_storage.keyspace._results import (
     Answer,
     CommandFailure,
@@ -25,6 +26,7 @@ from vaylix_storage.keyspace._results import (
     Result,
     ScanPage,
     SimpleResult,
+    Tag,
     reply_bytes,
 )
 from vaylix_storage.keyspace._scan import VISITS_MAX, postponed, scan_page
@@ -251,6 +253,13 @@ class Keyspace(KeyspaceState):
         """Return the version of a key, 0 if missing."""
         entry = self._table.find(key, now_ms)
         return 0 if entry is None else entry.version
+
+    def tag(self, name: bytes, now_ms: int, *, is_prefix: bool) -> tuple[Tag | None, int]:
+        """Return the tag of a key or a prefix, and when its first key expires; 0 for never.
+
+        A prefix with more than `PREFIX_KEYS_MAX` keys has no tag.
+        """
+        return (prefix_tag if is_prefix else key_tag)(self._table, name, now_ms)
 
     def scan(self, cursor: int, pattern: bytes | None, count: int | None, now_ms: int) -> ScanPage:
         """Return a page of keys; start with cursor 0, end when the returned cursor is 0.

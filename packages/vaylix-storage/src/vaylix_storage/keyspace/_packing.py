@@ -26,6 +26,7 @@ __all__ = [
     "live_value",
     "pack",
     "pack_plain",
+    "revision_of",
     "unpack",
     "unpack_all",
     "value_bytes_of",
@@ -82,6 +83,11 @@ def value_bytes_of(held: Held) -> int:
 def version_of(held: Held) -> int:
     """Return the version of the entry that is held."""
     return _decode_header(held)[0] if isinstance(held, bytes) else held.version
+
+
+def revision_of(held: Held) -> int:
+    """Return the revision of the entry that is held."""
+    return _decode_header(held)[1] if isinstance(held, bytes) else held.revision
 
 
 def expiry_of(held: Held) -> int:

@@ -11,9 +11,9 @@ from typing import Final
 from vaylix_storage import commands as c
 from vaylix_storage.keyspace._entry import Entry, make_entry
 from vaylix_storage.keyspace._packing import expiry_of, live_value, value_bytes_of
+from vaylix_storage.keyspace._prefix import prefix_page
 from vaylix_storage.keyspace._restore import Restore
 from vaylix_storage.keyspace._results import (
-    PREFIX_KEYS_MAX,
     Answer,
     CommandFailure,
     FailureCode,
@@ -23,7 +23,6 @@ from vaylix_storage.keyspace._results import (
     ScanPage,
     SimpleResult,
     Sum,
-    Tag,
 )
 from vaylix_storage.keyspace._scan import VISITS_MAX, scan_page
 from vaylix_storage.keyspace._table import Table
@@ -317,14 +316,7 @@ def item_of(table: Table, key: bytes, now_ms: int) -> Item:
 
 def read_prefix(state: KeyspaceState, command: c.ReadPrefix, now_ms: int) -> ItemPage:
     """READ PREFIX."""
-    table = state.table
-    keys = sorted(key for shard in table.shards for key in shard if key.startswith(command.prefix))
-    items = [item for key in keys if (item := item_of(table, key, now_ms)).revision]
-    tag = Tag(max([item.revision for item in items], default=0), len(items))
-    rest = [item for item in items if command.after is None or item.key > command.after]
-    page = rest[: min(command.count or PREFIX_KEYS_MAX, PREFIX_KEYS_MAX)]
-    has_tag = len(items) <= PREFIX_KEYS_MAX
-    return ItemPage(now_ms, tuple(page), len(page) < len(rest), tag if has_tag else None)
+    return prefix_page(state.table, command, now_ms)
 
 
 def exists(state: KeyspaceState, command: c.Exists, now_ms: int) -> bool:
@@ -414,6 +406,9 @@ def begin_restore(state: KeyspaceState, command: c.RestoreBegin, now_ms: int) ->
     """Start a restore, and drop an unfinished one."""
     state.drop_restore()
     state.restore = Restore(command.restore_id, now_ms, state.table.revision)
+    if state.table.index is not None:
+        # Chunks fill it, so that prefixes need not wait after the commit.
+        state.restore.table.build_index(0)
     return Answer.OK
 
 

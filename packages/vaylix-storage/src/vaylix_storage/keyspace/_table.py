@@ -27,6 +27,7 @@ from zlib import crc32
 from vaylix_storage.commands import U64_MAX
 from vaylix_storage.errors import StorageBusyError
 from vaylix_storage.keyspace._expiry import ExpiryIndex, expiry_item
+from vaylix_storage.keyspace._key_index import KeyIndex
 from vaylix_storage.keyspace._packing import (
     HEADER,
     HEADER_BYTES,
@@ -68,12 +69,13 @@ _CLEAR_IN_PLACE_KEYS_MAX: Final = 4096
 class _Contents:
     """Everything a table held before it was cleared inside a transaction."""
 
-    __slots__ = ("content_bytes", "crowds", "entry_count", "expiry", "shards")
+    __slots__ = ("content_bytes", "crowds", "entry_count", "expiry", "index", "shards")
 
     def __init__(self, table: Table) -> None:
         self.crowds = table.crowds
         self.shards = table.shards
         self.expiry = table.expiry
+        self.index = table.index
         self.entry_count = table.entry_count
         self.content_bytes = table.content_bytes
 
@@ -92,12 +94,15 @@ class Table:
         "_journal",
         "_retired",
         "_view",
+        "changed",
         "content_bytes",
         "crowds",
         "entry_count",
         "expired_count",
         "expiry",
+        "generation",
         "has_revisions",
+        "index",
         "revision",
         "shards",
     )
@@ -116,6 +121,12 @@ class Table:
         # until `has_revisions`.
         self.revision = 1
         self.has_revisions = False
+        # The keys in order; None until `build_index`.
+        self.index: KeyIndex | None = None
+        # While its owner sets a list, and empties it: the keys that commands stored or dropped.
+        self.changed: list[bytes] | None = None
+        # Counts how often all entries were removed or replaced, which `changed` does not show.
+        self.generation = 0
         # Containers that the keyspace does not use any more, freed one at a time.
         self._retired: list[list[Shard] | list[list[bytes]]] = []
         self._journal: list[tuple[bytes, Held | None] | _Contents] | None = None
@@ -149,6 +160,20 @@ class Table:
             None if held is None else live_value(held, now_ms)
             for held in _look_up(keys, self._shards_of(keys))
         ]
+
+    def held_by(self, keys: list[bytes]) -> list[Held | None]:
+        """Return what each key holds, dead or alive."""
+        return _look_up(keys, self._shards_of(keys))
+
+    def build_index(self, steps_max: int) -> bool:
+        """Add about so many keys to the index; return whether it is complete.
+
+        Writes maintain it from the first call on. `replace_with` may leave it incomplete again.
+        """
+        if self.index is None:
+            self.index = KeyIndex(is_complete=self.entry_count == 0)
+        self.index.build(self.shards, steps_max)
+        return self.index.is_complete
 
     def next_version(self, key: bytes, now_ms: int) -> int:
         """Return the version that a write gives to a key."""
@@ -187,6 +212,9 @@ class Table:
         # Kept until the end, so that what is replaced is freed in one loop, too.
         before = _look_up(keys, shards)
         new_count = new_bytes = 0
+        index = self.index
+        if self.changed is not None:
+            self.changed += keys
         crowd_keys = 0 if self.crowds else self._crowd_keys
         for position, key in enumerate(keys):
             revision = self.revision = first + position * step
@@ -202,6 +230,8 @@ class Table:
                 self.set_plain(key, value, now_ms)
             elif old is None:
                 shard[key] = encode_header(1, revision) + value
+                if index is not None:
+                    index.insert(key)
                 new_count += 1
                 new_bytes += len(key) + len(value)
             elif isinstance(old, bytes):
@@ -218,7 +248,8 @@ class Table:
         """Return the limits for code that stores packed values in `shards` itself.
 
         It leaves to `set_plain` a new key in a shard of at least the first number of keys, a value
-        longer than the second, and a key that holds an `Entry`. It keeps totals and revision.
+        longer than the second, and a key that holds an `Entry`. It keeps totals, revision,
+        `index` and `changed`.
         """
         shard_keys_max = 0 if self.crowds else self._crowd_keys
         return shard_keys_max, -1 if self._is_watched else PACKED_VALUE_BYTES_MAX
@@ -232,6 +263,10 @@ class Table:
         if self._is_watched:
             self._note_change(key, old)
         del shard[key]
+        if self.changed is not None:
+            self.changed.append(key)
+        if self.index is not None:
+            self.index.discard(key)
         if self.crowds:
             self._leave_crowd(key)
         self.entry_count -= 1
@@ -244,6 +279,7 @@ class Table:
         """Remove everything. What was there is freed later, by `reclaim`."""
         if self.entry_count == 0:
             return
+        self.generation += 1
         if self._journal is not None:
             self._journal.append(_Contents(self))
             self._start_afresh()
@@ -253,6 +289,7 @@ class Table:
                 if shard:
                     shard.clear()
             self.expiry.release_blocks()
+            self._empty_index()
             self.crowds = {}
             self.entry_count = 0
             self.content_bytes = 0
@@ -286,6 +323,7 @@ class Table:
             if isinstance(record, _Contents):
                 self.shards = record.shards
                 self.expiry = record.expiry
+                self.index = record.index
                 self.crowds = record.crowds
                 self.entry_count = record.entry_count
                 self.content_bytes = record.content_bytes
@@ -326,6 +364,8 @@ class Table:
             self.content_bytes -= len(key) + value_bytes_of(old)
             if self.crowds:
                 self._leave_crowd(key)
+            if self.index is not None:
+                self.index.discard(key)
         self.entry_count -= len(keys)
 
     def order_of(self, shard_index: int) -> ExpiryIndex | None:
@@ -404,6 +444,7 @@ class Table:
         inconsistent, when a key belongs to another shard or is there already.
         """
         assert not self._is_watched
+        assert self.index is None
         shard = self.shards[shard_index]
         expected = len(shard) + len(entries)
         for key, entry in entries.items():
@@ -422,6 +463,9 @@ class Table:
         self._retired += other._retired
         self.shards = other.shards
         self.expiry = other.expiry
+        if self.index is not None:
+            self.index = other.index or KeyIndex(is_complete=other.entry_count == 0)
+        self.generation += 1
         self.crowds = other.crowds
         self.entry_count = other.entry_count
         self.content_bytes = other.content_bytes
@@ -444,12 +488,16 @@ class Table:
         if self._is_watched:
             self._note_change(key, old)
         shard[key] = held
+        if self.changed is not None:
+            self.changed.append(key)
         expires_at_ms = expiry_of(held)
         if old is None:
             self.entry_count += 1
             self.content_bytes += len(key) + value_bytes_of(held)
             if expires_at_ms:
                 self.expiry.add(expires_at_ms, key)
+            if self.index is not None:
+                self.index.insert(key)
             if self.crowds or len(shard) > self._crowd_keys:
                 self._enter_crowd(key)
             return
@@ -486,16 +534,21 @@ class Table:
     def _start_afresh(self) -> None:
         self.shards = [{} for _ in range(SHARD_COUNT)]
         self.expiry = ExpiryIndex()
+        self._empty_index()
         self.crowds = {}
         self.entry_count = 0
         self.content_bytes = 0
+
+    def _empty_index(self) -> None:
+        if self.index is not None:
+            self.index = KeyIndex(is_complete=True)
 
     def _retire(self, contents: _Contents) -> None:
         filled = [shard for shard in contents.shards if shard]
         if filled:
             self._retired.append(filled)
-        for index in (contents.expiry, *contents.crowds.values()):
-            blocks = index.release_blocks()
+        for index in (contents.expiry, contents.index, *contents.crowds.values()):
+            blocks = [] if index is None else index.release_blocks()
             if blocks:
                 self._retired.append(blocks)
 

@@ -1,0 +1,46 @@
+"""The keys of a table in order, for prefixes. It never decides what a log entry does.
+
+It is built in slices while the table changes: the table reports every key that comes or goes from
+the start, and `build` adds those that were there before. It shares the key objects of the table.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from vaylix_storage.keyspace._sorted_set import SortedSet
+
+if TYPE_CHECKING:
+    from vaylix_storage.keyspace._entry import Shard
+
+__all__ = ["INDEX_BYTES_PER_KEY", "KeyIndex"]
+
+# A reference, in blocks that are at least half full unless keys were removed.
+INDEX_BYTES_PER_KEY: Final = 16
+
+
+class KeyIndex(SortedSet):
+    """Holds all keys of the table, dead ones included, once it `is_complete`."""
+
+    __slots__ = ("_pending", "_shard_index", "is_complete")
+
+    def __init__(self, *, is_complete: bool) -> None:
+        super().__init__()
+        self.is_complete = is_complete
+        # The shard that `build` has reached, and those of its keys that are still to be added.
+        self._shard_index = -1
+        self._pending: list[bytes] = []
+
+    def build(self, shards: list[Shard], steps_max: int) -> None:
+        """Add up to `steps_max` keys; going on to the next shard counts as one."""
+        for _ in range(steps_max):
+            if self._pending:
+                key = self._pending.pop()
+                if key in shards[self._shard_index]:
+                    self.insert(key)
+            elif self.is_complete or self._shard_index + 1 == len(shards):
+                self.is_complete = True
+                return
+            else:
+                self._shard_index += 1
+                self._pending = list(shards[self._shard_index])
