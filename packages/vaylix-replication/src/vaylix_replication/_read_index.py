@@ -16,7 +16,8 @@ request has an id that this node has never used before, not even before a restar
 
 A read is answered as of a time, which decides what has expired. The round has carried that time to
 a majority, and votes carry it to the next leader, so what a client saw expire stays expired. The
-leader's own `time_ms` is not sufficient, because no other node may know it yet.
+leader's own `time_ms` is not sufficient, because no other node may know it yet. Nor is the time
+later than that of the first batch that is not committed, which may renew a key as of its own time.
 
 The lease
 ---------
@@ -130,7 +131,10 @@ def begin_round(state: NodeState, leading: LeaderState) -> None:
     broadcast_heartbeats(state, leading)
     reads = leading.reads_waiting
     leading.reads_waiting = []
-    leading.rounds.append(ReadRound(leading.round, state.commit, state.time_ms, reads))
+    time_ms = state.time_ms
+    if state.commit < state.log.last_index:
+        time_ms = min(time_ms, state.log.time_ms_at(state.commit + 1))
+    leading.rounds.append(ReadRound(leading.round, state.commit, time_ms, reads))
     confirm_rounds(state, leading)
 
 

@@ -48,8 +48,8 @@ class SnapshotChunk(msgspec.Struct, frozen=True):
 class ReadState(msgspec.Struct, frozen=True):
     """The read `context` may now be answered from the applied state.
 
-    `time_ms` decides what has expired; a majority knows it. If the newest applied batch has a later
-    timestamp, that one applies.
+    `time_ms` decides what has expired; a majority knows it, and no batch after `index` has an
+    earlier one. If the newest applied batch has a later timestamp, that one applies.
     """
 
     context: int

@@ -165,3 +165,10 @@ class Atomic(CommandBase, frozen=True, gc=False):
     guards: tuple[Guard, ...]
     commands: tuple[AtomicPart, ...]
     once: Once | None = None
+
+    @property
+    def reads_only(self) -> bool:
+        """Whether it has no ONCE, and all its commands are reads."""
+        return self.once is None and all(
+            not isinstance(part, ExpireMs) and part.reads_only for part in self.commands
+        )

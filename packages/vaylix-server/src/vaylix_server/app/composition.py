@@ -40,6 +40,7 @@ from vaylix_server.system.ids import uuid7
 from vaylix_server.system.system_time import boot_ms, wall_ms
 from vaylix_server.write.engine import Engine
 from vaylix_server.write.persist import LocalPersister
+from vaylix_server.write.read_confirmer import ReadConfirmer
 from vaylix_server.write.sync_gate import SyncGate
 from vaylix_server.write.write_path import WritePath
 from vaylix_storage import RealVfs
@@ -264,6 +265,11 @@ class Foundation:
             principal_of=machine.principal_of,
             write_path=write_path,
             run_path=run_path,
+            confirmer=ReadConfirmer(
+                write_path,
+                None if cluster is None else cluster.driver.read_index,
+                timeout_seconds=settings.replication_election_timeout_max_ms / 1000,
+            ),
             engine=engine,
             authenticator=authenticator,
             diagnostics=Diagnostics(

@@ -56,6 +56,11 @@ class Dispatcher:
             return self._decide(request)
         return self.audit.watch(request, self._decide)
 
+    def refuse(self, request: Request, reply: ErrorReply) -> Action:
+        """Count and record a request that is refused without its checks."""
+        self._services.metrics.requests += 1
+        return reply if self.audit is None else self.audit.watch(request, lambda _: reply)
+
     def _decide(self, request: Request) -> Action:
         """Return the refusal of a request, or the decision of its handler."""
         services, command = self._services, request.command

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from vaylix_server.telemetry.metrics import Metrics
     from vaylix_server.telemetry.problems import Problems
     from vaylix_server.write.engine import Engine
+    from vaylix_server.write.read_confirmer import ReadConfirmer
     from vaylix_server.write.run_path import RunPath
     from vaylix_server.write.write_path import WritePath
     from vaylix_storage import Keyspace
@@ -49,6 +50,7 @@ class Services:
     write_path: WritePath
     # For the commands of sessions: the write path, or that of the data engine.
     run_path: RunPath
+    confirmer: ReadConfirmer
     authenticator: Authenticator
     diagnostics: Diagnostics
     snapshotter: Snapshotter

@@ -67,6 +67,8 @@ class Hold(enum.Flag):
     TURN = enum.auto()
     # A login, snapshot, backup or restore is running, and later requests have to wait for it.
     BARRIER = enum.auto()
+    # A read waits until this node is known to be current.
+    CONFIRMATION = enum.auto()
     # The connection is being closed, or is lost.
     ENDING = enum.auto()
 

@@ -35,6 +35,7 @@ from vaylix_server.cluster.network.wire import PEER_NAME
 from vaylix_server.commands.actions import Action, End, HandOver, Read, Start, Submit
 from vaylix_server.commands.audited import name_of
 from vaylix_server.commands.dispatcher import Dispatcher
+from vaylix_server.connections.confirmed_reads import ConfirmedReads
 from vaylix_server.connections.data_path import DataPath
 from vaylix_server.connections.fast_path import GETS_PER_STEP_MAX, OUT_BYTES_MAX
 from vaylix_server.connections.flow_control import (
@@ -101,6 +102,7 @@ class Session:
         self._data_path = DataPath(
             self, caller, self._connection, self.replies, self._dispatcher.audit
         )
+        self._confirmed = None if services.cluster is None else ConfirmedReads(caller, self.replies)
         # Number of requests that were submitted or started. Their duration is measured at the end.
         self._submitted = 0
         # The time that reads use, the same for all requests of one read from the socket.
@@ -144,6 +146,8 @@ class Session:
         self.replies.out.clear()
         self._timer.close()
         self._data_path.close()
+        if self._confirmed is not None:
+            self._confirmed.close()
         if self._linger is not None:
             self._linger.cancel()
         self._registry.remove(self)
@@ -231,6 +235,8 @@ class Session:
         """Process the requests in `data`, or keep them for later."""
         if self._expects_single and not self._is_held and self._handle_single(data):
             return
+        if self._confirmed is not None:
+            self._confirmed.on_input()
         connection = self._connection
         events = connection.receive_data(data)
         self._expects_single = False
@@ -327,7 +333,11 @@ class Session:
         self._now_ms = self._write_path.read_time_ms()
         self._caller.refresh_rights()
         while pending and not self._is_held:
-            rest = self._handle_event(pending.popleft())
+            event, confirmed = pending.popleft(), self._confirmed
+            if confirmed is not None and confirmed.applies_to(event):
+                rest = self._handle_confirmed(event, confirmed)
+            else:
+                rest = self._handle_event(event)
             if rest:
                 pending.extendleft(reversed(rest))
             if self.replies.weight >= SESSION_WEIGHT_MAX:
@@ -341,6 +351,23 @@ class Session:
         self._close_run()
         self.write_out()
         self._count_slow(started, self._metrics.requests - self._submitted - requests)
+
+    def _handle_confirmed(self, event: Event, confirmed: ConfirmedReads) -> Sequence[Event]:
+        """Process an event once this node is known to be current; return what is left of it."""
+        confirmation = confirmed.take()
+        if confirmation is None:
+            self._close_run()
+            self._hold(Hold.CONFIRMATION)
+            confirmed.request(partial(self._release, Hold.CONFIRMATION))
+            return (event,)
+        if isinstance(confirmation, ErrorReply):
+            assert isinstance(event, Request)
+            self._act(event.request_id, self._dispatcher.refuse(event, confirmation))
+            return ()
+        now_ms, self._now_ms = self._now_ms, confirmation
+        rest = self._handle_event(event)
+        self._now_ms = now_ms
+        return rest
 
     def _handle_event(self, event: Event) -> Sequence[Event]:
         """Process one event; return the rest of a run."""
@@ -630,6 +657,8 @@ class Session:
             self._timer.last_active = self._loop_time()
         if not self._is_held:
             return
+        if self._confirmed is not None:
+            self._confirmed.on_replies()
         if self._holds & Hold.IN_FLIGHT and self.replies.weight < SESSION_WEIGHT_MAX:
             self._release(Hold.IN_FLIGHT)
         self._close_when_answered()

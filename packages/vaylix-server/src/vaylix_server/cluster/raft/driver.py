@@ -20,7 +20,7 @@ import vaylix_replication
 from vaylix_protocol import ErrorCode, ErrorReply, error_reply
 from vaylix_replication import BatchKind, RaftNode, Restored, Role, Settings, SnapshotMeta
 from vaylix_replication.errors import CorruptionError, DivergedPeerError
-from vaylix_replication.messages import Append, Heartbeat, InstallSnapshot
+from vaylix_replication.messages import Append, Heartbeat, InstallSnapshot, ReadIndex
 from vaylix_server.cluster.raft.backlog import Backlog
 from vaylix_server.cluster.raft.chunks import ChunkQueue
 from vaylix_server.cluster.raft.lead import Lead
@@ -445,8 +445,8 @@ class Driver:
 
         Return False, and never call it, without a leader to ask.
         """
-        node = self._node
-        if node is None or self._has_stopped or not self._read_requests.submit(node, 0, done):
+        node, time_ms = self._node, 0 if self._lead is None else self._lead.clock.now()
+        if node is None or self._has_stopped or not self._read_requests.submit(node, time_ms, done):
             return False
         self._wake()
         return True
@@ -512,6 +512,9 @@ class Driver:
             return
         if isinstance(message, (Append, Heartbeat, InstallSnapshot)):
             self.clock.hear(message.term, message.time_ms)
+        elif self._lead is not None and isinstance(message, ReadIndex):
+            # The follower reads as of the present, not as of the last tick.
+            self._node.advance_time(self._lead.clock.now())
         try:
             self._node.step(message)
         except DivergedPeerError as error:

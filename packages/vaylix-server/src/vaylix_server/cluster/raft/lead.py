@@ -2,7 +2,8 @@
 
 A leader may answer a read once a majority has confirmed that it still leads, so it shuts the read
 gate, and one read index request confirms all reads of a loop iteration. A follower answers
-immediately, from committed state that may be stale.
+immediately, from committed state that may be stale, unless the command is linearizable everywhere;
+see `write.read_confirmer`.
 """
 
 from __future__ import annotations
@@ -90,7 +91,11 @@ class Lead:
 
     def _confirm(self, done: Callable[[int | None], None]) -> None:
         """Start a read index request; `done` gets the time of the read, or None if refused."""
-        if self._read_requests.submit(self._node, self.position().timestamp_ms, done):
+        now_ms = self.position().timestamp_ms
+        # Not the time of the core's answer: these reads also wait for the batches before them.
+        if self._read_requests.submit(
+            self._node, now_ms, lambda time_ms: done(None if time_ms is None else now_ms)
+        ):
             self._wake()
         else:
             asyncio.get_running_loop().call_soon(done, None)
