@@ -59,7 +59,7 @@ async def watch(cluster: ClusterProcesses, leader: str) -> None:
         await driver.see(f"type {successor} to confirm")
         await driver.write(successor)
         await driver.press("enter")
-        await driver.see(f"{successor} is now the leader, by vaylix", seconds=60)
+        await driver.see(f"leadership moved to {successor}, by vaylix", seconds=60)
 
 
 def test_its_lists_show_what_a_server_has(tmp_path: Path) -> None:
@@ -98,7 +98,7 @@ async def browse(server: ServerProcess) -> None:
         await driver.see("ALL KEYS OF here ARE REPLACED by the 1 of this backup.")
         await driver.write("here")
         await driver.press("enter")
-        await driver.see("1 keys restored")
+        await driver.see("1 key restored")
         await driver.press("2", "slash")
         await driver.write("greeting")
         await driver.press("enter")

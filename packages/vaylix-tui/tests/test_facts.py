@@ -19,7 +19,7 @@ from vaylix_tui.facts.rights import Rights
 from vaylix_tui.facts.text import Grade, bars, duration, fit, in_ascii, join_names, number, size
 from vaylix_tui.testing import cluster, node
 
-OPERANDS = {"seconds": "1", "cursor": "0", "id": "1", "logical-dump-json": "{}"}
+OPERANDS = {"seconds": "1", "delta": "1", "cursor": "0", "id": "1", "logical-dump-json": "{}"}
 
 
 def consent(line, *, is_critical=False):

@@ -200,7 +200,7 @@ async def test_a_backup_that_cannot_be_verified_is_reported_as_failed():
         assert "verified" not in driver.screen
 
 
-async def test_a_backup_is_restored_only_at_the_leader_and_after_a_check():
+async def test_a_backup_is_restored_after_a_check():
     async with ToyCluster() as toys, console_on(toys) as driver:
         for name in ("node-1", "node-2"):
             replies = toys.nodes[name].replies
@@ -210,8 +210,6 @@ async def test_a_backup_is_restored_only_at_the_leader_and_after_a_check():
         toys.nodes["node-3"].replies[vtp.ShowBackups] = entries({})
         await driver.press("3")
         await driver.see("node-2.json")
-        await driver.press("G", "enter")
-        await driver.see("node-2 is not the leader")
         await driver.press("g", "enter")
         await driver.see("ALL KEYS OF prod-eu ARE REPLACED by the 7 of this backup.")
         await driver.write("prod-eu")
@@ -231,7 +229,7 @@ async def test_a_leadership_transfer_is_followed_until_it_completes():
         await driver.see("Make node-2 the leader of prod-eu …")
         for name in toys.nodes:
             toys.say(name, leader="node-2", term=8)
-        await driver.see("node-2 is now the leader, by ada")
+        await driver.see("leadership moved to node-2, by ada")
         await driver.see("node-2 became leader")
 
 
@@ -423,10 +421,8 @@ async def test_a_list_says_when_it_was_read_and_shows_what_the_user_adds():
         await driver.see("k · as of ")
         await driver.press("4")
         await driver.see("0 users, 0 locked at node-1 · as of ")
-        await driver.press("n", *"tim password x", "enter")
-        await driver.see("y  confirm")
         replies[vtp.ShowUsers] = entries({"tim": "roles= disabled=false"})
-        await driver.press("y")
+        await driver.press("n", *"tim", "enter", "x", "enter", "x", "enter")
         await driver.see("1 user, 0 locked")
 
 

@@ -198,12 +198,11 @@ async def drawn(situations, size, *, is_ascii=False):
     screens = []
     async with open_console(settings, size=size) as driver:
         fleet = driver.console.fleet
-        # These nodes are fakes: nothing may be sent to them.
-        driver.console.info_of = lambda _: {}
         for position in range(60):
             fleet.history.requests.append(4000.0 + 30 * position)
             fleet.history.behind.append(position % 7)
-            fleet.history.slow.append(0)
+            fleet.history.errors.append(0)
+            fleet.history.p99_ms.append(4 + position % 3)
         fleet.journal.note(0.0, Grade.GOOD, "connected to 3 nodes; leader node-1, term 7")
         for name in situations:
             facts, headline, _ = SITUATIONS[name]

@@ -4,20 +4,20 @@ from __future__ import annotations
 
 import os
 import time
+from dataclasses import replace
 from typing import TYPE_CHECKING, ClassVar, Final
 
 from textual.app import App
 from textual.worker import Worker, WorkerState
 
-from vaylix_client import Client
 from vaylix_client.contexts import reads_only
-from vaylix_client.errors import ClientError
 from vaylix_protocol.grammar import COMMANDS
 from vaylix_tui.facts.advice import advice
 from vaylix_tui.facts.cluster import ClusterFacts
 from vaylix_tui.facts.danger import LOCAL
 from vaylix_tui.facts.listings import shown_value
 from vaylix_tui.facts.text import Grade, size
+from vaylix_tui.facts.verdict import assess
 from vaylix_tui.nodes.access import Access, Login
 from vaylix_tui.nodes.fleet import Fleet
 from vaylix_tui.nodes.runner import Runner
@@ -32,8 +32,8 @@ from vaylix_tui.screens.dialogs import Choice, Confirm, LoginDialog, Reader
 from vaylix_tui.screens.keys import KeysScreen
 from vaylix_tui.screens.server import ServerScreen
 from vaylix_tui.screens.users import UsersScreen
-from vaylix_tui.widgets.cluster_view import node_sections
-from vaylix_tui.widgets.lines import DIM, GRADES, HEAD, KEY, Lines, line
+from vaylix_tui.widgets.cluster_view import node_lines
+from vaylix_tui.widgets.lines import HEAD, KEY, Lines, graded, line
 from vaylix_tui.widgets.rows import Row
 
 if TYPE_CHECKING:
@@ -50,7 +50,6 @@ __all__ = ["Console"]
 
 # The minimum time between redraws; ages and the clock change once a second.
 _TICK_SECONDS: Final = 0.25
-_INFO_SECONDS: Final = 10.0
 _TABS_MAX: Final = 9
 # Messages that matter for longer are also in the journal.
 _MESSAGE_SECONDS: Final = 20.0
@@ -73,6 +72,8 @@ class Console(App[None]):
         self.settings = settings
         self.message: Text = line()
         self._message_at = 0.0
+        # The situation in which a success was reported; `None` for other messages.
+        self._success_situation: tuple[str | None, bool] | None = None
         Lines.is_ascii = settings.is_ascii
         self.set_class(settings.is_ascii, "ascii")
         self.fleet = Fleet(
@@ -104,7 +105,6 @@ class Console(App[None]):
         self._is_dirty = True
         self._shown_second = 0
         self._prompted_login: Login | None = None
-        self._infos: dict[str, tuple[float, dict[str, str]]] = {}
 
     def _add_panel(self, panel: Panel) -> None:
         """Assign the next digit key to a panel, or report why it is disabled."""
@@ -162,6 +162,10 @@ class Console(App[None]):
             # Stale data must not pass for current data.
             cluster = self.fleet.cluster = ClusterFacts()
             self.report_mistake(error)
+        if self._success_situation not in {None, self._situation}:
+            self.say("")
+        if not self.settings.is_named and cluster.is_cluster:
+            self.settings = replace(self.settings, name=cluster.name or "cluster")
         for screen in self._shown if is_due else ():
             screen.refresh_all()
         front = self._front
@@ -172,6 +176,18 @@ class Console(App[None]):
             if is_new_refusal and not front.is_typing:
                 self._prompted_login = login
                 self.ask_for_login()
+
+    @property
+    def _situation(self) -> tuple[str | None, bool]:
+        """The leader, and whether there is an outage. A success is outdated when they change."""
+        cluster = self.fleet.cluster
+        return cluster.leader_name, assess(cluster).grade is Grade.BAD
+
+    @property
+    def heading(self) -> str:
+        """What the header calls the cluster or server."""
+        is_learned = not self.settings.is_named and self.settings.name == self.fleet.cluster.name
+        return f"cluster {self.settings.name}" if is_learned else self.settings.name
 
     @property
     def _shown(self) -> list[ConsoleScreen]:
@@ -193,14 +209,24 @@ class Console(App[None]):
         return next((node for node in nodes if node.address == key), nodes[0] if nodes else None)
 
     @property
+    def answering_node(self) -> NodeFacts | None:
+        """The selected node; if that does not answer, the leader or any other that does."""
+        cluster, selected = self.fleet.cluster, self.selected_node
+        if selected is not None and selected.answers:
+            return selected
+        ready_first = sorted(cluster.answering, key=lambda node: not node.is_ready)
+        return cluster.leader or next(iter(ready_first), selected)
+
+    @property
     def leader_node(self) -> NodeFacts | None:
-        """The leader; the selected node if there is none, or this user may not see it."""
-        return self.fleet.cluster.leader or self.selected_node
+        """The leader; `answering_node` if there is none, or this user may not see it."""
+        return self.fleet.cluster.leader or self.answering_node
 
     def node_for(self, command: Command) -> NodeFacts | None:
         """Return the node that a command goes to."""
-        is_local = reads_only(command) or type(command) in LOCAL
-        return self.selected_node if is_local else self.leader_node
+        if type(command) in LOCAL:
+            return self.selected_node
+        return self.answering_node if reads_only(command) else self.leader_node
 
     @property
     def user(self) -> str:
@@ -238,7 +264,8 @@ class Console(App[None]):
     def say(self, text: str, grade: Grade = Grade.NOTE) -> None:
         """Show a message in the status line."""
         self._message_at = time.monotonic()
-        self.message = line(" ", (grade.sign, GRADES[grade]), f" {text}") if text else line()
+        self._success_situation = self._situation if grade is Grade.GOOD else None
+        self.message = graded(grade, text, " ") if text else line()
         if self._front is not None:
             self._front.show_message()
 
@@ -302,42 +329,13 @@ class Console(App[None]):
 
     # Detail and help pages
 
-    def info_of(self, node: NodeFacts) -> dict[str, str]:
-        """Return the cached INFO of a node, and refresh it in the background if it is stale."""
-        # On 0.9 servers, which list no extensions, INFO resets the count of failed logins.
-        if not node.answers or "extensions" not in node.health:
-            return {}
-        asked_at, info = self._infos.get(node.address, (0.0, {}))
-        if time.monotonic() - asked_at > _INFO_SECONDS or not asked_at:
-            self._infos[node.address] = (time.monotonic(), info)
-            self.work(self._fetch_info(node.address))
-        return info
-
-    async def _fetch_info(self, address: str) -> None:
-        try:
-            info = await self.runner.ask(address, Client.info())
-        except ClientError:
-            # The node table already shows the failure.
-            info = {}
-        self._infos[address] = (time.monotonic(), info)
-        self._is_dirty = True
-
     def show_node(self) -> None:
         """Show the details of the selected node, with troubleshooting advice."""
-        if self.selected_node is not None:
-            self.work(self._show_node(self.selected_node))
-
-    async def _show_node(self, node: NodeFacts) -> None:
-        info: dict[str, str] = {}
-        if node.answers:
-            await self._fetch_info(node.address)
-            info = self._infos[node.address][1]
-        lines = [line((f" {each}", HEAD)) for each in advice(self.fleet.cluster, node)]
-        for sections in node_sections(node, info):
-            for title, pairs in sections:
-                lines += [line(), line((f" {title}", HEAD))] if pairs else []
-                lines += [line((f"   {name:36}", DIM), f" {pairs[name]}") for name in pairs]
-        self.push_screen(Reader(f"{node.name} at {node.address}", lines))
+        node = self.selected_node
+        if node is not None:
+            first, *others = advice(self.fleet.cluster, node)
+            lines = [line((f" {first}", HEAD)), *(line(f" {each}") for each in others)]
+            self.push_screen(Reader(f"{node.name} at {node.address}", [*lines, *node_lines(node)]))
 
     def show_help(self, screen: ConsoleScreen) -> None:
         """Show the key bindings of a screen that this user may use."""
@@ -376,6 +374,11 @@ class Console(App[None]):
 
         self.push_screen(Choice(rows), on_dismiss)
 
-    # Aliases that existing panels may call.
+    # What existing panels may call.
+
+    def info_of(self, node: NodeFacts) -> dict[str, str]:
+        """Return the last INFO of a node that answers."""
+        return dict(node.info) if node.answers else {}
+
     place_of = node_for
     take_line = run_line

@@ -12,6 +12,7 @@ import click
 
 from vaylix_client.contexts import read_contexts
 from vaylix_client.errors import ClientError
+from vaylix_client.url import DEFAULT_HOST, DEFAULT_PORT
 from vaylix_tui.settings import is_ascii_terminal, resolve
 
 __all__ = ["main"]
@@ -20,7 +21,9 @@ _EPILOG = """\b
 Examples:
   vaylix-tui                            the server on this machine, or your default context
   vaylix-tui prod-eu                    a context of ~/.config/vaylix/config.toml
-  vaylix-tui vaylix://ada@db1:9173      a server; the other members are discovered
+  vaylix-tui db1:9173                   a server; the other members are discovered
+  vaylix-tui vaylix://ada@db1?ssl=true  the same, with a user and TLS
+  vaylix-tui --data-dir /var/lib/vaylix the server of this directory, without a password
 
 \b
 Environment: VAYLIX_URL, VAYLIX_USER, VAYLIX_PASSWORD, VAYLIX_PASSWORD_FILE, NO_COLOR."""
@@ -43,7 +46,15 @@ def _address_overrides(
     context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
     epilog=_EPILOG,
 )
-@click.argument("servers", metavar="[CONTEXT | URL...]", nargs=-1)
+@click.argument("servers", metavar="[CONTEXT | HOST:PORT... | URL...]", nargs=-1)
+@click.option("--host", help=f"The host of a server.  [default: {DEFAULT_HOST}]")
+@click.option(
+    "--port",
+    type=click.IntRange(1, 65535),
+    metavar="PORT",
+    help=f"Its port.  [default: {DEFAULT_PORT}]",
+)
+@click.option("--data-dir", metavar="PATH", help="The server of this directory, on this machine.")
 @click.option("--user", help="Log in as this user.  [default: vaylix]")
 @click.option("--password-file", metavar="PATH", help="A file whose first line is the password.")
 @click.option("--only", is_flag=True, help="Poll only the given servers; do not discover members.")
@@ -58,9 +69,12 @@ def _address_overrides(
 @click.option("--ascii", "is_ascii", is_flag=True, help="Draw with ASCII characters only.")
 @click.option("--mouse", is_flag=True, help="Capture the mouse.")
 @click.version_option(package_name="vaylix-tui", message="%(prog)s %(version)s")
-def main(
+def main(  # noqa: PLR0913 - one for each flag
     *,
     servers: tuple[str, ...],
+    host: str | None,
+    port: int | None,
+    data_dir: str | None,
     user: str | None,
     password_file: str | None,
     only: bool,
@@ -74,6 +88,9 @@ def main(
             servers,
             os.environ,
             read_contexts,
+            host=host,
+            port=port,
+            data_dir=data_dir,
             user=user,
             password_file=password_file,
             places=overrides,

@@ -36,8 +36,12 @@ class ConsoleContext(Protocol):
         """The node under the cursor of the first screen."""
 
     @property
+    def answering_node(self) -> NodeFacts | None:
+        """The selected node; if that does not answer, the leader or any other that does."""
+
+    @property
     def leader_node(self) -> NodeFacts | None:
-        """The leader; the selected node if there is none, or this user may not see it."""
+        """The leader; `answering_node` if there is none, or this user may not see it."""
 
     @property
     def user(self) -> str:

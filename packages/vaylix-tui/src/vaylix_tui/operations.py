@@ -17,7 +17,9 @@ from vaylix_protocol.grammar import (
     parse_typed_line,
 )
 from vaylix_tui.facts.danger import Consent, consent_for
+from vaylix_tui.facts.effects import effects
 from vaylix_tui.facts.text import Grade, fit
+from vaylix_tui.facts.user_input import InputError
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -29,6 +31,7 @@ __all__ = ["Operations"]
 
 _PROMOTION_SECONDS: Final = 15.0
 _QUEUE_MAX: Final = 127
+_EFFECTS_MAX: Final = 8
 
 
 class Operations:
@@ -54,19 +57,26 @@ class Operations:
     ) -> bool:
         """Return whether the user gives the confirmation that this command needs."""
         console = self._console
-        is_reading = reads_only(command)
-        if not is_reading and self._refuse_if_read_only():
+        if not reads_only(command) and self._refuse_if_read_only():
             return False
-        consent = consent_for(
-            command,
-            reads_only=is_reading,
-            node=node.name,
-            context=console.settings.name,
-            is_critical=console.settings.is_critical,
-        )
+        consent = self._consent(node, command)
         if not consent.is_needed:
             return True
-        return await console.confirm(title, lines, consent)
+        return await console.confirm(title, lines or self._effects(node, command), consent)
+
+    def _consent(self, node: NodeFacts, command: vtp.Command) -> Consent:
+        settings = self._console.settings
+        return consent_for(
+            command,
+            reads_only=reads_only(command),
+            node=node.name,
+            context=settings.name,
+            is_critical=settings.is_critical,
+        )
+
+    def _effects(self, node: NodeFacts, command: vtp.Command) -> list[str]:
+        console = self._console
+        return effects(command, console.fleet.cluster, name=console.settings.name, node=node.name)
 
     def _refuse_if_read_only(self) -> bool:
         settings = self._console.settings
@@ -76,23 +86,61 @@ class Operations:
 
     async def run(self, node: NodeFacts, command: vtp.Command, title: str) -> vtp.Reply | None:
         """Run a command without asking for confirmation."""
+        try:
+            return await self._attempt(node, command, title)
+        except InputError:
+            return None
+
+    async def _attempt(self, node: NodeFacts, command: vtp.Command, title: str) -> vtp.Reply:
+        """Return the reply. A failure is reported, and raised as `InputError`."""
         console = self._console
         if not reads_only(command):
             console.say(f"{title} …")
         try:
             reply = await console.runner.run(node.address, command)
         except OutcomeUnknownError as error:
-            console.report(f"{title}: outcome unknown: {error.message}")
-            return None
+            failure = f"outcome unknown: {error.message}"
         except ClientError as error:
-            console.report(f"{title}: {error.message}")
-            return None
-        if isinstance(reply, vtp.ErrorReply):
-            console.report(f"{title}: {reply.code}, {reply.message}")
-            return None
-        if not reads_only(command):
-            console.ask_anew()
-        return reply
+            failure = error.message
+        else:
+            if not isinstance(reply, vtp.ErrorReply):
+                if not reads_only(command):
+                    console.ask_anew()
+                return reply
+            failure = f"{reply.code}, {reply.message}"
+        console.report(f"{title}: {failure}")
+        raise InputError(failure)
+
+    async def submit(self, command: vtp.Command, title: str) -> bool:
+        """Run the command of a form; return false if the user cancels, or raise `InputError`.
+
+        Submitting the form confirms a reversible change.
+        """
+        node = self._console.node_for(command)
+        if node is None or self._refuse_if_read_only():
+            return False
+        needs_word = self._consent(node, command).word is not None
+        if needs_word and not await self.consented(node, command, title):
+            return False
+        await self._attempt(node, command, title)
+        self.report_done(title)
+        return True
+
+    def change(self, command: vtp.Command, title: str) -> None:
+        """Confirm and run a change in the background, and report its outcome."""
+        self._console.work(self._change(command, title))
+
+    async def _change(self, command: vtp.Command, title: str) -> None:
+        node = self._console.node_for(command)
+        if node is not None and await self.carry_out(node, command, title) is not None:
+            self.report_done(title)
+
+    def report_done(self, title: str) -> None:
+        """Record a change that has succeeded, and poll for its effect."""
+        # Only the first letter: names keep their case.
+        what = title[:1].lower() + title[1:]
+        self._console.report(f"{what}: done, by {self._console.user}", Grade.GOOD)
+        self._console.fleet.wake()
 
     def maintain(self) -> None:
         """End the maintenance that is on, or begin one: of the cluster, where it knows that."""
@@ -100,14 +148,13 @@ class Operations:
         node, leader, cluster = console.selected_node, console.leader_node, console.fleet.cluster
         if node is None or leader is None:
             return
-        extensions = leader.health.get("extensions", "").split(",")
         if cluster.is_in_maintenance:
             console.work(self._end_cluster_maintenance(leader))
         elif node.role == "standalone" and "cluster" in node.maintenance_scopes:
             console.work(self._end_cluster_maintenance(node))
         elif (
             cluster.is_cluster
-            and "cluster_maintenance_on" in extensions
+            and "cluster_maintenance_on" in leader.extensions
             and "node" not in node.maintenance_scopes
         ):
             console.work(self._begin_cluster_maintenance(leader, node))
@@ -117,8 +164,14 @@ class Operations:
     def maintain_node(self) -> None:
         """Toggle maintenance mode on the selected node."""
         node = self._console.selected_node
-        if node is not None:
+        if node is not None and self._answers(node):
             self._console.work(self._maintain_node(node))
+
+    def _answers(self, node: NodeFacts) -> bool:
+        """Return whether a node answers, and say so if not."""
+        if not node.answers:
+            self._console.say(f"{node.name} does not answer; select another node", Grade.BAD)
+        return node.answers
 
     async def _begin_cluster_maintenance(self, leader: NodeFacts, selected: NodeFacts) -> None:
         context = self._console.settings.name
@@ -131,7 +184,7 @@ class Operations:
         ]
         title = f"Maintenance of all nodes of {context}"
         if await self.carry_out(leader, vtp.ClusterMaintenanceOn(), title, lines) is not None:
-            self._report_maintenance("cluster maintenance on")
+            self.report_done("cluster maintenance on")
 
     async def _end_cluster_maintenance(self, leader: NodeFacts) -> None:
         context = self._console.settings.name
@@ -140,11 +193,7 @@ class Operations:
             lines = [f"{leader.name} stays in its own maintenance, and refuses writes."]
         title = f"End maintenance of {context}"
         if await self.carry_out(leader, vtp.ClusterMaintenanceOff(), title, lines) is not None:
-            self._report_maintenance("cluster maintenance off")
-
-    def _report_maintenance(self, what: str) -> None:
-        self._console.report(f"{what}: done, by {self._console.user}", Grade.GOOD)
-        self._console.fleet.wake()
+            self.report_done("cluster maintenance off")
 
     async def _maintain_node(self, node: NodeFacts) -> None:
         context = self._console.settings.name
@@ -171,12 +220,12 @@ class Operations:
             ]
             done = await self.carry_out(node, vtp.MaintenanceOn(), title, lines)
         if done is not None:
-            self._report_maintenance(title.lower())
+            self.report_done(title)
 
     def promote(self) -> None:
         """Make the selected node the leader."""
         node = self._console.selected_node
-        if node is None:
+        if node is None or not self._answers(node):
             return
         if node.name == self._console.fleet.cluster.leader_name:
             self._console.say(f"{node.name} is already the leader; select a follower")
@@ -193,21 +242,30 @@ class Operations:
             f"{leader} transfers leadership once {node.name} has caught up.",
             "Writes pause for a few milliseconds; none is lost.",
         ]
-        if await self.carry_out(node, vtp.PromoteFollower(), title, lines) is None:
-            return
+        if await self.consented(node, vtp.PromoteFollower(), title, lines):
+            await self.transfer_leadership(node)
+
+    async def transfer_leadership(self, node: NodeFacts) -> bool:
+        """Make a node the leader without asking; report the outcome, return whether it leads."""
+        console = self._console
+        title = f"Make {node.name} the leader of {console.settings.name}"
+        if await self.run(node, vtp.PromoteFollower(), title) is None:
+            return False
         end = time.monotonic() + _PROMOTION_SECONDS
         while time.monotonic() < end:
             console.fleet.wake()
             await asyncio.sleep(0.2)
-            if console.fleet.cluster.leader_name == node.name:
-                console.report(f"{node.name} is now the leader, by {console.user}", Grade.GOOD)
-                return
+            leader = console.fleet.cluster.leader
+            if leader is not None and leader.name == node.name:
+                console.report(f"leadership moved to {node.name}, by {console.user}", Grade.GOOD)
+                return True
         now = console.fleet.cluster.leader_name or "unknown"
         console.report(f"promotion of {node.name} timed out; leader {now}")
+        return False
 
     def back_up(self) -> None:
-        """Write a backup at the selected node, and verify it."""
-        node = self._console.selected_node
+        """Write a backup at the selected node, or another if that is down, and verify it."""
+        node = self._console.answering_node
         if node is not None:
             self._console.work(self._back_up(node))
 
@@ -270,25 +328,22 @@ class Operations:
         if node is None:
             return
         title = f"{_title(line, command)} at {node.name}"
-        lines = [f"This changes {self._console.settings.name}.", *self._consequences(command)]
-        reply = await self.carry_out(node, command, title, lines)
-        if reply is not None:
+        reply = await self.carry_out(node, command, title)
+        if reply is None:
+            return
+        if not reads_only(command):
+            self._console.report(f"{title}: done, by {self._console.user}", Grade.GOOD)
+        if reads_only(command) or not isinstance(reply, vtp.Ok):
             self._console.read(title, format_reply(reply, OutputMode.TABLE))
-            if not reads_only(command):
-                self._console.report(f"{title}: done, by {self._console.user}", Grade.GOOD)
 
-    def _consequences(self, command: vtp.Command) -> list[str]:
-        """Describe how a membership change affects the quorum."""
-        if isinstance(command, vtp.ClusterJoin):
-            return ["The node receives all data first.", "It votes once it has caught up."]
-        if not isinstance(command, vtp.ClusterRemove):
-            return []
-        remaining = [name for name in self._console.fleet.cluster.voters if name != command.node_id]
-        spare = self._console.fleet.cluster.spare_among(remaining)
-        return [
-            f"{len(remaining) // 2 + 1} of the {len(remaining)} remaining voters form a quorum.",
-            f"In their current state, {spare or 'no'} more may fail.",
-        ]
+    def _effects_of_all(self, node: NodeFacts, commands: Sequence[vtp.Command]) -> list[str]:
+        """Return the first sentence about each change; those on all keys come first."""
+        ordered = sorted(commands, key=lambda command: not isinstance(command, vtp.Clear))
+        found = dict.fromkeys(
+            each for command in ordered for each in self._effects(node, command)[:1]
+        )
+        more = len(found) - _EFFECTS_MAX
+        return [*list(found)[:_EFFECTS_MAX], *[f"And {more} more changes."] * (more > 0)]
 
     async def _execute(self, commands: Sequence[vtp.Command]) -> None:
         """Run what was queued, as one transaction."""
@@ -298,7 +353,7 @@ class Operations:
             return
         title = f"Transaction of {len(commands)} commands at {node.name}"
         if not all(map(reads_only, commands)):
-            lines = [type(command).__name__.upper() for command in commands[:8]]
+            lines = self._effects_of_all(node, commands)
             consent = Consent(is_needed=True, word=console.settings.name)
             if self._refuse_if_read_only() or not await console.confirm(title, lines, consent):
                 return

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from vaylix_client.errors import ConfigurationError
-from vaylix_client.url import ConnectionUrl, parse_url
+from vaylix_client.url import DEFAULT_HOST, DEFAULT_PORT, ConnectionUrl, parse_url
 from vaylix_protocol.text_files import TextFileError, decode_secret
 from vaylix_tui.nodes.access import addresses_of
 
@@ -43,9 +43,11 @@ class ConsoleSettings:
     is_critical: bool = False
     is_read_only: bool = False
     is_ascii: bool = False
+    is_named: bool = True
+    """Whether the user chose `name`. If not, the name of the cluster replaces it once known."""
 
 
-def resolve(
+def resolve(  # noqa: PLR0913 - one for each flag
     servers: Sequence[str],
     environment: Mapping[str, str],
     contexts: Callable[[], Contexts],
@@ -55,9 +57,16 @@ def resolve(
     places: Mapping[str, str] | None = None,
     finds_members: bool = True,
     is_ascii: bool = False,
+    host: str | None = None,
+    port: int | None = None,
+    data_dir: str | None = None,
 ) -> ConsoleSettings:
-    """Merge all sources; raise `ConfigurationError`. `servers` are URLs, or one context."""
-    urls, context = _urls(servers, environment, contexts)
+    """Merge all sources; raise `ConfigurationError`.
+
+    `servers` are URLs and `HOST:PORT`, or one context.
+    """
+    flagged = _url_of_flags(servers, host, port, data_dir)
+    urls, context = ([flagged], None) if flagged else _urls(servers, environment, contexts)
     first = urls[0]
     name = user or first.user
     is_local = first.socket_path is not None
@@ -83,6 +92,7 @@ def resolve(
         is_critical=context is not None and context.critical,
         is_read_only=context is not None and context.read_only,
         is_ascii=is_ascii,
+        is_named=context is not None,
     )
 
 
@@ -99,15 +109,41 @@ def is_ascii_terminal(environment: Mapping[str, str]) -> bool:
     return bool(named) and "utf" not in named.lower()
 
 
+def _url_of_flags(
+    servers: Sequence[str], host: str | None, port: int | None, data_dir: str | None
+) -> ConnectionUrl | None:
+    given = {
+        "a server or context": bool(servers),
+        "--host" if host is not None else "--port": host is not None or port is not None,
+        "--data-dir": data_dir is not None,
+    }
+    names = [name for name, is_given in given.items() if is_given]
+    if len(names) > 1:
+        why = f"{' and '.join(names)} exclude each other; give one of them"
+        raise ConfigurationError("CLI-008", "Invalid Option", why)
+    if data_dir is not None:
+        return ConnectionUrl(socket_path=str(Path(data_dir).absolute() / "server.sock"))
+    if host is None and port is None:
+        return None
+    return ConnectionUrl(host=host or DEFAULT_HOST, port=DEFAULT_PORT if port is None else port)
+
+
+def _is_address(server: str, contexts: Callable[[], Contexts]) -> bool:
+    """Whether an argument is a URL or `HOST:PORT`; a context may have a colon in its name."""
+    return "://" in server or (":" in server and server not in contexts().by_name)
+
+
 def _urls(
     servers: Sequence[str], environment: Mapping[str, str], contexts: Callable[[], Contexts]
 ) -> tuple[list[ConnectionUrl], Context | None]:
-    if any("://" in server for server in servers):
-        return [parse_url(server) for server in servers], None
+    if servers and all(_is_address(server, contexts) for server in servers):
+        return [parse_url(each if "://" in each else f"vaylix://{each}") for each in servers], None
     if not servers and environment.get("VAYLIX_URL"):
         return [parse_url(environment["VAYLIX_URL"])], None
     if len(servers) > 1:
-        raise ConfigurationError("CLI-008", "Invalid Option", "name one context, or URLs")
+        raise ConfigurationError(
+            "CLI-008", "Invalid Option", "name one context, or URLs and HOST:PORT"
+        )
     context = contexts().find(servers[0] if servers else None)
     if context is None:
         return [ConnectionUrl()], None

@@ -36,6 +36,17 @@ __all__ = [
 ]
 
 NAMES: Final = ("node-1", "node-2", "node-3")
+_INFO: Final = {
+    "server.version": "0.10.0",
+    "storage.key_count": "1204311",
+    "usage.disk_free_bytes": str(59 * 2**30),
+    "usage.disk_total_bytes": str(100 * 2**30),
+    "usage.error_replies": "0",
+    "usage.latency_us": "none",
+    "usage.memory_bytes": str(612 * 2**20),
+    "usage.memory_limit_bytes": str(2 * 2**30),
+    "usage.uptime_seconds": str(12 * 86_400),
+}
 
 
 class ConsoleDriver:
@@ -132,12 +143,13 @@ class ToyCluster:
         requests: int = 0,
         **others: Any,  # noqa: ANN401 - those of `replication`
     ) -> None:
-        """Set the answers to HEALTH, SHOW REPLICATION, METRICS and WHOAMI."""
+        """Set the answers to HEALTH, SHOW REPLICATION, METRICS, INFO and WHOAMI."""
         replies = self.nodes[name].replies
         shown = replication(name, leader=leader, addresses=self.addresses, **others)
         replies[vtp.Health] = entries(health(name, leader=leader, **(said or {})))
         replies[vtp.ShowReplication] = entries(shown)
         replies[vtp.Metrics] = entries({"vaylix.server.request.count": str(requests)})
+        replies[vtp.Info] = entries(_INFO)
         rights = "read,write,admin,backup,restore,metrics,snapshot,clear,user_admin,role_admin"
         replies[vtp.WhoAmI] = entries({"username": "ada", "permissions": rights})
 
@@ -168,6 +180,7 @@ def replication(
     """
     pairs = {
         "node_id": name,
+        "group_id": "shop",
         "role": "leader" if leader == name else "follower",
         "leader_node_id": leader or "none",
         "write_ack_mode": "majority",
@@ -221,6 +234,10 @@ def node(
         "answer_ms": 0.4,
         "requests_per_second": 4812.0 if name == leader else 212.0,
         "slow_commands": 0,
+        "info": _INFO,
+        "errors_per_second": 0.0,
+        "p50_ms": 0.9 if name == leader else 0.04,
+        "p99_ms": 4.2 if name == leader else 0.21,
     }
     return NodeFacts(**(fields | others))
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from vaylix_tui.facts.text import duration
+from vaylix_tui.facts.text import duration, join_names
 
 if TYPE_CHECKING:
     from vaylix_tui.facts.cluster import ClusterFacts
@@ -15,6 +15,35 @@ __all__ = ["advice"]
 
 def advice(cluster: ClusterFacts, node: NodeFacts) -> list[str]:
     """Return sentences about the state of a node and the next steps."""
+    if cluster.is_quorum_lost and cluster.answering:
+        return [*_of_node(cluster, node)[:2], "", *_recovery(cluster)]
+    return _of_node(cluster, node)
+
+
+def _recovery(cluster: ClusterFacts) -> list[str]:
+    """Return the steps after a loss of the quorum, from the survivor with the newest data."""
+    best = max(cluster.answering, key=lambda node: node.applied or 0)
+    missing = [name for name in cluster.voters if cluster.find(name) not in cluster.answering]
+    return [
+        (
+            f"The quorum is lost. Start {join_names(missing, 'or')} again if you can, with the same"
+            " data directory and --node-id: then no write is lost."
+        ),
+        "",
+        (
+            f"If they are gone for good, make a new cluster from {best.name}, which has the newest"
+            " data of the nodes that answer. Writes that it has not received are lost."
+        ),
+        f"  1. Stop {best.name}. On its host, see what would be lost:",
+        "       vaylix cluster recover --data-dir DIR",
+        "  2. Recover, then start it as before:",
+        "       vaylix cluster recover --data-dir DIR --yes",
+        "  3. Destroy the data directories of all other old members before they start again.",
+        "  4. Join new nodes with empty directories: a on the first screen.",
+    ]
+
+
+def _of_node(cluster: ClusterFacts, node: NodeFacts) -> list[str]:
     _, words = cluster.state(node)
     if not node.answers:
         return _unreachable(cluster, node)
@@ -23,7 +52,7 @@ def advice(cluster: ClusterFacts, node: NodeFacts) -> list[str]:
         if node.has_failed:
             lines.append("Fix the cause, then restart the server.")
         return lines
-    return [f"{node.name} is {words}."]
+    return [f"State of {node.name}: {words}."]
 
 
 def _unreachable(cluster: ClusterFacts, node: NodeFacts) -> list[str]:
@@ -37,5 +66,7 @@ def _unreachable(cluster: ClusterFacts, node: NodeFacts) -> list[str]:
         lines.append("Check that its host is up and reachable from here.")
     if cluster.is_cluster:
         lines.append("Start it with the same data directory and the same --node-id.")
-        lines.append("If its disk is lost, remove the member and add a node with a new ID.")
+        lines.append(
+            "If its disk is lost, remove the member (d) and join a node with a new ID (a)."
+        )
     return lines

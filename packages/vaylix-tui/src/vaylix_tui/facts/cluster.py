@@ -19,6 +19,8 @@ if TYPE_CHECKING:
 __all__ = ["ClusterFacts", "Handover", "members_of"]
 
 _MARGIN_SECONDS: Final = 1.0
+# What the mode of a plugin waits for is not known.
+_KNOWN_ACK_MODES: Final = frozenset(("local", "majority", "replica", "all"))
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -76,6 +78,46 @@ class ClusterFacts:
         return len(self.voters) // 2 + 1
 
     @cached_property
+    def name(self) -> str | None:
+        """The name of the cluster, if this user may see it."""
+        names = (
+            node.replication.get("group_id") or node.info.get("replication.group_id")
+            for node in self.nodes
+            if node.role != "standalone"
+        )
+        return next(filter(None, names), None)
+
+    @cached_property
+    def ack_mode(self) -> str:
+        """The write ack mode of the leader, or of the best informed node."""
+        fields = {} if self._source is None else self._source.replication
+        return fields.get("write_ack_mode", "majority")
+
+    @cached_property
+    def lost_voters(self) -> tuple[str, ...]:
+        """The voters that are lost, or have failed."""
+        down = (*self.lost, *(node for node in self.answering if node.has_failed))
+        return tuple(node.name for node in down if node.name in self.voters)
+
+    @cached_property
+    def awaits_voter(self) -> bool:
+        """Whether writes fail because the ack mode needs a voter that is missing."""
+        if self.ack_mode == "all" and self.lost_voters:
+            return True
+        return self.leader is not None and self.leader.awaits_voter
+
+    @cached_property
+    def is_quorum_lost(self) -> bool:
+        """Whether there is no leader, and too few voters answer to elect one."""
+        if not self.is_cluster or self.leader_name is not None or not self.has_members:
+            return False
+        # A voter that is not polled may well be up.
+        nodes = [self.find(name) for name in self.voters]
+        return (
+            sum(node is None or node.answers or not node.is_asked for node in nodes) < self.quorum
+        )
+
+    @cached_property
     def is_cluster(self) -> bool:
         """Whether there are nodes that replicate."""
         return any(node.role not in {"standalone", "unknown"} for node in self.nodes)
@@ -114,8 +156,10 @@ class ClusterFacts:
     @cached_property
     def takes_writes(self) -> bool:
         """Whether there is a leader, as far as is known, and it accepts writes."""
+        if self.awaits_voter:
+            return False
         if self.leader is not None:
-            return not (self.leader.is_in_maintenance or self.leader.awaits_voter)
+            return not self.leader.is_in_maintenance
         return self.leader_name is not None
 
     @cached_property
@@ -177,10 +221,14 @@ class ClusterFacts:
         is_complete = all(self.find(name) is not None for name in self.voters)
         if not (self.has_members and is_complete and self.takes_writes):
             return None
+        if self.ack_mode not in _KNOWN_ACK_MODES:
+            return None
         return self.spare_among(self.voters)
 
     def spare_among(self, voters: Sequence[str]) -> int:
         """Return how many more may fail if these are the voters."""
+        if self.ack_mode == "all":
+            return 0
         unavailable = {node.name for node in (*self.lost, *self.behind)}
         unavailable |= {node.name for node in self.answering if node.has_failed}
         return max(0, len(set(voters) - unavailable) - (len(voters) // 2 + 1))

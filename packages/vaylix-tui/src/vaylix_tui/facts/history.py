@@ -27,6 +27,8 @@ class History:
         self.requests: deque[float | None] = deque(maxlen=SAMPLES_MAX)
         self.behind: deque[float | None] = deque(maxlen=SAMPLES_MAX)
         self.slow: deque[float | None] = deque(maxlen=SAMPLES_MAX)
+        self.errors: deque[float | None] = deque(maxlen=SAMPLES_MAX)
+        self.p99_ms: deque[float | None] = deque(maxlen=SAMPLES_MAX)
 
     def add(self, cluster: ClusterFacts) -> None:
         """Take a sample."""
@@ -35,7 +37,13 @@ class History:
         lags = [cluster.lag(node) for node in cluster.answering]
         self.requests.append(_total(rates))
         self.slow.append(_total(slow))
-        self.behind.append(max((lag for lag in lags if lag is not None), default=None))
+        self.behind.append(_highest(lags))
+        self.errors.append(_total([node.errors_per_second for node in cluster.answering]))
+        self.p99_ms.append(_highest([node.p99_ms for node in cluster.answering]))
+
+
+def _highest(values: list[float | None] | list[int | None]) -> float | None:
+    return max((value for value in values if value is not None), default=None)
 
 
 def _total(values: list[float | None] | list[int | None]) -> float | None:

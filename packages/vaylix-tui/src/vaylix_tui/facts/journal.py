@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 from vaylix_tui.facts.cluster import Handover
-from vaylix_tui.facts.node import BEHIND_ENTRIES
+from vaylix_tui.facts.node import BEHIND_ENTRIES, INFO
 from vaylix_tui.facts.text import Grade, duration, number
 
 if TYPE_CHECKING:
@@ -52,6 +52,7 @@ class Journal:
         self._seen: dict[str, _NodeState] = {}
         self._refused: set[str] = set()
         self._is_settled = False
+        self._is_quorum_lost = False
         self._leader: str | None = None
         self._leads_since: tuple[str, int, float] | None = None
         self._leaderless_since: float | None = None
@@ -83,6 +84,9 @@ class Journal:
                 self._observe_node(cluster, node, now, wall)
         self._observe_leader(cluster, now, wall)
         self._observe_start(cluster, wall)
+        if cluster.is_quorum_lost and cluster.answering and not self._is_quorum_lost:
+            self.note(wall, Grade.BAD, "quorum lost: no leader, no writes")
+        self._is_quorum_lost = cluster.is_quorum_lost
 
     def _observe_start(self, cluster: ClusterFacts, wall: float) -> None:
         was_settled = self._is_settled
@@ -144,7 +148,8 @@ class Journal:
         for command, code in node.refused.items():
             text = _REFUSALS.get(code, "{command} is refused at {node} ({code})")
             line = text.format(command=command, node=node.name, user=cluster.user, code=code)
-            if line not in self._refused:
+            # INFO needs the same permission as METRICS.
+            if line not in self._refused and command != INFO:
                 self._refused.add(line)
                 self.note(wall, Grade.NOTE, line)
 

@@ -19,7 +19,7 @@ _IN_COLUMNS: Final = frozenset(("username", "opcode", "result"))
 _PER_NODE: Final = (
     *("metrics.", "replication.", "runtime.backup_dir", "storage.last_", "security.last_"),
     *("persistence.last_", "persistence.oldest_", "persistence.wal_segment_count"),
-    *("persistence.wal_size_bytes", "security.storage_key_id"),
+    *("persistence.wal_size_bytes", "security.storage_key_id", "usage."),
 )
 
 

@@ -10,8 +10,9 @@ from vaylix_tui.facts.text import Grade, duration
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-__all__ = ["BEHIND_ENTRIES", "REPLICATION", "NodeFacts", "as_number"]
+__all__ = ["BEHIND_ENTRIES", "INFO", "REPLICATION", "NodeFacts", "as_number"]
 
+INFO: Final = "INFO"
 REPLICATION: Final = "SHOW REPLICATION"
 # The lag from which a follower counts as behind; a smaller one is normal under writes.
 BEHIND_ENTRIES: Final = 1000
@@ -51,6 +52,16 @@ class NodeFacts:
     slow_commands: int | None = None
     member: str | None = None
     """The name that the cluster has for this address."""
+    info: Mapping[str, str] = field(default_factory=dict)
+    errors_per_second: float | None = None
+    p50_ms: float | None = None
+    """The median time of data commands in the server, over the last polls."""
+    p99_ms: float | None = None
+
+    @property
+    def extensions(self) -> list[str]:
+        """The commands that it has beyond those of 0.9."""
+        return self.health.get("extensions", "").split(",")
 
     @property
     def name(self) -> str:

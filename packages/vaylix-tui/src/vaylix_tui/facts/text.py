@@ -14,19 +14,21 @@ __all__ = [
     "bars",
     "counted",
     "duration",
+    "entries",
     "fit",
     "in_ascii",
     "join_names",
     "milliseconds",
     "number",
+    "rate",
     "size",
 ]
 
 _BARS: Final = " ▁▂▃▄▅▆▇█"
 # One character for one, so that columns stay where they are.
 _ASCII: Final = str.maketrans(
-    "●○▲×·–…↓─│╭╮╰╯▁▂▃▄▅▆▇█░",
-    "+o!x--~v-|++++..::||##.",
+    "●○▲×•·–…↓─│╭╮╰╯▁▂▃▄▅▆▇█░",
+    "+o!x*--~v-|++++..::||##.",
 )
 _WIDE: Final = frozenset(("W", "F"))
 
@@ -65,7 +67,19 @@ def milliseconds(value: float | None) -> str:
     """Format a latency."""
     if value is None:
         return "–"
-    return f"{value:.1f} ms" if value < 100 else f"{number(value)} ms"
+    if value >= 1000:
+        return duration(value / 1000)
+    return f"{value:.{2 if value < 1 else 1 if value < 100 else 0}f} ms"
+
+
+def rate(value: float | None) -> str:
+    """Format a count per second; a small one does not round to zero."""
+    return f"{value:.1f}" if value and value < 10 else number(value)
+
+
+def entries(count: float | None) -> str:
+    """Format a replication lag."""
+    return "–" if count is None else f"{number(count)} {'entry' if count == 1 else 'entries'}"
 
 
 def duration(seconds: float) -> str:
@@ -85,7 +99,7 @@ def size(count: float) -> str:
     for unit in ("KiB", "MiB", "GiB"):
         count /= 1024
         if count < 1024:
-            return f"{count:.1f} {unit}"
+            return f"{count:.{1 if count < 100 else 0}f} {unit}"
     return f"{count / 1024:.1f} TiB"
 
 

@@ -54,6 +54,8 @@ def summary(cluster: ClusterFacts) -> str:
         term = max(node.term for node in cluster.answering)
         parts += [f"term {term}", f"commit {number(cluster.commit)}"]
         parts.append(f"quorum {cluster.quorum} of {len(cluster.voters)}")
+        if cluster.ack_mode != "majority":
+            parts.append(f"ack {cluster.ack_mode}")
     return " · ".join(parts)
 
 
@@ -65,20 +67,24 @@ def _writes(cluster: ClusterFacts) -> str:
     """Describe whether writes continue, and how many nodes may still fail."""
     if cluster.is_in_maintenance:
         return "No writes: the cluster is in maintenance."
-    if cluster.leader is not None and cluster.leader.awaits_voter:
+    if cluster.awaits_voter:
         return "No writes: the ack mode waits for a missing voter. Recover or remove it."
     if not cluster.takes_writes:
         # Without a leader an earlier rule matches, unless this user cannot see the leader.
         return (
             "No writes: the leader is in maintenance." if cluster.leader else "The others answer."
         )
+    if cluster.has_members and len(cluster.voters) - len(cluster.lost_voters) < cluster.quorum:
+        return "Writes stop, unless the leader still reaches a quorum."
+    if cluster.ack_mode == "all" and any(node.name in cluster.voters for node in cluster.behind):
+        return f"Writes wait for {_names(cluster.behind)}: the ack mode is all."
     if cluster.spare is None:
         return "Writes continue."
     if cluster.spare:
         return f"Writes continue. {cluster.spare} {'more ' * bool(cluster.lost)}may fail."
     if cluster.behind:
         return f"Writes continue. No node may fail until {_names(cluster.behind)} has caught up."
-    return "Writes continue. No further node may fail."
+    return f"Writes continue. No {'further ' * bool(cluster.lost)}node may fail."
 
 
 def _login_refused(cluster: ClusterFacts) -> Verdict | None:
@@ -112,11 +118,9 @@ def _unreachable(cluster: ClusterFacts) -> Verdict | None:
 
 
 def _quorum_lost(cluster: ClusterFacts) -> Verdict | None:
-    if not cluster.is_cluster or cluster.leader_name is not None or not cluster.has_members:
+    if not cluster.is_quorum_lost:
         return None
     reachable = [name for name in cluster.voters if cluster.find(name) in cluster.answering]
-    if len(reachable) >= cluster.quorum:
-        return None
     unavailable = join_names([name for name in cluster.voters if name not in reachable], "or")
     return Verdict(
         Grade.BAD,
@@ -155,6 +159,8 @@ def _disk(cluster: ClusterFacts) -> Verdict | None:
         follows = "They serve only reads."
     if cluster.is_cluster and cluster.leader_name is None:
         follows = "The cluster has no leader."
+    elif cluster.awaits_voter:
+        follows = "No writes: the ack mode waits for it."
     return Verdict(
         Grade.BAD,
         f"{_names(alike) or node.name} cannot write: {name}",
@@ -171,6 +177,10 @@ def _leader_unreachable(cluster: ClusterFacts) -> Verdict | None:
     headline = f"{cluster.leader_name}, the leader, does not answer this console"
     followers = [each for each in cluster.answering if each.leader_name == cluster.leader_name]
     if (node.failing_seconds or 0) < _FAILOVER_SECONDS:
+        if cluster.awaits_voter:
+            return Verdict(Grade.WARNING, headline, "If it is down, ack mode all stops writes.")
+        if len(cluster.voters) - len(cluster.lost_voters) < cluster.quorum:
+            return Verdict(Grade.WARNING, headline, "If it is down, no quorum is left.")
         return Verdict(
             Grade.WARNING, headline, "If it is down, the others elect a new one within seconds."
         )
@@ -186,7 +196,8 @@ def _lost(cluster: ClusterFacts) -> Verdict | None:
         return None
     verb = "does" if len(cluster.lost) == 1 else "do"
     consequence = _writes(cluster) if cluster.is_cluster else "The others answer."
-    return Verdict(Grade.WARNING, f"{_names(cluster.lost)} {verb} not answer", consequence)
+    grade = Grade.BAD if cluster.awaits_voter else Grade.WARNING
+    return Verdict(grade, f"{_names(cluster.lost)} {verb} not answer", consequence)
 
 
 def _problem(cluster: ClusterFacts) -> Verdict | None:
@@ -296,13 +307,15 @@ def _restricted(cluster: ClusterFacts) -> Verdict | None:
 def _healthy(cluster: ClusterFacts) -> Verdict:
     count = len(cluster.answering)
     if cluster.spare is None:
-        # With `--only`, and with more members than the console polls.
+        # With `--only`, with more members than the console polls, or with a plugin's ack mode.
         headline = f"{count} of {len(cluster.voters)} nodes polled: ready"
         return Verdict(
             Grade.GOOD, headline, "Writes continue. Fault tolerance is unknown from here."
         )
     if cluster.spare:
         consequence = f"{cluster.spare} may fail without stopping writes."
+    elif cluster.ack_mode == "all":
+        consequence = "No node may fail: the ack mode is all, so each write needs every voter."
     else:
         consequence = "Writes continue, but no node may fail."
     return Verdict(Grade.GOOD, f"All {count} nodes are healthy", consequence)

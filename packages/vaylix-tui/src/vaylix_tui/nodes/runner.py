@@ -45,6 +45,15 @@ class Runner:
         async with self._client(address) as client:
             return await client.execute(call)
 
+    @asynccontextmanager
+    async def dedicated(self, address: str) -> AsyncIterator[Client]:
+        """Yield a connection of its own, for a long poll: any other request would end that."""
+        client = await self._access().connect(address, call_timeout_seconds=None)
+        try:
+            yield client
+        finally:
+            await client.close()
+
     async def run_as_one(self, address: str, commands: Sequence[Command]) -> list[Reply]:
         """Execute commands as one transaction."""
         async with self._client(address) as client:

@@ -7,6 +7,7 @@ import os
 import random
 import ssl
 import time
+from collections import deque
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -22,7 +23,8 @@ from vaylix_client.errors import (
 )
 from vaylix_client.hints import TLS_HINT
 from vaylix_tui.facts.history import increase
-from vaylix_tui.facts.node import REPLICATION, NodeFacts, as_number
+from vaylix_tui.facts.latency import LATENCY, latency_ms
+from vaylix_tui.facts.node import INFO, REPLICATION, NodeFacts, as_number
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -38,6 +40,9 @@ _BACKOFF_SECONDS: Final = (2.0, 4.0, 8.0, 16.0, 30.0)
 _INTERVAL_SECONDS_MAX: Final = 30.0
 _REQUESTS: Final = "vaylix.server.request.count"
 _SLOW: Final = "vaylix.server.command.slow.count"
+_ERRORS: Final = "usage.error_replies"
+# Percentiles cover the commands since the oldest of so many polls.
+_LATENCY_POLLS: Final = 6
 _HEALTH: Final = "HEALTH"
 _METRICS: Final = "METRICS"
 
@@ -65,6 +70,8 @@ class Watcher:
         self._answer_seconds: float | None = None
         self._rate: float | None = None
         self._slow: int | None = None
+        self._error_rate: float | None = None
+        self._latencies: deque[str] = deque(maxlen=_LATENCY_POLLS)
         self._failure: str | None = None
         self._failing_since: float | None = None
         self._failures = 0
@@ -93,7 +100,15 @@ class Watcher:
             answer_ms=None if self._answer_seconds is None else 1000 * self._answer_seconds,
             requests_per_second=self._rate,
             slow_commands=self._slow,
+            info=self._replies.get(INFO, {}),
+            errors_per_second=self._error_rate,
+            p50_ms=self._latency_ms(0.5),
+            p99_ms=self._latency_ms(0.99),
         )
+
+    def _latency_ms(self, share: float) -> float | None:
+        samples = self._latencies
+        return latency_ms(samples[0], samples[-1], share) if samples else None
 
     async def run(self) -> None:
         """Poll until cancelled."""
@@ -127,11 +142,15 @@ class Watcher:
             if client is None:
                 client = await access.connect(self.address, call_timeout_seconds=CALL_SECONDS)
                 self.whoami = await _whoami(client)
+            had_health = _HEALTH in self._replies
             await self._ask(client)
+            if not had_health and "extensions" in self._replies.get(_HEALTH, {}):
+                await self._ask_first_info(client)
         except ClientError as error:
             self._failure = _reason(error)
             self._failing_since = started if self._failing_since is None else self._failing_since
             self._failures += 1
+            self._latencies.clear()
             if client is not None:
                 await client.close()
             return None
@@ -146,6 +165,9 @@ class Watcher:
             _METRICS: client.metrics,
             REPLICATION: client.show_replication,
         }
+        # On 0.9 servers, which list no extensions, INFO resets the count of failed logins.
+        if "extensions" in self._replies.get(_HEALTH, {}):
+            requests[INFO] = client.info
         asked = [name for name in requests if name not in self._refused]
         started = time.monotonic()
         answers = await asyncio.gather(
@@ -162,21 +184,35 @@ class Watcher:
             elif isinstance(answer, BaseException):
                 raise answer
             else:
-                self._count(name, answer, now)
+                self._count(name, answer, now, len(asked))
                 self._replies[name] = answer
         if is_rate_limited:
             self._slowdown = min(16, 2 * self._slowdown)
             return
         self._answered_at, self._answer_seconds = now, now - started
 
-    def _count(self, name: str, answer: dict[str, str], now: float) -> None:
-        if name != _METRICS:
-            return
-        before = self._replies.get(_METRICS, {})
-        requests = increase(as_number(before.get(_REQUESTS)), as_number(answer.get(_REQUESTS)))
-        self._slow = increase(as_number(before.get(_SLOW)), as_number(answer.get(_SLOW)))
+    async def _ask_first_info(self, client: Client) -> None:
+        """Complete the first poll, which could not know yet that INFO is safe to send."""
+        with suppress(ServerError):
+            self._replies[INFO] = await client.info()
+            self._latencies.append(self._replies[INFO].get(LATENCY, ""))
+
+    def _count(self, name: str, answer: dict[str, str], now: float, own_requests: int) -> None:
+        """Derive rates from the counters of a reply; the console's own polls are no traffic."""
+        before = self._replies.get(name, {})
         seconds = 0.0 if self._answered_at is None else now - self._answered_at
-        self._rate = None if requests is None or seconds <= 0 else requests / seconds
+
+        def growth(field: str) -> int | None:
+            return increase(as_number(before.get(field)), as_number(answer.get(field)))
+
+        def per_second(count: int | None, own: int = 0) -> float | None:
+            return None if count is None or seconds <= 0 else max(0, count - own) / seconds
+
+        if name == _METRICS:
+            self._slow, self._rate = growth(_SLOW), per_second(growth(_REQUESTS), own_requests)
+        elif name == INFO:
+            self._error_rate = per_second(growth(_ERRORS))
+            self._latencies.append(answer.get(LATENCY, ""))
 
     async def _wait_for_next_poll(self, *, is_refused: bool) -> None:
         """Wait for the polling interval or the backoff to pass, or for `wake`."""

@@ -44,27 +44,25 @@ class AuditScreen(TableScreen):
         self._lines: deque[AuditLine] = deque(maxlen=_LINES_MAX)
         self._texts: dict[str, str] = {}
         self._address = ""
-        self._is_loading = False
         self._asked_at = 0.0
 
     async def load(self) -> None:
         """Fetch new records from the selected node."""
         node = self.node
-        if node is None or self._is_loading:
+        if node is None:
             return
         if node.address != self._address:
             self._lines.clear()
             self._address = node.address
         last = self._lines[0].number if self._lines else None
-        self._is_loading, self._asked_at = True, time.monotonic()
-        try:
-            listed = await self.ask(node, Client.show_audit(after=last, count=_FIRST))
-        finally:
-            self._is_loading = False
-        if listed is None:
+        self._asked_at = time.monotonic()
+        listed = await self.ask(node, Client.show_audit(after=last, count=_FIRST))
+        if listed is None or node.address != self._address:
             return
         for each in sorted(listed, key=int):
-            self._lines.appendleft(audit_line(each, listed[each]))
+            # Two loads may overlap.
+            if not self._lines or int(each) > self._lines[0].number:
+                self._lines.appendleft(audit_line(each, listed[each]))
         self._texts |= listed
         self._texts = {str(each.number): self._texts[str(each.number)] for each in self._lines}
         self.rows.fill(_row(each) for each in self._lines)
@@ -76,8 +74,10 @@ class AuditScreen(TableScreen):
         super().show_facts(cluster)
         fleet = self.console.fleet
         is_due = time.monotonic() - self._asked_at >= fleet.interval_seconds
-        if self.is_current and is_due and self._lines and fleet.paused_at is None:
-            self.console.work(self.load())
+        is_idle = self._loader is None or self._loader.is_finished
+        is_following = self._lines and fleet.paused_at is None and fleet.cluster.answering
+        if self.is_current and is_due and is_idle and is_following:
+            self.do_now()
 
     def do_open(self) -> None:
         """Show the whole record."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from typing import TYPE_CHECKING, ClassVar
 
@@ -9,7 +10,8 @@ import vaylix_protocol as vtp
 from vaylix_client import Client
 from vaylix_tui.facts.listings import fields_of
 from vaylix_tui.facts.node import as_number
-from vaylix_tui.facts.text import Grade, counted, number, size
+from vaylix_tui.facts.text import Grade, counted, join_names, number, size
+from vaylix_tui.facts.user_input import required
 from vaylix_tui.screens.acts import Action
 from vaylix_tui.screens.table import TableScreen
 from vaylix_tui.widgets.lines import GRADES
@@ -55,28 +57,48 @@ class BackupsScreen(TableScreen):
         Action("o", "Other file", "Verify another file of that node", "other", "backup"),
     )
     columns: ClassVar = (
-        Column("FILE", 28),
+        Column("FILE"),
         Column("NODE", 8),
         Column("WRITTEN", 16),
-        Column("ENTRIES", 8, is_right=True),
+        Column("KEYS", 9, is_right=True),
         Column("MANIFEST", 9),
-        Column("SIZE", 10, is_right=True),
+        Column("SIZE", 11, is_right=True, screen_width_min=100),
     )
+
+    def __init__(self) -> None:
+        super().__init__()
+        # What SHOW BACKUPS says of each file, by address and name.
+        self._listed: dict[tuple[str, str], str] = {}
 
     async def load(self) -> None:
         """List the backups of all nodes, the newest first."""
         found: list[tuple[int, Row]] = []
-        nodes = self.console.fleet.cluster.answering
-        for node in nodes:
-            listed = await self.ask(node, Client.show_backups())
-            if listed is None:
-                return
-            found += [_row(node, name, fields_of(text)) for name, text in listed.items()]
+        cluster = self.console.fleet.cluster
+        nodes = cluster.answering
+        answers = await asyncio.gather(*(self.ask(node, Client.show_backups()) for node in nodes))
+        if all(listed is None for listed in answers):
+            return
+        self._listed, asked = {}, []
+        for node, listed in zip(nodes, answers, strict=True):
+            asked += [] if listed is None else [node]
+            for name, text in (listed or {}).items():
+                self._listed[node.address, name] = text
+                found.append(_row(node, name, fields_of(text)))
         found.sort(key=lambda each: -each[0])
+        width = max(len(node.name) for node in asked)
+        self.rows.columns = (
+            self.columns[0],
+            Column("NODE", min(max(4, width), 21)),
+            *self.columns[2:],
+        )
         self.rows.fill(row for _, row in found)
         self.rows.empty_text = "No backups; press n to write one."
-        node_count = counted(len(nodes), "node")
-        self.caption(f"{counted(len(found), 'backup')} at {node_count}" * bool(nodes))
+        addresses = {node.address for node in asked}
+        others = [each.name for each in cluster.nodes if each.address not in addresses]
+        self.caption(
+            f"{counted(len(found), 'backup')} at {counted(len(asked), 'node')}",
+            f"Those at {join_names(others)} cannot be listed." if others else "",
+        )
 
     @property
     def _chosen(self) -> tuple[NodeFacts, str] | None:
@@ -108,7 +130,8 @@ class BackupsScreen(TableScreen):
         node = self.node
 
         def on_submit(name: str) -> None:
-            if node is not None and name:
+            required(name, "the path of a file")
+            if node is not None:
                 self.console.work(self._verify(node, name))
 
         self.prompt.open(
@@ -133,22 +156,32 @@ class BackupsScreen(TableScreen):
 
     async def _restore(self, node: NodeFacts, name: str) -> None:
         console, context = self.console, self.console.settings.name
-        if node.role == "follower":
-            console.say(f"{node.name} is not the leader: promote it first, with p on screen 1")
+        operations, cluster = console.operations, console.fleet.cluster
+        leader = cluster.leader
+        if cluster.is_cluster and not cluster.has_leader:
+            console.say("A restore needs a leader, and there is none: see screen 1", Grade.BAD)
             return
-        title = f"Restore {name} at {node.name}"
-        checked = await console.operations.run(node, vtp.RestoreCheckFrom(name), f"check {name}")
+        listed = self._listed.get((node.address, name))
+        if leader is not None and self._listed.get((leader.address, name), "") == listed:
+            # The nodes share their backup directory.
+            node = leader
+        checked = await operations.run(node, vtp.RestoreCheckFrom(name), f"check {name}")
         if not isinstance(checked, vtp.CountReply):
             return
+        title, command = f"Restore {name} at {node.name}", vtp.RestoreFrom(name)
         lines = [
             f"ALL KEYS OF {context} ARE REPLACED by the {number(checked.value)} of this backup.",
             "Later writes are lost. Users and roles are kept.",
         ]
-        if (
-            await console.operations.carry_out(node, vtp.RestoreFrom(name), title, lines)
-            is not None
-        ):
-            text = f"{number(checked.value)} keys restored from {name}, by {console.user}"
+        must_lead = node.role == "follower"
+        if must_lead:
+            lines.append(f"Only the leader can restore, so {node.name} becomes the leader first.")
+        if not await operations.consented(node, command, title, lines):
+            return
+        if must_lead and not await operations.transfer_leadership(node):
+            return
+        if await operations.run(node, command, title) is not None:
+            text = f"{counted(checked.value, 'key')} restored from {name}, by {console.user}"
             console.report(text, Grade.WARNING)
 
 

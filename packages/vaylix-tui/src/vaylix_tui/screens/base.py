@@ -13,7 +13,7 @@ from vaylix_tui.context import ConsoleContext
 from vaylix_tui.screens.acts import COMMON, MOVES, Action
 from vaylix_tui.screens.prompt import Prompt
 from vaylix_tui.widgets.cluster_view import clock
-from vaylix_tui.widgets.lines import DIM, KEY, Lines, line
+from vaylix_tui.widgets.lines import DIM, KEY, Lines, Paragraphs, line
 from vaylix_tui.widgets.rows import Rows
 
 if TYPE_CHECKING:
@@ -38,14 +38,15 @@ class ScreenContext(ConsoleContext, Protocol):
     tabs: dict[str, ConsoleScreen]
     message: Text
 
+    @property
+    def heading(self) -> str:
+        """What the header calls the cluster or server."""
+
     def open_tab(self, digit: str) -> None:
         """Switch to the screen with this digit."""
 
     def run_line(self, text: str) -> None:
         """Run a command line in the syntax of the shell."""
-
-    def info_of(self, node: NodeFacts) -> dict[str, str]:
-        """Return the cached INFO of a node, and refresh it in the background if it is stale."""
 
     def report_mistake(self, error: BaseException | None) -> None:
         """Report an unexpected exception of the console or of a panel."""
@@ -81,7 +82,7 @@ class ConsoleScreen(Screen[None]):
         """Return the frame around `body`."""
         yield Lines(id="head")
         yield from self.body()
-        yield Lines(id="message")
+        yield Paragraphs(id="message")
         yield Lines(id="foot")
         with Horizontal(id="prompt"):
             yield Lines(id="sign")
@@ -117,8 +118,8 @@ class ConsoleScreen(Screen[None]):
 
     @property
     def node(self) -> NodeFacts | None:
-        """The node that commands go to: the one selected on the first screen."""
-        return self.console.selected_node
+        """The node that is read: the one selected on the first screen, or another that answers."""
+        return self.console.answering_node
 
     @property
     def all_acts(self) -> tuple[Action, ...]:
@@ -160,9 +161,13 @@ class ConsoleScreen(Screen[None]):
     def _head(self, width: int) -> Text:
         settings, paused_at = self.console.settings, self.console.fleet.paused_at
         now = clock(time.time()) if paused_at is None else f"paused at {clock(paused_at)}"
+        name = self.console.heading
+        # The titles of the tabs matter more than the time of day.
+        if paused_at is None and len(name) + self._tabs(" ").cell_len + len(now) + 4 > width:
+            now = ""
         available = width - len(now) - 2
         style = "bold yellow reverse" if settings.is_critical else "bold yellow"
-        text = line(" ", (settings.name, style), " ")
+        text = line(" ", (name, style), " ")
         left = available - text.cell_len
         layouts = (self._tabs("  "), self._tabs(" "), self._tabs(" ", has_titles=False))
         text.append_text(next((tabs for tabs in layouts if tabs.cell_len <= left), layouts[-1]))
@@ -240,12 +245,19 @@ class ConsoleScreen(Screen[None]):
     def do_filter(self) -> None:
         """Prompt for a row filter."""
         self.prompt.open(
-            "/", self.rows.filter, self._apply_filter, hint="text to match; !text excludes"
+            "/",
+            self.rows.filter,
+            self._apply_filter,
+            hint="text to match; !text excludes",
+            on_change=self._sift,
         )
 
-    def _apply_filter(self, text: str) -> None:
+    def _sift(self, text: str) -> None:
         self.rows.sift(text)
         self.on_moved()
+
+    def _apply_filter(self, text: str) -> None:
+        self._sift(text)
         if text:
             self.console.say(f"filter: {text}; esc shows all rows")
 

@@ -6,16 +6,10 @@ from typing import TYPE_CHECKING, ClassVar
 
 from vaylix_tui.screens.acts import Action
 from vaylix_tui.screens.base import ConsoleScreen
-from vaylix_tui.widgets.cluster_view import (
-    NODE_COLUMNS,
-    detail_lines,
-    journal_lines,
-    node_rows,
-    node_sections,
-    trend_lines,
-    verdict_lines,
-)
-from vaylix_tui.widgets.lines import Lines, beside, line
+from vaylix_tui.screens.members import join_form, remove_form
+from vaylix_tui.widgets.cluster_view import graph_grid, graph_lines, journal_lines, verdict_lines
+from vaylix_tui.widgets.lines import Lines, line
+from vaylix_tui.widgets.node_tables import resource_table, service_table
 from vaylix_tui.widgets.rows import Rows
 
 if TYPE_CHECKING:
@@ -25,17 +19,16 @@ if TYPE_CHECKING:
     from textual.widget import Widget
 
     from vaylix_tui.facts.cluster import ClusterFacts
-    from vaylix_tui.facts.node import NodeFacts
 
 __all__ = ["ClusterScreen"]
 
-_TRENDS_HEIGHT = 8
-_WIDE = 110
-_DETAIL_HEIGHT_MIN = 10
+_GRID_WIDTH_MIN = 100
+_GRAPH_HEIGHT_MAX = 5
+_JOURNAL_HEIGHT_MIN = 2
 
 
 class ClusterScreen(ConsoleScreen):
-    """Verdict, nodes, graphs and journal; on a large terminal also the selected node."""
+    """Verdict, nodes, their resources, graphs and journal, as far as the terminal has space."""
 
     title_text = "Cluster"
     acts: ClassVar = (
@@ -65,62 +58,71 @@ class ClusterScreen(ConsoleScreen):
             "backup",
             changes=True,
         ),
+        Action("a", "Join", "Add a node to the cluster", "join", "admin", changes=True),
+        Action("d", "Remove", "Remove a node from the cluster", "remove", "admin", changes=True),
     )
 
     @property
     def all_acts(self) -> tuple[Action, ...]:
-        """The actions that this user may use here; a standalone server cannot be promoted."""
+        """The actions that this user may use here; a standalone server has no members."""
         acts = super().all_acts
         if self.console.fleet.cluster.is_cluster:
             return acts
-        return tuple(act for act in acts if act.method != "promote")
+        return tuple(act for act in acts if act.method not in {"promote", "join", "remove"})
 
     def body(self) -> Iterable[Widget]:
         """Return verdict, nodes and the rest."""
         yield Lines(id="verdict")
-        yield Rows(NODE_COLUMNS, id="nodes")
+        yield Rows((), id="nodes")
+        resources = Rows((), id="resources")
+        resources.has_cursor = False
+        yield resources
         yield Lines(id="below")
-        yield Lines(id="detail")
 
     def show_facts(self, cluster: ClusterFacts) -> None:
         """Show the facts of this moment."""
         width, height = self.app.size
-        self.query_one("#verdict", Lines).show(verdict_lines(cluster, width))
-        rows = node_rows(cluster)
+        verdict, lines = self.query_one("#verdict", Lines), verdict_lines(cluster, width)
+        verdict.styles.height = len(lines)
+        verdict.show(lines)
+        self.rows.columns, rows = service_table(cluster, width)
         self.rows.fill(rows)
         # Header, verdict, nodes and footer always show; the rest shares the remaining height.
-        available = max(1, height - (6 if self.has_class("tight") else 9))
-        self.rows.styles.height = min(len(rows), available) + 1
-        left = available - len(rows)
-        is_wide = width >= _WIDE
-        detail = left - _TRENDS_HEIGHT - 1 if is_wide else 0
-        detail = detail if detail >= _DETAIL_HEIGHT_MIN else 0
-        self._show_below(width, left - detail, is_wide=is_wide)
-        box = self.query_one("#detail", Lines)
-        box.styles.height = detail
-        if detail and self.node is not None:
-            box.show(self._detail(self.node, width, detail))
+        left = max(2, height - len(lines) - (2 if self.has_class("tight") else 5))
+        table_height = min(self.rows.count or 1, left - 1) + 1
+        self.rows.styles.height = table_height
+        left -= table_height
+        resources = self.query_one("#resources", Rows)
+        resources.columns, rows = resource_table(cluster, width)
+        resources.fill(row for row in rows if row.key in self.rows.in_sight)
+        resources.styles.height = table_height
+        resources.display = left > table_height
+        left -= (table_height + 1) * resources.display
+        self.query_one("#below", Lines).show(self._below(cluster, width, left))
 
-    def _show_below(self, width: int, height: int, *, is_wide: bool) -> None:
-        fleet = self.console.fleet
-        below = self.query_one("#below", Lines)
-        below.styles.height = max(0, height)
-        if is_wide:
-            graphs = trend_lines(fleet.history, width // 2)
-            events = journal_lines(fleet.journal.lines, max(0, height - 1))
-            below.show(beside(graphs, [line(), *events], width // 2 + 2))
-            return
-        graphs = trend_lines(fleet.history, width) if height > _TRENDS_HEIGHT else []
-        available = max(0, height - len(graphs) - 1)
-        below.show([*graphs, line(), *journal_lines(fleet.journal.lines, available)])
-
-    def _detail(self, node: NodeFacts, width: int, height: int) -> list[Text]:
-        sections = node_sections(node, self.console.info_of(node))
-        return detail_lines(node.name, sections, width, height)
+    def _below(self, cluster: ClusterFacts, width: int, height: int) -> list[Text]:
+        """Return graphs and journal."""
+        fleet, is_cluster = self.console.fleet, cluster.is_cluster
+        graph_height = min(_GRAPH_HEIGHT_MAX, (height - 10) // 3)
+        if width >= _GRID_WIDTH_MIN and graph_height > 1:
+            graphs = graph_grid(fleet.history, width, graph_height, is_cluster=is_cluster)
+        else:
+            graphs = graph_lines(fleet.history, width, is_cluster=is_cluster)
+            graphs = graphs[: max(0, height - _JOURNAL_HEIGHT_MIN - 2)]
+        lines = [line(), *graphs, line()] if graphs else [line()]
+        return [*lines, *journal_lines(fleet.journal.lines, max(0, height - len(lines)), width)]
 
     def on_moved(self) -> None:
-        """Show the facts of the node under the cursor."""
+        """Keep both tables on the same nodes."""
         self.refresh_all()
+
+    def do_join(self) -> None:
+        """Add a member."""
+        self.app.push_screen(join_form(self.console))
+
+    def do_remove(self) -> None:
+        """Remove a member."""
+        self.app.push_screen(remove_form(self.console))
 
     def do_open(self) -> None:
         """Show the details of the node."""

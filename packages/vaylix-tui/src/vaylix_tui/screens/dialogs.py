@@ -6,10 +6,12 @@ import time
 from typing import TYPE_CHECKING, ClassVar, Final
 
 from textual.containers import Vertical
+from textual.content import Content
 from textual.screen import ModalScreen
 from textual.widgets import Input
 
-from vaylix_tui.widgets.lines import DIM, HEAD, KEY, Lines, line
+from vaylix_tui.facts.text import Grade, in_ascii
+from vaylix_tui.widgets.lines import DIM, HEAD, KEY, Lines, Paragraphs, graded, line, wrapped
 from vaylix_tui.widgets.rows import Column, Row, Rows
 
 if TYPE_CHECKING:
@@ -21,20 +23,30 @@ if TYPE_CHECKING:
 
     from vaylix_tui.facts.danger import Consent
 
-__all__ = ["Choice", "Confirm", "LoginDialog", "Reader"]
+__all__ = ["Box", "Choice", "Confirm", "LoginDialog", "Reader", "TextField"]
 
 
 _PAUSE_SECONDS: Final = 0.3
 
 
-class _Field(Input):
+class Box(Vertical):
+    """The frame of a dialog."""
+
+    def __init__(self, title: str, *, classes: str | None = None) -> None:
+        super().__init__(id="dialog", classes=classes)
+        text = line(title).plain
+        # Textual would parse a plain string as markup.
+        self.border_title = Content(in_ascii(text) if Lines.is_ascii else text)
+
+
+class TextField(Input):
     """A borderless input field whose cursor does not blink."""
 
     def __init__(
         self,
         value: str = "",
         *,
-        placeholder: str,
+        placeholder: str = "",
         password: bool = False,
         id: str | None = None,  # noqa: A002 - the name in Textual
     ) -> None:
@@ -59,24 +71,27 @@ class Confirm(ModalScreen[bool]):
 
     def compose(self) -> ComposeResult:
         """Return the widgets."""
-        with Vertical(id="dialog") as box:
-            box.border_title = self._title
-            text = Lines(id="text")
-            text.styles.height = len(self._lines)
-            yield text
+        with Box(self._title):
+            yield Paragraphs(id="text")
             if self._word is not None:
-                yield _Field(placeholder=f"type {self._word} to confirm")
+                yield Paragraphs(id="instruction")
+                yield TextField()
+                yield Paragraphs(id="error")
             yield Lines(id="keys")
 
     def on_mount(self) -> None:
         """Show the text."""
         self.query_one("#text", Lines).show([line(each) for each in self._lines])
-        self.query_one("#keys", Lines).show([self._ESCAPE])
         if self._word is None:
-            self.set_timer(_PAUSE_SECONDS, self._offer)
+            self.query_one("#keys", Lines).show([self._ESCAPE])
+            self.set_timer(_PAUSE_SECONDS, lambda: self._offer("y"))
+        else:
+            instruction = line("type ", (self._word, HEAD), " to confirm")
+            self.query_one("#instruction", Lines).show([instruction])
+            self._offer("enter")
 
-    def _offer(self) -> None:
-        keys = line(("y", KEY), "  confirm     ").append_text(self._ESCAPE)
+    def _offer(self, key: str) -> None:
+        keys = line((key, KEY), "  confirm     ").append_text(self._ESCAPE)
         self.query_one("#keys", Lines).show([keys])
 
     def on_key(self, event: events.Key) -> None:
@@ -97,6 +112,8 @@ class Confirm(ModalScreen[bool]):
         if event.value == self._word:
             self.dismiss(result=True)
         else:
+            refusal = graded(Grade.BAD, f'"{event.value}" does not match. Nothing was changed.')
+            self.query_one("#error", Lines).show([refusal])
             event.input.value = ""
 
 
@@ -110,11 +127,10 @@ class LoginDialog(ModalScreen["tuple[str, str] | None"]):
 
     def compose(self) -> ComposeResult:
         """Return the widgets."""
-        with Vertical(id="dialog") as box:
-            box.border_title = "Log in to all nodes"
-            yield Lines(id="text")
-            yield _Field(self._user, placeholder="user", id="user")
-            yield _Field(placeholder="password", id="password", password=True)
+        with Box("Log in to all nodes"):
+            yield Paragraphs(id="text")
+            yield TextField(self._user, placeholder="user", id="user")
+            yield TextField(placeholder="password", id="password", password=True)
             yield Lines(id="keys")
 
     def on_mount(self) -> None:
@@ -144,7 +160,9 @@ class Reader(ModalScreen[None]):
     def __init__(self, title: str, lines: Sequence[Text]) -> None:
         super().__init__()
         self._title = title
+        self._source = lines
         self._lines = lines
+        self._width = 0
         self._top = 0
 
     def compose(self) -> ComposeResult:
@@ -180,6 +198,9 @@ class Reader(ModalScreen[None]):
             # It was closed in the meantime.
             return
         page = self.query_one("#page", Lines)
+        if self._width != self.app.size.width:
+            self._width = self.app.size.width
+            self._lines = wrapped(self._source, self._width - 1)
         page.show(self._lines[self._top : self._top + max(1, page.size.height)])
         last = min(len(self._lines), self._top + page.size.height)
         where = f"   {self._top + 1} to {last} of {len(self._lines)} lines"
@@ -198,9 +219,8 @@ class Choice(ModalScreen["str | None"]):
 
     def compose(self) -> ComposeResult:
         """Return the widgets."""
-        with Vertical(id="dialog", classes="wide") as box:
-            box.border_title = "Command palette"
-            yield _Field(placeholder="type to search")
+        with Box("Command palette", classes="wide"):
+            yield TextField(placeholder="type to search")
             yield Rows(self.COLUMNS)
 
     def on_mount(self) -> None:

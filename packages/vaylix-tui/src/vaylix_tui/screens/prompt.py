@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from rich.highlighter import Highlighter
 from textual.widgets import Input
 
 from vaylix_protocol.grammar import completions, usage_hint
-from vaylix_tui.widgets.lines import DIM, KEY, Lines, line
+from vaylix_tui.facts.text import Grade, fit
+from vaylix_tui.facts.user_input import InputError, password_start
+from vaylix_tui.widgets.lines import DIM, KEY, Lines, graded, line
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -18,6 +21,16 @@ if TYPE_CHECKING:
 __all__ = ["Prompt"]
 
 _HISTORY_MAX: Final = 100
+
+
+class _PasswordMask(Highlighter):
+    """Draws the password of a command line as dots."""
+
+    def highlight(self, text: Text) -> None:
+        start = password_start(text.plain)
+        if start is not None:
+            dot = "*" if Lines.is_ascii else "•"
+            text.plain = text.plain[:start].ljust(len(text.plain), dot)
 
 
 class Prompt(Input):
@@ -31,6 +44,7 @@ class Prompt(Input):
         self.cursor_blink = False
         self.is_open = False
         self._callback: Callable[[str], object] = lambda _: None
+        self._on_change: Callable[[str], object] | None = None
         self._is_command = False
         self._hint = ""
         self._history_index = 0
@@ -43,19 +57,28 @@ class Prompt(Input):
         *,
         is_command: bool = False,
         hint: str = "",
+        on_change: Callable[[str], object] | None = None,
     ) -> None:
-        """Prompt for a text; `take` is called with it on submit."""
+        """Prompt for a text; `take` is called with it on submit, and may raise `InputError`.
+
+        `on_change` is called after each edit, and with an empty text if the user cancels.
+        """
+        self._on_change = on_change
+        self.highlighter = _PasswordMask() if is_command else None
         self._callback, self._is_command, self._hint = take, is_command, hint
         self._history_index = len(self.history)
-        self.is_open = True
         box = self.screen.query_one("#sign", Lines)
         box.styles.width = len(sign) + 1
         box.show([line((f" {sign}", KEY))])
-        self.screen.add_class("typing")
         self.value = text
         self.cursor_position = len(text)
-        self.focus()
+        self._show()
         self._show_hint()
+
+    def _show(self) -> None:
+        self.is_open = True
+        self.screen.add_class("typing")
+        self.focus()
 
     def close(self) -> None:
         """Restore the footer."""
@@ -68,20 +91,28 @@ class Prompt(Input):
         """Update the hint."""
         if self.is_open:
             self._show_hint()
+            if self._on_change is not None:
+                self._on_change(self.value)
 
     def on_input_submitted(self, event: Input.Submitted) -> None:
         """Submit the text."""
         event.stop()
         text = event.value
         self.close()
-        if self._is_command and text.strip() and "password" not in text:
+        if self._is_command and text.strip() and password_start(text) is None:
             self.history.append(text)
             del self.history[:-_HISTORY_MAX]
-        self._callback(text)
+        try:
+            self._callback(text)
+        except InputError as error:
+            self._show()
+            self.screen.query_one("#message", Lines).show([graded(Grade.BAD, str(error), " ")])
 
     async def _on_key(self, event: events.Key) -> None:
         if event.key == "escape":
             self.close()
+            if self._on_change is not None:
+                self._on_change("")
         elif self._is_command and event.key == "tab":
             self._complete()
         elif self._is_command and event.key in {"up", "down"}:
@@ -120,4 +151,5 @@ class Prompt(Input):
             return line((f"  {self._hint}", DIM))
         following = usage_hint(self.value)
         words = "  ".join(completions(self.value))
-        return line((f"  {following}  {words}" if following else f"  {words}", DIM))
+        hint = f"  {following}  {words}" if following else f"  {words}"
+        return line((fit(hint, self.app.size.width), DIM))

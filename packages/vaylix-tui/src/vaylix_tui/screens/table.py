@@ -6,10 +6,10 @@ import time
 from abc import abstractmethod
 from typing import TYPE_CHECKING, ClassVar, TypeVar
 
-from vaylix_client.errors import ClientError
+from vaylix_client.errors import ClientError, ServerError
 from vaylix_tui.screens.base import ConsoleScreen
 from vaylix_tui.widgets.cluster_view import clock
-from vaylix_tui.widgets.lines import DIM, HEAD, Lines, line
+from vaylix_tui.widgets.lines import DIM, HEAD, Lines, Paragraphs, line
 from vaylix_tui.widgets.rows import Rows
 
 if TYPE_CHECKING:
@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 
     from rich.text import Text
     from textual.widget import Widget
+    from textual.worker import Worker
 
     from vaylix_client import Call
     from vaylix_tui.facts.cluster import ClusterFacts
@@ -31,7 +32,7 @@ T = TypeVar("T")
 class TableScreen(ConsoleScreen):
     """A title, a table, and below it what belongs to the selected row.
 
-    `load` fills it when the screen is opened and with `r`.
+    `load` fills it when the screen is opened, with `r`, and when a node stops or starts answering.
     """
 
     columns: ClassVar[Sequence[Column]]
@@ -39,10 +40,12 @@ class TableScreen(ConsoleScreen):
     extension: ClassVar[str] = ""
     # The wall-clock time of the last load: the rows do not update by themselves.
     read_at: float | None = None
+    _loader: Worker[None] | None = None
+    _loaded_from: tuple[str, ...] | None = None
 
     def body(self) -> Iterable[Widget]:
         """Return title, table and details."""
-        yield Lines(id="title")
+        yield Paragraphs(id="title")
         yield Rows(self.columns)
         yield Lines(id="detail")
 
@@ -58,15 +61,31 @@ class TableScreen(ConsoleScreen):
         super().on_screen_resume()
         self.do_now()
 
+    def refresh_all(self) -> None:
+        """Redraw, and reload if other nodes answer than at the last load."""
+        super().refresh_all()
+        if self.has_parts and self._loaded_from not in {None, self._sources}:
+            # It may be waiting for a node that hangs.
+            if self._loader is not None:
+                self._loader.cancel()
+            self.do_now()
+
+    @property
+    def _sources(self) -> tuple[str, ...]:
+        cluster = self.console.fleet.cluster
+        return (cluster.leader_name or "", *(node.address for node in cluster.answering))
+
     def do_now(self) -> None:
         """Reload the table."""
-        node = self.node
-        extensions = (node.health.get("extensions", "") if node else "").split(",")
-        if self.extension and node and node.health and self.extension not in extensions:
+        node, self._loaded_from = self.node, self._sources
+        if self.extension and node and node.health and self.extension not in node.extensions:
             name = self.extension.replace("_", " ").upper()
             self.caption(f"{node.name} does not support {name}")
-            return
-        self.console.work(self.load())
+        elif node is not None and node.is_asked and not node.answers:
+            self.console.fleet.wake()
+            self.caption("No node answers", "This list is loaded as soon as one does.")
+        else:
+            self._loader = self.console.work(self.load())
 
     def caption(self, text: str, more: str = "") -> None:
         """Set the title and the line below it."""
@@ -87,7 +106,8 @@ class TableScreen(ConsoleScreen):
         try:
             answer = await self.console.runner.ask(node.address, call)
         except ClientError as error:
-            self.caption(f"{node.name} did not answer", f"{error.message} ({error.code})")
+            outcome = "refused the request" if isinstance(error, ServerError) else "did not answer"
+            self.caption(f"{node.name} {outcome}", f"{error.message} ({error.code})")
             return None
         self.read_at = time.time()
         return answer

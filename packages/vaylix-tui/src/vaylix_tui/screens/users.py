@@ -2,20 +2,17 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, ClassVar
+from dataclasses import replace
+from typing import ClassVar
 
 import vaylix_protocol as vtp
 from vaylix_client import Client
 from vaylix_tui.facts.text import Grade, counted
+from vaylix_tui.screens import user_forms
 from vaylix_tui.screens.acts import Action
 from vaylix_tui.screens.table import TableScreen
 from vaylix_tui.widgets.lines import DIM, GRADES, HEAD, line
 from vaylix_tui.widgets.rows import Column, Row
-
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-    from vaylix_tui.facts.node import NodeFacts
 
 __all__ = ["UsersScreen"]
 
@@ -26,6 +23,7 @@ class UsersScreen(TableScreen):
     title_text = "Users"
     acts: ClassVar = (
         Action("enter", "Grants", "Show the grants of the user or role", "open", "user_admin"),
+        Action("tab", "Roles", "Switch between users and roles", "turn"),
         Action("n", "New", "Create a user or role", "new", "user_admin", changes=True),
         Action(
             "a",
@@ -44,21 +42,15 @@ class UsersScreen(TableScreen):
             changes=True,
         ),
         Action("v", "Revoke", "Revoke a role or permission", "revoke", "role_admin", changes=True),
-        Action("u", "Unlock", "Unlock the user", "unlock", "admin", changes=True),
+        Action("u", "", "Unlock the user", "unlock", "admin", changes=True),
         Action("d", "Drop", "Delete the user or role", "drop", "user_admin", changes=True),
-        Action("tab", "Roles", "Switch between users and roles", "turn"),
     )
     columns: ClassVar = (Column("NAME", 20), Column("STATE", 14), Column("ROLES OR GRANTS"))
 
     def __init__(self) -> None:
         super().__init__()
         self._shows_roles = False
-
-    @property
-    def node(self) -> NodeFacts | None:
-        """The selected node, or the leader if that one is down: all nodes have the same users."""
-        selected = self.console.selected_node
-        return selected if selected is not None and selected.answers else self.console.leader_node
+        self._users: dict[str, str] = {}
 
     async def load(self) -> None:
         """List users, or roles."""
@@ -72,8 +64,9 @@ class UsersScreen(TableScreen):
         users = await self.ask(node, Client.show_users())
         if users is None:
             return
+        self._users = users
         locks: dict[str, str] = {}
-        if node is not None and "show_locks" in node.health.get("extensions", ""):
+        if node is not None and "show_locks" in node.extensions:
             locks = await self.ask(node, Client.show_locks()) or {}
         locked = {name.rpartition(" from ")[0] for name in locks}
         self.rows.fill(_user_row(name, text, locked) for name, text in users.items())
@@ -83,8 +76,14 @@ class UsersScreen(TableScreen):
     def do_turn(self) -> None:
         """Switch between users and roles."""
         self._shows_roles = not self._shows_roles
+        self.rows.fill(())
         self.detail([])
+        self.refresh_all()
         self.do_now()
+
+    def on_moved(self) -> None:
+        """Hide the grants of the row that the cursor has left."""
+        self.detail([])
 
     def do_open(self) -> None:
         """Show the grants of the selected row."""
@@ -99,26 +98,48 @@ class UsersScreen(TableScreen):
             lines += [line((f"   {key} ", DIM), value) for key, value in grants.items()]
             self.detail(lines)
 
-    # The shell syntax covers all changes, so these keys prefill the command line.
-
-    def _type(self, text: str) -> None:
-        self.prompt.open(":", text, self.console.run_line, is_command=True)
+    @property
+    def all_acts(self) -> tuple[Action, ...]:
+        """The actions that this user may use here; a role has no password and no lock."""
+        acts = super().all_acts
+        if not self._shows_roles:
+            return acts
+        return tuple(
+            replace(act, label="Users") if act.method == "turn" else act
+            for act in acts
+            if act.method not in {"password", "unlock"}
+        )
 
     def do_new(self) -> None:
         """Create a user or role."""
-        self._type("create role " if self._shows_roles else "create user ")
+        form = user_forms.new_role if self._shows_roles else user_forms.new_user
+        self.app.push_screen(form(self.console.operations))
 
     def do_password(self) -> None:
         """Change a password."""
-        self._type(f"alter user {self.rows.selected} password ")
+        if self.rows.selected is not None:
+            self.app.push_screen(user_forms.password(self.console.operations, self.rows.selected))
 
     def do_grant(self) -> None:
         """Grant a role or permission."""
-        self._type("grant permission " if self._shows_roles else "grant role ")
+        self.console.work(self._open_grant_form(grants=True))
 
     def do_revoke(self) -> None:
         """Revoke a role or permission."""
-        self._type("revoke permission " if self._shows_roles else "revoke role ")
+        self.console.work(self._open_grant_form(grants=False))
+
+    async def _open_grant_form(self, *, grants: bool) -> None:
+        name, operations = self.rows.selected, self.console.operations
+        if name is None:
+            return
+        if self._shows_roles:
+            self.app.push_screen(user_forms.permission_of_role(operations, name, grants=grants))
+            return
+        roles = _roles(self._users.get(name, ""))
+        if grants:
+            known = await self.ask(self.node, Client.show_roles()) or {}
+            roles = [role for role in known if role not in roles]
+        self.app.push_screen(user_forms.role_of_user(operations, name, roles, grants=grants))
 
     def do_unlock(self) -> None:
         """Unlock a user."""
@@ -131,20 +152,16 @@ class UsersScreen(TableScreen):
 
     def _change(self, command: vtp.Command, verb: str) -> None:
         if self.rows.selected is not None:
-            self.console.work(self._carry_out(command, f"{verb} {self.rows.selected}"))
+            self.console.operations.change(command, f"{verb} {self.rows.selected}")
 
-    async def _carry_out(self, command: vtp.Command, title: str) -> None:
-        node = self.console.node_for(command)
-        if node is None:
-            return
-        lines: Sequence[str] = [f"At {node.name} of {self.console.settings.name}."]
-        if await self.console.operations.carry_out(node, command, title, lines) is not None:
-            self.console.report(f"{title.lower()}: done, by {self.console.user}", Grade.GOOD)
+
+def _roles(text: str) -> list[str]:
+    """Return the roles of a user, which a server writes as `roles=a,b disabled=false`."""
+    return [role for role in text.partition("roles=")[2].rpartition(" ")[0].split(",") if role]
 
 
 def _user_row(name: str, text: str, locked: set[str]) -> Row:
-    """Return a row for a user, whose roles a server writes as `roles=a,b disabled=false`."""
-    roles = text.partition("roles=")[2].partition(" ")[0] or "–"
+    roles = ", ".join(_roles(text)) or "–"
     grade, state = Grade.GOOD, "enabled"
     if "disabled=true" in text:
         grade, state = Grade.WARNING, "disabled"

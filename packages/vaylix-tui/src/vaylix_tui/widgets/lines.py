@@ -5,8 +5,10 @@ Styles name the sixteen colours of the terminal, which its user has chosen to be
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING, ClassVar, Final
 
+from rich.cells import chop_cells
 from rich.segment import Segment
 from rich.text import Text
 from textual.strip import Strip
@@ -18,7 +20,23 @@ from vaylix_tui.facts.text import Grade, in_ascii
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-__all__ = ["BAR", "DIM", "GRADES", "HEAD", "KEY", "SELECTED", "Lines", "beside", "line", "padded"]
+    from textual.geometry import Size
+
+__all__ = [
+    "BAR",
+    "DIM",
+    "GRADES",
+    "HEAD",
+    "KEY",
+    "SELECTED",
+    "Lines",
+    "Paragraphs",
+    "beside",
+    "graded",
+    "line",
+    "padded",
+    "wrapped",
+]
 
 GRADES: Final = {
     Grade.GOOD: "green",
@@ -31,6 +49,8 @@ DIM: Final = "dim"
 KEY: Final = "bold magenta"
 BAR: Final = "cyan"
 SELECTED: Final = "reverse"
+# What a line begins with that its continuation is indented by: spaces, a time, a sign, a number.
+_LEAD: Final = re.compile(r" *(?:\d\d:\d\d:\d\d )?(?:[●○▲×] |\d\. )?")
 
 
 def line(*parts: str | tuple[str, str]) -> Text:
@@ -40,6 +60,39 @@ def line(*parts: str | tuple[str, str]) -> Text:
         content, style = (part, "") if isinstance(part, str) else part
         text.append(escape_controls(content), style)
     return text
+
+
+def graded(grade: Grade, text: str, indent: str = "") -> Text:
+    """Return a message behind the symbol of its severity."""
+    return line(indent, (grade.sign, GRADES[grade]), f" {text}")
+
+
+def wrapped(lines: Iterable[Text], width: int) -> list[Text]:
+    """Break lines at spaces, or within long words, so that nothing is cut off."""
+    return [part for text in lines for part in _wrap(text, max(4, width))]
+
+
+def _wrap(text: Text, width: int) -> list[Text]:
+    if text.cell_len <= width:
+        return [text]
+    plain = text.plain
+    lead = _LEAD.match(plain)
+    indent = min(lead.end() if lead else 0, width // 2)
+    offsets, start = [], indent
+    while True:
+        end = start + len(chop_cells(plain[start : start + width], width - indent)[0])
+        if end >= len(plain):
+            break
+        space = plain.rfind(" ", start + 1, end + 1)
+        start = end if space < 0 else space + 1
+        if start >= len(plain):
+            break
+        offsets.append(start)
+    first, *others = text.divide(offsets)
+    parts = [first, *(line(" " * indent).append_text(each) for each in others)]
+    for part in parts:
+        part.rstrip()
+    return parts
 
 
 def padded(text: Text, width: int) -> Text:
@@ -96,3 +149,35 @@ class Lines(Widget):
         if self.is_ascii:
             segments = [Segment(in_ascii(each.text), each.style) for each in segments]
         return Strip(segments).adjust_cell_length(width)
+
+
+class Paragraphs(Lines):
+    """Lines that wrap. The widget is as high as they need."""
+
+    DEFAULT_CSS = "Paragraphs { height: auto; }"
+
+    def __init__(self, *, id: str | None = None) -> None:  # noqa: A002
+        super().__init__(id=id)
+        self._wrapped: tuple[int, list[Text]] | None = None
+
+    def show(self, lines: Iterable[Text]) -> None:
+        """Replace the lines."""
+        new = list(lines)
+        if new != self._lines:
+            self._lines, self._wrapped = new, None
+            # A new layout sends the whole screen to the terminal.
+            self.refresh(layout=len(self._at(self.size.width)) != self.size.height)
+
+    def get_content_height(self, container: Size, viewport: Size, width: int) -> int:  # noqa: ARG002
+        """Return the number of lines at this width."""
+        return len(self._at(width))
+
+    def content_line(self, y: int) -> Text:
+        """Return the text of a line."""
+        lines = self._at(self.size.width)
+        return lines[y] if y < len(lines) else Text()
+
+    def _at(self, width: int) -> list[Text]:
+        if self._wrapped is None or self._wrapped[0] != width:
+            self._wrapped = (width, wrapped(self._lines, width))
+        return self._wrapped[1]

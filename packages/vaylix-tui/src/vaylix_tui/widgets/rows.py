@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from rich.text import Text
 
@@ -14,9 +14,9 @@ if TYPE_CHECKING:
 
     from textual import events
 
-__all__ = ["Column", "Row", "Rows"]
+__all__ = ["GAP", "Column", "Row", "Rows"]
 
-_GAP = 2
+GAP: Final = 2
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,6 +61,7 @@ class Rows(Lines):
         self._top = 0
         self._is_chosen = False
         self.empty_text = ""
+        self.has_cursor = True
 
     @property
     def selected(self) -> str | None:
@@ -105,6 +106,11 @@ class Rows(Lines):
         self._cursor = max(0, min(self._cursor + by, len(self._rows) - 1))
         self._scroll()
 
+    def select(self, key: str) -> None:
+        """Move the cursor to the row with this key, if there is one."""
+        found = (index for index, row in enumerate(self._rows) if row.key == key)
+        self.move(next(found, self._cursor) - self._cursor)
+
     @property
     def page(self) -> int:
         """How many rows fit."""
@@ -120,7 +126,8 @@ class Rows(Lines):
         if position >= len(self._rows):
             return line((f" {self.empty_text}", DIM)) if y == 1 and not self._rows else Text()
         cells = self._rows[position].cells
-        return self._format(cells, widths, SELECTED if position == self._cursor else "")
+        is_selected = self.has_cursor and position == self._cursor
+        return self._format(cells, widths, SELECTED if is_selected else "")
 
     def on_click(self, event: events.Click) -> None:
         """Move the cursor to the clicked row, if the mouse is captured."""
@@ -146,7 +153,8 @@ class Rows(Lines):
         self._scroll()
 
     def _scroll(self) -> None:
-        self._top = max(min(self._top, self._cursor), self._cursor - self.page + 1, 0)
+        last_top = max(0, len(self._rows) - self.page)
+        self._top = max(min(self._top, self._cursor, last_top), self._cursor - self.page + 1, 0)
         self.refresh()
 
     def _widths(self) -> list[int]:
@@ -161,10 +169,10 @@ class Rows(Lines):
             if widths and wanted > left:
                 break
             widths.append(min(wanted, left))
-            left -= wanted + _GAP
+            left -= wanted + GAP
         for index, column in enumerate(self.columns[: len(widths)]):
             if column.width is None:
-                widths[index] += max(0, left + _GAP - 1)
+                widths[index] += max(0, left + GAP - 1)
         return widths
 
     def _format(
@@ -174,7 +182,7 @@ class Rows(Lines):
         for cell, column, width in zip(cells, self.columns, widths, strict=False):
             if not width:
                 continue
-            text.append(" " * (_GAP if text else 1))
+            text.append(" " * (GAP if text else 1))
             part = line(cell)
             if style == SELECTED:
                 # Colours of a line in reverse would be backgrounds.
