@@ -45,6 +45,10 @@ class KeyCover:
                 return False
         return True
 
+    def has_prefix(self, prefix: bytes) -> bool:
+        """Return whether every key that begins with this literal prefix matches a pattern."""
+        return prefix.startswith(self.prefixes)
+
     def _has(self, key: bytes) -> bool:
         if key in self._exact:
             return True

@@ -43,6 +43,9 @@ def may_apply(command: log.Command, rights: Rights) -> bool:
             and (not once or rights.permits_keys(Permission.WRITE, once))
             and all(may_apply(part, rights) for part in command.commands)
         )
+    if isinstance(command, log.ReadPrefix):
+        readable = rights.cover(Permission.READ)
+        return readable is not None and readable.has_prefix(command.prefix)
     permission, operands = _REQUIREMENTS[type(command)]
     if permission is None:
         return True

@@ -38,6 +38,9 @@ from vaylix_server.status.usage import Usage
 from vaylix_server.system.clock import TimeKeeper
 from vaylix_server.system.ids import uuid7
 from vaylix_server.system.system_time import boot_ms, wall_ms
+from vaylix_server.waits.index_builder import IndexBuilder
+from vaylix_server.waits.keyspace_tags import KeyspaceTags
+from vaylix_server.waits.registry import WaitRegistry
 from vaylix_server.write.engine import Engine
 from vaylix_server.write.persist import LocalPersister
 from vaylix_server.write.read_confirmer import ReadConfirmer
@@ -255,6 +258,12 @@ class Foundation:
         cluster = None if wiring is None else wiring.wire_node(write_path, snapshotter, audit)
         if cluster is not None:
             cluster.driver.transfers.find_shortage = memory.find_shortage
+        confirmer = ReadConfirmer(
+            write_path,
+            None if cluster is None else cluster.driver.read_index,
+            timeout_seconds=settings.replication_election_timeout_max_ms / 1000,
+        )
+        index = IndexBuilder(machine.keyspace, memory)
         return Services(
             loop=loop,
             settings=settings,
@@ -265,11 +274,7 @@ class Foundation:
             principal_of=machine.principal_of,
             write_path=write_path,
             run_path=run_path,
-            confirmer=ReadConfirmer(
-                write_path,
-                None if cluster is None else cluster.driver.read_index,
-                timeout_seconds=settings.replication_election_timeout_max_ms / 1000,
-            ),
+            confirmer=confirmer,
             engine=engine,
             authenticator=authenticator,
             diagnostics=Diagnostics(
@@ -290,6 +295,10 @@ class Foundation:
             snapshotter=snapshotter,
             backups=backups,
             tasks=TaskRunner(run_path),
+            waits=WaitRegistry(
+                KeyspaceTags(machine, confirmer, index), machine.access, self.metrics
+            ),
+            index=index,
             metrics=self.metrics,
             problems=self.problems,
             log=self.log,

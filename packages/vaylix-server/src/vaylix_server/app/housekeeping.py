@@ -41,6 +41,7 @@ class Housekeeping:
         self._services.snapshotter.poll()
         self._tick_cluster()
         self._services.memory.poll()
+        self._services.waits.poll()
         self._services.diagnostics.usage.poll()
         self._certificates.poll(self._services.loop.time())
         interval = BUSY_TICK_SECONDS if has_more else TICK_SECONDS

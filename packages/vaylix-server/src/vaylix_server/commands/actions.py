@@ -10,9 +10,10 @@ import msgspec
 
 from vaylix_protocol import Reply
 from vaylix_server.state.machine import Outcome
+from vaylix_server.waits.registry import Wait
 from vaylix_storage.commands import Command
 
-__all__ = ["Action", "End", "HandOver", "Read", "Start", "Submit"]
+__all__ = ["Action", "End", "HandOver", "Poll", "Read", "Start", "Submit"]
 
 
 class Submit(msgspec.Struct, frozen=True):
@@ -40,6 +41,12 @@ class Start(msgspec.Struct, frozen=True):
     begin: Callable[[Callable[[Reply | Exception], None]], None]
 
 
+class Poll(msgspec.Struct, frozen=True):
+    """Call `begin` as for `Start`, but go on reading: the next request ends the WAIT it returns."""
+
+    begin: Callable[[Callable[[Reply | Exception], None]], Wait]
+
+
 class End(msgspec.Struct, frozen=True):
     """Close the connection after the replies to all earlier requests, and log the reason."""
 
@@ -53,4 +60,4 @@ class HandOver(msgspec.Struct, frozen=True):
 
 
 # A bare reply is sent after all earlier ones.
-Action: TypeAlias = Reply | Submit | Read | Start | End | HandOver
+Action: TypeAlias = Reply | Submit | Read | Start | Poll | End | HandOver

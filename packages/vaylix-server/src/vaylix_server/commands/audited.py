@@ -27,7 +27,7 @@ import vaylix_protocol as vtp
 from vaylix_audit import NIL_REQUEST, AuditEvent, AuditStatus, EventTemplate
 from vaylix_protocol import ErrorCode, ErrorReply, InvalidPayload, Reply, Request, error_reply
 from vaylix_protocol.commands import CommandBase
-from vaylix_server.commands.actions import Action, Read, Start, Submit
+from vaylix_server.commands.actions import Action, Poll, Read, Start, Submit
 from vaylix_server.plain_requests import PlainRun
 from vaylix_server.system.system_time import wall_ms
 from vaylix_storage import Answer, CommandFailure
@@ -161,6 +161,8 @@ class RequestAudit:
         action = decide(request)
         if isinstance(action, Start):
             return Start(lambda answer: action.begin(self._recording(request, started, answer)))
+        if isinstance(action, Poll):
+            return Poll(lambda answer: action.begin(self._recording(request, started, answer)))
         if not is_recorded and type(action) is not ErrorReply:
             return action
         if isinstance(action, (Submit, Read)):

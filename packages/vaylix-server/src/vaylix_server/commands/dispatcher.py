@@ -16,12 +16,12 @@ from vaylix_protocol import ErrorCode, ErrorReply, InvalidPayload, Request, erro
 from vaylix_server.access import Permission, may_apply
 from vaylix_server.commands.actions import Action, End
 from vaylix_server.commands.audited import RequestAudit, name_of
-from vaylix_server.commands.handlers import transactions
+from vaylix_server.commands.handlers import prefixes, transactions
 from vaylix_server.commands.spec import DataCommand, ServerCommand
 from vaylix_server.commands.table import COMMANDS
 from vaylix_server.limits.rate_limit import TokenBucket
 from vaylix_server.state.machine import BASELINE_VERSION
-from vaylix_storage.commands import Ping
+from vaylix_storage.commands import Ping, ReadPrefix
 from vaylix_storage.operations import is_write
 
 if TYPE_CHECKING:
@@ -99,6 +99,8 @@ class Dispatcher:
             return services.memory.refuse()
         rights = caller.rights
         if rights is not None and not rights.is_admin and not may_apply(command, rights):
+            if isinstance(command, ReadPrefix):
+                return prefixes.beyond_grant(command.prefix)
             return error_reply(ErrorCode.PERMISSION_DENIED)
         refusal = services.run_path.data_refusal
         if refusal is not None and is_write(command):
@@ -173,6 +175,8 @@ class Dispatcher:
         if (
             rights is not None
             and permission is not None
+            # Its handler checks each key and prefix.
+            and not isinstance(command, vtp.Wait)
             and not rights.permits_globally(Permission(permission))
         ):
             return error_reply(ErrorCode.PERMISSION_DENIED)

@@ -26,6 +26,8 @@ if TYPE_CHECKING:
     from vaylix_server.telemetry.event_log import EventLog
     from vaylix_server.telemetry.metrics import Metrics
     from vaylix_server.telemetry.problems import Problems
+    from vaylix_server.waits.index_builder import IndexBuilder
+    from vaylix_server.waits.registry import WaitRegistry
     from vaylix_server.write.engine import Engine
     from vaylix_server.write.read_confirmer import ReadConfirmer
     from vaylix_server.write.run_path import RunPath
@@ -56,6 +58,8 @@ class Services:
     snapshotter: Snapshotter
     backups: Backups
     tasks: TaskRunner
+    waits: WaitRegistry
+    index: IndexBuilder
     metrics: Metrics
     problems: Problems
     log: EventLog

@@ -30,6 +30,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "bounded",
+    "bounded_page",
     "readable_page",
     "readable_part",
     "reply_of",
@@ -49,6 +50,12 @@ def bounded(command: log.Command, frame_bytes_max: int) -> log.Command:
     return log.Bounded(
         cast("log.ReturningWrite", command), max(0, frame_bytes_max - _REPLY_HEAD_BYTES)
     )
+
+
+def bounded_page(command: log.ReadPrefix, frame_bytes_max: int) -> log.ReadPrefix:
+    """Return READ PREFIX so that its page ends where a frame does."""
+    bytes_max = max(0, frame_bytes_max - _REPLY_HEAD_BYTES)
+    return log.ReadPrefix(command.prefix, command.after, command.count, bytes_max)
 
 
 def readable_page(page: ScanPage, readable: KeyCover | None) -> ScanPage:

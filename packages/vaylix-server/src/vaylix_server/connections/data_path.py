@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, cast
 
 import vaylix_protocol as vtp
 from vaylix_protocol import Event, GetRun, LocalProtocolError, SetRun
-from vaylix_server.commands.translate import bounded, readable_part, send_result
+from vaylix_server.commands.translate import bounded, bounded_page, readable_part, send_result
 from vaylix_server.connections.fast_path import (
     GETS_PER_STEP_MAX,
     OUT_BYTES_MAX,
@@ -27,6 +27,7 @@ from vaylix_server.connections.flow_control import (
 from vaylix_server.plain_requests import PlainRun
 from vaylix_server.write.read_gate import ReadGate
 from vaylix_server.write.run import Run
+from vaylix_storage.commands import ReadPrefix
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -214,6 +215,9 @@ class DataPath:
     def read(self, request_id: bytes, action: Read, now_ms: int) -> None:
         """Answer a command that changes nothing."""
         command = action.command
+        if isinstance(command, ReadPrefix):
+            assert self._connection.negotiation is not None
+            command = bounded_page(command, self._connection.negotiation.max_frame_bytes)
         if self._must_wait():
             self._metrics.reads_behind_writes += 1
             run = self._open_run()

@@ -32,9 +32,10 @@ from vaylix_protocol import ErrorReply, Event, GetRun, LocalProtocolError, Reply
 from vaylix_protocol.error_text import describe_exception
 from vaylix_server.access.authenticator import Presence
 from vaylix_server.cluster.network.wire import PEER_NAME
-from vaylix_server.commands.actions import Action, End, HandOver, Read, Start, Submit
+from vaylix_server.commands.actions import Action, End, HandOver, Poll, Read, Start, Submit
 from vaylix_server.commands.audited import name_of
 from vaylix_server.commands.dispatcher import Dispatcher
+from vaylix_server.commands.handlers.prefixes import awaits_index
 from vaylix_server.connections.confirmed_reads import ConfirmedReads
 from vaylix_server.connections.data_path import DataPath
 from vaylix_server.connections.fast_path import GETS_PER_STEP_MAX, OUT_BYTES_MAX
@@ -59,6 +60,7 @@ if TYPE_CHECKING:
     from vaylix_server.commands.caller import Caller
     from vaylix_server.connections.registry import SessionRegistry
     from vaylix_server.state.machine import Outcome
+    from vaylix_server.waits.registry import Wait
     from vaylix_server.write.run import Run
 
 __all__ = ["Session"]
@@ -116,6 +118,7 @@ class Session:
         # The deadline has passed during a login, which is therefore the last attempt.
         self._is_overdue = False
         self._linger: asyncio.TimerHandle | None = None
+        self._wait: Wait | None = None
         self.number = 0
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -146,6 +149,9 @@ class Session:
         self.replies.out.clear()
         self._timer.close()
         self._data_path.close()
+        if self._wait is not None:
+            self._wait.cancel()
+            self._wait = None
         if self._confirmed is not None:
             self._confirmed.close()
         if self._linger is not None:
@@ -175,6 +181,8 @@ class Session:
         if self._holds:
             # Requests that wait were received before the stop, so they are answered, too.
             self._stalled.extend(self._connection.receive_eof())
+            if self._wait is not None:
+                self._wait.stop()
         else:
             self.end("")
 
@@ -200,7 +208,7 @@ class Session:
             username=self._caller.username or "",
             address=self._caller.peer,
             age_seconds=now - self._connected_at,
-            idle_seconds=now - self._timer.last_active,
+            idle_seconds=now - self._timer.last_active if self._wait is None else 0.0,
             last_command="none" if kind is None else name_of(kind),
             waiting_bytes=self._transport.get_write_buffer_size() if self._transport else 0,
         )
@@ -324,6 +332,8 @@ class Session:
             self._process_backlog()
         elif not self._holds & Hold.ENDING:
             self._stalled.extend(events)
+            if self._wait is not None:
+                self._read_during(self._wait)
 
     def _work(self, events: Sequence[Event]) -> None:
         """Process events until a reason to stop comes up, and keep the rest for later."""
@@ -348,6 +358,8 @@ class Session:
                 self._yield_to_loop()
         if pending and not self._holds & Hold.ENDING:
             self._stalled.extendleft(reversed(pending))
+        if self._wait is not None:
+            self._read_during(self._wait)
         self._close_run()
         self.write_out()
         self._count_slow(started, self._metrics.requests - self._submitted - requests)
@@ -382,7 +394,9 @@ class Session:
                 self._last_kind = SetRun
                 return self._data_path.handle_sets(event)
             if isinstance(event, Request):
-                self._last_kind = type(event.command)
+                self._last_kind = kind = type(event.command)
+                if (kind is vtp.Wait or kind is vtp.ReadPrefix) and self._postpones(event):
+                    return (event,)
                 self._act(event.request_id, self._dispatcher.handle(event))
             else:
                 self._on_event(event)
@@ -550,6 +564,10 @@ class Session:
             action.begin(partial(self._finish, request_id, monotonic()))
             self._submitted += 1
             self._hold(Hold.BARRIER)
+        elif isinstance(action, Poll):
+            self._wait = action.begin(partial(self._finish_wait, request_id))
+            self._submitted += 1
+            self._hold(Hold.WAIT)
         elif isinstance(action, End):
             self.end(action.reason)
         elif isinstance(action, HandOver):
@@ -589,6 +607,36 @@ class Session:
         if self._connection.one_at_a_time:
             self._after_login()
         self._release(Hold.BARRIER)
+
+    def _postpones(self, request: Request) -> bool:
+        """Hold a WAIT until earlier writes are answered, and READ PREFIX until it has its index."""
+        command = request.command
+        if isinstance(command, vtp.ReadPrefix):
+            if awaits_index(self._caller, command.prefix):
+                self._hold(Hold.INDEX)
+                self._services.index.when_ready(partial(self._release, Hold.INDEX))
+        elif self.replies.waiting:
+            self._hold(Hold.IN_FLIGHT)
+        return self._is_held
+
+    def _read_during(self, wait: Wait) -> None:
+        """Read until the next request or the end of the input, and then end the WAIT."""
+        if self._transport is None:
+            return
+        if self._stalled or self._connection.has_more:
+            self._transport.pause_reading()
+            wait.end()
+        else:
+            self._transport.resume_reading()
+
+    def _finish_wait(self, request_id: bytes, outcome: Reply | Exception) -> None:
+        """Answer a WAIT; its duration is neither a latency nor idle time."""
+        self._wait = None
+        reply = self._caller.report(outcome) if isinstance(outcome, Exception) else outcome
+        self._reply(request_id, reply)
+        self.write_out()
+        self._timer.last_active = self._loop_time()
+        self._release(Hold.WAIT)
 
     def _after_login(self) -> None:
         if self._caller.is_authenticated:

@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import ErrorCode, ErrorReply
+from vaylix_storage import INDEX_BYTES_PER_KEY
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -56,6 +57,8 @@ class MemoryLimit:
             return
         held, table = self._held(), self._keyspace.table
         data_bytes = table.content_bytes + _ENTRY_BYTES * table.entry_count
+        if table.index is not None:
+            data_bytes += INDEX_BYTES_PER_KEY * table.entry_count
         if held < self._limit_bytes:
             self._ceiling = None
         elif self._ceiling is None:

@@ -133,6 +133,8 @@ class StateMachine:
         # The reason of cluster maintenance, None while it is off; and who is told of a change.
         self.maintenance_reason: str | None = None
         self.on_maintenance: Callable[[str | None], None] | None = None
+        # Called after each batch and each installed snapshot; set while keys are watched.
+        self.on_applied: Callable[[], None] | None = None
         self.semantics_version = 0
         self.last_applied = 0
         self.last_term = 0
@@ -244,6 +246,8 @@ class StateMachine:
         self.last_applied += batch.count
         self.last_term = batch.term
         self.last_timestamp_ms = batch.timestamp_ms
+        if self.on_applied is not None:
+            self.on_applied()
 
     def replace_with(self, other: StateMachine) -> None:
         """Go on from the state of another machine, which is of no use afterwards."""
@@ -255,6 +259,8 @@ class StateMachine:
         self.last_applied = other.last_applied
         self.last_term = other.last_term
         self.last_timestamp_ms = other.last_timestamp_ms
+        if self.on_applied is not None:
+            self.on_applied()
 
     def adopt_semantics(self, version: int) -> None:
         """Activate a state machine version; raises `StartupError` if it is not supported."""

@@ -249,6 +249,13 @@ _OPTIONAL: Final = (
         "{problem}",
         "Problems that degrade HEALTH now.",
     ),
+    MetricSpec(
+        "connections_waiting",
+        "vaylix.server.connection.waiting",
+        _GAUGE,
+        "{connection}",
+        "Connections in a WAIT now.",
+    ),
 )
 
 
@@ -303,6 +310,7 @@ class Metrics:
         self.engine_failures = 0
         self.problems_reported = 0
         self.problems_active = 0
+        self.connections_waiting = 0
         # These three are fields of INFO.
         self.disk_free_bytes = 0
         self.disk_total_bytes = 0

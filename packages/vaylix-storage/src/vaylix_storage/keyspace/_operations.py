@@ -146,9 +146,8 @@ _PATTERN: Final = Operands(
 _OF_PARTS: Final = _only_keys(
     lambda command: [key for part in command.commands for key in keys_of(part)], is_batch=False
 )
-_PREFIX: Final = Operands(
-    keys=_nothing, values=_nothing, pattern=lambda command: command.prefix + b"*", is_batch=False
-)
+# Limited like keys. A grant on these keys is not enough: it must cover all with that prefix.
+_PREFIX: Final = _only_keys(lambda command: (command.prefix, command.after or b""), is_batch=False)
 _OF_INNER: Final = _only_keys(lambda command: keys_of(command.command), is_batch=False)
 
 # OK, a boolean or an integer.

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import vaylix_protocol as vtp
 from vaylix_server.commands.actions import Action, Read, Submit
-from vaylix_server.commands.handlers import engine
+from vaylix_server.commands.handlers import engine, prefixes
 from vaylix_server.commands.spec import (
     DataCommand,
     DataHandler,
@@ -131,7 +131,12 @@ COMMANDS: Final[Records] = {
     vtp.Get: data(log.Get, lambda c: log.Get(c.key)),
     vtp.MGet: data(log.MGet, lambda c: log.MGet(c.keys)),
     vtp.Read: data(log.Read, lambda c: log.Read(c.keys)),
-    vtp.ReadPrefix: data(log.ReadPrefix, lambda c: log.ReadPrefix(c.prefix, c.after, c.count)),
+    vtp.ReadPrefix: data(
+        log.ReadPrefix,
+        lambda c: log.ReadPrefix(c.prefix, c.after, c.count),
+        handle=prefixes.read,
+        with_engine=engine.refuse_prefix,
+    ),
     vtp.Exists: data(log.Exists, lambda c: log.Exists(c.key)),
     vtp.Ttl: data(log.Ttl, lambda c: log.Ttl(c.key)),
     vtp.Scan: data(log.Scan, _scan, with_engine=engine.scan),

@@ -25,7 +25,9 @@ __all__ = [
     "refuse_clear",
     "refuse_count",
     "refuse_list",
+    "refuse_prefix",
     "refuse_save",
+    "refuse_wait",
     "scan",
 ]
 
@@ -37,10 +39,10 @@ def _unsupported(why: str) -> ErrorReply:
     return ErrorReply(code.code, code.title, why)
 
 
-def _refusing(remedy: Callable[[DataEngine], str]) -> Callable[..., Action]:
+def _refusing(remedy: Callable[[DataEngine], str]) -> Callable[..., ErrorReply]:
     """Return a handler, of either kind, for a command that a data engine does better itself."""
 
-    def handle(caller: Caller, *_request: object) -> Action:
+    def handle(caller: Caller, *_request: object) -> ErrorReply:
         engine = caller.services.engine
         assert engine is not None
         record = engine.record
@@ -51,6 +53,8 @@ def _refusing(remedy: Callable[[DataEngine], str]) -> Callable[..., Action]:
 
 refuse_count: Final = _refusing(lambda engine: engine.how_to_count)
 refuse_list: Final = _refusing(lambda _: "use SCAN, then MGET")
+refuse_prefix: Final = _refusing(lambda _: "name the keys instead of a prefix; SCAN finds them")
+refuse_wait: Final = _refusing(lambda _: "repeat READ instead")
 refuse_clear: Final = _refusing(lambda engine: engine.how_to_clear)
 refuse_save: Final = _refusing(lambda _: "it keeps all keys itself")
 refuse_backup: Final = _refusing(lambda engine: engine.how_to_back_up)

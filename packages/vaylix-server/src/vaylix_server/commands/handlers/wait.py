@@ -2,26 +2,74 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
+from vaylix_protocol import ErrorCode, ErrorReply, error_reply
+from vaylix_server.commands.actions import Action, Poll
+from vaylix_server.commands.handlers import engine, prefixes
 from vaylix_server.commands.spec import Records, ServerCommand
 
 if TYPE_CHECKING:
-    from vaylix_server.commands.actions import Action
     from vaylix_server.commands.caller import Caller
 
 __all__ = ["COMMANDS"]
 
 
-def _wait(_caller: Caller, _request: vtp.Request) -> Action:
-    return vtp.error_reply(vtp.ErrorCode.UNSUPPORTED_COMMAND)
+def _wait(caller: Caller, request: vtp.Request) -> Action:
+    command, services = request.command, caller.services
+    assert isinstance(command, vtp.Wait)
+    find_refusal = partial(_refuse_rights, caller, command.selectors)
+    refusal = _refuse_size(command, services.limits.key_bytes_max) or find_refusal()
+    if refusal is None and caller.reads_at_leader:
+        refusal = services.run_path.refusal()
+    if refusal is None and any(selector.is_prefix for selector in command.selectors):
+        has_engine = services.engine is not None
+        refusal = engine.refuse_prefix(caller) if has_engine else services.index.refusal()
+    return refusal or Poll(partial(services.waits.start, command, find_refusal))
+
+
+def _refuse_size(command: vtp.Wait, key_bytes_max: int) -> ErrorReply | None:
+    count = len(command.selectors)
+    if not 1 <= count <= vtp.SELECTORS_MAX:
+        why = (
+            f"WAIT takes 1 to {vtp.SELECTORS_MAX} keys and prefixes, not {count}; "
+            f"use another connection for more"
+        )
+    elif command.timeout_ms > vtp.WAIT_MS_MAX:
+        why = f"WAIT lasts at most {vtp.WAIT_MS_MAX} ms, not {command.timeout_ms}; repeat it"
+    elif (longest := max(len(selector.name) for selector in command.selectors)) > key_bytes_max:
+        why = (
+            f"a key or prefix has {longest} bytes, and may have {key_bytes_max}; "
+            f"shorten it, or raise --max-key-bytes"
+        )
+    else:
+        return None
+    return ErrorReply(ErrorCode.QUOTA_EXCEEDED.code, ErrorCode.QUOTA_EXCEEDED.title, why)
+
+
+def _refuse_rights(caller: Caller, selectors: tuple[vtp.Selector, ...]) -> ErrorReply | None:
+    """Check the rights that the user has now."""
+    caller.refresh_rights()
+    if not caller.is_authenticated:
+        return error_reply(ErrorCode.AUTH_REQUIRED)
+    readable = caller.readable
+    if readable is not None and readable.is_everything:
+        return None
+    for selector in selectors:
+        if selector.is_prefix:
+            if readable is None or not readable.has_prefix(selector.name):
+                return prefixes.beyond_grant(selector.name)
+        elif readable is None or not readable.has_all((selector.name,)):
+            return error_reply(ErrorCode.PERMISSION_DENIED)
+    return None
 
 
 COMMANDS: Final[Records] = {
     vtp.Wait: ServerCommand(
         handle=_wait,
-        handle_with_engine=None,
+        handle_with_engine=engine.refuse_wait,
         names=(),
         values=(),
         in_maintenance=True,

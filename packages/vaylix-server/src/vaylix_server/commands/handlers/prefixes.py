@@ -1,0 +1,44 @@
+"""What READ PREFIX and WAIT need for a prefix: a grant that covers it, and the index."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from vaylix_protocol import ErrorCode, ErrorReply, error_reply
+from vaylix_server.commands.actions import Action, Read
+
+if TYPE_CHECKING:
+    from vaylix_server.commands.caller import Caller
+    from vaylix_storage import commands as log
+
+__all__ = ["awaits_index", "beyond_grant", "read"]
+
+
+def beyond_grant(prefix: bytes) -> ErrorReply:
+    """Return the refusal of a prefix below which the user may not read every key."""
+    code = ErrorCode.PERMISSION_DENIED
+    why = (
+        f"permission denied: no grant covers every key that begins with "
+        f"'{prefix.decode(errors='replace')}'; use a longer prefix, or ask for a wider grant"
+    )
+    return ErrorReply(code.code, code.title, why)
+
+
+def awaits_index(caller: Caller, prefix: bytes) -> bool:
+    """Return whether a READ PREFIX has to wait for the index. One that is refused builds none."""
+    services, readable = caller.services, caller.readable
+    return (
+        not services.index.is_ready
+        and services.engine is None
+        and caller.transaction is None
+        and readable is not None
+        and readable.has_prefix(prefix)
+        and services.index.refusal() is None
+    )
+
+
+def read(caller: Caller, command: log.Command, _payload_bytes: int) -> Action:
+    """READ PREFIX, for which the session has awaited the index."""
+    if caller.transaction is not None:
+        return error_reply(ErrorCode.UNSUPPORTED_COMMAND)
+    return caller.services.index.refusal() or Read(command)

@@ -1,0 +1,1 @@
+"""WAIT, and the index that prefixes need."""

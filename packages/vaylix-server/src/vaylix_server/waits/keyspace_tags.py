@@ -1,0 +1,224 @@
+"""Compares the tags of WAITs with the keyspace in memory.
+
+- A WAIT is compared after a confirmation that this node is current, whenever one of its tags has
+  changed, and after a second confirmation at its end.
+- Time advances only by confirmations and with the log. The clock of this node decides when to ask,
+  never whether a key has expired: the leader may have renewed it.
+- While there are WAITs the node confirms twice a second. If that fails, all end with SRV-037, so
+  none hangs on a node that is cut off.
+- Tags and answers are made in slices between turns of the loop. A tag is computed once for all its
+  WAITs, however often its keys have changed since.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import OrderedDict
+from functools import partial
+from time import monotonic
+from typing import TYPE_CHECKING, Final
+
+import vaylix_protocol as vtp
+from vaylix_protocol import ErrorReply
+from vaylix_server.waits.registry import too_many_keys
+from vaylix_server.waits.watches import Watches
+
+if TYPE_CHECKING:
+    from vaylix_server.state.machine import StateMachine
+    from vaylix_server.waits.index_builder import IndexBuilder
+    from vaylix_server.waits.registry import Wait
+    from vaylix_server.waits.watches import Watch
+    from vaylix_server.write.read_confirmer import Confirmation, ReadConfirmer
+
+__all__ = ["KeyspaceTags"]
+
+_CONFIRM_SECONDS: Final = 0.5
+_SLICE_SECONDS: Final = 0.001
+
+
+class _Progress:
+    """How far the comparison of a WAIT has come."""
+
+    __slots__ = ("has_waited", "is_last", "missing", "refusal", "watches")
+
+    def __init__(self) -> None:
+        # One for each selector, from the first confirmation on.
+        self.watches: list[Watch] = []
+        # The stale watches that the next comparison waits for. It waits once, so that keys which
+        # change all the time cannot delay it for ever.
+        self.missing: set[Watch] = set()
+        self.has_waited = False
+        self.is_last = False
+        self.refusal: ErrorReply | None = None
+
+
+class KeyspaceTags:
+    """A `TagSource`. For the loop's thread only."""
+
+    def __init__(
+        self, machine: StateMachine, confirmer: ReadConfirmer, index: IndexBuilder
+    ) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._machine = machine
+        self._confirmer = confirmer
+        self._index = index
+        self._watches = Watches(machine.keyspace)
+        self._waits: dict[Wait, _Progress] = {}
+        # The WAITs that are to be compared, oldest first.
+        self._due: OrderedDict[Wait, None] = OrderedDict()
+        self._confirmed_ms = 0
+        # When that was, by the clock of the loop.
+        self._confirmed_at = 0.0
+        self._is_confirming = False
+        self._is_scheduled = False
+        self._awaits_index = False
+        self._timer: asyncio.TimerHandle | None = None
+
+    def add(self, wait: Wait) -> None:
+        """See `TagSource`."""
+        self._waits[wait] = _Progress()
+        self._confirmer.confirm(partial(self._on_confirmed, wait, is_last=False))
+
+    def conclude(self, wait: Wait) -> None:
+        """See `TagSource`."""
+        progress = self._waits[wait]
+        if progress.watches:
+            self._confirmer.confirm(partial(self._on_confirmed, wait, is_last=True))
+        else:
+            # The first confirmation is still to come, and serves as the last.
+            progress.is_last = True
+
+    def remove(self, wait: Wait) -> None:
+        """See `TagSource`."""
+        self._due.pop(wait, None)
+        for watch in set(self._waits.pop(wait).watches):
+            self._watches.remove(watch, wait)
+        if not self._watches:
+            self._machine.on_applied = None
+            self._set_timer(None)
+
+    def poll(self) -> None:
+        """See `TagSource`."""
+        if self._watches and self._loop.time() >= self._confirmed_at + _CONFIRM_SECONDS:
+            self._confirm_all()
+
+    def _now_ms(self) -> int:
+        return self._confirmer.read_time_ms(self._confirmed_ms)
+
+    def _on_applied(self) -> None:
+        if self._watches.note_batch(self._now_ms):
+            self._schedule()
+
+    def _on_confirmed(self, wait: Wait, confirmation: Confirmation, *, is_last: bool) -> None:
+        progress = self._waits.get(wait)
+        if progress is None:
+            return
+        if isinstance(confirmation, ErrorReply):
+            progress.refusal = confirmation
+        else:
+            self._advance_time(confirmation)
+            if not progress.watches:
+                progress.watches = [self._watches.add(each, wait) for each in wait.selectors]
+                self._machine.on_applied = self._on_applied
+            progress.is_last |= is_last
+            progress.has_waited = False
+        self._due[wait] = None
+        self._schedule()
+
+    def _confirm_all(self) -> None:
+        if not self._is_confirming:
+            self._is_confirming = True
+            self._confirmer.confirm(self._on_all_confirmed)
+
+    def _on_all_confirmed(self, confirmation: Confirmation) -> None:
+        self._is_confirming = False
+        if isinstance(confirmation, ErrorReply):
+            for wait, progress in self._waits.items():
+                if progress.watches:
+                    progress.refusal = confirmation
+                    self._due[wait] = None
+        else:
+            self._advance_time(confirmation)
+        self._schedule()
+
+    def _advance_time(self, confirmed_ms: int) -> None:
+        self._confirmed_ms = max(self._confirmed_ms, confirmed_ms)
+        self._confirmed_at = self._loop.time()
+
+    def _schedule(self) -> None:
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            self._loop.call_soon(self._work)
+
+    def _work(self) -> None:
+        """Do one slice: the oldest stale prefix, so that it cannot starve, then what is quick."""
+        self._is_scheduled = False
+        watches, now_ms = self._watches, self._now_ms()
+        watches.note_time(now_ms)
+        try:
+            deadline = monotonic() + _SLICE_SECONDS
+            while self._has_prefix_work() and monotonic() < deadline:
+                self._refresh(next(iter(watches.stale_prefixes)), now_ms)
+            deadline = monotonic() + _SLICE_SECONDS
+            while watches.stale_keys and monotonic() < deadline:
+                self._refresh(next(iter(watches.stale_keys)), now_ms)
+            deadline = monotonic() + _SLICE_SECONDS
+            while self._due and monotonic() < deadline:
+                self._compare(self._due.popitem(last=False)[0])
+        finally:
+            self._set_timer(watches.note_time(now_ms))
+            if self._due or watches.stale_keys or self._has_prefix_work():
+                self._schedule()
+
+    def _has_prefix_work(self) -> bool:
+        """Return whether the tag of a prefix can be computed; ask for the index if it lacks."""
+        if not self._watches.stale_prefixes:
+            return False
+        if not self._index.is_ready and not self._awaits_index:
+            self._awaits_index = True
+            self._index.when_ready(self._on_index)
+        return not self._awaits_index
+
+    def _on_index(self) -> None:
+        self._awaits_index = False
+        self._schedule()
+
+    def _refresh(self, watch: Watch, now_ms: int) -> None:
+        has_changed = self._watches.refresh(watch, now_ms)
+        for wait in watch.waits:
+            missing = self._waits[wait].missing
+            if has_changed or watch in missing:
+                missing.discard(watch)
+                if not missing:
+                    self._due[wait] = None
+
+    def _compare(self, wait: Wait) -> None:
+        progress = self._waits[wait]
+        if progress.refusal is not None:
+            wait.finish(progress.refusal)
+            return
+        if not progress.has_waited:
+            progress.missing = {watch for watch in progress.watches if watch.is_stale}
+        progress.has_waited = bool(progress.missing)
+        if progress.missing:
+            return
+        positions: list[int] = []
+        for position, watch in enumerate(progress.watches):
+            tag, seen = watch.tag, wait.selectors[position].tag
+            if tag is None:
+                wait.finish(too_many_keys(watch.name))
+                return
+            if tag.revision != seen.revision or tag.count != seen.count:
+                positions.append(position)
+        if positions or progress.is_last:
+            wait.finish(vtp.Changed(tuple(positions)))
+
+    def _set_timer(self, wake_up_ms: int | None) -> None:
+        """Ask for the time when the next key may have expired, unless `poll` will before."""
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        if wake_up_ms is not None:
+            seconds = (wake_up_ms - self._confirmed_ms) / 1000
+            if seconds <= 2 * _CONFIRM_SECONDS:
+                self._timer = self._loop.call_at(self._confirmed_at + seconds, self._confirm_all)
