@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from vaylix_client import blocking
     from vaylix_client._call import MISSING, Call, Missing, Page
+    from vaylix_client._item import Item, ItemPage, Sum
     from vaylix_client._pending import Pending
     from vaylix_client._settings import ConnectOptions
     from vaylix_client.aio import Client, Pipeline, Transaction, connect
@@ -39,6 +40,8 @@ __all__ = [
     "ConnectError",
     "ConnectOptions",
     "InvalidCallError",
+    "Item",
+    "ItemPage",
     "Missing",
     "NotSentError",
     "OutcomeUnknownError",
@@ -48,6 +51,7 @@ __all__ = [
     "Pool",
     "ServerError",
     "SetCondition",
+    "Sum",
     "Transaction",
     "__version__",
     "blocking",
@@ -58,6 +62,7 @@ __all__ = [
 # program that uses one of the two clients does not load the other.
 _MODULES = {
     "vaylix_client._call": ("MISSING", "Call", "Missing", "Page"),
+    "vaylix_client._item": ("Item", "ItemPage", "Sum"),
     "vaylix_client._pending": ("Pending",),
     "vaylix_client._settings": ("ConnectOptions",),
     "vaylix_client.aio": ("Client", "Pipeline", "Transaction", "connect"),

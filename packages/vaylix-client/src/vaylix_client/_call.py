@@ -10,6 +10,8 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
+import vaylix_protocol as vtp
+from vaylix_client._item import Item, ItemPage, Sum
 from vaylix_client.errors import ClientError, InvalidCallError, server_error
 from vaylix_protocol import (
     Auth,
@@ -103,7 +105,8 @@ class Page:
 # or an error. Anything else is a bug in this package.
 
 
-def _unexpected(reply: Reply) -> Exception:
+def unexpected(reply: Reply) -> Exception:
+    """Return the exception for a reply that is not of the kind of its command."""
     if isinstance(reply, ErrorReply):
         return server_error(reply)
     return AssertionError(f"the codec let {type(reply).__name__} through")
@@ -112,14 +115,14 @@ def _unexpected(reply: Reply) -> Exception:
 def nothing(reply: Reply) -> None:
     """OK."""
     if not isinstance(reply, Ok):
-        raise _unexpected(reply)
+        raise unexpected(reply)
 
 
 def value(reply: Reply) -> bytes:
     """VALUE that cannot be absent."""
     if isinstance(reply, Value):
         return reply.data
-    raise _unexpected(reply)
+    raise unexpected(reply)
 
 
 def optional_value(reply: Reply) -> bytes | None:
@@ -128,7 +131,7 @@ def optional_value(reply: Reply) -> bytes | None:
         return reply.data
     if isinstance(reply, NotFound):
         return None
-    raise _unexpected(reply)
+    raise unexpected(reply)
 
 
 def text(reply: Reply) -> str:
@@ -140,21 +143,21 @@ def flag(reply: Reply) -> bool:
     """BOOL."""
     if isinstance(reply, Bool):
         return reply.value
-    raise _unexpected(reply)
+    raise unexpected(reply)
 
 
 def count(reply: Reply) -> int:
     """COUNT."""
     if isinstance(reply, CountReply):
         return reply.value
-    raise _unexpected(reply)
+    raise unexpected(reply)
 
 
 def integer(reply: Reply) -> int:
     """INTEGER."""
     if isinstance(reply, Integer):
         return reply.value
-    raise _unexpected(reply)
+    raise unexpected(reply)
 
 
 def remaining_seconds(reply: Reply) -> int | Missing | None:
@@ -169,14 +172,14 @@ def values(reply: Reply) -> list[bytes | None]:
     """STRINGS, absent ones as `None`."""
     if isinstance(reply, Strings):
         return list(reply.values)
-    raise _unexpected(reply)
+    raise unexpected(reply)
 
 
 def entries(reply: Reply) -> dict[str, bytes]:
     """ENTRIES with opaque values, in the order received."""
     if isinstance(reply, Entries):
         return {key.decode(): data for key, data in reply.pairs}
-    raise _unexpected(reply)
+    raise unexpected(reply)
 
 
 def text_entries(reply: Reply) -> dict[str, str]:
@@ -188,4 +191,43 @@ def page(reply: Reply) -> Page:
     """SCAN."""
     if isinstance(reply, ScanPage):
         return Page(reply.cursor, [key.decode() for key in reply.keys])
-    raise _unexpected(reply)
+    raise unexpected(reply)
+
+
+def existed(reply: Reply) -> bool:
+    """BOOL, or whether a VALUE was found."""
+    return reply.value if isinstance(reply, Bool) else optional_value(reply) is not None
+
+
+def total(reply: Reply) -> Sum:
+    """SUM."""
+    if isinstance(reply, vtp.Sum):
+        return Sum(reply.value, None if reply.ttl_ms is None else reply.ttl_ms / 1000)
+    raise unexpected(reply)
+
+
+def items(reply: Reply) -> list[Item]:
+    """ITEMS."""
+    if isinstance(reply, vtp.Items):
+        return [Item.of(each, reply.now_ms) for each in reply.items]
+    raise unexpected(reply)
+
+
+def item(reply: Reply) -> Item:
+    """ITEMS of one key."""
+    return items(reply)[0]
+
+
+def item_page(reply: Reply) -> ItemPage:
+    """ITEM_PAGE."""
+    if isinstance(reply, vtp.ItemPage):
+        found = [Item.of(each, reply.now_ms) for each in reply.items]
+        return ItemPage(found, reply.has_more, reply.tag)
+    raise unexpected(reply)
+
+
+def positions(reply: Reply) -> tuple[int, ...]:
+    """Positions of CHANGED."""
+    if isinstance(reply, vtp.Changed):
+        return reply.positions
+    raise unexpected(reply)

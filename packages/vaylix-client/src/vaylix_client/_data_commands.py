@@ -1,33 +1,44 @@
 """Commands about keys. Each can also be queued in a transaction.
 
 Keys are text: `str`, or `bytes` that hold UTF-8. Values are opaque: `bytes`, or `str` which is
-sent as UTF-8; they come back as `bytes`. All numbers of seconds are whole.
+sent as UTF-8; they come back as `bytes`. A lifetime is a number of seconds (in `px`, of
+milliseconds), whole or not, or a `timedelta`.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 from vaylix_client import _call as reply
+from vaylix_client._arguments import (
+    Key,
+    Lifetime,
+    Value,
+    expiration_of,
+    in_range,
+    lifetime_ms,
+    to_bytes,
+)
+from vaylix_client._atomic import ONCE_SECONDS, ExpireCall, once_call, once_of
 from vaylix_client._call import Call, Missing, Page, call_of
 from vaylix_client._command import command
-from vaylix_client.errors import InvalidCallError, option_conflict, unsendable
+from vaylix_client.errors import option_conflict
 from vaylix_protocol import (
+    Add,
     Clear,
     Count,
     DbSize,
     Decr,
     Del,
-    ErrorCode,
     Exists,
     Expiration,
     Expire,
+    ExpireMs,
     Get,
     GetDel,
     GetEx,
     Incr,
     List,
-    LocalProtocolError,
     MGet,
     MSet,
     Persist,
@@ -46,39 +57,9 @@ from vaylix_protocol.grammar import Conflict
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from vaylix_client._item import Sum
+
 __all__ = ["DataCommands", "Key", "Value"]
-
-Key: TypeAlias = str | bytes
-Value: TypeAlias = bytes | str
-
-
-def _bytes(text: str | bytes) -> bytes:
-    if isinstance(text, str):
-        try:
-            return text.encode()
-        except UnicodeEncodeError:
-            # A lone surrogate, which has no encoding.
-            raise unsendable(LocalProtocolError.of(ErrorCode.INVALID_UTF8)) from None
-    if isinstance(text, bytes):
-        return text
-    raise TypeError(f"expected str or bytes, got {type(text).__name__}")
-
-
-def _u64(field: str, number: int, maximum: int = 2**64 - 1) -> int:
-    if not 0 <= number <= maximum:
-        code = ErrorCode.INVALID_INTEGER_ARGUMENT
-        raise InvalidCallError.of(code, code.message(field=field, value=number))
-    return number
-
-
-def _expiration(name: str, ex: int | None, px: int | None) -> Expiration | None:
-    if ex is not None and px is not None:
-        raise option_conflict(name, Conflict.ONE_EXPIRATION)
-    if ex is not None:
-        return Expiration(TimeUnit.SECONDS, _u64("seconds", ex))
-    if px is not None:
-        return Expiration(TimeUnit.MILLISECONDS, _u64("milliseconds", px))
-    return None
 
 
 def _set(
@@ -86,21 +67,21 @@ def _set(
     value: Value,
     condition: SetCondition = SetCondition.NONE,
     *,
-    ex: int | None,
-    px: int | None,
+    ex: Lifetime | None,
+    px: Lifetime | None,
     keep_ttl: bool,
     return_previous: bool = False,
     if_version: int | None = None,
 ) -> Set:
-    expiration = _expiration("set", ex, px)
+    expiration = expiration_of("set", ex, px)
     if keep_ttl and expiration is not None:
         raise option_conflict("set", Conflict.KEEPTTL_WITH_EXPIRATION)
     if if_version is not None and condition is not SetCondition.NONE:
         raise option_conflict("set", Conflict.VERSION_WITH_CONDITION)
     if if_version is not None:
-        _u64("version", if_version)
+        in_range("version", if_version)
     return Set(
-        _bytes(key), _bytes(value), condition, expiration, keep_ttl, return_previous, if_version
+        to_bytes(key), to_bytes(value), condition, expiration, keep_ttl, return_previous, if_version
     )
 
 
@@ -113,33 +94,33 @@ class DataCommands:
     @staticmethod
     def ping(message: str | None = None) -> Call[str]:
         """Return `message`, or `PONG`."""
-        return call_of(Ping(None if message is None else _bytes(message)), reply.text)
+        return call_of(Ping(None if message is None else to_bytes(message)), reply.text)
 
     @command
     @staticmethod
     def get(key: Key) -> Call[bytes | None]:
         """Return the value of `key`, or `None` if there is none."""
-        return call_of(Get(_bytes(key)), reply.optional_value)
+        return call_of(Get(to_bytes(key)), reply.optional_value)
 
     @command
     @staticmethod
     def getdel(key: Key) -> Call[bytes | None]:
         """Delete `key` and return the value that it had, or `None`."""
-        return call_of(GetDel(_bytes(key)), reply.optional_value)
+        return call_of(GetDel(to_bytes(key)), reply.optional_value)
 
     @command
     @staticmethod
     def getex(
-        key: Key, *, ex: int | None = None, px: int | None = None, persist: bool = False
+        key: Key, *, ex: Lifetime | None = None, px: Lifetime | None = None, persist: bool = False
     ) -> Call[bytes | None]:
         """Return the value of `key`, and let it expire in `ex` seconds or `px` milliseconds.
 
         `persist` takes its expiry away instead. Without options this is `get`.
         """
-        expiration = _expiration("getex", ex, px)
+        expiration = expiration_of("getex", ex, px)
         if persist and expiration is not None:
             raise option_conflict("getex", Conflict.PERSIST_WITH_EXPIRATION)
-        return call_of(GetEx(_bytes(key), expiration, persist), reply.optional_value)
+        return call_of(GetEx(to_bytes(key), expiration, persist), reply.optional_value)
 
     @command
     @staticmethod
@@ -147,8 +128,8 @@ class DataCommands:
         key: Key,
         value: Value,
         *,
-        ex: int | None = None,
-        px: int | None = None,
+        ex: Lifetime | None = None,
+        px: Lifetime | None = None,
         keep_ttl: bool = False,
     ) -> Call[None]:
         """Write `value`. An expiry that `key` has is dropped unless `keep_ttl` is true.
@@ -160,7 +141,7 @@ class DataCommands:
     @command
     @staticmethod
     def set_if_absent(
-        key: Key, value: Value, *, ex: int | None = None, px: int | None = None
+        key: Key, value: Value, *, ex: Lifetime | None = None, px: Lifetime | None = None
     ) -> Call[bool]:
         """SET NX: write only if there is no `key`. Return whether it was written."""
         return call_of(
@@ -174,8 +155,8 @@ class DataCommands:
         key: Key,
         value: Value,
         *,
-        ex: int | None = None,
-        px: int | None = None,
+        ex: Lifetime | None = None,
+        px: Lifetime | None = None,
         keep_ttl: bool = False,
     ) -> Call[bool]:
         """SET XX: write only if `key` exists. Return whether it was written."""
@@ -190,13 +171,14 @@ class DataCommands:
         value: Value,
         version: int,
         *,
-        ex: int | None = None,
-        px: int | None = None,
+        ex: Lifetime | None = None,
+        px: Lifetime | None = None,
         keep_ttl: bool = False,
     ) -> Call[bool]:
         """SET IF VERSION: write only if `key` exists in `version`. Return whether it was written.
 
-        A new key has version 1 and every write adds 1.
+        A new key has version 1 and every write adds 1, so a version can recur after a delete.
+        `update` and `check` of a transaction compare revisions, which cannot.
         """
         return call_of(
             _set(key, value, ex=ex, px=px, keep_ttl=keep_ttl, if_version=version), reply.flag
@@ -210,8 +192,8 @@ class DataCommands:
         condition: SetCondition = SetCondition.NONE,
         *,
         if_version: int | None = None,
-        ex: int | None = None,
-        px: int | None = None,
+        ex: Lifetime | None = None,
+        px: Lifetime | None = None,
         keep_ttl: bool = False,
     ) -> Call[bytes | None]:
         """SET GET: write if the condition holds, and return the value before, or `None`.
@@ -234,20 +216,20 @@ class DataCommands:
     @staticmethod
     def setnx(key: Key, value: Value) -> Call[bool]:
         """Write only if there is no `key`. Return whether it was written."""
-        return call_of(SetNx(_bytes(key), _bytes(value)), reply.flag)
+        return call_of(SetNx(to_bytes(key), to_bytes(value)), reply.flag)
 
     @command
     @staticmethod
     def mget(*keys: Key) -> Call[list[bytes | None]]:
         """Return one value, or `None`, for each key in order."""
-        return call_of(MGet(tuple(map(_bytes, keys))), reply.values)
+        return call_of(MGet(tuple(map(to_bytes, keys))), reply.values)
 
     @command
     @staticmethod
     def mset(pairs: Mapping[str, Value]) -> Call[None]:
         """Write all pairs, atomically. Expiries of the keys are dropped."""
         return call_of(
-            MSet(tuple((_bytes(key), _bytes(value)) for key, value in pairs.items())),
+            MSet(tuple((to_bytes(key), to_bytes(value)) for key, value in pairs.items())),
             reply.nothing,
         )
 
@@ -255,13 +237,13 @@ class DataCommands:
     @staticmethod
     def delete(*keys: Key) -> Call[int]:
         """DEL: delete keys. Return how many there were."""
-        return call_of(Del(tuple(map(_bytes, keys))), reply.count)
+        return call_of(Del(tuple(map(to_bytes, keys))), reply.count)
 
     @command
     @staticmethod
     def exists(key: Key) -> Call[bool]:
         """Return whether `key` exists."""
-        return call_of(Exists(_bytes(key)), reply.flag)
+        return call_of(Exists(to_bytes(key)), reply.flag)
 
     @command
     @staticmethod
@@ -270,19 +252,59 @@ class DataCommands:
 
         Raise `InvalidIntegerError` or `NumericOverflowError`.
         """
-        return call_of(Incr(_bytes(key)), reply.integer)
+        return call_of(Incr(to_bytes(key)), reply.integer)
 
     @command
     @staticmethod
     def decr(key: Key) -> Call[int]:
         """Subtract 1; otherwise like `incr`."""
-        return call_of(Decr(_bytes(key)), reply.integer)
+        return call_of(Decr(to_bytes(key)), reply.integer)
 
     @command
     @staticmethod
-    def expire(key: Key, seconds: int) -> Call[bool]:
-        """Let `key` expire in `seconds`; 0 deletes it. Return whether the key exists."""
-        return call_of(Expire(_bytes(key), _u64("seconds", seconds)), reply.flag)
+    def add(
+        key: Key,
+        delta: int = 1,
+        *,
+        ex: Lifetime | None = None,
+        px: Lifetime | None = None,
+        once: Key | None = None,
+        once_ttl: Lifetime = ONCE_SECONDS,
+    ) -> Call[Sum]:
+        """Add `delta` to the decimal number at `key` (0 if absent), and keep its expiry.
+
+        `ex` or `px` applies only if the key has no expiry yet. Raise `InvalidIntegerError` or
+        `NumericOverflowError`.
+
+        With `once` the outcome is recorded under that key for `once_ttl`, and the same call again
+        only returns it. A client or pool then repeats the call after an unknown outcome, for half
+        of that time. Raise `OnceKeyInUseError` if the key belongs to another request.
+        """
+        expiration = expiration_of("add", ex, px)
+        ttl_ms = None if expiration is None else expiration.amount
+        if expiration is not None and expiration.unit is TimeUnit.SECONDS:
+            ttl_ms = lifetime_ms(expiration.amount)
+        request = Add(to_bytes(key), in_range("delta", delta, 2**63 - 1, -(2**63)), ttl_ms)
+        record = once_of(once, once_ttl)
+        if record is None:
+            return call_of(request, reply.total)
+        return once_call(request, reply.total, record)
+
+    @command
+    @staticmethod
+    def expire(key: Key, seconds: Lifetime) -> Call[bool]:
+        """Let `key` expire in `seconds`; 0 deletes it. Return whether the key exists.
+
+        EXPIRE takes whole seconds, so any other lifetime is sent as GETEX.
+        """
+        name = to_bytes(key)
+        if isinstance(seconds, int):
+            return call_of(Expire(name, in_range("seconds", seconds)), reply.flag)
+        ms = lifetime_ms(seconds)
+        if ms % 1000 == 0:
+            return call_of(Expire(name, ms // 1000), reply.flag)
+        request = GetEx(name, Expiration(TimeUnit.MILLISECONDS, ms), persist=False)
+        return ExpireCall(request, reply.existed, part=ExpireMs(name, ms))
 
     @command
     @staticmethod
@@ -291,25 +313,25 @@ class DataCommands:
 
         `None` means that it does not expire, `MISSING` that there is no such key.
         """
-        return call_of(Ttl(_bytes(key)), reply.remaining_seconds)
+        return call_of(Ttl(to_bytes(key)), reply.remaining_seconds)
 
     @command
     @staticmethod
     def persist(key: Key) -> Call[bool]:
         """Take the expiry of `key` away. Return whether there was one."""
-        return call_of(Persist(_bytes(key)), reply.flag)
+        return call_of(Persist(to_bytes(key)), reply.flag)
 
     @command
     @staticmethod
     def rename(source: Key, destination: Key) -> Call[bool]:
         """Move value and expiry, replacing `destination`. Return whether `source` existed."""
-        return call_of(Rename(_bytes(source), _bytes(destination)), reply.flag)
+        return call_of(Rename(to_bytes(source), to_bytes(destination)), reply.flag)
 
     @command
     @staticmethod
     def renamenx(source: Key, destination: Key) -> Call[bool]:
         """Like `rename`, but only if there is no `destination`. Return whether it was moved."""
-        return call_of(RenameNx(_bytes(source), _bytes(destination)), reply.flag)
+        return call_of(RenameNx(to_bytes(source), to_bytes(destination)), reply.flag)
 
     @command
     @staticmethod
@@ -320,9 +342,9 @@ class DataCommands:
 
         `pattern`: `*` any run of characters, `?` one. `count` (0 to 65535) is a hint.
         """
-        _u64("cursor", cursor)
+        in_range("cursor", cursor)
         if count is not None:
-            _u64("count", count, maximum=0xFFFF)
+            in_range("count", count, maximum=0xFFFF)
         return call_of(Scan(cursor, pattern, count), reply.page)
 
     @command

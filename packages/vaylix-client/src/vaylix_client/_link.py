@@ -68,6 +68,7 @@ class Link(asyncio.Protocol):
         self._watchdog: Watchdog | None = None
         self.address = settings.address
         self._transaction_tasks: set[asyncio.Task[None]] = set()
+        self._probe: asyncio.Task[None] | None = None
         self.ready: asyncio.Future[Cause | None] = self._loop.create_future()
         """Resolved by the server's hello, or by what came instead of it."""
         self.closed: asyncio.Future[None] = self._loop.create_future()
@@ -104,7 +105,7 @@ class Link(asyncio.Protocol):
 
     async def exchange(self, command: Command, *, reads_only: bool) -> Outcome:
         """Send one command and return its outcome. Errors are returned, not raised."""
-        if not self._session.has_server_limits and depends_on_server((command,)):
+        if depends_on_server((command,)) and self._session.must_probe((command,)):
             await self._probe_server()
         deadline = self._deadline()
         if not self._gate.try_enter():
@@ -118,7 +119,8 @@ class Link(asyncio.Protocol):
 
         One timeout counts for all of them together. On cancellation all are given up.
         """
-        if not self._session.has_server_limits and depends_on_server(c.command for c in calls):
+        commands = [call.command for call in calls]
+        if depends_on_server(commands) and self._session.must_probe(commands):
             await self._probe_server()
         deadline = self._deadline()
         tickets: list[Ticket[_Waiter]] = []
@@ -144,7 +146,7 @@ class Link(asyncio.Protocol):
         goes on until the connection is in a known state again, so that neither a half-open
         transaction nor a closed connection hits other callers.
         """
-        if not self._session.has_server_limits and depends_on_server(plan.commands):
+        if depends_on_server(plan.commands) and self._session.must_probe(plan.commands):
             await self._probe_server()
         deadline = self._deadline()
         refusal = await self._admit(self._gate.own(), deadline)
@@ -169,6 +171,8 @@ class Link(asyncio.Protocol):
         """Close the connection. Calls without an answer end as interrupted."""
         self._end(Cause.io_error("connection closed by this client"))
         tasks = set(self._transaction_tasks)
+        if self._probe is not None:
+            tasks.add(self._probe)
         if self._watchdog is not None and self._watchdog.task is not None:
             tasks.add(self._watchdog.task)
         if tasks:
@@ -239,6 +243,12 @@ class Link(asyncio.Protocol):
             self.abort(Cause.io_error("its event loop has ended"))
 
     async def _probe_server(self) -> None:
+        # One for all calls that wait, and in a task, so that none of them can cancel it.
+        if self._probe is None or self._probe.done():
+            self._probe = self._loop.create_task(self._ask_for_limits())
+        await asyncio.shield(self._probe)
+
+    async def _ask_for_limits(self) -> None:
         info = await self.exchange(Info(), reads_only=True)
         self._session.set_server_limits(info, await self.exchange(Health(), reads_only=True))
 

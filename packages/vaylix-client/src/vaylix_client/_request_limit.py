@@ -26,7 +26,12 @@ if TYPE_CHECKING:
     from vaylix_client.errors import ClientError
     from vaylix_protocol import Reply
 
-__all__ = ["depends_on_server", "extensions", "request_limit"]
+__all__ = ["COORDINATION", "depends_on_server", "extensions", "request_limit"]
+
+# A cluster begins to list these when its last member is upgraded, also on open connections.
+COORDINATION: Final = frozenset(
+    {Opcode.READ, Opcode.READ_PREFIX, Opcode.WAIT, Opcode.ATOMIC, Opcode.ADD}
+)
 
 # `--max-request-payload-bytes` of a server by default.
 _DEFAULT_BYTES: Final = 1_048_576

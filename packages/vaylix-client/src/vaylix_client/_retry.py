@@ -8,7 +8,7 @@ if TYPE_CHECKING:
     from vaylix_client._call import Call
     from vaylix_client.errors import ClientError
 
-__all__ = ["retry_pause_seconds"]
+__all__ = ["backoff_seconds", "retry_pause_seconds"]
 
 _FIRST_PAUSE_SECONDS = 0.05
 _PAUSE_SECONDS_MAX = 1.0
@@ -22,9 +22,14 @@ def retry_pause_seconds(
     """Return how long to wait before the call is repeated, or `None` to let `error` through.
 
     `attempts` counts the tries so far. Only calls that read are repeated, and only after errors
-    that say a repetition is harmless and may help. Pauses double from 50 ms to 1 s.
+    that say a repetition is harmless and may help.
     """
     if not call.reads_only or not error.retryable or attempts > retries_max:
         return None
+    return backoff_seconds(attempts)
+
+
+def backoff_seconds(attempts: int) -> float:
+    """Return the pause after that many failed attempts. It doubles from 50 ms to 1 s."""
     doublings = min(attempts - 1, _DOUBLINGS_MAX)
     return min(_FIRST_PAUSE_SECONDS * 2.0**doublings, _PAUSE_SECONDS_MAX)

@@ -33,7 +33,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import TYPE_CHECKING, Generic, TypeAlias, TypeVar
 
-from vaylix_client._request_limit import extensions, request_limit
+from vaylix_client._request_limit import COORDINATION, extensions, request_limit
 from vaylix_client.errors import (
     CallTimeoutError,
     ClientError,
@@ -42,6 +42,7 @@ from vaylix_client.errors import (
     NotSentTimeoutError,
     OutcomeUnknownError,
     in_transport,
+    server_error,
     unsendable,
 )
 from vaylix_protocol import (
@@ -49,6 +50,7 @@ from vaylix_protocol import (
     ConnectionClosed,
     Entries,
     ErrorCode,
+    ErrorReply,
     LocalProtocolError,
     Reply,
     Response,
@@ -57,10 +59,12 @@ from vaylix_protocol import (
 )
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from vaylix_client._ids import RequestIds
     from vaylix_protocol import Command, Connection, Event, RemoteProtocolError
 
-__all__ = ["Cause", "Outcome", "Session", "Ticket", "TicketState"]
+__all__ = ["Cause", "Outcome", "Session", "Ticket", "TicketState", "not_sent_after"]
 
 W = TypeVar("W")
 
@@ -74,6 +78,11 @@ _BAD_ARGUMENTS = (
     TypeError,
     ValueError,
     struct.error,
+)
+
+_UPGRADE_HINT = (
+    "revisions, locks and watches need a newer server, in a cluster on every member, and a data "
+    "engine that supports them"
 )
 
 Outcome: TypeAlias = Reply | ClientError
@@ -164,6 +173,12 @@ class Cause:
         )
 
 
+def not_sent_after(error: ClientError) -> NotSentError:
+    """Return the error for a request that was held back, since a read before it failed."""
+    message = error.message.removesuffix(" (outcome unknown)").removesuffix(" (not sent)")
+    return Cause(error.code, error.name, message, isinstance(error, TimeoutError)).not_sent()
+
+
 class Session(Generic[W]):
     """See the top of this module. The driver wakes a `W` when its request is settled.
 
@@ -173,6 +188,7 @@ class Session(Generic[W]):
     __slots__ = (
         "_abandoned",
         "_connection",
+        "_health",
         "_ids",
         "_sent",
         "_settled",
@@ -185,6 +201,7 @@ class Session(Generic[W]):
     def __init__(self, connection: Connection, ids: RequestIds) -> None:
         self._connection = connection
         self._ids = ids
+        self._health: Outcome | None = None
         # Ordered, and any of them can be withdrawn in constant time.
         self._waiting: OrderedDict[Ticket[W], None] = OrderedDict()
         self._sent: deque[Ticket[W]] = deque()
@@ -214,9 +231,17 @@ class Session(Generic[W]):
         """Return the first bytes to send."""
         return self._connection.hello()
 
+    def must_probe(self, commands: Iterable[Command]) -> bool:
+        """Whether to ask for INFO and HEALTH before these commands, which depend on the server."""
+        if not self.has_server_limits:
+            return True
+        listed = self._connection.extensions
+        return any(each.opcode in COORDINATION and each.opcode not in listed for each in commands)
+
     def set_server_limits(self, info: Outcome, health: Outcome) -> None:
         """Refuse from now on what the server does not accept, by its answers to INFO and HEALTH."""
         self.has_server_limits = isinstance(health, Entries)
+        self._health = health
         self._connection.extensions = extensions(health)
         bytes_max = request_limit(info)
         if bytes_max is not None:
@@ -247,7 +272,7 @@ class Session(Generic[W]):
             try:
                 chunk = self._connection.send_request(ticket.request_id, ticket.command)
             except _BAD_ARGUMENTS as error:
-                self._settle(ticket, unsendable(error))
+                self._settle(ticket, self._refusal(ticket.command, error))
                 continue
             ticket.state = TicketState.SENT
             self._sent.append(ticket)
@@ -310,6 +335,20 @@ class Session(Generic[W]):
         """Return what has been settled since the last time, in order."""
         settled, self._settled = self._settled, []
         return settled
+
+    def _refusal(self, command: Command, cause: Exception) -> ClientError:
+        """Return the error for a command that the codec has refused."""
+        error, health = unsendable(cause), self._health
+        is_unlisted = error.code == ErrorCode.UNSUPPORTED_BY_TRANSPORT.code
+        if not is_unlisted or command.opcode not in COORDINATION:
+            return error
+        # Without an answer to HEALTH nothing is known about the extensions.
+        if isinstance(health, ClientError):
+            return not_sent_after(health)
+        if isinstance(health, ErrorReply) and health.code != ErrorCode.UNSUPPORTED_COMMAND.code:
+            return server_error(health)
+        error.hint = _UPGRADE_HINT
+        return error
 
     def _handle_events(self, events: list[Event]) -> None:
         while events:

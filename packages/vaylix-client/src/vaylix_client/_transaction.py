@@ -59,7 +59,7 @@ if TYPE_CHECKING:
 
     Steps: TypeAlias = Generator[tuple[Command, ...], Sequence[Outcome], None]
 
-__all__ = ["TransactionPlan"]
+__all__ = ["TransactionPlan", "can_answer", "misfit"]
 
 
 class TransactionPlan:
@@ -131,12 +131,11 @@ class TransactionPlan:
 
     def _checked(self, executed: ExecResults) -> tuple[Reply, ...] | ClientError:
         results = executed.results
-        if len(results) == len(self.commands) and all(map(_can_answer, results, self.commands)):
+        if len(results) == len(self.commands) and all(map(can_answer, results, self.commands)):
             return results
         # Something ran, but the server does not say what we asked for.
         self.must_close = True
-        code = ErrorCode.CORRUPTED_PAYLOAD
-        return OutcomeUnknownError.of(code, in_transport(f"{code.message()} (outcome unknown)"))
+        return misfit()
 
     def _was_abandoned(self) -> bool:
         # A method, because the answer can change at every `yield`.
@@ -151,7 +150,14 @@ class TransactionPlan:
         self.must_close = not (isinstance(answer, Ok) or already_gone)
 
 
-def _can_answer(result: Reply, command: Command) -> bool:
+def misfit() -> OutcomeUnknownError:
+    """Return the error for results that do not belong to the commands that were sent."""
+    code = ErrorCode.CORRUPTED_PAYLOAD
+    return OutcomeUnknownError.of(code, in_transport(f"{code.message()} (outcome unknown)"))
+
+
+def can_answer(result: Reply, command: Command) -> bool:
+    """Whether a result is of the kind that the command answers with."""
     kind = reply_kind_of(command)
     return result.kind is kind or (kind is ReplyKind.VALUE and isinstance(result, NotFound))
 

@@ -3,23 +3,29 @@
 from __future__ import annotations
 
 import asyncio
+import random
 import time
 from abc import abstractmethod
 from copy import copy
 from typing import TYPE_CHECKING, Self, TypeVar
 
+from vaylix_client import _writes
 from vaylix_client._admin_commands import AdminCommands
+from vaylix_client._atomic import ONCE_SECONDS, OnceCall, once_of
 from vaylix_client._batch import Batch, PipelineCommands, TransactionCommands
 from vaylix_client._client_state import ClientState
 from vaylix_client._command import AsyncExecutor
 from vaylix_client._data_commands import DataCommands
 from vaylix_client._dial import dial_leader
+from vaylix_client._driver import run_steps
 from vaylix_client._forks import watch_forks
 from vaylix_client._leader_watch import REPLACED
 from vaylix_client._link import Link
+from vaylix_client._read_commands import ReadCommands
 from vaylix_client._retry import retry_pause_seconds
 from vaylix_client._session import Cause
 from vaylix_client._settings import ConnectOptions, Settings, resolve
+from vaylix_client._steps import Poll, Runtime, Send
 from vaylix_client._wire import check_login, is_login_decided
 from vaylix_client.errors import ClientError, NotLeaderError
 from vaylix_protocol import Auth
@@ -29,8 +35,12 @@ if TYPE_CHECKING:
     from types import TracebackType
     from typing import Unpack
 
+    from vaylix_client._arguments import Key, Lifetime, Value
     from vaylix_client._call import Call
+    from vaylix_client._item import Item
     from vaylix_client._route import Route
+    from vaylix_client._steps import Steps
+    from vaylix_protocol import Once
 
 __all__ = ["AsyncCommands", "Client", "Pipeline", "Transaction", "connect"]
 
@@ -98,16 +108,22 @@ class Transaction(_Block, TransactionCommands):
     Each method gives a `Pending` result, `results` lists all. Nothing is sent before the block
     ends; then the transaction has a connection to itself, and other calls wait or go elsewhere.
     Leaving the block raises `NotSentError` when it is certain that nothing was executed,
-    `OutcomeUnknownError` when an answer is missing that would tell. Nothing is retried.
+    `OutcomeUnknownError` when an answer is missing that would tell. Only a transaction with a
+    once key is retried. After `check` or `check_value` it raises `ConflictError` if one fails.
     """
 
-    __slots__ = ()
+    def __init__(self, run: Callable[[Self], Awaitable[None]], once: Once | None = None) -> None:
+        super().__init__(run)
+        self._once = once
 
 
-class AsyncCommands(AsyncExecutor, DataCommands, AdminCommands):
+class AsyncCommands(AsyncExecutor, DataCommands, ReadCommands, AdminCommands):
     """What a client and a pool have in common: all commands, pipelines, transactions, scans."""
 
     __slots__ = ()
+
+    _settings: Settings
+    _is_closed: bool
 
     async def scan(
         self, pattern: str | None = None, *, count: int | None = None
@@ -130,9 +146,57 @@ class AsyncCommands(AsyncExecutor, DataCommands, AdminCommands):
         """Return a pipeline: many calls in one write."""
         return Pipeline(self._run_pipeline)
 
-    def transaction(self) -> Transaction:
-        """Return a transaction: many calls as one."""
-        return Transaction(self._run_transaction)
+    def transaction(
+        self, *, once: Key | None = None, once_ttl: Lifetime = ONCE_SECONDS
+    ) -> Transaction:
+        """Return a transaction: many calls as one. `once` and `once_ttl` work as for `add`."""
+        return Transaction(self._commit, once_of(once, once_ttl))
+
+    async def update(
+        self,
+        key: Key,
+        change: Callable[[bytes | None], Value],
+        *,
+        once: Key | None = None,
+        once_ttl: Lifetime = ONCE_SECONDS,
+    ) -> Item:
+        """Write `change(old value or None)`, keep the expiry, and return the new item.
+
+        After a conflict `change` is called again, until the call timeout ends with `ConflictError`.
+        It is applied at most once; `OutcomeUnknownError` says that a lost answer has left open
+        whether it was. A `once` key, as for `add`, settles that.
+        """
+        steps = _writes.update(self._runtime(), key, change, once_of(once, once_ttl))
+        return await self._run(steps)
+
+    def _runtime(self) -> Runtime:
+        seconds = self._settings.call_timeout_seconds
+        return Runtime(time.monotonic, random.random, lambda: self._is_closed, seconds)
+
+    async def _run(self, steps: Steps[T]) -> T:
+        return await run_steps(steps, self._perform)
+
+    async def _perform(self, step: Send | Poll) -> object:
+        assert isinstance(step, Send), "a poll needs a connection of its own"
+        if step.deadline is None:
+            return await self.execute(step.call)
+        return await self._execute_until(step.call, step.deadline)
+
+    async def _execute_until(self, call: Call[T], deadline: float) -> T:
+        seconds = max(0.0, deadline - time.monotonic())
+        try:
+            async with asyncio.timeout(seconds) as limit:
+                return await self.execute(call)
+        except TimeoutError:
+            if not limit.expired():
+                raise
+            raise Cause.timeout(seconds).outcome_unknown(reads_only=call.reads_only) from None
+
+    async def _commit(self, transaction: Transaction) -> None:
+        if transaction.is_atomic:
+            await self._run(transaction.atomic_steps())
+        else:
+            await self._run_transaction(transaction)
 
     @abstractmethod
     async def _run_pipeline(self, pipeline: Pipeline) -> None: ...
@@ -239,6 +303,8 @@ class Client(ClientState[Link], AsyncCommands):
         Raise `ServerError`, `NotSentError`, `OutcomeUnknownError`, `InvalidCallError`, and
         `ConnectError` when the connection had to be replaced and could not.
         """
+        if isinstance(call, OnceCall):
+            return await self._run(_writes.exactly_once(self._runtime(), call))
         attempts, failed_at = 0, 0.0
         while True:
             attempts += 1

@@ -20,8 +20,9 @@ from vaylix_protocol import ErrorCode, LocalProtocolError
 from vaylix_protocol.error_text import describe_error
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Mapping, Sequence
 
+    from vaylix_client._item import Item
     from vaylix_protocol import ErrorReply
     from vaylix_protocol.grammar import Conflict
 
@@ -33,6 +34,7 @@ __all__ = [
     "CallTimeoutError",
     "ClientError",
     "ConfigurationError",
+    "ConflictError",
     "ConnectError",
     "InvalidCallError",
     "InvalidIntegerError",
@@ -44,6 +46,7 @@ __all__ = [
     "NotSentError",
     "NotSentTimeoutError",
     "NumericOverflowError",
+    "OnceKeyInUseError",
     "OutcomeUnknownError",
     "PasswordPolicyError",
     "PermissionDeniedError",
@@ -203,11 +206,29 @@ class PromotionDeniedError(ServerError):
 
 
 class InvalidIntegerError(ServerError):
-    """ENG-015 INCR or DECR of a value that is no integer."""
+    """ENG-015 INCR, DECR or ADD of a value that is no integer."""
 
 
 class NumericOverflowError(ServerError):
-    """ENG-016 INCR or DECR beyond 64 bits."""
+    """ENG-016 INCR, DECR or ADD beyond 64 bits."""
+
+
+class ConflictError(ServerError):
+    """CLI-009 a check of a transaction failed, and nothing was applied."""
+
+    items: Sequence[Item] = ()
+    """The present item of each check, in order."""
+
+    @classmethod
+    def with_items(cls, items: Sequence[Item]) -> Self:
+        """Return the error for checks that found these items."""
+        error = cls.of(ErrorCode.CHECK_FAILED, ErrorCode.CHECK_FAILED.message())
+        error.items = items
+        return error
+
+
+class OnceKeyInUseError(ServerError):
+    """ENG-018 the once key holds the record of another request, or another value."""
 
 
 class StorageError(ServerError):
@@ -259,6 +280,7 @@ _CLASSES: Final[Mapping[ErrorCode, type[ServerError]]] = MappingProxyType(
         ErrorCode.NOT_AN_INTEGER: InvalidIntegerError,
         ErrorCode.NUMERIC_OVERFLOW: NumericOverflowError,
         ErrorCode.UNSUPPORTED_IN_TRANSACTION: UnsupportedCommandError,
+        ErrorCode.ONCE_KEY_IN_USE: OnceKeyInUseError,
     }
 )
 

@@ -290,6 +290,11 @@ class ErrorCode(enum.Enum):
     )
     CLI_007 = ("CLI-007", "Local Command Response", "local command should not receive a response")
     CLI_008 = ("CLI-008", "Invalid Client Configuration", "invalid client configuration: {detail}")
+    CLI_009 = (
+        "CLI-009",
+        "Conflict",
+        "a checked key has changed, so nothing was applied; read it again and repeat",
+    )
 
     # Readable aliases. `name` stays the numbered one, on which released programs rely.
     EMPTY_COMMAND = CMD_001
@@ -382,6 +387,7 @@ class ErrorCode(enum.Enum):
     RESPONSE_ID_MISMATCH = CLI_006
     LOCAL_COMMAND_RESPONSE = CLI_007
     INVALID_CLIENT_CONFIGURATION = CLI_008
+    CHECK_FAILED = CLI_009
 
     @property
     def retryable(self) -> bool:

@@ -2,21 +2,27 @@
 
 from __future__ import annotations
 
+import random
 import time
 from abc import abstractmethod
 from typing import TYPE_CHECKING, Self, TypeVar
 
+from vaylix_client import _writes
 from vaylix_client._admin_commands import AdminCommands
+from vaylix_client._atomic import ONCE_SECONDS, OnceCall, once_of
 from vaylix_client._batch import Batch, PipelineCommands, TransactionCommands
 from vaylix_client._client_state import ClientState
 from vaylix_client._command import BlockingExecutor
 from vaylix_client._data_commands import DataCommands
 from vaylix_client._forks import watch_forks
+from vaylix_client._read_commands import ReadCommands
 from vaylix_client._retry import retry_pause_seconds
 from vaylix_client._session import Cause
 from vaylix_client._settings import ConnectOptions, Settings, resolve
+from vaylix_client._steps import Poll, Runtime, Send
 from vaylix_client._wire import check_login, is_login_decided
 from vaylix_client.blocking._dial import dial_leader
+from vaylix_client.blocking._driver import run_steps
 from vaylix_client.blocking._link import RawCommand, SocketLink
 from vaylix_client.blocking._semaphore import FairSemaphore, Waiter
 from vaylix_client.errors import ClientError, NotLeaderError
@@ -27,9 +33,13 @@ if TYPE_CHECKING:
     from types import TracebackType
     from typing import Unpack
 
+    from vaylix_client._arguments import Key, Lifetime, Value
     from vaylix_client._call import Call
+    from vaylix_client._item import Item
     from vaylix_client._route import Route
     from vaylix_client._session import Outcome
+    from vaylix_client._steps import Steps
+    from vaylix_protocol import Once
 
 __all__ = ["BlockingCommands", "Client", "Pipeline", "Transaction", "connect"]
 
@@ -93,16 +103,22 @@ class Transaction(_Block, TransactionCommands):
     All or nothing: if a call is refused, or the block is left by an exception, nothing is applied.
     Each method gives a `Pending` result, `results` lists all. Nothing is sent before the block
     ends. Leaving it raises `NotSentError` when it is certain that nothing was executed,
-    `OutcomeUnknownError` when an answer is missing that would tell. Nothing is retried.
+    `OutcomeUnknownError` when an answer is missing that would tell. Only a transaction with a
+    once key is retried. After `check` or `check_value` it raises `ConflictError` if one fails.
     """
 
-    __slots__ = ()
+    def __init__(self, run: Callable[[Self], None], once: Once | None = None) -> None:
+        super().__init__(run)
+        self._once = once
 
 
-class BlockingCommands(BlockingExecutor, DataCommands, AdminCommands):
+class BlockingCommands(BlockingExecutor, DataCommands, ReadCommands, AdminCommands):
     """What a client and a pool have in common: all commands, pipelines, transactions, scans."""
 
     __slots__ = ()
+
+    _settings: Settings
+    _is_closed: bool
 
     def scan(self, pattern: str | None = None, *, count: int | None = None) -> Iterator[str]:
         """Iterate over all keys that match `pattern`; `count` is a hint for the page size.
@@ -122,9 +138,50 @@ class BlockingCommands(BlockingExecutor, DataCommands, AdminCommands):
         """Return a pipeline: many calls in one write."""
         return Pipeline(self._run_pipeline)
 
-    def transaction(self) -> Transaction:
-        """Return a transaction: many calls as one."""
-        return Transaction(self._run_transaction)
+    def transaction(
+        self, *, once: Key | None = None, once_ttl: Lifetime = ONCE_SECONDS
+    ) -> Transaction:
+        """Return a transaction: many calls as one. `once` and `once_ttl` work as for `add`."""
+        return Transaction(self._commit, once_of(once, once_ttl))
+
+    def update(
+        self,
+        key: Key,
+        change: Callable[[bytes | None], Value],
+        *,
+        once: Key | None = None,
+        once_ttl: Lifetime = ONCE_SECONDS,
+    ) -> Item:
+        """Write `change(old value or None)`, keep the expiry, and return the new item.
+
+        After a conflict `change` is called again, until the call timeout ends with `ConflictError`.
+        It is applied at most once; `OutcomeUnknownError` says that a lost answer has left open
+        whether it was. A `once` key, as for `add`, settles that.
+        """
+        steps = _writes.update(self._runtime(), key, change, once_of(once, once_ttl))
+        return self._run(steps)
+
+    def _runtime(self) -> Runtime:
+        seconds = self._settings.call_timeout_seconds
+        return Runtime(time.monotonic, random.random, lambda: self._is_closed, seconds)
+
+    def _run(self, steps: Steps[T]) -> T:
+        return run_steps(steps, self._perform)
+
+    def _perform(self, step: Send | Poll) -> object:
+        assert isinstance(step, Send), "a poll needs a connection of its own"
+        if step.deadline is None:
+            return self.execute(step.call)
+        return self._execute_until(step.call, step.deadline)
+
+    @abstractmethod
+    def _execute_until(self, call: Call[T], deadline: float) -> T: ...
+
+    def _commit(self, transaction: Transaction) -> None:
+        if transaction.is_atomic:
+            self._run(transaction.atomic_steps())
+        else:
+            self._run_transaction(transaction)
 
     @abstractmethod
     def _run_pipeline(self, pipeline: Pipeline) -> None: ...
@@ -200,11 +257,16 @@ class Client(ClientState[SocketLink], BlockingCommands):
         Raise `ServerError`, `NotSentError`, `OutcomeUnknownError`, `InvalidCallError`, and
         `ConnectError` when the connection had to be replaced and could not.
         """
+        if isinstance(call, OnceCall):
+            return self._run(_writes.exactly_once(self._runtime(), call))
+        return self._execute_until(call, None)
+
+    def _execute_until(self, call: Call[T], deadline: float | None) -> T:
         attempts, failed_at = 0, 0.0
         while True:
             attempts += 1
             try:
-                return call.result(self._exchange_all([call])[0])
+                return call.result(self._exchange_all([call], deadline)[0])
             except NotLeaderError as error:
                 failed_at = failed_at or time.monotonic()
                 pause = self._leave(error, time.monotonic() - failed_at)
@@ -216,8 +278,12 @@ class Client(ClientState[SocketLink], BlockingCommands):
                     raise
             time.sleep(pause)
 
-    def _exchange_all(self, calls: Sequence[Call[object]]) -> list[Outcome]:
-        return self._exclusively(lambda seconds: self._connected().exchange_all(calls, seconds))
+    def _exchange_all(
+        self, calls: Sequence[Call[object]], deadline: float | None = None
+    ) -> list[Outcome]:
+        return self._exclusively(
+            lambda seconds: self._connected().exchange_all(calls, seconds, deadline)
+        )
 
     def _exclusively(self, use: Callable[[float | None], T], *, waits_forever: bool = False) -> T:
         """Call `use` while no other thread has the connection, with the seconds that remain."""

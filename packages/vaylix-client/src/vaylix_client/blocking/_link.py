@@ -128,15 +128,24 @@ class SocketLink:
             self.abort(Cause.io_error(f"no reply {self._late_seconds:g} s after its call ended"))
 
     def exchange_all(
-        self, calls: Sequence[Call[object] | RawCommand], seconds: float | None
+        self,
+        calls: Sequence[Call[object] | RawCommand],
+        seconds: float | None,
+        latest: float | None = None,
     ) -> list[Outcome]:
         """Send many commands, at most `in_flight_max` ahead of their replies; return outcomes.
 
         When the time is over, calls without a reply end as interrupted. The connection stays
-        usable; the next call drops their late replies.
+        usable; the next call drops their late replies. Nothing is sent or waited for after the
+        monotonic time `latest`.
         """
-        if not self._session.has_server_limits and depends_on_server(c.command for c in calls):
-            self._probe_server(seconds)
+        commands = [call.command for call in calls]
+        if depends_on_server(commands) and self._session.must_probe(commands):
+            self._probe_server(seconds, latest)
+        if latest is not None:
+            seconds = min(latest - time.monotonic(), inf if seconds is None else seconds)
+            if seconds <= 0:
+                return [self._timeout_cause(0).not_sent() for _ in calls]
         deadline = None if seconds is None else time.monotonic() + seconds
         tickets: list[Ticket[_Slot]] = []
         self._is_amid_exchange = True
@@ -156,7 +165,7 @@ class SocketLink:
         self, plan: TransactionPlan, seconds: float | None
     ) -> tuple[Reply, ...] | ClientError:
         """Run a transaction and return its outcome. A timeout closes the connection."""
-        if not self._session.has_server_limits and depends_on_server(plan.commands):
+        if depends_on_server(plan.commands) and self._session.must_probe(plan.commands):
             self._probe_server(seconds)
         deadline = None if seconds is None else time.monotonic() + seconds
         burst: tuple[Command, ...] | None = plan.first_burst()
@@ -184,8 +193,9 @@ class SocketLink:
         self._selector.close()
         self._socket.close()
 
-    def _probe_server(self, seconds: float | None) -> None:
-        info, health = self.exchange_all([RawCommand(Info()), RawCommand(Health())], seconds)
+    def _probe_server(self, seconds: float | None, latest: float | None = None) -> None:
+        probes = [RawCommand(Info()), RawCommand(Health())]
+        info, health = self.exchange_all(probes, seconds, latest)
         self._session.set_server_limits(info, health)
 
     def _submit(self, command: Command, *, reads_only: bool) -> Ticket[_Slot]:

@@ -90,6 +90,9 @@ class Pool(BlockingCommands):
         """Execute a call on a borrowed connection."""
         return self._lend(lambda client: client.execute(call))
 
+    def _execute_until(self, call: Call[T], deadline: float) -> T:
+        return self._lend(lambda client: client._execute_until(call, deadline))  # noqa: SLF001
+
     def _lend(self, use: Callable[[Client], T]) -> T:
         # As `acquire`, which an exception from outside can leave between its generator and its
         # `with` block; the permit is then released only with the traceback.

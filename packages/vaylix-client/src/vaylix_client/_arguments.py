@@ -1,0 +1,85 @@
+"""Arguments of calls as the wire wants them: keys, values, numbers and lifetimes. Pure."""
+
+from __future__ import annotations
+
+import math
+from datetime import timedelta
+from typing import Final, TypeAlias
+
+from vaylix_client.errors import InvalidCallError, option_conflict, unsendable
+from vaylix_protocol import ErrorCode, Expiration, LocalProtocolError, TimeUnit
+from vaylix_protocol.grammar import Conflict
+
+__all__ = [
+    "Key",
+    "Lifetime",
+    "Value",
+    "expiration_of",
+    "in_range",
+    "lifetime_ms",
+    "positive_lifetime_ms",
+    "to_bytes",
+]
+
+Key: TypeAlias = str | bytes
+Value: TypeAlias = bytes | str
+Lifetime: TypeAlias = float | timedelta
+"""Seconds, whole or not, or a `timedelta`. It is rounded up to a millisecond."""
+
+_U64_MAX: Final = 2**64 - 1
+_MILLISECOND: Final = timedelta(milliseconds=1)
+
+
+def to_bytes(text: str | bytes) -> bytes:
+    """Return a key or a value as bytes; text is encoded as UTF-8."""
+    if isinstance(text, str):
+        try:
+            return text.encode()
+        except UnicodeEncodeError:
+            # A lone surrogate, which has no encoding.
+            raise unsendable(LocalProtocolError.of(ErrorCode.INVALID_UTF8)) from None
+    if isinstance(text, bytes):
+        return text
+    raise TypeError(f"expected str or bytes, got {type(text).__name__}")
+
+
+def in_range(field: str, number: int, maximum: int = _U64_MAX, minimum: int = 0) -> int:
+    """Return `number`; raise `InvalidCallError` if it is out of range."""
+    if not minimum <= number <= maximum:
+        raise _invalid(field, number)
+    return number
+
+
+def lifetime_ms(lifetime: Lifetime, field: str = "seconds", unit_ms: int = 1000) -> int:
+    """Return whole milliseconds. Raise `InvalidCallError` if it is negative, NaN or too long.
+
+    Rounded up, since 0 would delete the key.
+    """
+    ms = lifetime / _MILLISECOND if isinstance(lifetime, timedelta) else lifetime * unit_ms
+    if not 0 <= ms <= _U64_MAX:
+        raise _invalid(field, lifetime)
+    # The inner rounding keeps 4.03 s, which is 4030.0000000000005 ms as a float, at 4030 ms.
+    return max(math.ceil(round(ms, 4)), int(ms > 0))
+
+
+def positive_lifetime_ms(lifetime: Lifetime, field: str) -> int:
+    """Like `lifetime_ms`, but refuse 0, too."""
+    return in_range(field, lifetime_ms(lifetime, field), minimum=1)
+
+
+def expiration_of(name: str, ex: Lifetime | None, px: Lifetime | None) -> Expiration | None:
+    """Return the option of the command `name`; a number in `px` counts milliseconds."""
+    if px is not None:
+        if ex is not None:
+            raise option_conflict(name, Conflict.ONE_EXPIRATION)
+        return Expiration(TimeUnit.MILLISECONDS, lifetime_ms(px, "milliseconds", unit_ms=1))
+    if ex is None:
+        return None
+    if isinstance(ex, int):
+        return Expiration(TimeUnit.SECONDS, in_range("seconds", ex))
+    return Expiration(TimeUnit.MILLISECONDS, lifetime_ms(ex))
+
+
+def _invalid(field: str, value: object) -> InvalidCallError:
+    code = ErrorCode.INVALID_INTEGER_ARGUMENT
+    return InvalidCallError.of(code, code.message(field=field, value=value))

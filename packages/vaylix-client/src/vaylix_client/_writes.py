@@ -1,0 +1,132 @@
+"""Writes that repeat themselves: after a conflict, or after an unknown outcome. Pure.
+
+An unknown outcome is settled only by an answer to the same request. Whatever else ends the
+attempts, the caller gets `OutcomeUnknownError`: the first one may have been applied.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from vaylix_client._arguments import to_bytes
+from vaylix_client._atomic import OnceCall, atomic_call, conflict
+from vaylix_client._call import Call
+from vaylix_client._item import Item
+from vaylix_client._read_commands import ReadCommands
+from vaylix_client._retry import backoff_seconds
+from vaylix_client._session import not_sent_after
+from vaylix_client._steps import Pause, is_transient, send
+from vaylix_client.errors import ClientError, ConflictError, OutcomeUnknownError
+from vaylix_protocol import Atomic, RevisionGuard, Set
+from vaylix_protocol import Item as WireItem
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from vaylix_client._arguments import Key, Value
+    from vaylix_client._steps import Runtime, Steps
+    from vaylix_protocol import AtomicResult, Once
+
+__all__ = ["checked", "exactly_once", "update"]
+
+T = TypeVar("T")
+
+_CONFLICT_PAUSE_SECONDS_MIN: Final = 0.002
+_CONFLICT_DOUBLINGS_MAX: Final = 8
+
+
+def exactly_once(runtime: Runtime, call: OnceCall[T]) -> Steps[T]:
+    """Send a call with a once key until its outcome is known, or its time for retries is over."""
+    deadline = runtime.now() + call.retry_seconds
+    attempt = Call(call.command, call.decode)
+    try:
+        return (yield from send(attempt))
+    except OutcomeUnknownError as unknown:
+        return (yield from _repeat(runtime, attempt, unknown, deadline))
+
+
+def checked(call: Call[AtomicResult]) -> Steps[AtomicResult]:
+    """Send the ATOMIC of a transaction. Raise `ConflictError` if a guard fails."""
+    result = yield from send(call)
+    if result.succeeded:
+        return result
+    if not result.is_repeat:
+        raise conflict(result)
+    # The record of a once key holds no items.
+    assert isinstance(call.command, Atomic)
+    try:
+        items = yield from send(ReadCommands.read_many(*(g.key for g in call.command.guards)))
+    except ClientError as error:
+        raise conflict(result) from error
+    raise ConflictError.with_items(items)
+
+
+def update(
+    runtime: Runtime, key: Key, change: Callable[[bytes | None], Value], once: Once | None
+) -> Steps[Item]:
+    """Read, change and write a key until no other write comes between; return the new item."""
+    name, deadline, conflicts = to_bytes(key), runtime.deadline(), 0
+    while True:
+        item = yield from _read(runtime, name, deadline)
+        value = to_bytes(change(item.value))
+        # A once key answers a request that has failed with that failure, even if the key is as
+        # expected again. Naming the guard twice makes the next request a different one.
+        copies = 1 if once is None else 1 + conflicts % 2
+        guards = [RevisionGuard(name, item.revision, item.expires_at_ms)] * copies
+        call = atomic_call(guards, [Set(name, value, keep_ttl=True)], once)
+        try:
+            result = yield from send(call)
+        except OutcomeUnknownError as unknown:
+            # An absent key can have been written and deleted since, so its guard may hold twice.
+            if once is not None or item.value is None:
+                raise
+            result = yield from _repeat(runtime, call, unknown, deadline)
+            if not result.succeeded:
+                why = "the key has changed, perhaps by this update; `once` makes that certain"
+                raise _still_unknown(unknown, why) from None
+        if result.succeeded:
+            written = WireItem(name, value, result.revision, item.expires_at_ms)
+            return Item.of(written, result.now_ms)
+        if runtime.now() >= deadline:
+            raise conflict(result)
+        longest = _CONFLICT_PAUSE_SECONDS_MIN * 2 ** min(conflicts, _CONFLICT_DOUBLINGS_MAX)
+        conflicts += 1
+        yield Pause(runtime.random() * longest)
+
+
+def _read(runtime: Runtime, key: bytes, deadline: float) -> Steps[Item]:
+    """Read a key. A lost answer is not reported, since it would look like that of the write."""
+    attempts = 0
+    while True:
+        try:
+            return (yield from send(ReadCommands.read(key)))
+        except OutcomeUnknownError as error:
+            if runtime.now() >= deadline or runtime.is_closed():
+                raise not_sent_after(error) from error
+        attempts += 1
+        yield Pause(backoff_seconds(attempts))
+
+
+def _repeat(
+    runtime: Runtime, call: Call[T], unknown: OutcomeUnknownError, deadline: float
+) -> Steps[T]:
+    last: ClientError = unknown
+    attempts = 0
+    while is_transient(last) and not runtime.is_closed():
+        attempts += 1
+        yield Pause(max(0.0, min(backoff_seconds(attempts), deadline - runtime.now())))
+        if runtime.now() >= deadline:
+            break
+        try:
+            return (yield from send(call, deadline))
+        except ClientError as error:
+            last = error
+    if last is unknown:
+        raise unknown
+    raise _still_unknown(unknown, f"repeating it ended with {last}") from last
+
+
+def _still_unknown(unknown: OutcomeUnknownError, why: str) -> OutcomeUnknownError:
+    error = OutcomeUnknownError(unknown.code, unknown.name, unknown.message)
+    error.hint = why
+    return error
