@@ -40,7 +40,10 @@ __all__ = [
     "InvalidIntegerError",
     "InvalidPermissionError",
     "LastAdminError",
+    "LockLostError",
+    "LockTimeoutError",
     "MaintenanceModeError",
+    "NotALockError",
     "NotFoundError",
     "NotLeaderError",
     "NotSentError",
@@ -82,7 +85,7 @@ class ClientError(Exception):
         return cls(code.code, code.title, message, retryable=retryable)
 
     def __str__(self) -> str:
-        # Spelled out because TimeoutError, a base of two classes below, formats errors in its own
+        # Spelled out because TimeoutError, a base of some classes below, formats errors in its own
         # way.
         text = describe_error(self.code, self.name, self.message)
         return f"{text}; {self.hint}" if self.hint else text
@@ -127,6 +130,18 @@ class OutcomeUnknownError(ClientError):
 
 class CallTimeoutError(OutcomeUnknownError, TimeoutError):
     """Outcome unknown: no answer within the time of the call."""
+
+
+class LockTimeoutError(ClientError, TimeoutError):
+    """CLI-010 the lock was not acquired within `wait`."""
+
+
+class LockLostError(ClientError):
+    """CLI-011 the lock was lost within its block; another owner may have had it."""
+
+
+class NotALockError(ClientError):
+    """CLI-012 the key of a lock holds another value, which is left as it is."""
 
 
 class ServerError(ClientError):

@@ -295,6 +295,17 @@ class ErrorCode(enum.Enum):
         "Conflict",
         "a checked key has changed, so nothing was applied; read it again and repeat",
     )
+    CLI_010 = ("CLI-010", "Lock Timeout", "'{name}' was not acquired within {seconds} s: {why}")
+    CLI_011 = (
+        "CLI-011",
+        "Lock Lost",
+        "'{name}' may have another owner, since {why}; writes without its token were not protected",
+    )
+    CLI_012 = (
+        "CLI-012",
+        "Not A Lock",
+        "key '{name}' holds another value; give the lock a name of its own, or delete the key",
+    )
 
     # Readable aliases. `name` stays the numbered one, on which released programs rely.
     EMPTY_COMMAND = CMD_001
@@ -388,6 +399,9 @@ class ErrorCode(enum.Enum):
     LOCAL_COMMAND_RESPONSE = CLI_007
     INVALID_CLIENT_CONFIGURATION = CLI_008
     CHECK_FAILED = CLI_009
+    LOCK_TIMEOUT = CLI_010
+    LOCK_LOST = CLI_011
+    NOT_A_LOCK = CLI_012
 
     @property
     def retryable(self) -> bool:
