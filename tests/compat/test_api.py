@@ -20,6 +20,12 @@ CONTRADICTIONS = {
         "3ed27ce [module vaylix_server] Settings(): "
         "the default of `write_ack_mode` was 'local' and is 'majority'"
     ),
+    # Watchers hold connections. A higher limit refuses no client that the old one admitted.
+    *(
+        f"{release} [module vaylix_server] Settings(): "
+        "the default of `max_connections` was 256 and is 4096"
+        for release in ("3ed27ce", "79324c4")
+    ),
     # The releases name the first argument differently. Both keywords are accepted.
     "79324c4 [module vaylix_audit] AuditLog(): `path` took the position of `site`",
 }

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.long
 TABLE = """
 bind                                127.0.0.1      [::1]
 port                                9173           65535
-max-connections                     256            7
+max-connections                     4096           7
 snapshot-interval-seconds           -              3601      .
 expiration-sweep-interval-seconds   -              3602      .
 idle-timeout-seconds                -              3603      .

@@ -30,6 +30,12 @@ def test_a_hard_limit_that_is_too_low_is_logged(tmp_path: Path) -> None:
         assert any("needs 628 file descriptors" in line for line in server.lines)
 
 
+def test_the_default_is_lowered_to_what_the_hard_limit_allows(tmp_path: Path) -> None:
+    with ServerProcess(tmp_path / "data", wrapper=limited(1024)) as server:
+        assert any("--max-connections is 896 instead of 4096" in line for line in server.lines)
+        assert not any("needs" in line for line in server.lines)
+
+
 def test_a_failed_accept_affects_only_that_connection(tmp_path: Path) -> None:
     server = ServerProcess(
         tmp_path / "data", "--handshake-timeout-seconds=100", wrapper=limited(100)

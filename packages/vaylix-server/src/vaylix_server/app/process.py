@@ -16,12 +16,14 @@ import os
 import signal
 import sys
 import threading
+from dataclasses import replace
 from typing import TYPE_CHECKING, NoReturn
 
 from vaylix_server.app.server import Server, compose
 from vaylix_server.errors import SettingsError
+from vaylix_server.settings import Settings
 from vaylix_server.snapshots.gc_tuning import tune_gc
-from vaylix_server.system.descriptors import provide_descriptors
+from vaylix_server.system.descriptors import fit_connections, provide_descriptors
 from vaylix_server.system.signals import DEFERRED_SIGNALS
 from vaylix_server.system.systemd import ServiceManager
 from vaylix_server.telemetry.event_log import BackgroundLog, EventLog
@@ -30,8 +32,6 @@ from vaylix_server.telemetry.python_logging import forwarding_to
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from types import FrameType
-
-    from vaylix_server.settings import Settings
 
 __all__ = ["check_settings", "run_server"]
 
@@ -57,6 +57,7 @@ def run_server(settings: Settings, *, notes: Sequence[str] = ()) -> int:
     try:
         # Before the plugins are imported, which may log.
         with forwarding_to(log):
+            settings = _fit_default_connections(settings, log)
             server = _compose_for_process(settings, log)
             missing = provide_descriptors(settings.max_connections)
             for note in (*notes, *([missing] if missing else [])):
@@ -75,6 +76,19 @@ def check_settings(settings: Settings) -> None:
     Ports and the data directory are not tried, since a running server may hold them.
     """
     asyncio.run(_compose_for_process(settings, EventLog(io.StringIO())).check())
+
+
+def _fit_default_connections(settings: Settings, log: EventLog) -> Settings:
+    """Lower the default of `--max-connections` to the limit of file descriptors."""
+    wanted = settings.max_connections
+    if wanted != Settings.max_connections or (allowed := fit_connections(wanted)) == wanted:
+        return settings
+    log.info(
+        "server.configuration",
+        f"--max-connections is {allowed} instead of {wanted}, for lack of file descriptors; "
+        f"raise their limit (LimitNOFILE of systemd, ulimit -n) for more",
+    )
+    return replace(settings, max_connections=allowed)
 
 
 def _compose_for_process(settings: Settings, log: EventLog) -> Server:

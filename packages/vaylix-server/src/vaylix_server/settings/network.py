@@ -47,9 +47,11 @@ class Network:
         ),
     )
     max_connections: int = field(
-        default=256,
+        default=4096,
         metadata=setting(
-            Number(1, 65_536), "Maximum number of client connections; further ones are refused."
+            Number(1, 65_536),
+            "Maximum number of client connections; further ones are refused. The default is "
+            "lowered to what the limit of file descriptors allows, but not below 256.",
         ),
     )
     handshake_timeout_seconds: int = field(

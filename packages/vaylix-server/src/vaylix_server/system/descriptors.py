@@ -7,10 +7,20 @@ from __future__ import annotations
 
 import resource
 
-__all__ = ["provide_descriptors"]
+__all__ = ["fit_connections", "provide_descriptors"]
 
 # For listeners, the log, snapshots, the archive, plugins and the interpreter.
 RESERVED = 128
+# Below this, a warning serves the operator better than a lower limit.
+_FITTED_MIN = 256
+
+
+def fit_connections(wanted: int) -> int:
+    """Return `wanted`, or fewer connections if the hard limit has no descriptors for so many."""
+    hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    if hard == resource.RLIM_INFINITY:
+        return wanted
+    return min(wanted, max(hard - RESERVED, _FITTED_MIN))
 
 
 def provide_descriptors(max_connections: int) -> str | None:
