@@ -1,0 +1,336 @@
+"""WAIT answers at the first change, and at nothing else but its end."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from copy import copy
+from dataclasses import replace
+
+import pytest
+
+import vaylix_protocol as vtp
+from support.local_cluster import LocalCluster, lose_messages, until
+from vaylix_protocol import Changed, Ok
+from vaylix_replication.messages import Append
+from vaylix_server.access import AccessState
+from vaylix_server.settings import Settings
+from vaylix_server.telemetry.histograms import Histograms
+from vaylix_server.testing import serve_in_memory
+from vaylix_server.waits.watches import OUTDATED_MAX, Watches
+from vaylix_storage import Keyspace
+from vaylix_storage import commands as log
+
+OPEN = Settings(disable_auth=True)
+ABSENT = vtp.Tag(0, 0)
+NONE = Changed(())
+PASSWORD = "a long password 1"
+
+
+def key(name: bytes, tag: vtp.Tag = ABSENT) -> vtp.Selector:
+    return vtp.Selector(name, tag)
+
+
+def prefix(name: bytes, tag: vtp.Tag = ABSENT) -> vtp.Selector:
+    return vtp.Selector(name, tag, is_prefix=True)
+
+
+def wait(*selectors: vtp.Selector) -> vtp.Wait:
+    return vtp.Wait(vtp.WAIT_MS_MAX, selectors)
+
+
+def expire(name: bytes, ms: int) -> vtp.Atomic:
+    return vtp.Atomic((), (vtp.ExpireMs(name, ms),))
+
+
+async def present(client) -> tuple[vtp.Selector, ...]:
+    """Return the key `p/a` and the prefix `p/` as they are."""
+    items, page = await client.ask_all([vtp.Read((b"p/a",)), vtp.ReadPrefix(b"p/", None, 1)])
+    return key(b"p/a", items.items[0].tag), prefix(b"p/", page.tag)
+
+
+async def until_waiting(server, count: int = 1) -> None:
+    """Return when so many WAITs are open and have been compared."""
+    services = server.server.services
+
+    async def are_open() -> bool:
+        return services.metrics.connections_waiting == count
+
+    await until(are_open)
+    confirmed = asyncio.get_running_loop().create_future()
+    services.confirmer.confirm(confirmed.set_result)
+    await confirmed
+    await asyncio.sleep(0.01)
+
+
+async def answer(client) -> vtp.Reply:
+    """Return a reply that comes before the timeout of the WAIT."""
+    async with asyncio.timeout(vtp.WAIT_MS_MAX / 2000):
+        return await client.receive()
+
+
+async def test_it_answers_at_once_which_tags_differ_and_none_at_the_timeout(tmp_path) -> None:
+    async with serve_in_memory(tmp_path, OPEN) as server:
+        client = await server.handshake()
+        await client.ask(vtp.Set(b"p/a", b"v"))
+        same = await present(client)
+        client.send(wait(key(b"p/a"), *same, key(b"p/"), prefix(b"p/a"), key(b"p/a")))
+        assert await answer(client) == Changed((0, 4, 5))
+        for timeout_ms in (0, 20):
+            assert await client.ask(vtp.Wait(timeout_ms, same)) == NONE
+
+
+@pytest.mark.parametrize(
+    ("writes", "positions"),
+    [
+        ([vtp.Set(b"p/a", b"1")], (0, 1)),
+        ([vtp.Set(b"other", b"1")] * 20 + [vtp.Set(b"p/new", b"")], (1,)),
+        ([vtp.Set(b"p/a", b"v" * 1000)], (0, 1)),
+        ([vtp.MSet(((b"p/", b"v"),))], (1,)),
+        ([vtp.Incr(b"p/b")], (1,)),
+        ([vtp.Del((b"p/a",))], (0, 1)),
+        ([vtp.Rename(b"p/b", b"other")], (1,)),
+        ([vtp.Multi(), vtp.Del((b"p/b",)), vtp.Incr(b"p/a"), vtp.Exec()], (0, 1)),
+        ([vtp.Clear()], (0, 1)),
+        ([expire(b"p/a", 30)], (0, 1)),
+        ([expire(b"p/b", 3_600_000), expire(b"p/b", 30)], (1,)),
+    ],
+)
+async def test_every_kind_of_change_wakes_it(tmp_path, writes, positions) -> None:
+    async with serve_in_memory(tmp_path, OPEN) as server:
+        watcher, writer = await server.handshake(), await server.handshake()
+        await writer.ask_all([vtp.Set(b"p/a", b"1"), vtp.Set(b"p/b", b"1")])
+        watcher.send(wait(*await present(watcher), prefix(b"q"), prefix(b"p/long/name")))
+        await until_waiting(server)
+        await writer.ask_all(writes)
+        assert await answer(watcher) == Changed(positions)
+
+
+async def test_a_restore_wakes_it(tmp_path) -> None:
+    async with serve_in_memory(tmp_path, OPEN) as server:
+        watcher, writer = await server.handshake(), await server.handshake()
+        _, dump, _ = await writer.ask_all([vtp.Set(b"p/a", b"1"), vtp.Backup(), vtp.Clear()])
+        watcher.send(wait(*await present(watcher), key(b"other")))
+        await until_waiting(server)
+        await writer.ask(vtp.Restore(dump.data.decode()))
+        assert await answer(watcher) == Changed((0, 1))
+
+
+async def test_renewals_rollbacks_and_other_keys_wake_no_one(tmp_path) -> None:
+    async with serve_in_memory(tmp_path, OPEN) as server:
+        watcher, writer = await server.handshake(), await server.handshake()
+        await writer.ask(vtp.Set(b"p/a", b"text"))
+        watcher.send(wait(*await present(watcher)))
+        await until_waiting(server)
+        await writer.ask_all([vtp.Multi(), vtp.Set(b"p/b", b""), vtp.Incr(b"p/a"), vtp.Exec()])
+        await writer.ask_all([vtp.Set(b"p", b""), vtp.Set(b"p0", b""), vtp.Del((b"p/none",))])
+        await writer.ask(expire(b"p/a", 3_600_000))
+        await writer.ask(vtp.Persist(b"p/a"))
+        await until_waiting(server)
+        watcher.send(vtp.Ping())
+        assert await answer(watcher) == NONE
+
+
+async def test_the_next_request_ends_it_and_earlier_writes_count(tmp_path) -> None:
+    async with serve_in_memory(tmp_path, OPEN) as server:
+        client, write = await server.handshake(), vtp.Set(b"k", b"v")
+        client.send(wait(key(b"k")))
+        await until_waiting(server)
+        client.send(write)
+        assert [await answer(client), await answer(client)] == [NONE, Ok()]
+        pipeline = [vtp.Del((b"k",)), wait(key(b"k")), wait(key(b"k")), write, wait(key(b"k"))]
+        async with asyncio.timeout(30):
+            replies = await client.ask_all(pipeline)
+        assert replies == [vtp.CountReply(1), NONE, NONE, Ok(), Changed((0,))]
+
+
+@pytest.mark.parametrize("how", ["close", "abort", "CLOSE CLIENT"])
+async def test_the_end_of_its_connection_frees_it(tmp_path, how) -> None:
+    async with serve_in_memory(tmp_path, OPEN) as server:
+        client, services = await server.handshake(), server.server.services
+        client.send(wait(key(b"k"), key(b"k"), prefix(b"p/")))
+        await until_waiting(server)
+        if how == "CLOSE CLIENT":
+            await (await server.handshake()).ask(vtp.CloseClient(1))
+        else:
+            getattr(client.transport, how)()
+        async with asyncio.timeout(30):
+            await until_waiting(server, 0)
+        assert services.keyspace.table.changed is None, "writes cost what they did before"
+
+
+async def test_a_shutdown_ends_it_at_once(tmp_path) -> None:
+    async with serve_in_memory(tmp_path, OPEN) as server:
+        client = await server.handshake()
+        client.send(wait(key(b"k")))
+        await until_waiting(server)
+    reply = await client.receive()
+    assert reply.code == "SRV-037"
+    assert "stopping" in reply.message
+
+
+@pytest.mark.parametrize(
+    ("change", "code"),
+    [
+        (vtp.RevokePermission("read", "p/*", "r"), vtp.ErrorCode.PERMISSION_DENIED),
+        (vtp.DropUser("ann"), vtp.ErrorCode.AUTH_REQUIRED),
+    ],
+)
+@pytest.mark.parametrize("writes", [[], [vtp.Set(b"p/a", b"")]], ids=["idle", "then a write"])
+async def test_a_lost_right_ends_it_and_shows_no_change(tmp_path, change, code, writes) -> None:
+    async with serve_in_memory(tmp_path) as server:
+        admin = await server.login()
+        await admin.ask_all(
+            [
+                vtp.CreateUser("ann", PASSWORD),
+                vtp.CreateRole("r"),
+                vtp.GrantPermission("read", "p/*", "r"),
+                vtp.GrantRole("r", "ann"),
+            ]
+        )
+        ann = await server.login("ann", PASSWORD)
+        assert (await ann.ask(wait(key(b"p/a"), key(b"q")))).code == "SRV-017"
+        ann.send(wait(key(b"p/a"), prefix(b"p/")))
+        await until_waiting(server)
+        await admin.ask_all([change, *writes])
+        assert (await answer(ann)).code == code.code
+
+
+async def test_bad_input_gets_its_limit_and_a_remedy(tmp_path) -> None:
+    async with serve_in_memory(tmp_path, OPEN) as server:
+        client, longest = await server.handshake(), b"k" * OPEN.max_key_bytes
+        assert await client.ask(vtp.Wait(0, (key(longest),) * vtp.SELECTORS_MAX)) == NONE
+        for command, text in (
+            (wait(), "1 to 256"),
+            (wait(*[key(b"k")] * (vtp.SELECTORS_MAX + 1)), "another connection"),
+            (vtp.Wait(vtp.WAIT_MS_MAX + 1, (key(b"k"),)), "60000 ms"),
+            (wait(prefix(longest + b"k")), "--max-key-bytes"),
+        ):
+            reply = await client.ask(command)
+            assert reply.code == "SRV-013"
+            assert text in reply.message
+        assert (await client.ask_all([vtp.Multi(), wait(key(b"k"))]))[1].code == "SRV-016"
+
+
+async def test_a_prefix_that_is_or_becomes_too_large_is_refused(tmp_path) -> None:
+    async with serve_in_memory(tmp_path, OPEN) as server:
+        watcher, writer = await server.handshake(), await server.handshake()
+        await writer.ask_all([vtp.Set(b"p/%d" % each, b"") for each in range(vtp.PREFIX_KEYS_MAX)])
+        command = wait(*await present(watcher))
+        watcher.send(command)
+        await until_waiting(server)
+        await writer.ask(vtp.Set(b"p/more", b""))
+        for reply in (await answer(watcher), await watcher.ask(command)):
+            assert reply.code == "SRV-013"
+            assert "'p/' has more than 10000 keys" in reply.message
+
+
+async def test_watchers_share_a_tag_and_a_renewal_computes_none(tmp_path, monkeypatch) -> None:
+    async with serve_in_memory(tmp_path, OPEN) as server:
+        writer = await server.handshake()
+        await writer.ask(vtp.Set(b"p/a", b""))
+        command = wait((await present(writer))[1])
+        watchers = [await server.handshake() for _ in range(100)]
+        refresh, calls = Watches.refresh, []
+        monkeypatch.setattr(Watches, "refresh", lambda *given: calls.append(1) or refresh(*given))
+        for watcher in watchers:
+            watcher.send(command)
+        await until_waiting(server, 100)
+        for seconds in range(3600, 3590, -1):
+            await writer.ask(expire(b"p/a", seconds * 1000))
+        await writer.ask(vtp.Set(b"p/a", b""))
+        assert [await answer(watcher) for watcher in watchers] == [Changed((0,))] * 100
+        assert len(calls) == 2
+
+
+def test_outdated_wake_ups_are_bounded() -> None:
+    keyspace = Keyspace()
+    watches = Watches(keyspace)
+    watch = watches.add(key(b"k"), object())
+    for ttl_ms in range(10_000, 9000, -1):
+        keyspace.apply([log.Set(b"k", b"", log.SetOptions(ttl_ms=ttl_ms))], 0, want_results=False)
+        assert watches.note_batch(lambda: 0)
+        watches.refresh(watch, 0)
+        assert watches.wake_up_count <= 2 + OUTDATED_MAX
+        assert watches.note_time(0) == ttl_ms
+
+
+async def test_it_is_neither_idle_nor_slow_and_operators_see_it(tmp_path, monkeypatch) -> None:
+    settings = replace(OPEN, audit_commands=True, slow_command_threshold_ms=1000)
+    async with serve_in_memory(tmp_path, replace(settings, idle_timeout_seconds=1)) as server:
+        metrics = server.server.services.metrics
+        monkeypatch.setattr(metrics, "histograms", Histograms())
+        watcher = await server.handshake()
+        watcher.send(wait(key(b"k")))
+        await until_waiting(server)
+        await asyncio.sleep(1.2)
+        admin = await server.handshake()
+        clients, shown = await admin.ask_all([vtp.ShowClients(), vtp.Metrics()])
+        assert b"idle=0.0 last=WAIT" in dict(clients.pairs)[b"1"]
+        assert dict(shown.pairs)[b"vaylix.server.connection.waiting"] == b"1"
+        await admin.ask(vtp.Set(b"k", b""))
+        assert await answer(watcher) == Changed((0,))
+        assert "wait" not in metrics.histograms.requests
+    lines = (server.settings.data_dir / "audit.log").read_text().splitlines()
+    events = [event for event in map(json.loads, lines) if event["opcode"] == "WAIT"]
+    assert [(event["event_type"], event["status"]) for event in events] == [("command", "ok")]
+
+
+async def with_revisions(cluster):
+    nodes = await cluster.roles()
+
+    async def is_active() -> bool:
+        return all(node.server.services.write_path.state_machine_version >= 5 for node in nodes)
+
+    await until(is_active)
+    return nodes
+
+
+async def watch_on(node, command):
+    client = await node.connect()
+    client.send(command)
+    await until_waiting(node)
+    return client
+
+
+async def test_every_node_is_current_and_wakes_at_a_write_and_at_an_expiry(tmp_path) -> None:
+    async with LocalCluster(tmp_path) as cluster:
+        leader, *_ = await with_revisions(cluster)
+        await cluster.add("replica", replication_upstream=f"127.0.0.1:{leader.settings.port}")
+        nodes = await with_revisions(cluster)
+        for write in (vtp.Set(b"p/a", b"1"), expire(b"p/a", 100)):
+            command = wait(*await present(leader.client))
+            watchers = [await watch_on(node, command) for node in nodes]
+            await leader.ask(write)
+            assert [await answer(watcher) for watcher in watchers] == [Changed((0, 1))] * 4
+        for node in nodes:
+            await leader.ask(vtp.Set(b"p/a", b"2"))
+            assert await node.ask(vtp.Wait(0, await present(leader.client))) == NONE
+
+
+async def test_a_node_that_falls_behind_or_loses_its_leader_ends_it(tmp_path, monkeypatch) -> None:
+    async with LocalCluster(tmp_path) as cluster:
+        leader, behind, other = await with_revisions(cluster)
+        watchers = [
+            await watch_on(node, wait(key(node.name.encode()))) for node in (leader, behind)
+        ]
+        lose_messages(monkeypatch, behind, lambda message: isinstance(message, Append))
+        await leader.ask(vtp.Set(behind.name.encode(), b"v"))
+        assert (await answer(watchers[1])).code == "SRV-037"
+        assert (await behind.ask(vtp.Wait(0, (key(b"k"),)))).code == "SRV-037"
+        await behind.stop()
+        await other.stop()
+        assert (await answer(watchers[0])).code == "SRV-037"
+
+
+async def test_an_installed_snapshot_wakes_it(tmp_path) -> None:
+    async with serve_in_memory(tmp_path, OPEN) as server:
+        watcher, write_path = await server.handshake(), server.server.services.write_path
+        watcher.send(wait(key(b"p/a"), prefix(b"p/"), prefix(b"q/")))
+        await until_waiting(server)
+        state = copy(write_path._machine)
+        state.access, state.keyspace = AccessState(), Keyspace()
+        state.keyspace.enable_revisions()
+        state.keyspace.set_all([b"p/a"], [b"v"], 1)
+        write_path.replace_state(state)
+        assert await answer(watcher) == Changed((0, 1))
