@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from vaylix_postgres import PostgresStore, vaylix_data_engines
+from vaylix_server.interfaces import EngineKeys
 from vaylix_server.testing import ENGINE_CHECKS, EngineUnderTest
 from vaylix_storage import Entry
 
@@ -23,6 +24,7 @@ SELECT name FROM pg_settings WHERE source = 'session'
 UNION ALL SELECT name FROM pg_prepared_statements
 UNION ALL SELECT name FROM pg_cursors
 UNION ALL SELECT 'a lock' FROM pg_locks WHERE locktype = 'advisory' AND pid = pg_backend_pid()
+UNION ALL SELECT 'a setting' WHERE current_setting('vaylix.assigns_revisions', true) <> ''
 UNION ALL SELECT 'a temporary table' WHERE pg_my_temp_schema() <> 0"""
 CHECKS = {check.__name__: check for check in ENGINE_CHECKS}
 
@@ -103,7 +105,9 @@ async def proxy_for(postgres: Postgres) -> AsyncIterator[Proxy]:
                 await asyncio.gather(*proxy.relays)
 
 
-@pytest.mark.parametrize("name", ["check_scans_in_order", "check_prevents_write_skew"])
+@pytest.mark.parametrize(
+    "name", ["check_scans_in_order", "check_prevents_write_skew", "check_revisions_follow_values"]
+)
 async def test_no_transaction_needs_or_leaves_session_state(postgres: Postgres, name: str) -> None:
     (engine,) = vaylix_data_engines()
     async with proxy_for(postgres) as proxy:
@@ -126,16 +130,20 @@ async def test_a_read_is_read_only_and_takes_one_round_trip_and_a_write_three(
         store = PostgresStore(proxy.url)
         await store.tend()
         counts, begins = [], []
+        with_revisions = EngineKeys(
+            [b"a"], without_value=(), value_bytes_max=9, with_revisions=True, revision_count=1
+        )
         for call in (
             store.read([b"a"]),
             store.scan(0, 1),
             store.transact([b"a", b"b"], lambda _: {b"a": Entry(b"1", 1, 0), b"b": None}),
+            store.transact(with_revisions, lambda _: {b"a": Entry(b"2", 2, 0)}),
         ):
             proxy.round_trips, proxy.statements = 0, []
             await call
             counts.append(proxy.round_trips)
             begins.append(proxy.statements[0].strip(b"\0"))
         await store.close()
-    assert counts == [1, 1, 3]
+    assert counts == [1, 1, 3, 3]
     begin = b"BEGIN ISOLATION LEVEL SERIALIZABLE"
-    assert begins == [begin + b" READ ONLY", begin + b" READ ONLY", begin]
+    assert begins == [begin + b" READ ONLY", begin + b" READ ONLY", begin, begin]

@@ -1,14 +1,14 @@
-"""Parameters in PostgreSQL's binary format. psycopg's list adapters take ten times longer."""
+"""Arrays in PostgreSQL's binary format. psycopg's list adapters take ten times longer."""
 
 from __future__ import annotations
 
-from struct import Struct, pack
+from struct import Struct, pack, unpack_from
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from collections.abc import Collection
 
-__all__ = ["bigint", "bigint_array", "bytea_array"]
+__all__ = ["bigint", "bigint_array", "bigints_of", "bytea_array"]
 
 _BYTEA: Final = 17
 _BIGINT: Final = 20
@@ -27,6 +27,12 @@ def bigint_array(numbers: Collection[int]) -> bytes:
     items = [8] * (2 * len(numbers))
     items[1::2] = numbers
     return _HEAD.pack(1, 0, _BIGINT, len(numbers), 1) + pack(">" + "iQ" * len(numbers), *items)
+
+
+def bigints_of(array: bytes) -> tuple[int, ...]:
+    """Return the numbers of a `bigint[]` of one dimension without NULLs."""
+    count = (len(array) - _HEAD.size) // (_LENGTH.size + 8)
+    return unpack_from(">" + "4xQ" * count, array, _HEAD.size) if count > 0 else ()
 
 
 def bytea_array(texts: Collection[bytes]) -> bytes:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from vaylix_postgres._arrays import bigint, bigint_array, bytea_array
+from vaylix_postgres._arrays import bigint, bigint_array, bigints_of, bytea_array
 from vaylix_postgres._connection import Statement
 from vaylix_server.interfaces import EngineKeys, EngineView, ValuesTooLargeError
-from vaylix_storage import Entry, position_of
+from vaylix_storage import Entry, make_entry, position_of
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -22,7 +22,7 @@ CLOCK: Final = Statement(b"SELECT " + NOW)
 # No join, since each statement is planned anew. IS TRUE keeps the keys out of the index
 # condition, which would otherwise search for every combination of position and key.
 _NAMED: Final = b"position = ANY($1::bigint[]) AND (key = ANY($2::bytea[])) IS TRUE"
-_SELECT: Final = b"SELECT key, %b, version, expires_at_ms FROM vaylix_entries WHERE %b"
+_SELECT: Final = b"SELECT key, %b, version, expires_at_ms, revision FROM vaylix_entries WHERE %b"
 _READ_VALUES: Final = _SELECT % (b"value", _NAMED)
 _READ_NO_VALUES: Final = _SELECT % (b"''::bytea", _NAMED)
 # Values beyond the limit are NULL. The length of a value is known without fetching it.
@@ -39,10 +39,12 @@ _SCAN: Final = _SELECT % (
 )
 # It locks the rows in the order of the arrays, also those that its condition leaves unchanged.
 _WRITE: Final = b"""
-INSERT INTO vaylix_entries
-SELECT * FROM unnest($1::bigint[], $2::bytea[], $3::bytea[], $4::bigint[], $5::bigint[])
+INSERT INTO vaylix_entries (position, key, value, version, expires_at_ms, revision)
+SELECT * FROM unnest(
+    $1::bigint[], $2::bytea[], $3::bytea[], $4::bigint[], $5::bigint[], $6::bigint[])
 ON CONFLICT (position, key) DO UPDATE SET
-    value = excluded.value, version = excluded.version, expires_at_ms = excluded.expires_at_ms
+    value = excluded.value, version = excluded.version, expires_at_ms = excluded.expires_at_ms,
+    revision = excluded.revision
 WHERE excluded.version <> 0"""
 _REMOVE: Final = b"DELETE FROM vaylix_entries WHERE %b" % _NAMED
 # No entry has version 0.
@@ -67,16 +69,18 @@ def scan(position: int, count: int) -> Statement:
     return Statement(_SCAN, (bigint(position), bigint(count)))
 
 
-def view_of(rows: PGresult, clock: PGresult) -> EngineView:
-    """Decode the results of `read` or `scan`, and of `CLOCK`."""
+def view_of(rows: PGresult, clock: PGresult, *, with_revisions: bool) -> EngineView:
+    """Decode the results of `read` or `scan`, and of `CLOCK` or `_revisions.reserve`."""
     entries: dict[bytes, Entry] = {}
     for row in range(rows.ntuples):
         key, value = rows.get_value(row, 0), rows.get_value(row, 1)
         assert key is not None
         if value is None:
             raise ValuesTooLargeError
-        entries[key] = Entry(value, _number(rows, row, 2), _number(rows, row, 3))
-    return EngineView(entries, _number(clock, 0, 0))
+        revision = _number(rows, row, 4) if with_revisions else 1
+        entries[key] = make_entry(value, _number(rows, row, 2), _number(rows, row, 3), revision)
+    reserved = bigints_of(clock.get_value(0, 1) or b"") if clock.nfields > 1 else ()
+    return EngineView(entries, _number(clock, 0, 0), sorted(reserved))
 
 
 def write(changes: Mapping[bytes, Entry | None]) -> list[Statement]:
@@ -94,6 +98,7 @@ def write(changes: Mapping[bytes, Entry | None]) -> list[Statement]:
         bytea_array([entry.value for entry in entries]),
         bigint_array([entry.version for entry in entries]),
         bigint_array([entry.expires_at_ms for entry in entries]),
+        bigint_array([entry.revision for entry in entries]),
     )
     statements = [Statement(_WRITE, columns)]
     if removed := [key for key in keys if changes[key] is None]:

@@ -1,4 +1,4 @@
-"""The tables, and their creation in a new database.
+"""The tables, their creation in a new database, and the migration of those without revisions.
 
 Entries are sorted by the position of a key in a SCAN, which is a hash. So neighbours in the table
 have nothing in common, and a database that shards the table by range spreads the load.
@@ -8,15 +8,25 @@ from __future__ import annotations
 
 from typing import Final
 
+import psycopg
+
 from vaylix_postgres._connection import Connection, Statement, StatementError
+from vaylix_postgres._revisions import IS_MIGRATED, MIGRATE
 
 __all__ = ["ensure_schema"]
 
 # Another connection creates the same catalog row, table or row type at this moment.
 _ALREADY_EXISTS: Final = ("23505", "42P07", "42710")
 
-# `vaylix_care` is created last, so its existence means that the schema is complete.
-_IS_COMPLETE: Final = Statement(b"SELECT 1 WHERE to_regclass('vaylix_care') IS NOT NULL")
+_REMEDIES: Final = {
+    "42501": (
+        "start one server once as a role that owns the table and may create objects in its schema"
+    ),
+    "55P03": "a long transaction, such as a pg_dump, uses the table; end it or wait for it",
+}
+
+# `vaylix_care` is created last, so its existence means that the tables exist.
+_STATE: Final = Statement(b"SELECT to_regclass('vaylix_care') IS NOT NULL, " + IS_MIGRATED)
 _CREATE: Final = (
     b"BEGIN ISOLATION LEVEL READ COMMITTED",
     # YugabyteDB shards tables by hash by default.
@@ -39,19 +49,33 @@ CREATE INDEX IF NOT EXISTS vaylix_entries_expiry ON vaylix_entries (expires_at_m
     b"CREATE TABLE IF NOT EXISTS vaylix_care (id int PRIMARY KEY, tended_at_ms bigint NOT NULL)",
     b"COMMIT",
 )
+_MIGRATE: Final = (b"BEGIN ISOLATION LEVEL READ COMMITTED", MIGRATE, b"COMMIT")
 
 
 async def ensure_schema(connection: Connection) -> None:
-    """Create what is missing; any number of connections may do so at once."""
-    failure: StatementError | None = None
-    while not (await connection.run(_IS_COMPLETE))[0].ntuples:
-        # The loser of a race can fail in other ways too, so a failure counts only after the check.
-        if failure and not failure.is_conflict and failure.sqlstate not in _ALREADY_EXISTS:
-            raise failure
-        try:
-            await connection.run(*map(Statement, _CREATE))
-        except StatementError as error:
-            failure = error
-            await connection.roll_back()
-        else:
+    """Create and migrate what is missing; any number of connections may do so at once."""
+    failures: dict[tuple[bytes, ...], StatementError] = {}
+    while True:
+        (state,) = await connection.run(_STATE)
+        exists, is_migrated = (state.get_value(0, column) == b"\x01" for column in range(2))
+        if exists and is_migrated:
             return
+        step = _MIGRATE if exists else _CREATE
+        # The loser of a race can fail in other ways too, so a failure counts only after the check.
+        if (failure := failures.pop(step, None)) and not _is_race(failure):
+            raise _explained(failure) if exists else failure
+        try:
+            await connection.run(*map(Statement, step))
+        except StatementError as error:
+            failures[step] = error
+            await connection.roll_back()
+
+
+def _is_race(failure: StatementError) -> bool:
+    return failure.is_conflict or failure.sqlstate in _ALREADY_EXISTS
+
+
+def _explained(failure: StatementError) -> psycopg.Error:
+    remedy = _REMEDIES.get(failure.sqlstate or "")
+    message = f"cannot add revisions to the table vaylix_entries: {failure}"
+    return psycopg.OperationalError(message if remedy is None else f"{message}; {remedy}")

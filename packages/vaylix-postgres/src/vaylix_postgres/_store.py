@@ -14,16 +14,22 @@ from __future__ import annotations
 
 import asyncio
 import random
+from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import psycopg
 
-from vaylix_postgres import _entries
+from vaylix_postgres import _entries, _revisions
 from vaylix_postgres._connection import Connection, Statement, StatementError, text_of
 from vaylix_postgres._pool import Pool
 from vaylix_postgres._sweep import SWEEP
 from vaylix_postgres._url import conninfo_of
-from vaylix_server.interfaces import EngineUnavailableError, OutcomeUnknownError, TrackedChange
+from vaylix_server.interfaces import (
+    EngineKeys,
+    EngineUnavailableError,
+    OutcomeUnknownError,
+    TrackedChange,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
@@ -56,6 +62,7 @@ class PostgresStore:
     """An `EngineStore`. Its connection pool grows to the number of concurrent calls."""
 
     accepts_engine_keys = True
+    stores_revisions = True
 
     def __init__(self, url: str) -> None:
         """Accept a URL or a libpq keyword string; ValueError for anything else."""
@@ -63,16 +70,19 @@ class PostgresStore:
 
     async def read(self, keys: Sequence[bytes]) -> EngineView:
         """Return the entries that exist under `keys`, from one snapshot."""
-        return await self._run(lambda connection: _query(connection, _entries.read(keys)))
+        with_revisions = isinstance(keys, EngineKeys) and keys.with_revisions
+        return await self._run(partial(_query, _entries.read(keys), with_revisions=with_revisions))
 
     async def transact(self, keys: Sequence[bytes], change: Change) -> None:
         """Read, change, write and commit; retry on a conflict."""
         tracked = change if isinstance(change, TrackedChange) else TrackedChange(change)
-        read = _entries.read(keys)
+        read, then, with_revisions = _entries.read(keys), _entries.CLOCK, False
+        if isinstance(keys, EngineKeys) and keys.with_revisions:
+            then, with_revisions = _revisions.reserve(keys.revision_count), True
 
         async def attempt(connection: Connection) -> None:
-            *_, rows, clock = await connection.run(*_BEGIN_WRITE, read, _entries.CLOCK)
-            changes = tracked(_entries.view_of(rows, clock))
+            *_, rows, clock = await connection.run(*_BEGIN_WRITE, read, then)
+            changes = tracked(_entries.view_of(rows, clock, with_revisions=with_revisions))
             tracked.mark_uncommitted()
             if changes:
                 await connection.run(*_entries.write(changes))
@@ -83,7 +93,7 @@ class PostgresStore:
     async def scan(self, position: int, count: int) -> EngineView:
         """Return the next entries from a position on, without their values."""
         query = _entries.scan(position, count)
-        return await self._run(lambda connection: _query(connection, query))
+        return await self._run(partial(_query, query, with_revisions=False))
 
     async def tend(self) -> int:
         """Run maintenance: record the time of this sweep, and remove some expired entries.
@@ -137,9 +147,9 @@ async def _retry_conflicts(
             await asyncio.sleep(random.uniform(0, _BACKOFF_SECONDS_MAX))  # noqa: S311
 
 
-async def _query(connection: Connection, query: Statement) -> EngineView:
+async def _query(query: Statement, connection: Connection, *, with_revisions: bool) -> EngineView:
     *_, rows, clock, _ = await connection.run(*_BEGIN_READ, query, _entries.CLOCK, _COMMIT)
-    return _entries.view_of(rows, clock)
+    return _entries.view_of(rows, clock, with_revisions=with_revisions)
 
 
 async def _sweep(connection: Connection) -> int:

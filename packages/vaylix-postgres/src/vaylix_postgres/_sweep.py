@@ -6,6 +6,7 @@ from typing import Final
 
 from vaylix_postgres._connection import Statement
 from vaylix_postgres._entries import NOW
+from vaylix_postgres._revisions import FOLLOW_CLOCK
 
 __all__ = ["SWEEP"]
 
@@ -27,5 +28,7 @@ SWEEP: Final = (
     Statement(b"SET LOCAL enable_mergejoin = off"),
     Statement(b"SET LOCAL jit = off"),
     Statement(_RECORD % NOW),
+    # Under the lock of that row.
+    Statement(b"SELECT " + FOLLOW_CLOCK),
     Statement(_REMOVE_EXPIRED % NOW),
 )

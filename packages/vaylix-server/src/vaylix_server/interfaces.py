@@ -158,14 +158,26 @@ class EngineKeys(list[bytes]):
     The entries of the keys in `without_value` may have any value, such as an empty one. If the
     other values take more than `value_bytes_max` in all, raise `ValuesTooLargeError` instead of
     fetching them.
+
+    A store whose class sets `stores_revisions = True`, which is not inherited either, gets these
+    too, with `with_revisions`. It then returns and stores `Entry.revision` unchanged, and each
+    attempt of `transact` puts `revision_count` new revisions into its view.
     """
 
     def __init__(
-        self, keys: Iterable[bytes], *, without_value: Collection[bytes], value_bytes_max: int
+        self,
+        keys: Iterable[bytes],
+        *,
+        without_value: Collection[bytes],
+        value_bytes_max: int,
+        with_revisions: bool = False,
+        revision_count: int = 0,
     ) -> None:
         super().__init__(keys)
         self.without_value = without_value
         self.value_bytes_max = value_bytes_max
+        self.with_revisions = with_revisions
+        self.revision_count = revision_count
 
 
 @dataclass(frozen=True, slots=True)
@@ -175,6 +187,10 @@ class EngineView:
     entries: Mapping[bytes, Entry]
     # Unix time in ms by the engine's clock, which all servers of one engine share.
     now_ms: int
+    # As many as `EngineKeys.revision_count` asks for, ascending, above 1 and below 2**53. If the
+    # transaction commits, they are above all that earlier commits used, of those that named one of
+    # its keys; also if that key is gone.
+    revisions: Sequence[int] = ()
 
 
 # Returns the entries to write, and None for those to remove. It may be called again.

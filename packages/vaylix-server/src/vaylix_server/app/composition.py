@@ -38,6 +38,7 @@ from vaylix_server.status.usage import Usage
 from vaylix_server.system.clock import TimeKeeper
 from vaylix_server.system.ids import uuid7
 from vaylix_server.system.system_time import boot_ms, wall_ms
+from vaylix_server.waits.engine_tags import EngineTags
 from vaylix_server.waits.index_builder import IndexBuilder
 from vaylix_server.waits.keyspace_tags import KeyspaceTags
 from vaylix_server.waits.registry import WaitRegistry
@@ -264,6 +265,7 @@ class Foundation:
             timeout_seconds=settings.replication_election_timeout_max_ms / 1000,
         )
         index = IndexBuilder(machine.keyspace, memory)
+        tags = KeyspaceTags(machine, confirmer, index) if engine is None else EngineTags(engine)
         return Services(
             loop=loop,
             settings=settings,
@@ -295,9 +297,7 @@ class Foundation:
             snapshotter=snapshotter,
             backups=backups,
             tasks=TaskRunner(run_path),
-            waits=WaitRegistry(
-                KeyspaceTags(machine, confirmer, index), machine.access, self.metrics
-            ),
+            waits=WaitRegistry(tags, machine.access, self.metrics),
             index=index,
             metrics=self.metrics,
             problems=self.problems,

@@ -4,7 +4,8 @@
     def test_my_engine(check: EngineCheck) -> None:
         asyncio.run(check(EngineUnderTest(engine=MY_ENGINE, url=empty_database_url())))
 
-Each check needs an empty database, and raises AssertionError naming the violated rule.
+Each check needs an empty database, and raises AssertionError naming the violated rule. Those of
+revisions pass for a store that does not declare them.
 """
 
 from __future__ import annotations
@@ -22,7 +23,9 @@ import vaylix_protocol as vtp
 from vaylix_replication.testing.simulation.linearizability import Interval, is_linearizable
 from vaylix_server.hookspecs import hookimpl
 from vaylix_server.settings import Settings
+from vaylix_server.testing import _engine_revisions as revisions
 from vaylix_server.testing._memory import serve_in_memory
+from vaylix_server.write.engine_path import declares
 from vaylix_storage import Entry, Excerpt, Keyspace, keys_of, position_of
 from vaylix_storage.testing import random_command
 
@@ -231,6 +234,34 @@ async def check_reads_are_never_stale(tested: EngineUnderTest) -> None:
             assert seen[-1] == entry, "a stale transaction: it misses a commit"
 
 
+async def check_revisions_follow_values(tested: EngineUnderTest) -> None:
+    """Raise the revision with each stored value, across deletes and servers, and only then."""
+    await _check_revisions(tested, revisions.revisions_follow_values)
+
+
+async def check_reported_revisions_are_stored(tested: EngineUnderTest) -> None:
+    """Store the revisions that ATOMIC and ONCE report, also for several writes of one batch."""
+    await _check_revisions(tested, revisions.batches_keep_revisions_apart)
+
+
+async def check_revisions_follow_commits(tested: EngineUnderTest) -> None:
+    """Let one guard on an absent key hold at a time, and give each winner a higher revision."""
+    await _check_revisions(tested, revisions.guards_exclude)
+
+
+async def _check_revisions(
+    tested: EngineUnderTest, rule: Callable[[Sequence[WireClient]], Awaitable[None]]
+) -> None:
+    """Run a rule with four clients, which alternate between two servers."""
+    store = tested.engine.open(tested.url)
+    try:
+        if declares(store, "stores_revisions"):
+            async with _two_servers(tested) as servers:
+                await rule([await connect() for _ in range(2) for connect in servers])
+    finally:
+        await store.close()
+
+
 async def _write(store: EngineStore, changes: Mapping[bytes, Entry | None]) -> None:
     await store.transact(list(changes), lambda _: changes)
 
@@ -286,4 +317,7 @@ ENGINE_CHECKS: Final[tuple[EngineCheck, ...]] = (
     check_is_linearizable,
     check_prevents_write_skew,
     check_reads_are_never_stale,
+    check_revisions_follow_values,
+    check_reported_revisions_are_stored,
+    check_revisions_follow_commits,
 )

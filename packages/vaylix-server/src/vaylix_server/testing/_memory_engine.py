@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import time
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from vaylix_server.hookspecs import hookimpl
-from vaylix_server.interfaces import DataEngine, EngineView
+from vaylix_server.interfaces import DataEngine, EngineKeys, EngineView
 from vaylix_storage import position_of
 
 if TYPE_CHECKING:
@@ -24,11 +25,17 @@ _SWEPT_MAX: Final = 100
 class MemoryEngine:
     """A plugin with the data engine `in-memory`; servers that are given one object share its keys.
 
-    To inject faults, override `meet`, which is awaited at each step of a call.
+    To inject faults, override `meet`, which is awaited at each step of a call. A subclass has
+    revisions only if it sets `stores_revisions` again.
     """
+
+    stores_revisions = True
 
     def __init__(self) -> None:
         self.entries: dict[bytes, Entry] = {}
+        self._revision = 1
+        # For each open transaction, the keys that others have written since it began.
+        self._written: dict[object, set[bytes]] = {}
 
     @hookimpl
     def vaylix_data_engines(self) -> list[DataEngine]:
@@ -55,13 +62,22 @@ class MemoryEngine:
 
     async def transact(self, keys: Sequence[bytes], change: Change) -> None:
         """Change entries, and retry if another transaction has changed one of them."""
-        while True:
-            await self.meet("begin")
-            view = self._view(keys)
-            changes = change(view)
-            await self.meet("commit")
-            if view.entries == self._view(keys).entries:
-                break
+        count = keys.revision_count if isinstance(keys, EngineKeys) else 0
+        transaction = object()
+        try:
+            while True:
+                await self.meet("begin")
+                written = self._written[transaction] = set()
+                view = replace(self._view(keys), revisions=self._new_revisions(count))
+                changes = change(view)
+                await self.meet("commit")
+                # Equal entries do not show a key that was created and removed meanwhile.
+                if written.isdisjoint(keys) and view.entries == self._view(keys).entries:
+                    break
+        finally:
+            self._written.pop(transaction, None)
+        for written in self._written.values():
+            written.update(changes)
         for key, entry in changes.items():
             if entry is None:
                 self.entries.pop(key, None)
@@ -85,6 +101,10 @@ class MemoryEngine:
 
     async def close(self) -> None:
         """Do nothing: another server may still use it."""
+
+    def _new_revisions(self, count: int) -> range:
+        self._revision += count
+        return range(self._revision - count + 1, self._revision + 1)
 
     def _view(self, keys: Sequence[bytes]) -> EngineView:
         entries = {key: self.entries[key] for key in keys if key in self.entries}

@@ -1,4 +1,4 @@
-"""The data engine of a server: whether it works, its dead keys, and SCAN.
+"""The data engine of a server: whether it works, its dead keys, SCAN, and the reads of WAIT.
 
 Maintenance runs every few seconds, and every second after a failure. It writes something,
 so a failure shows before clients meet it, and its end shows without them.
@@ -11,13 +11,15 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from vaylix_server.errors import SettingsError
-from vaylix_server.interfaces import EngineUnavailableError, OutcomeUnknownError
+from vaylix_server.interfaces import EngineKeys, EngineUnavailableError, OutcomeUnknownError
 from vaylix_server.telemetry.event_log import trace_of
 from vaylix_server.write.engine_clock import EngineClock
 from vaylix_server.write.engine_path import EnginePath, reason_of
 from vaylix_storage import Excerpt, fetch_count, scan_position
 
 if TYPE_CHECKING:
+    from collections.abc import Collection
+
     from vaylix_protocol import ErrorReply
     from vaylix_server.access import AccessState
     from vaylix_server.interfaces import DataEngine, EngineStore
@@ -110,6 +112,22 @@ class Engine:
         except _EXPECTED as error:
             self._report(error)
             return self.path.unavailable(error)
+
+    async def live_revisions(self, keys: Collection[bytes]) -> dict[bytes, int] | ErrorReply:
+        """Return the revisions of those keys that are alive, as of one moment since the call."""
+        named = EngineKeys(keys, without_value=keys, value_bytes_max=0, with_revisions=True)
+        asked_ms = self.path.loop_ms()
+        try:
+            view = await self.path.in_time(self._store.read(named))
+        except Exception as error:  # noqa: BLE001  # A plugin may fail in any way.
+            self._report(error)
+            return self.path.unavailable(error)
+        now_ms = self.path.time_of(view, asked_ms)
+        return {
+            key: entry.revision
+            for key, entry in view.entries.items()
+            if not 0 < entry.expires_at_ms <= now_ms
+        }
 
     async def _fetch_page(self, command: Scan) -> ScanPage:
         fetched, page = 0, None

@@ -43,10 +43,12 @@ class Batch:
         "asked_ms",
         "attempts",
         "change",
+        "changed_keys",
         "commands",
         "is_contended",
         "keys",
         "results",
+        "revision_starts",
         "sources",
         "value_keys",
     )
@@ -58,11 +60,16 @@ class Batch:
         self.keys: dict[bytes, None] = {}
         # The keys whose stored values the commands use.
         self.value_keys: set[bytes] = set()
+        # The positions of the commands that take a new revision: the first, and each that names a
+        # key again. Revisions need to differ only for one key, and the engine has to supply each.
+        self.revision_starts: list[int] = []
         self._payload_bytes = 0
         # When the engine was called, by the loop's clock.
         self.asked_ms = 0
         # None for a batch that only reads.
         self.change: TrackedChange | None = None
+        # By its latest attempt.
+        self.changed_keys: tuple[bytes, ...] = ()
         self.attempts = 0
         # Whether it was given up after too many conflicts.
         self.is_contended = False
@@ -103,8 +110,11 @@ class Batch:
         return count <= keys_max and len(self.commands) < commands_max
 
     def _add(self, source: Submitted, command: Command) -> None:
+        keys = keys_of(command)
+        if not self.commands or not self.keys.keys().isdisjoint(keys):
+            self.revision_starts.append(len(self.commands))
         self.commands.append(command)
         self.sources.append(source)
-        for key in keys_of(command):
+        for key in keys:
             self.keys[key] = None
         self.value_keys.update(value_keys_of(command))

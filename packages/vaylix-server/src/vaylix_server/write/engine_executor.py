@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING
 
 from vaylix_protocol import ErrorCode, ErrorReply
 from vaylix_server.access import may_apply
-from vaylix_storage import Entry, Excerpt
+from vaylix_storage import Entry, Excerpt, make_entry
 from vaylix_storage.commands import Ping
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Mapping, Sequence
 
     from vaylix_server.access import AccessState
     from vaylix_server.state.machine import Outcome
@@ -32,9 +32,16 @@ class BatchExecutor:
         self._unfetched = os.urandom(16)
 
     def execute(
-        self, batch: Batch, entries: Mapping[bytes, Entry], now_ms: int
+        self,
+        batch: Batch,
+        entries: Mapping[bytes, Entry],
+        now_ms: int,
+        revisions: Sequence[int] = (),
     ) -> Mapping[bytes, Entry | None]:
-        """Set the results of the batch; return what has changed."""
+        """Set the results of the batch; return what has changed.
+
+        `revisions` are those for `batch.revision_starts`; none if nothing is stored with one.
+        """
         if len(batch.value_keys) < len(batch.keys):
             entries = self._mark_unfetched(entries, batch.value_keys)
         refusals = self._refusals(batch)
@@ -42,7 +49,8 @@ class BatchExecutor:
         for position in refusals:
             # A placeholder without any effect.
             commands[position] = Ping(b"")
-        found, changes = self._excerpt.apply(commands, entries, now_ms)
+        by_position = dict(zip(batch.revision_starts, revisions, strict=False))
+        found, changes = self._excerpt.apply(commands, entries, now_ms, by_position)
         for entry in changes.values():
             assert entry is None or entry.value != self._unfetched, "a used value was fetched"
         results: list[Outcome] = list(found)
@@ -57,7 +65,9 @@ class BatchExecutor:
         marked = dict(entries)
         for key, entry in entries.items():
             if key not in value_keys:
-                marked[key] = Entry(self._unfetched, entry.version, entry.expires_at_ms)
+                marked[key] = make_entry(
+                    self._unfetched, entry.version, entry.expires_at_ms, entry.revision
+                )
         return marked
 
     def _refusals(self, batch: Batch) -> dict[int, ErrorReply]:

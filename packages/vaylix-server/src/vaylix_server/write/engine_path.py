@@ -36,7 +36,7 @@ from vaylix_server.write.run_path import RunPath
 from vaylix_storage.operations import is_write
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Mapping, Sequence
+    from collections.abc import Callable, Collection, Coroutine, Mapping, Sequence
 
     from vaylix_server.access import AccessState
     from vaylix_server.interfaces import EngineStore
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from vaylix_server.write.run import Run, RunOwner
     from vaylix_storage import Entry
 
-__all__ = ["BATCH_COMMANDS_MAX", "EnginePath"]
+__all__ = ["BATCH_COMMANDS_MAX", "EnginePath", "declares"]
 
 # The limits that are not Final are lowered by tests.
 BATCH_COMMANDS_MAX = 256
@@ -101,12 +101,15 @@ class EnginePath(RunPath):
         self._loop = asyncio.get_running_loop()
         self._name = name
         self._store = store
-        self._accepts_engine_keys = bool(vars(type(store)).get("accepts_engine_keys"))
+        self.stores_revisions = declares(store, "stores_revisions")
+        self._accepts_engine_keys = self.stores_revisions or declares(store, "accepts_engine_keys")
         self._access = access
         self._clock = clock
         self._metrics = metrics
         self._timeout_seconds = timeout_seconds
         self._on_trouble = on_trouble
+        # Gets the keys that a committed batch has changed.
+        self.on_commit: Callable[[Collection[bytes]], None] | None = None
         self._value_bytes_max = max(VALUE_BYTES_MAX, value_bytes_max)
         # So that the values fit even if the engine fetches all of them.
         self._keys_max = min(BATCH_KEYS_MAX, self._value_bytes_max // value_bytes_max)
@@ -254,7 +257,7 @@ class EnginePath(RunPath):
             self._executor.execute(batch, {}, self._clock.now_ms)
             self._loop.call_soon(self._finish, lane, batch, None)
             return
-        keys = self._keys_for_store(batch)
+        keys = self._keys_for_store(lane, batch)
         if lane.writes:
             batch.change = TrackedChange(partial(self._change, batch))
             work = self._store.transact(keys, batch.change)
@@ -264,14 +267,19 @@ class EnginePath(RunPath):
         timer = self._loop.call_later(self._timeout_seconds, self._time_out, lane, batch, call)
         call.add_done_callback(partial(self._ended, lane, batch, timer))
 
-    def _keys_for_store(self, batch: Batch) -> Sequence[bytes]:
+    def _keys_for_store(self, lane: _Lane, batch: Batch) -> Sequence[bytes]:
         if not self._accepts_engine_keys:
             return list(batch.keys)
         return EngineKeys(
             batch.keys,
             without_value=batch.keys.keys() - batch.value_keys,
             value_bytes_max=self._value_bytes_max,
+            with_revisions=self.stores_revisions,
+            revision_count=self._revision_count(batch) if lane.writes else 0,
         )
+
+    def _revision_count(self, batch: Batch) -> int:
+        return len(batch.revision_starts) if self.stores_revisions else 0
 
     def _call(self, work: Coroutine[None, None, _T]) -> asyncio.Task[_T]:
         call = self._loop.create_task(work)
@@ -299,7 +307,15 @@ class EnginePath(RunPath):
         if batch.attempts > CONFLICTS_MAX and len(batch.commands) > 1:
             batch.is_contended = True
             raise EngineUnavailableError("too many conflicts")
-        return self._executor.execute(batch, view.entries, self.time_of(view, batch.asked_ms))
+        count = 0 if batch.change is None else self._revision_count(batch)
+        if len(view.revisions) < count:
+            raise EngineUnavailableError(
+                f"it declares stores_revisions, but gave {len(view.revisions)} new ones for {count}"
+            )
+        now_ms = self.time_of(view, batch.asked_ms)
+        changes = self._executor.execute(batch, view.entries, now_ms, view.revisions[:count])
+        batch.changed_keys = tuple(changes)
+        return changes
 
     def _ended(
         self, lane: _Lane, batch: Batch, timer: asyncio.TimerHandle, call: asyncio.Task[None]
@@ -329,6 +345,8 @@ class EnginePath(RunPath):
             if batch.is_contended or (is_too_large and len(batch.commands) > 1):
                 lane.halves.extend(reversed(batch.halves()))
             elif error is None:
+                if lane.writes and self.on_commit is not None:
+                    self.on_commit(batch.changed_keys)
                 self._settle(batch, batch.results)
             elif is_too_large:
                 self._settle(batch, [self._too_large()])
@@ -392,6 +410,11 @@ class EnginePath(RunPath):
 
     def _has_too_much(self) -> bool:
         return self._waiting_bytes >= GATHERED_BYTES_MAX or len(self._waiting) >= WAITING_RUNS_MAX
+
+
+def declares(store: EngineStore, feature: str) -> bool:
+    """Return whether the store's own class sets a flag; a subclass may not know the feature."""
+    return bool(vars(type(store)).get(feature))
 
 
 def reason_of(error: BaseException) -> str:

@@ -5,6 +5,7 @@ Thus another database gets the semantics of this one, and no command is written 
 
 from __future__ import annotations
 
+from itertools import pairwise
 from typing import TYPE_CHECKING, Final
 
 from vaylix_storage.keyspace._keyspace import Keyspace
@@ -40,17 +41,30 @@ class Excerpt:
         self._keyspace = Keyspace()
 
     def apply(
-        self, commands: Sequence[c.Command], entries: Mapping[bytes, Entry], now_ms: int
+        self,
+        commands: Sequence[c.Command],
+        entries: Mapping[bytes, Entry],
+        now_ms: int,
+        revisions: Mapping[int, int] | None = None,
     ) -> tuple[list[Result], dict[bytes, Entry | None]]:
         """Carry out commands on the entries that exist of all those that they name.
 
         Return a result for each, and what has changed: None for an entry that is to be removed.
+        `revisions` maps positions, ascending from 0, to the revision that the commands from there
+        on give to what they store. Without it that is 1.
         """
         table = self._keyspace.table
+        revisions = revisions or {0: 1}
+        starts = [*revisions, len(commands)]
+        assert starts[0] == 0
         try:
             for key, entry in entries.items():
                 table.put(key, entry)
-            results = self._keyspace.apply(commands, now_ms, want_results=True)
+            results: list[Result] = []
+            for start, end in pairwise(starts):
+                # Revisions are not enabled in this keyspace, so it never advances them itself.
+                table.revision = revisions[start]
+                results += self._keyspace.apply(commands[start:end], now_ms, want_results=True)
             changes: dict[bytes, Entry | None] = {}
             for command in commands:
                 for key in keys_of(command):

@@ -8,7 +8,7 @@ import msgspec
 
 import vaylix_protocol as vtp
 from vaylix_server.commands.actions import Action, Read, Submit
-from vaylix_server.commands.handlers import data
+from vaylix_server.commands.handlers import data, engine
 from vaylix_server.commands.spec import DataCommand, Records
 from vaylix_storage import commands as log
 from vaylix_storage import request_digest
@@ -51,4 +51,8 @@ def _atomic(caller: Caller, command: log.Command, payload_bytes: int) -> Action:
     return Submit(command, payload_bytes) if is_write(command) else Read(command)
 
 
-COMMANDS: Final[Records] = {vtp.Atomic: data.data(log.Atomic, _translate, handle=_atomic)}
+COMMANDS: Final[Records] = {
+    vtp.Atomic: data.data(
+        log.Atomic, _translate, handle=_atomic, with_engine=engine.needing_revisions(_atomic)
+    )
+}

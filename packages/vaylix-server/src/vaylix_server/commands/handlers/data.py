@@ -130,7 +130,9 @@ COMMANDS: Final[Records] = {
     vtp.Clear: data(log.Clear, lambda _: log.Clear(), with_engine=engine.refuse_clear),
     vtp.Get: data(log.Get, lambda c: log.Get(c.key)),
     vtp.MGet: data(log.MGet, lambda c: log.MGet(c.keys)),
-    vtp.Read: data(log.Read, lambda c: log.Read(c.keys)),
+    vtp.Read: data(
+        log.Read, lambda c: log.Read(c.keys), with_engine=engine.needing_revisions(_run)
+    ),
     vtp.ReadPrefix: data(
         log.ReadPrefix,
         lambda c: log.ReadPrefix(c.prefix, c.after, c.count),

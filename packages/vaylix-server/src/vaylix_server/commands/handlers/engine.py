@@ -6,9 +6,9 @@ than any machine. The reply says how an operator does that there.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Concatenate, Final, ParamSpec
 
-from vaylix_protocol import ErrorCode, ErrorReply, Reply
+from vaylix_protocol import ErrorCode, ErrorReply, Opcode, Reply
 from vaylix_server.commands.actions import Action, Start
 from vaylix_server.commands.translate import readable_page, reply_of
 from vaylix_storage import commands as log
@@ -18,20 +18,26 @@ if TYPE_CHECKING:
 
     from vaylix_server.commands.caller import Caller
     from vaylix_server.interfaces import DataEngine
+    from vaylix_server.write.engine import Engine
 
 __all__ = [
     "REFUSED_NAMES",
+    "needing_revisions",
     "refuse_backup",
     "refuse_clear",
     "refuse_count",
     "refuse_list",
     "refuse_prefix",
     "refuse_save",
-    "refuse_wait",
     "scan",
+    "serves",
 ]
 
 REFUSED_NAMES: Final = "DBSIZE, COUNT, LIST, CLEAR, SAVE, BACKUP and RESTORE"
+
+_NEED_REVISIONS: Final = frozenset({Opcode.READ, Opcode.WAIT, Opcode.ATOMIC})
+
+_P = ParamSpec("_P")
 
 
 def _unsupported(why: str) -> ErrorReply:
@@ -54,10 +60,37 @@ def _refusing(remedy: Callable[[DataEngine], str]) -> Callable[..., ErrorReply]:
 refuse_count: Final = _refusing(lambda engine: engine.how_to_count)
 refuse_list: Final = _refusing(lambda _: "use SCAN, then MGET")
 refuse_prefix: Final = _refusing(lambda _: "name the keys instead of a prefix; SCAN finds them")
-refuse_wait: Final = _refusing(lambda _: "repeat READ instead")
 refuse_clear: Final = _refusing(lambda engine: engine.how_to_clear)
 refuse_save: Final = _refusing(lambda _: "it keeps all keys itself")
 refuse_backup: Final = _refusing(lambda engine: engine.how_to_back_up)
+_refuse_revisions: Final = _refusing(
+    lambda _: (
+        "it stores no revisions; upgrade its plugin to one that declares stores_revisions, "
+        "or use GET and SET with NX or IF VERSION"
+    )
+)
+
+
+def needing_revisions(
+    handle: Callable[Concatenate[Caller, _P], Action],
+) -> Callable[Concatenate[Caller, _P], Action]:
+    """Return a handler that refuses the command if the data engine stores no revisions."""
+
+    def checked(caller: Caller, /, *args: _P.args, **kwargs: _P.kwargs) -> Action:
+        engine = caller.services.engine
+        assert engine is not None
+        if not engine.path.stores_revisions:
+            return _refuse_revisions(caller)
+        return handle(caller, *args, **kwargs)
+
+    return checked
+
+
+def serves(engine: Engine, extension: Opcode) -> bool:
+    """Return whether HEALTH lists an extension."""
+    if extension in _NEED_REVISIONS:
+        return engine.path.stores_revisions
+    return extension is not Opcode.READ_PREFIX
 
 
 def scan(caller: Caller, command: log.Command, _payload_bytes: int) -> Action:

@@ -10,6 +10,7 @@ from vaylix_audit import encode_record, read_records
 from vaylix_audit.errors import AuditError
 from vaylix_protocol import ErrorCode, ErrorReply, Reply, Request, error_reply
 from vaylix_server.commands.actions import Action, Start
+from vaylix_server.commands.handlers.engine import serves
 from vaylix_server.commands.handlers.listing import bounded_entries
 from vaylix_server.commands.spec import (
     Records,
@@ -88,7 +89,10 @@ def health(extensions: Callable[[int], Iterable[vtp.Opcode]]) -> ServerCommand:
 
     def handle(caller: Caller, _request: Request) -> Action:
         services = caller.services
-        return services.diagnostics.health(extensions(services.write_path.state_machine_version))
+        listed = extensions(services.write_path.state_machine_version)
+        if services.engine is not None:
+            listed = [opcode for opcode in listed if serves(services.engine, opcode)]
+        return services.diagnostics.health(listed)
 
     return unlogged(handle, in_maintenance=True)
 

@@ -69,7 +69,7 @@ def _refuse_rights(caller: Caller, selectors: tuple[vtp.Selector, ...]) -> Error
 COMMANDS: Final[Records] = {
     vtp.Wait: ServerCommand(
         handle=_wait,
-        handle_with_engine=engine.refuse_wait,
+        handle_with_engine=engine.needing_revisions(_wait),
         names=(),
         values=(),
         in_maintenance=True,

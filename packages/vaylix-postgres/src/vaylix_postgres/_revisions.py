@@ -1,0 +1,105 @@
+"""Revisions: one sequence, from which servers and a trigger take them.
+
+A server takes revisions before it applies a batch, so that replies and ONCE records name those that
+are stored. Rows of any other writer get theirs from the trigger.
+
+A sequence does not follow the order of commits, but for one key it does here. Every writer reads
+the key first, also an absent one, in a serializable transaction, and takes revisions after that. Of
+two such transactions that overlap, only one commits. This needs a sequence that no session caches.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from vaylix_postgres._arrays import bigint
+from vaylix_postgres._connection import Statement
+from vaylix_postgres._entries import NOW
+
+__all__ = ["FOLLOW_CLOCK", "IS_MIGRATED", "MIGRATE", "reserve"]
+
+# The setting lasts until the end of the transaction, and keeps the trigger from firing.
+_RESERVE: Final = (
+    b"""
+SELECT %b, ARRAY(SELECT nextval('vaylix_revisions') FROM generate_series(1, $1::bigint)),
+    set_config('vaylix.assigns_revisions', 'on', true)"""
+    % NOW
+)
+
+# The time is a floor, so that revisions also grow when the database goes back to a backup. `setval`
+# could lower the sequence, so one session at a time runs this, and it leaves a margin of a million:
+# writers cannot take as many between the comparison and the call.
+FOLLOW_CLOCK: Final = (
+    b"""
+setval('vaylix_revisions', floor) FROM vaylix_revisions, (SELECT %b * 1024 AS floor) AS clock
+WHERE last_value < floor - 1024000"""
+    % NOW
+)
+
+# The trigger is created last.
+IS_MIGRATED: Final = b"""
+EXISTS (SELECT FROM pg_trigger
+        WHERE tgrelid = to_regclass('vaylix_entries') AND tgname = 'vaylix_revision')"""
+
+# Other writers do not say what they did. A live row that differs only in its expiry counts as
+# renewed. An expired one does not: a new value starts at version 1 again, and may be an equal one.
+_FUNCTION: Final = (
+    b"""
+CREATE OR REPLACE FUNCTION vaylix_assign_revision() RETURNS trigger LANGUAGE plpgsql AS $function$
+BEGIN
+    IF TG_OP = 'UPDATE' AND NEW.expires_at_ms <> OLD.expires_at_ms AND NEW.version = OLD.version
+        AND OLD.expires_at_ms NOT BETWEEN 1 AND %b AND NEW.key = OLD.key AND NEW.value = OLD.value
+    THEN
+        NEW.revision := OLD.revision;
+    ELSE
+        NEW.revision := nextval(format('%%I.vaylix_revisions', TG_TABLE_SCHEMA)::regclass);
+    END IF;
+    RETURN NEW;
+END $function$"""
+    % NOW
+)
+
+# One statement, so that the exclusive lock is never held while the database waits for this server.
+MIGRATE: Final = b"""
+DO $$
+DECLARE
+    writer oid;
+BEGIN
+    -- This lock delays no reader or writer. It excludes other migrations, and after a second of
+    -- waiting it interrupts an autovacuum. YugabyteDB lacks it.
+    SET LOCAL lock_timeout = '2s';
+    BEGIN
+        LOCK TABLE vaylix_entries IN SHARE UPDATE EXCLUSIVE MODE;
+    EXCEPTION WHEN feature_not_supported THEN NULL;
+    END;
+    IF %(is_migrated)b THEN
+        RETURN;
+    END IF;
+    PERFORM set_config('search_path', relnamespace::regnamespace::text, true)
+    FROM pg_class WHERE oid = 'vaylix_entries'::regclass;
+
+    -- The table does not own it, so that neither TRUNCATE nor DROP TABLE resets it.
+    CREATE SEQUENCE IF NOT EXISTS vaylix_revisions MINVALUE 2 CACHE 1;
+    PERFORM %(follow_clock)b;
+    FOR writer IN
+        SELECT DISTINCT grantee
+        FROM pg_class, aclexplode(coalesce(relacl, acldefault('r', relowner)))
+        WHERE oid = 'vaylix_entries'::regclass AND privilege_type IN ('INSERT', 'UPDATE')
+    LOOP
+        EXECUTE format('GRANT SELECT, UPDATE ON SEQUENCE vaylix_revisions TO %%s',
+                       CASE writer WHEN 0 THEN 'PUBLIC' ELSE writer::regrole::text END);
+    END LOOP;
+    %(function)b;
+
+    -- Everyone queues behind a request for the exclusive lock. A constant default rewrites no row.
+    SET LOCAL lock_timeout = '200ms';
+    ALTER TABLE vaylix_entries ADD COLUMN IF NOT EXISTS revision bigint NOT NULL DEFAULT 1;
+    CREATE TRIGGER vaylix_revision BEFORE INSERT OR UPDATE ON vaylix_entries FOR EACH ROW
+        WHEN (current_setting('vaylix.assigns_revisions', true) IS DISTINCT FROM 'on')
+        EXECUTE FUNCTION vaylix_assign_revision();
+END $$""" % {b"is_migrated": IS_MIGRATED, b"follow_clock": FOLLOW_CLOCK, b"function": _FUNCTION}
+
+
+def reserve(count: int) -> Statement:
+    """Return the query for the time and new revisions; the transaction then assigns them itself."""
+    return Statement(_RESERVE, (bigint(count),))
