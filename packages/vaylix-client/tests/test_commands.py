@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Callable
+from functools import partial, update_wrapper
 from typing import TYPE_CHECKING, TypedDict, Unpack, assert_type
 
 import pytest
@@ -15,6 +16,8 @@ from vaylix_client._command import command
 from vaylix_client._data_commands import DataCommands
 from vaylix_client.testing import ToyServer, toy_server_thread
 from vaylix_protocol import (
+    Add,
+    Atomic,
     Auth,
     ClusterMaintenanceOn,
     Command,
@@ -27,6 +30,7 @@ from vaylix_protocol import (
     GrantPermission,
     MaintenanceOnFor,
     Multi,
+    Once,
     Ping,
     RevokePermission,
     Scan,
@@ -110,11 +114,18 @@ def _set(condition: SetCondition = SetCondition.NONE, **fields: Unpack[_SetField
     return Set(b"k", b"v", condition, **fields)
 
 
+_add_once = update_wrapper(partial(Client.add, once="o"), Client.add)
+
 # Every option of every method, alone, and the command that leaves.
 _OPTIONS: list[tuple[Callable[..., Call[object]], tuple[object, ...], str, object, Command]] = [
     (Client.ping, (), "message", "hi", Ping(b"hi")),
     (Client.show_audit, (), "after", 7, ShowAudit(after=7)),
     (Client.show_audit, (), "count", 7, ShowAudit(count=7)),
+    (Client.add, ("k",), "delta", -7, Add(b"k", -7)),
+    (Client.add, ("k",), "ex", 5, Add(b"k", 1, 5000)),
+    (Client.add, ("k",), "px", 5, Add(b"k", 1, 5)),
+    (Client.add, ("k",), "once", "o", Atomic((), (Add(b"k", 1),), Once(b"o", 3_600_000))),
+    (_add_once, ("k",), "once_ttl", 5, Atomic((), (Add(b"k", 1),), Once(b"o", 5000))),
     (Client.getex, ("k",), "ex", 5, GetEx(b"k", _SECONDS)),
     (Client.getex, ("k",), "px", 5, GetEx(b"k", _MILLISECONDS)),
     (Client.getex, ("k",), "persist", True, GetEx(b"k", persist=True)),

@@ -18,7 +18,7 @@ def sample(parameter):
     kind = str(parameter.annotation)
     if "Mapping" in kind:
         return {"k": "v"}
-    return 1 if kind.startswith("int") else "1"
+    return 1 if kind.startswith(("int", "Lifetime")) else "1"
 
 
 def sample_call(method):

@@ -80,6 +80,13 @@ class Route:
         """Whether the URL names one server, whose role is then not checked."""
         return len(self.nodes) == 1
 
+    def branch(self, settings: Settings) -> Route:
+        """Return a route for connections with other timeouts, which begins at the same leader."""
+        route = Route(settings)
+        leader = self._leader
+        route.note_leader(None if leader is None else leader.address)
+        return route
+
     def candidates(self, left_address: str | None = None) -> Iterator[Settings]:
         """Yield each node once. The leader comes next, as soon as it is known.
 

@@ -38,7 +38,10 @@ __all__ = [
 
 T = TypeVar("T")
 
-_SERVER_IS_FULL: Final = ErrorCode.CONNECTION_SLOTS_CLOSED.code
+# A node that has just started lists the extensions only once it has applied their activation.
+_PASSING: Final = frozenset(
+    {ErrorCode.CONNECTION_SLOTS_CLOSED.code, ErrorCode.UNSUPPORTED_BY_TRANSPORT.code}
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,10 +114,10 @@ def send(call: Call[T], deadline: float | None = None) -> Steps[T]:
 
 
 def is_transient(error: ClientError) -> bool:
-    """Whether a failover, a restart or some time can end this error."""
+    """Whether a failover, a restart or time can end this error of a request that has worked."""
     if isinstance(error, AuthenticationError):
         # More attempts would prolong a lockout.
         return False
     if isinstance(error, OutcomeUnknownError):
         return True
-    return error.retryable or error.code == _SERVER_IS_FULL
+    return error.retryable or error.code in _PASSING

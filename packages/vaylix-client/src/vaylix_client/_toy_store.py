@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import math
 import re
 from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import (
     COMMAND_TYPES,
+    Add,
     Bool,
     Clear,
     Command,
@@ -17,9 +19,11 @@ from vaylix_protocol import (
     Del,
     Entries,
     ErrorCode,
+    ErrorReply,
     Exists,
     Expiration,
     Expire,
+    ExpireMs,
     Get,
     GetDel,
     GetEx,
@@ -42,6 +46,7 @@ from vaylix_protocol import (
     SetCondition,
     SetNx,
     Strings,
+    Sum,
     TimeUnit,
     Ttl,
     Value,
@@ -50,22 +55,31 @@ from vaylix_protocol import (
 )
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
     from typing import Self
+
+    from vaylix_protocol import AtomicResult
 
 __all__ = ["DATA_COMMANDS", "ToyStore"]
 
 _NUMBER = re.compile(rb"[+-]?[0-9]+")
+_CANONICAL_NUMBER = re.compile(rb"0|-?[1-9][0-9]*")
 
 DATA_COMMANDS: Final = tuple(kind for kind in COMMAND_TYPES.values() if kind.spec.queueable)
 
 
 class ToyStore:
-    """Keys with values, versions, and seconds to live that never run down: no time passes here."""
+    """Keys with values, versions, revisions, and seconds to live that only `advance` runs down."""
 
     def __init__(self) -> None:
         self.values: dict[bytes, bytes] = {}
         self.versions: dict[bytes, int] = {}
-        self.expiries: dict[bytes, int] = {}
+        self.expiries: dict[bytes, float] = {}
+        self.revisions: dict[bytes, int] = {}
+        # By once key: the value that was stored there, and the reply that it stands for.
+        self.records: dict[bytes, tuple[bytes, AtomicResult]] = {}
+        self.revision = 1
+        self.now_ms = 1_000_000
 
     def copy(self) -> Self:
         """Return an independent copy."""
@@ -73,10 +87,45 @@ class ToyStore:
         other.values = dict(self.values)
         other.versions = dict(self.versions)
         other.expiries = dict(self.expiries)
+        other.revisions = dict(self.revisions)
+        other.records = dict(self.records)
+        other.revision, other.now_ms = self.revision, self.now_ms
         return other
 
     def apply(self, command: Command) -> Reply:
         """Execute a command. It must be one of `DATA_COMMANDS`."""
+        self.revision += 1
+        return self._apply(command)
+
+    def apply_all(self, commands: Iterable[Command | ExpireMs]) -> tuple[Reply, ...] | ErrorReply:
+        """Execute commands with one revision; change nothing if one of them fails."""
+        before = self.copy()
+        self.revision += 1
+        results: list[Reply] = []
+        for command in commands:
+            reply = self._apply(command)
+            if isinstance(reply, ErrorReply):
+                vars(self).update(vars(before))
+                return reply
+            results.append(reply)
+        return tuple(results)
+
+    def advance(self, seconds: float) -> None:
+        """Let time pass, and drop the keys that expire in it."""
+        ms = round(seconds * 1000)
+        self.now_ms += ms
+        for key in list(self.expiries):
+            self._expire_in(key, (self.ttl_ms(key) or 0) - ms)
+
+    def ttl_ms(self, key: bytes) -> int | None:
+        """Return the milliseconds that a key has left, if it expires."""
+        return round(self.expiries[key] * 1000) if key in self.expiries else None
+
+    def _apply(self, command: Command | ExpireMs) -> Reply:
+        if isinstance(command, ExpireMs):
+            exists = command.key in self.values
+            self._expire_in(command.key, command.ms - (self.now_ms if command.is_absolute else 0))
+            return Bool(exists)
         return self._read(command) or self._write(command) or self._change(command)
 
     def _read(self, command: Command) -> Reply | None:
@@ -90,7 +139,7 @@ class ToyStore:
             case MGet(keys):
                 return Strings(tuple(map(self.values.get, keys)))
             case Ttl(key):
-                return Integer(self.expiries.get(key, -1) if key in self.values else -2)
+                return Integer(math.ceil(self.expiries.get(key, -1)) if key in self.values else -2)
             case DbSize() | Count():
                 return CountReply(len(self.values))
             case List():
@@ -119,6 +168,8 @@ class ToyStore:
                     self.expiries.pop(key, None)
                 self._expire(key, expiration)
                 return found
+            case Add():
+                return self._add_and_keep_expiry(command)
         return None
 
     def _change(self, command: Command) -> Reply:
@@ -138,7 +189,8 @@ class ToyStore:
             case RenameNx(source, destination):
                 return Bool(destination not in self.values and self._rename(source, destination))
             case Clear():
-                self.values, self.versions, self.expiries = {}, {}, {}
+                for key in list(self.values):
+                    self._drop(key)
                 return Ok()
             case Persist(key):
                 return Bool(self.expiries.pop(key, None) is not None)
@@ -151,23 +203,27 @@ class ToyStore:
     def _put(self, key: bytes, value: bytes) -> bool:
         self.values[key] = value
         self.versions[key] = self.versions.get(key, 0) + 1
+        self.revisions[key] = self.revision
         self.expiries.pop(key, None)
         return True
 
     def _drop(self, key: bytes) -> bool:
         self.versions.pop(key, None)
+        self.revisions.pop(key, None)
+        self.records.pop(key, None)
         self.expiries.pop(key, None)
         return self.values.pop(key, None) is not None
 
     def _expire(self, key: bytes, expiration: Expiration | None) -> None:
-        if expiration is None or key not in self.values:
-            return
-        if expiration.amount == 0:
+        if expiration is not None:
+            unit_ms = 1000 if expiration.unit is TimeUnit.SECONDS else 1
+            self._expire_in(key, expiration.amount * unit_ms)
+
+    def _expire_in(self, key: bytes, ms: int) -> None:
+        if ms <= 0:
             self._drop(key)
-        elif expiration.unit is TimeUnit.SECONDS:
-            self.expiries[key] = expiration.amount
-        else:
-            self.expiries[key] = -(-expiration.amount // 1000)
+        elif key in self.values:
+            self.expiries[key] = ms / 1000 if ms % 1000 else ms // 1000
 
     def _set(self, command: Set) -> Reply:
         previous = self._value(command.key)
@@ -186,9 +242,18 @@ class ToyStore:
             return previous
         return Bool(passes) if reply_kind_of(command) is ReplyKind.BOOL else Ok()
 
-    def _add(self, key: bytes, delta: int) -> Reply:
+    def _add_and_keep_expiry(self, command: Add) -> Reply:
+        ttl_ms = self.ttl_ms(command.key) or command.ttl_ms
+        total = self._add(command.key, command.delta, _CANONICAL_NUMBER)
+        if not isinstance(total, Integer):
+            return total
+        if ttl_ms is not None:
+            self._expire_in(command.key, ttl_ms)
+        return Sum(total.value, ttl_ms)
+
+    def _add(self, key: bytes, delta: int, number: re.Pattern[bytes] = _NUMBER) -> Reply:
         text = self.values.get(key, b"0")
-        if not _NUMBER.fullmatch(text):
+        if not number.fullmatch(text):
             shown = text.decode(errors="replace")
             return error_reply(ErrorCode.NOT_AN_INTEGER, key=key.decode(), value=shown)
         total = int(text) + delta

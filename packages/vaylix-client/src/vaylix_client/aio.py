@@ -3,29 +3,28 @@
 from __future__ import annotations
 
 import asyncio
-import random
 import time
 from abc import abstractmethod
 from copy import copy
 from typing import TYPE_CHECKING, Self, TypeVar
+from weakref import WeakMethod
 
-from vaylix_client import _writes
+from vaylix_client import _watches, _writes
 from vaylix_client._admin_commands import AdminCommands
 from vaylix_client._atomic import ONCE_SECONDS, OnceCall, once_of
 from vaylix_client._batch import Batch, PipelineCommands, TransactionCommands
 from vaylix_client._client_state import ClientState
-from vaylix_client._command import AsyncExecutor
 from vaylix_client._data_commands import DataCommands
 from vaylix_client._dial import dial_leader
-from vaylix_client._driver import run_steps
 from vaylix_client._forks import watch_forks
 from vaylix_client._leader_watch import REPLACED
 from vaylix_client._link import Link
+from vaylix_client._operations import AsyncOperations
 from vaylix_client._read_commands import ReadCommands
 from vaylix_client._retry import retry_pause_seconds
 from vaylix_client._session import Cause
 from vaylix_client._settings import ConnectOptions, Settings, resolve
-from vaylix_client._steps import Poll, Runtime, Send
+from vaylix_client._watch_connections import WatchConnections
 from vaylix_client._wire import check_login, is_login_decided
 from vaylix_client.errors import ClientError, NotLeaderError
 from vaylix_protocol import Auth
@@ -35,16 +34,17 @@ if TYPE_CHECKING:
     from types import TracebackType
     from typing import Unpack
 
-    from vaylix_client._arguments import Key, Lifetime, Value
+    from vaylix_client._arguments import Key, Lifetime
     from vaylix_client._call import Call
-    from vaylix_client._item import Item
     from vaylix_client._route import Route
-    from vaylix_client._steps import Steps
     from vaylix_protocol import Once
 
 __all__ = ["AsyncCommands", "Client", "Pipeline", "Transaction", "connect"]
 
 T = TypeVar("T")
+
+# A watch that is cancelled while it reads must not cost the others their connection.
+_WATCH_LATE_SECONDS = 1.0
 
 # How long a node that does not lead any more is given to answer the calls that it has.
 _LEAVE_SECONDS = 10.0
@@ -117,13 +117,10 @@ class Transaction(_Block, TransactionCommands):
         self._once = once
 
 
-class AsyncCommands(AsyncExecutor, DataCommands, ReadCommands, AdminCommands):
+class AsyncCommands(AsyncOperations, DataCommands, ReadCommands, AdminCommands):
     """What a client and a pool have in common: all commands, pipelines, transactions, scans."""
 
     __slots__ = ()
-
-    _settings: Settings
-    _is_closed: bool
 
     async def scan(
         self, pattern: str | None = None, *, count: int | None = None
@@ -152,45 +149,21 @@ class AsyncCommands(AsyncExecutor, DataCommands, ReadCommands, AdminCommands):
         """Return a transaction: many calls as one. `once` and `once_ttl` work as for `add`."""
         return Transaction(self._commit, once_of(once, once_ttl))
 
-    async def update(
-        self,
-        key: Key,
-        change: Callable[[bytes | None], Value],
-        *,
-        once: Key | None = None,
-        once_ttl: Lifetime = ONCE_SECONDS,
-    ) -> Item:
-        """Write `change(old value or None)`, keep the expiry, and return the new item.
+    @abstractmethod
+    def _extra_client(self, settings: Settings) -> Client:
+        """Return a client with the present login, not yet connected. Raise if this is closed."""
 
-        After a conflict `change` is called again, until the call timeout ends with `ConflictError`.
-        It is applied at most once; `OutcomeUnknownError` says that a lost answer has left open
-        whether it was. A `once` key, as for `add`, settles that.
-        """
-        steps = _writes.update(self._runtime(), key, change, once_of(once, once_ttl))
-        return await self._run(steps)
+    def _new_watch_connections(self) -> WatchConnections:
+        settings = _watches.watch_settings(self._settings, _WATCH_LATE_SECONDS)
+        # Weak, so that a client which is dropped is freed, and its socket closed, at once.
+        extra_client = WeakMethod(self._extra_client)
 
-    def _runtime(self) -> Runtime:
-        seconds = self._settings.call_timeout_seconds
-        return Runtime(time.monotonic, random.random, lambda: self._is_closed, seconds)
+        def connect_for_watches() -> Client:
+            make = extra_client()
+            assert make is not None, "a watch refers to its client"
+            return make(settings)
 
-    async def _run(self, steps: Steps[T]) -> T:
-        return await run_steps(steps, self._perform)
-
-    async def _perform(self, step: Send | Poll) -> object:
-        assert isinstance(step, Send), "a poll needs a connection of its own"
-        if step.deadline is None:
-            return await self.execute(step.call)
-        return await self._execute_until(step.call, step.deadline)
-
-    async def _execute_until(self, call: Call[T], deadline: float) -> T:
-        seconds = max(0.0, deadline - time.monotonic())
-        try:
-            async with asyncio.timeout(seconds) as limit:
-                return await self.execute(call)
-        except TimeoutError:
-            if not limit.expired():
-                raise
-            raise Cause.timeout(seconds).outcome_unknown(reads_only=call.reads_only) from None
+        return WatchConnections(connect_for_watches, _watches.poll_seconds(settings))
 
     async def _commit(self, transaction: Transaction) -> None:
         if transaction.is_atomic:
@@ -244,6 +217,7 @@ class Client(ClientState[Link], AsyncCommands):
         super().__init__(settings, route)
         self._dialling: _PendingDial | None = None
         self._is_inherited = False
+        self._watch_connections = self._new_watch_connections()
         watch_forks(self)
 
     async def __aenter__(self) -> Self:
@@ -273,6 +247,7 @@ class Client(ClientState[Link], AsyncCommands):
             await asyncio.wait({self._dialling.task})
         if self._link is not None and self._link.is_of_this_loop:
             await self._link.close()
+        await self._watch_connections.close()
 
     def after_fork(self) -> None:
         """Leave the connection to the parent. Called in a child process.
@@ -280,6 +255,7 @@ class Client(ClientState[Link], AsyncCommands):
         To close it here would change what the event loop of the parent waits for.
         """
         self._is_inherited = self._link is not None or self._dialling is not None
+        self._watch_connections.after_fork()
 
     async def auth(self, user: str, password: str) -> None:
         """Log in as another user, also for connections that replace this one.
@@ -296,6 +272,7 @@ class Client(ClientState[Link], AsyncCommands):
             raise
         self._login = (user, password)
         link.note_login(self._login)
+        await self._watch_connections.close()
 
     async def execute(self, call: Call[T]) -> T:
         """Execute a call; the methods of commands all end here.
@@ -323,6 +300,12 @@ class Client(ClientState[Link], AsyncCommands):
                 if pause is None or self._is_closed:
                     raise
             await asyncio.sleep(pause)
+
+    def _extra_client(self, settings: Settings) -> Client:
+        self._check_open()
+        client = Client(settings, self._route.branch(settings))
+        client._login = self._login
+        return client
 
     def _leave(
         self, link: Link | None, error: NotLeaderError, waited_seconds: float = 0.0

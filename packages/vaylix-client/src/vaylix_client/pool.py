@@ -21,6 +21,7 @@ if TYPE_CHECKING:
     from typing import Unpack
 
     from vaylix_client._call import Call
+    from vaylix_client._settings import Settings
 
 __all__ = ["Pool"]
 
@@ -59,6 +60,7 @@ class Pool(AsyncCommands):
         self._loop: asyncio.AbstractEventLoop | None = None
         self._is_closed = False
         self._start_empty()
+        self._watch_connections = self._new_watch_connections()
         watch_forks(self)
 
     def _start_empty(self) -> None:
@@ -88,11 +90,14 @@ class Pool(AsyncCommands):
         clients = [client for client, _ in self._idle] + list(self._lent)
         self._idle.clear()
         # Each may have to wait a second for a peer that does not answer.
-        await asyncio.gather(*(client.close() for client in clients))
+        await asyncio.gather(
+            *(client.close() for client in clients), self._watch_connections.close()
+        )
 
     def after_fork(self) -> None:
         """Leave all connections to the parent. Called in a child process."""
         self._start_empty()
+        self._watch_connections.after_fork()
 
     @asynccontextmanager
     async def acquire(self) -> AsyncIterator[Client]:
@@ -146,6 +151,10 @@ class Pool(AsyncCommands):
             await client.close()
             raise
         return client
+
+    def _extra_client(self, settings: Settings) -> Client:
+        self._check_open()
+        return Client(settings, self._route.branch(settings))
 
     def _new_client(self) -> Client:
         return Client(self._settings, self._route)

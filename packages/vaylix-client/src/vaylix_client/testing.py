@@ -1,9 +1,10 @@
 """A toy server, for tests of programs that use this package.
 
-It speaks real VTP2 and keeps its keys in a dictionary. It knows the data commands, logins and
-transactions; what it does not know, and what should go wrong, a test sets: `replies` answers a
-kind of command with a fixed reply, `faults` makes it misbehave. It is no database: one user, no
-quotas, expiry only where it is asked for, and SCAN cursors are simple offsets.
+It speaks real VTP2 and keeps its keys in a dictionary. It knows the data commands, logins,
+transactions, and what locks and watches need. What it does not know, and what should go wrong, a
+test sets: `replies` answers a kind of command with a fixed reply, `faults` makes it misbehave. It
+is no database: one user, no quotas, time passes for keys only in `advance`, and SCAN cursors are
+simple offsets.
 """
 
 from __future__ import annotations
@@ -14,6 +15,8 @@ from contextlib import contextmanager
 from enum import Enum
 from typing import TYPE_CHECKING, Self, cast
 
+from vaylix_client._request_limit import COORDINATION
+from vaylix_client._toy_items import ITEM_COMMANDS, answer_items, changed
 from vaylix_client._toy_store import DATA_COMMANDS, ToyStore
 from vaylix_protocol import (
     Auth,
@@ -24,11 +27,13 @@ from vaylix_protocol import (
     ConnectionClosed,
     ConnectionSettings,
     Discard,
+    Entries,
     ErrorCode,
     ErrorReply,
     Event,
     Exec,
     ExecResults,
+    Health,
     InvalidPayload,
     Multi,
     Ok,
@@ -37,6 +42,7 @@ from vaylix_protocol import (
     Request,
     Role,
     Value,
+    Wait,
     error_reply,
 )
 
@@ -48,6 +54,8 @@ if TYPE_CHECKING:
 __all__ = ["Fault", "ToyServer", "toy_server_thread"]
 
 _SERVER_ID = bytes(16)
+_EXTENSIONS = ",".join(opcode.name.lower() for opcode in sorted(COORDINATION)).encode()
+_HEALTH = Entries(((b"status", b"ready"), (b"extensions", _EXTENSIONS)))
 
 
 class Fault(Enum):
@@ -150,6 +158,16 @@ class ToyServer:
         for session in self.sessions:
             session.release()
 
+    def advance(self, seconds: float) -> None:
+        """Let that much time pass for the keys: locks and others expire, and watches see it."""
+        self.store.advance(seconds)
+        self.wake()
+
+    def wake(self) -> None:
+        """Answer the WAITs whose keys have changed. Call it after `store.apply`."""
+        for session in list(self.sessions):
+            session.end_wait_if_changed()
+
     def on_its_loop(self, action: Callable[[], object]) -> None:
         """Call `action` in the server's event loop, from another thread, and wait for it."""
 
@@ -200,6 +218,7 @@ class _ToySession(asyncio.Protocol):
         self._is_authenticated = server.socket_path is not None
         self._queue: list[Command] | None = None
         self._held: list[bytes] = []
+        self._waiting: tuple[bytes, Wait, asyncio.TimerHandle] | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         # Not an assertion: uvloop's transports do not inherit from asyncio's.
@@ -208,6 +227,8 @@ class _ToySession(asyncio.Protocol):
         self._server.sessions.add(self)
 
     def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 - asyncio's interface
+        if self._waiting is not None:
+            self._waiting[2].cancel()
         self._server.depart(self)
 
     def abort(self) -> None:
@@ -231,6 +252,26 @@ class _ToySession(asyncio.Protocol):
         if held and self._transport is not None:
             self._transport.write(b"".join(held))
 
+    def end_wait_if_changed(self) -> None:
+        """Answer a WAIT if one of its tags differs."""
+        if self._waiting is not None and self._is_decided(self._waiting[1]):
+            self._end_wait()
+
+    def _is_decided(self, command: Wait) -> bool:
+        is_refused = not self._is_authenticated or self._queue is not None
+        return (
+            is_refused or Wait in self._server.replies or bool(changed(self._server.store, command))
+        )
+
+    def _end_wait(self) -> None:
+        assert self._transport is not None
+        waiting, self._waiting = self._waiting, None
+        if waiting is not None:
+            request_id, command, timer = waiting
+            timer.cancel()
+            if not self._transport.is_closing():
+                self._reply(request_id, command)
+
     def data_received(self, data: bytes) -> None:
         self._handle_events(self._connection.receive_data(data))
         while self._connection.has_more:
@@ -250,18 +291,30 @@ class _ToySession(asyncio.Protocol):
 
     def _serve(self, request: Request) -> None:
         assert self._transport is not None
+        self._end_wait()
+        if self._transport.is_closing():
+            return
         command = request.command
         if isinstance(command, InvalidPayload):
             refusal = error_reply(command.error_code)
             self._send(self._connection.send_reply(request.request_id, refusal))
             return
         self._server.note(command)
-        fault = self._server.faults.get(type(command))
-        if fault is Fault.DROP:
+        if self._server.faults.get(type(command)) is Fault.DROP:
             self._transport.close()
-            return
+        elif isinstance(command, Wait) and not self._is_decided(command):
+            timer = asyncio.get_running_loop().call_later(command.timeout_ms / 1000, self._end_wait)
+            self._waiting = (request.request_id, command, timer)
+        else:
+            self._reply(request.request_id, command)
+            if not command.reads_only:
+                self._server.wake()
+
+    def _reply(self, request_id: bytes, command: Command) -> None:
+        assert self._transport is not None
+        fault = self._server.faults.get(type(command))
         answer = self._connection.send_reply(
-            bytes(16) if fault is Fault.WRONG_ID else request.request_id, self._answer(command)
+            bytes(16) if fault is Fault.WRONG_ID else request_id, self._answer(command)
         )
         if fault is Fault.SWALLOW:
             self._transport.close()
@@ -305,6 +358,10 @@ class _ToySession(asyncio.Protocol):
             if queue is None:
                 return error_reply(ErrorCode.NO_TRANSACTION)
             return self._execute(queue) if isinstance(command, Exec) else Ok()
+        if self._queue is None and isinstance(command, Health):
+            return _HEALTH
+        if self._queue is None and isinstance(command, ITEM_COMMANDS):
+            return answer_items(self._server.store, command)
         if not isinstance(command, DATA_COMMANDS):
             return error_reply(ErrorCode.UNSUPPORTED_COMMAND)
         if self._queue is not None:
@@ -313,15 +370,8 @@ class _ToySession(asyncio.Protocol):
         return self._server.store.apply(command)
 
     def _execute(self, queue: list[Command]) -> Reply:
-        before = self._server.store.copy()
-        results: list[Reply] = []
-        for command in queue:
-            reply = self._server.store.apply(command)
-            if isinstance(reply, ErrorReply):
-                self._server.store = before
-                return reply
-            results.append(reply)
-        return ExecResults(tuple(results))
+        results = self._server.store.apply_all(queue)
+        return results if isinstance(results, ErrorReply) else ExecResults(results)
 
 
 @contextmanager

@@ -2,29 +2,28 @@
 
 from __future__ import annotations
 
-import random
 import time
 from abc import abstractmethod
 from typing import TYPE_CHECKING, Self, TypeVar
+from weakref import WeakMethod
 
-from vaylix_client import _writes
+from vaylix_client import _watches, _writes
 from vaylix_client._admin_commands import AdminCommands
 from vaylix_client._atomic import ONCE_SECONDS, OnceCall, once_of
 from vaylix_client._batch import Batch, PipelineCommands, TransactionCommands
 from vaylix_client._client_state import ClientState
-from vaylix_client._command import BlockingExecutor
 from vaylix_client._data_commands import DataCommands
 from vaylix_client._forks import watch_forks
 from vaylix_client._read_commands import ReadCommands
 from vaylix_client._retry import retry_pause_seconds
 from vaylix_client._session import Cause
 from vaylix_client._settings import ConnectOptions, Settings, resolve
-from vaylix_client._steps import Poll, Runtime, Send
 from vaylix_client._wire import check_login, is_login_decided
 from vaylix_client.blocking._dial import dial_leader
-from vaylix_client.blocking._driver import run_steps
 from vaylix_client.blocking._link import RawCommand, SocketLink
+from vaylix_client.blocking._operations import BlockingOperations
 from vaylix_client.blocking._semaphore import FairSemaphore, Waiter
+from vaylix_client.blocking._watch_connections import WatchConnections
 from vaylix_client.errors import ClientError, NotLeaderError
 from vaylix_protocol import Auth
 
@@ -33,17 +32,18 @@ if TYPE_CHECKING:
     from types import TracebackType
     from typing import Unpack
 
-    from vaylix_client._arguments import Key, Lifetime, Value
+    from vaylix_client._arguments import Key, Lifetime
     from vaylix_client._call import Call
-    from vaylix_client._item import Item
     from vaylix_client._route import Route
     from vaylix_client._session import Outcome
-    from vaylix_client._steps import Steps
     from vaylix_protocol import Once
 
 __all__ = ["BlockingCommands", "Client", "Pipeline", "Transaction", "connect"]
 
 T = TypeVar("T")
+
+# After a timeout a watch takes a new connection at once.
+_WATCH_LATE_SECONDS = 0.001
 
 
 def connect(url: str | None = None, **options: Unpack[ConnectOptions]) -> Client:
@@ -112,13 +112,10 @@ class Transaction(_Block, TransactionCommands):
         self._once = once
 
 
-class BlockingCommands(BlockingExecutor, DataCommands, ReadCommands, AdminCommands):
+class BlockingCommands(BlockingOperations, DataCommands, ReadCommands, AdminCommands):
     """What a client and a pool have in common: all commands, pipelines, transactions, scans."""
 
     __slots__ = ()
-
-    _settings: Settings
-    _is_closed: bool
 
     def scan(self, pattern: str | None = None, *, count: int | None = None) -> Iterator[str]:
         """Iterate over all keys that match `pattern`; `count` is a hint for the page size.
@@ -144,38 +141,21 @@ class BlockingCommands(BlockingExecutor, DataCommands, ReadCommands, AdminComman
         """Return a transaction: many calls as one. `once` and `once_ttl` work as for `add`."""
         return Transaction(self._commit, once_of(once, once_ttl))
 
-    def update(
-        self,
-        key: Key,
-        change: Callable[[bytes | None], Value],
-        *,
-        once: Key | None = None,
-        once_ttl: Lifetime = ONCE_SECONDS,
-    ) -> Item:
-        """Write `change(old value or None)`, keep the expiry, and return the new item.
-
-        After a conflict `change` is called again, until the call timeout ends with `ConflictError`.
-        It is applied at most once; `OutcomeUnknownError` says that a lost answer has left open
-        whether it was. A `once` key, as for `add`, settles that.
-        """
-        steps = _writes.update(self._runtime(), key, change, once_of(once, once_ttl))
-        return self._run(steps)
-
-    def _runtime(self) -> Runtime:
-        seconds = self._settings.call_timeout_seconds
-        return Runtime(time.monotonic, random.random, lambda: self._is_closed, seconds)
-
-    def _run(self, steps: Steps[T]) -> T:
-        return run_steps(steps, self._perform)
-
-    def _perform(self, step: Send | Poll) -> object:
-        assert isinstance(step, Send), "a poll needs a connection of its own"
-        if step.deadline is None:
-            return self.execute(step.call)
-        return self._execute_until(step.call, step.deadline)
-
     @abstractmethod
-    def _execute_until(self, call: Call[T], deadline: float) -> T: ...
+    def _extra_client(self, settings: Settings) -> Client:
+        """Return a client with the present login, not yet connected. Raise if this is closed."""
+
+    def _new_watch_connections(self) -> WatchConnections:
+        settings = _watches.watch_settings(self._settings, _WATCH_LATE_SECONDS)
+        # Weak, so that a client which is dropped is freed, and its socket closed, at once.
+        extra_client = WeakMethod(self._extra_client)
+
+        def connect_for_watches() -> Client:
+            make = extra_client()
+            assert make is not None, "a watch refers to its client"
+            return make(settings)
+
+        return WatchConnections(connect_for_watches, _watches.poll_seconds(settings))
 
     def _commit(self, transaction: Transaction) -> None:
         if transaction.is_atomic:
@@ -201,6 +181,7 @@ class Client(ClientState[SocketLink], BlockingCommands):
     def __init__(self, settings: Settings, route: Route | None = None) -> None:
         super().__init__(settings, route)
         self._semaphore = FairSemaphore(1)
+        self._watch_connections = self._new_watch_connections()
         watch_forks(self)
 
     def __enter__(self) -> Self:
@@ -221,6 +202,7 @@ class Client(ClientState[SocketLink], BlockingCommands):
     def close(self) -> None:
         """Close the connection, after the call that another thread may have on it."""
         self._is_closed = True
+        self._watch_connections.close()
         self._exclusively(
             lambda _: self._drop("connection closed by this client"), waits_forever=True
         )
@@ -250,6 +232,7 @@ class Client(ClientState[SocketLink], BlockingCommands):
             link.note_login(self._login)
 
         self._exclusively(log_in)
+        self._watch_connections.close()
 
     def execute(self, call: Call[T]) -> T:
         """Execute a call; the methods of commands all end here.
@@ -258,7 +241,8 @@ class Client(ClientState[SocketLink], BlockingCommands):
         `ConnectError` when the connection had to be replaced and could not.
         """
         if isinstance(call, OnceCall):
-            return self._run(_writes.exactly_once(self._runtime(), call))
+            result: T = self._run(_writes.exactly_once(self._runtime(), call))
+            return result
         return self._execute_until(call, None)
 
     def _execute_until(self, call: Call[T], deadline: float | None) -> T:
@@ -311,12 +295,32 @@ class Client(ClientState[SocketLink], BlockingCommands):
         self._address = self._link.address
         return self._link
 
+    def _extra_client(self, settings: Settings) -> Client:
+        self._check_open()
+        client = Client(settings, self._route.branch(settings))
+        client._login = self._login
+        return client
+
     def _leave(self, error: NotLeaderError, waited_seconds: float = 0.0) -> float | None:
         """Redirect to the leader of a cluster; return the pause before a call is repeated there."""
         pause = self._route.pause_seconds(error, waited_seconds)
         if pause is not None:
             self._exclusively(lambda _: self._drop("its node does not lead the cluster any more"))
         return pause
+
+    def _interrupt(self) -> None:
+        """Close, and end the call that another thread may have on the connection."""
+        self._is_closed = True
+        if self._link is not None:
+            self._link.shut_down()
+        waiter = Waiter()
+        try:
+            # Not waited for: the handler of a signal may call this in the thread that has it.
+            if self._semaphore.acquire(waiter, 0):
+                self._drop("connection closed by this client")
+        finally:
+            waiter.is_over = True
+            self._semaphore.wake()
 
     def _drop(self, why: str) -> None:
         if self._link is not None:

@@ -7,8 +7,10 @@ large pipeline cannot lock up with a server that stops reading until its replies
 from __future__ import annotations
 
 import selectors
+import socket
 import ssl
 import time
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from math import inf
 from typing import TYPE_CHECKING, Final
@@ -21,7 +23,6 @@ from vaylix_client._wire import new_connection, new_request_ids
 from vaylix_protocol import Health, Info
 
 if TYPE_CHECKING:
-    import socket
     from collections.abc import Callable, Sequence
 
     from vaylix_client._call import Call
@@ -192,6 +193,12 @@ class SocketLink:
         self._output = memoryview(b"")
         self._selector.close()
         self._socket.close()
+
+    def shut_down(self) -> None:
+        """End the connection from another thread; the one that uses it sees the end of input."""
+        with suppress(OSError):
+            # Not the method of a TLS socket, which drops state that the other thread uses.
+            socket.socket.shutdown(self._socket, socket.SHUT_RDWR)
 
     def _probe_server(self, seconds: float | None, latest: float | None = None) -> None:
         probes = [RawCommand(Info()), RawCommand(Health())]

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from typing import Unpack
 
     from vaylix_client._call import Call
+    from vaylix_client._settings import Settings
 
 __all__ = ["Pool"]
 
@@ -49,6 +50,7 @@ class Pool(BlockingCommands):
         # Without a lock, for the reason that `_semaphore` gives.
         self._idle: deque[Client] = deque()
         self._is_closed = False
+        self._watch_connections = self._new_watch_connections()
         watch_forks(self)
 
     def __enter__(self) -> Self:
@@ -65,6 +67,7 @@ class Pool(BlockingCommands):
     def close(self) -> None:
         """Close idle connections now and the ones that are lent when they come back."""
         self._is_closed = True
+        self._watch_connections.close()
         while (client := self._pop_idle()) is not None:
             client.close()
 
@@ -118,9 +121,16 @@ class Pool(BlockingCommands):
         if not self._semaphore.acquire(waiter, seconds):
             assert seconds is not None
             raise Cause.timeout(seconds).not_sent()
+        self._check_open()
+        return self._pop_idle() or Client(self._settings, self._route)
+
+    def _extra_client(self, settings: Settings) -> Client:
+        self._check_open()
+        return Client(settings, self._route.branch(settings))
+
+    def _check_open(self) -> None:
         if self._is_closed:
             raise Cause.io_error("this pool is closed").not_sent()
-        return self._pop_idle() or Client(self._settings, self._route)
 
     def _pop_idle(self) -> Client | None:
         try:

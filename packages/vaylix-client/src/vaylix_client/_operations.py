@@ -1,0 +1,114 @@
+"""The methods of the asyncio client and pool that take several calls."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import time
+from typing import TYPE_CHECKING, TypeVar
+
+from vaylix_client import _watches, _writes
+from vaylix_client._atomic import ONCE_SECONDS, once_of
+from vaylix_client._command import AsyncExecutor
+from vaylix_client._driver import run_steps
+from vaylix_client._session import Cause
+from vaylix_client._steps import Runtime, Send
+from vaylix_client._watch_connections import Subscription
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncGenerator, Callable
+
+    from vaylix_client._arguments import Key, Lifetime, Value
+    from vaylix_client._call import Call
+    from vaylix_client._item import Item
+    from vaylix_client._settings import Settings
+    from vaylix_client._steps import Poll, Steps
+    from vaylix_client._watch_connections import WatchConnections
+    from vaylix_protocol import Selector
+
+__all__ = ["AsyncOperations"]
+
+T = TypeVar("T")
+
+
+class AsyncOperations(AsyncExecutor):
+    """Runs the steps of `_writes` and `_watches`, which both kinds of client share."""
+
+    __slots__ = ()
+
+    _settings: Settings
+    _is_closed: bool
+    _watch_connections: WatchConnections
+
+    async def update(
+        self,
+        key: Key,
+        change: Callable[[bytes | None], Value],
+        *,
+        once: Key | None = None,
+        once_ttl: Lifetime = ONCE_SECONDS,
+    ) -> Item:
+        """Write `change(old value or None)`, keep the expiry, and return the new item.
+
+        After a conflict `change` is called again, until the call timeout ends with `ConflictError`.
+        It is applied at most once; `OutcomeUnknownError` says that a lost answer has left open
+        whether it was. A `once` key, as for `add`, settles that.
+        """
+        steps = _writes.update(self._runtime(), key, change, once_of(once, once_ttl))
+        return await self._run(steps)
+
+    async def read_prefix(self, prefix: Key) -> list[Item]:
+        """Return the sorted items below a literal prefix, all of one state.
+
+        Raise `QuotaExceededError` for more than 10 000 keys; `read_prefix_page` reads any number.
+        """
+        items, _ = await self._run(_watches.prefix_state(self._runtime(), prefix))
+        return items
+
+    def watch(self, key: Key) -> AsyncGenerator[Item]:
+        """Iterate over the states of a key: the present one, then one after each change.
+
+        Changes that follow each other quickly may come as one. A failover or a restart only delays
+        the next state. It ends by raising: at a refusal, or when this is closed. Up to 256
+        watches share an extra connection.
+        """
+        return self._states(_watches.key_watch(self._runtime(), key))
+
+    def watch_prefix(self, prefix: Key) -> AsyncGenerator[list[Item]]:
+        """Like `watch`, for what `read_prefix` returns."""
+        return self._states(_watches.prefix_watch(self._runtime(), prefix))
+
+    async def _states(self, watch: _watches.Watch[T]) -> AsyncGenerator[T]:
+        with Subscription(self._watch_connections) as subscription:
+            while True:
+                yield await run_steps(watch.next_state(), subscription.perform)
+
+    async def _wait_for_change(self, selector: Selector, seconds: float | None) -> bool:
+        """Return true once the tag differs, false after `seconds`. It keeps an extra connection."""
+        steps = _watches.wait_for_change(self._runtime(), selector, seconds)
+        with Subscription(self._watch_connections, keeps=True) as subscription:
+            return await run_steps(steps, subscription.perform)
+
+    def _runtime(self) -> Runtime:
+        seconds = self._settings.call_timeout_seconds
+        return Runtime(time.monotonic, random.random, lambda: self._is_closed, seconds)
+
+    async def _run(self, steps: Steps[T]) -> T:
+        return await run_steps(steps, self._perform)
+
+    async def _perform(self, step: Send | Poll) -> object:
+        assert isinstance(step, Send), "a poll needs a connection of its own"
+        if step.deadline is None:
+            return await self.execute(step.call)
+        return await self._execute_until(step.call, step.deadline)
+
+    async def _execute_until(self, call: Call[T], deadline: float) -> T:
+        seconds = max(0.0, deadline - time.monotonic())
+        limit = asyncio.timeout(seconds)
+        try:
+            async with limit:
+                return await self.execute(call)
+        except TimeoutError:
+            if not limit.expired():
+                raise
+            raise Cause.timeout(seconds).outcome_unknown(reads_only=call.reads_only) from None

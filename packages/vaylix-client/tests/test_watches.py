@@ -1,0 +1,321 @@
+"""Watches against the toy server, in both clients and both pools."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import inspect
+from contextlib import asynccontextmanager
+
+import pytest
+
+from vaylix_client import (
+    ConnectError,
+    NotSentError,
+    Pool,
+    _leader_watch,
+    _watches,
+    blocking,
+    connect,
+)
+from vaylix_client.errors import PermissionDeniedError, QuotaExceededError
+from vaylix_client.testing import Fault, ToyServer, _ToySession
+from vaylix_protocol import (
+    SELECTORS_MAX,
+    Entries,
+    ErrorCode,
+    Health,
+    MSet,
+    Read,
+    Selector,
+    Set,
+    Wait,
+    error_reply,
+)
+
+kinds = pytest.mark.parametrize("kind", ["asyncio", "asyncio pool", "blocking", "blocking pool"])
+
+
+@pytest.fixture(autouse=True)
+def _long_polls(monkeypatch):
+    # So that a test cannot pass by the next poll.
+    monkeypatch.setattr(_watches, "_POLL_SECONDS", 600)
+
+
+async def call(function, *arguments):
+    result = await asyncio.to_thread(function, *arguments)
+    return await result if inspect.isawaitable(result) else result
+
+
+@asynccontextmanager
+async def opened(kind, url, **options):
+    makers = {
+        "asyncio": connect,
+        "asyncio pool": Pool,
+        "blocking": blocking.connect,
+        "blocking pool": blocking.Pool,
+    }
+    client = await call(lambda: makers[kind](url, **options))
+    try:
+        yield client
+    finally:
+        await call(client.close)
+
+
+def following(watch):
+    """Return a task for the next state."""
+    is_async = inspect.isasyncgen(watch)
+    return asyncio.ensure_future(anext(watch) if is_async else asyncio.to_thread(next, watch))
+
+
+async def waiting(server, count=1):
+    """Return once the server holds WAITs for that many selectors."""
+    while count != sum(len(s._waiting[1].selectors) for s in server.sessions if s._waiting):
+        await server.arrival(len(server.received) + 1)
+
+
+async def sessions(server, count):
+    while len(server.sessions) != count:
+        await asyncio.sleep(0.005)
+
+
+def put(server, key, value):
+    server.store.apply(Set(key, value))
+    server.wake()
+
+
+@kinds
+async def test_a_watch_gives_the_state_now_and_after_a_write_a_delete_and_an_expiry(kind):
+    async with ToyServer() as server, opened(kind, server.url) as client:
+        watch = client.watch("k")
+        assert (await following(watch)).value is None
+        for change, expected in [
+            (lambda: call(client.set, "k", "1"), b"1"),
+            (lambda: call(client.delete, "k"), None),
+            (lambda: call(lambda: client.set("k", "2", ex=5)), b"2"),
+        ]:
+            state = following(watch)
+            await waiting(server)
+            await change()
+            assert (await state).value == expected
+        state = following(watch)
+        await waiting(server)
+        await call(client.expire, "k", 9)
+        await call(client.set, "other", "1")
+        server.advance(9)
+        assert (await state).value is None
+        assert server.received.count(Read((b"k",))) == 5, "one read for each state"
+
+
+@kinds
+async def test_a_slow_reader_of_a_prefix_gets_the_latest_state(kind):
+    async with ToyServer() as server, opened(kind, server.url) as client:
+        await call(client.mset, {"c/b": "1", "c/a": "2", "d": "3"})
+        watch = client.watch_prefix("c/")
+        assert [item.key for item in await following(watch)] == ["c/a", "c/b"]
+        await call(client.set, "c/c", "1")
+        await call(client.delete, "c/a")
+        assert [item.key for item in await following(watch)] == ["c/b", "c/c"]
+        await call(client.delete, "c/b")
+        assert [item.key for item in await following(watch)] == ["c/c"]
+
+
+@kinds
+async def test_a_prefix_that_grows_too_large_ends_its_watch_and_names_the_paged_method(kind):
+    async with ToyServer() as server, opened(kind, server.url) as client:
+        watch = client.watch_prefix("c/")
+        assert await following(watch) == []
+        server.store.apply(MSet(tuple((b"c/%d" % n, b"") for n in range(10_001))))
+        with pytest.raises(QuotaExceededError, match="read_prefix_page"):
+            await following(watch)
+
+
+@kinds
+async def test_a_watch_survives_a_restart_and_a_lost_leader(kind):
+    async with ToyServer() as server, opened(kind, server.url) as client:
+        watch = client.watch("k")
+        await following(watch)
+        state = following(watch)
+        await waiting(server)
+        await server.stop()
+        put(server, b"k", b"1")
+        server.replies[Wait] = error_reply(ErrorCode.NOT_LEADER)
+        server.received.clear()
+        await server.start()
+        while sum(isinstance(each, Wait) for each in server.received) < 2:
+            await server.arrival(len(server.received) + 1)
+        server.replies.clear()
+        assert (await state).value == b"1"
+
+
+@kinds
+async def test_a_watch_outlasts_the_call_timeout_and_leaves_a_connection_that_hangs(
+    kind, monkeypatch
+):
+    monkeypatch.setattr(_watches, "_POLL_SECONDS", 0.01)
+    monkeypatch.setattr(_watches, "GRACE_SECONDS", 0.1)
+    async with ToyServer() as server, opened(kind, server.url, call_timeout_seconds=None) as client:
+        watch = client.watch("k")
+        await following(watch)
+        for session in server.sessions:
+            session.pause_reading()
+        put(server, b"k", b"1")
+        assert (await following(watch)).value == b"1"
+
+
+@kinds
+async def test_a_watch_moves_from_a_leader_that_hangs_to_the_next_one(kind, monkeypatch):
+    def elect(leader, term):
+        for node in old, new:
+            role = b"leader" if node is leader else b"follower"
+            fields = {
+                b"role": role,
+                b"current_term": term,
+                b"leader_advertise_addr": b"127.0.0.1:%d" % leader.port,
+                b"extensions": b"read,wait",
+            }
+            node.replies[Health] = Entries(tuple(fields.items()))
+
+    assert _watches._POLL_SECONDS_IN_CLUSTER < _leader_watch.UNANSWERED_SECONDS
+    monkeypatch.setattr(_leader_watch, "UNANSWERED_SECONDS", 0.05)
+    monkeypatch.setattr(_watches, "GRACE_SECONDS", 600)
+    async with ToyServer() as old, ToyServer() as new:
+        elect(old, b"1")
+        async with opened(kind, f"vaylix://127.0.0.1:{old.port},127.0.0.1:{new.port}") as client:
+            watch = client.watch("k")
+            await following(watch)
+            old.faults[Wait] = Fault.HOLD
+            elect(new, b"2")
+            put(new, b"k", b"1")
+            assert (await following(watch)).value == b"1"
+
+
+@kinds
+async def test_closing_ends_a_watch_that_waits_and_its_connection(kind):
+    async with ToyServer() as server:
+        async with opened(kind, server.url) as client:
+            watch, suspended = client.watch("k"), client.watch("k")
+            await following(watch)
+            await following(suspended)
+            state = following(watch)
+            await waiting(server)
+        for ended in state, following(suspended), following(client.watch("k")):
+            with pytest.raises(NotSentError, match="closed"):
+                await ended
+        await server.departure()
+
+
+@kinds
+async def test_an_abandoned_watch_releases_its_connection(kind):
+    async with ToyServer() as server, opened(kind, server.url) as client:
+        await call(client.ping)
+        watch = client.watch("k")
+        await following(watch)
+        assert len(server.sessions) == 2
+        del watch
+        await asyncio.sleep(0)
+        gc.collect(0)
+        await sessions(server, 1)
+
+
+async def test_a_cancelled_watch_releases_its_connection_and_tasks():
+    async with ToyServer() as server, await connect(server.url) as client:
+        before = asyncio.all_tasks()
+        watch = client.watch("k")
+        await anext(watch)
+        state = following(watch)
+        await waiting(server)
+        state.cancel()
+        await sessions(server, 1)
+        await asyncio.gather(*(asyncio.all_tasks() - before), return_exceptions=True)
+
+
+@pytest.mark.parametrize("kind", ["asyncio pool", "blocking pool"])
+async def test_the_first_state_is_not_waited_for_without_a_server(kind):
+    async with ToyServer() as server:
+        await server.stop()
+        async with opened(kind, server.url) as pool:
+            with pytest.raises(ConnectError):
+                await following(pool.watch("k"))
+
+
+@pytest.mark.parametrize("kind", ["asyncio", "blocking"])
+async def test_watches_use_the_login_of_auth(kind):
+    async with ToyServer() as server, opened(kind, server.url) as client:
+        earlier = client.watch("k")
+        await following(earlier)
+        state = following(earlier)
+        await waiting(server)
+        server.credentials = ("ann", "secret")
+        await call(client.auth, "ann", "secret")
+        server.disconnect()
+        put(server, b"k", b"1")
+        assert (await state).value == (await following(client.watch("k"))).value == b"1"
+
+
+@pytest.mark.parametrize("kind", ["asyncio", "asyncio pool"])
+@pytest.mark.parametrize(("count", "connections"), [(SELECTORS_MAX, 1), (SELECTORS_MAX + 1, 2)])
+async def test_256_watches_share_a_connection(kind, count, connections):
+    async with ToyServer() as server, opened(kind, server.url) as client:
+        await client.ping()
+        watches = [client.watch(f"k{n}") for n in range(count)]
+        await asyncio.gather(*map(following, watches))
+        states = [following(watch) for watch in watches]
+        await waiting(server, count)
+        assert server.connection_count == 1 + connections
+        await client.set("k7", "1")
+        assert (await states[7]).key == "k7"
+        assert sum(state.done() for state in states) == 1
+        await client.mset({f"k{n}": "1" for n in range(count)})
+        assert {item.value for item in await asyncio.gather(*states)} == {b"1"}
+
+
+async def test_a_key_that_keeps_changing_does_not_hide_the_change_of_another():
+    async def churn(key):
+        async for _ in client.watch(key):
+            await client.incr(key)
+
+    async with ToyServer() as server, await connect(server.url) as client:
+        tasks = [asyncio.create_task(churn(f"hot{n}")) for n in range(5)]
+        watch = client.watch("k")
+        await anext(watch)
+        for value in range(20):
+            state = following(watch)
+            await client.set("k", str(value))
+            assert (await state).value == b"%d" % value
+        for task in tasks:
+            task.cancel()
+        await asyncio.wait(tasks)
+
+
+async def test_a_refused_selector_ends_only_its_own_watch(monkeypatch):
+    def names_secret(command):
+        return isinstance(command, Wait) and any(s.name == b"secret" for s in command.selectors)
+
+    answer, is_decided = _ToySession._answer, _ToySession._is_decided
+    denied = error_reply(ErrorCode.PERMISSION_DENIED)
+    monkeypatch.setattr(
+        _ToySession, "_answer", lambda s, c: denied if names_secret(c) else answer(s, c)
+    )
+    monkeypatch.setattr(
+        _ToySession, "_is_decided", lambda s, c: names_secret(c) or is_decided(s, c)
+    )
+    async with ToyServer() as server, await connect(server.url) as client:
+        watches = [client.watch(key) for key in ("a", "secret", "b")]
+        await asyncio.gather(*map(following, watches))
+        a, secret, b = map(following, watches)
+        with pytest.raises(PermissionDeniedError):
+            await secret
+        await waiting(server, 2)
+        await client.mset({"a": "1", "b": "2"})
+        assert [(await a).value, (await b).value] == [b"1", b"2"]
+
+
+@kinds
+async def test_waiting_for_a_change_ends_at_its_timeout_and_keeps_one_connection(kind):
+    async with ToyServer() as server, opened(kind, server.url) as client:
+        selector = Selector(b"k", (await call(client.read, "k")).tag)
+        assert not await call(client._wait_for_change, selector, 0.02)
+        await call(client.set, "k", "1")
+        assert await call(client._wait_for_change, selector, None)
+        assert server.connection_count == 2
