@@ -31,6 +31,8 @@ class Clocks:
         # When a leader began without that. Only then may the time step.
         self._began_anew_at = 0.0
         self.checked_lifetimes = 0
+        # How `watch_lifetimes` gets the results of a command, or None.
+        self.ask = self._ask_leader
 
     def draw_offset_ms(self) -> int:
         return self._chance.randint(-OFFSET_MS_MAX, OFFSET_MS_MAX)
@@ -67,14 +69,14 @@ class Clocks:
             key, seconds = b"lock:%d:%d" % (number, count), self._chance.randint(2, 8)
             await asyncio.sleep(0.05)
             sent_at = loop.time()
-            if await self._ask(log.Set(key, key, log.SetOptions(ttl_ms=1000 * seconds))) is None:
+            if await self.ask(log.Set(key, key, log.SetOptions(ttl_ms=1000 * seconds))) is None:
                 continue
             earliest = sent_at + seconds / (1 + SLEW) - ROUNDING_SECONDS
             latest = loop.time() + seconds / (1 - SLEW) + LATE_SECONDS_MAX
             while not self._world.is_over:
                 await asyncio.sleep(0.05)
                 asked_at = loop.time()
-                exists = await self._ask(log.Exists(key))
+                exists = await self.ask(log.Exists(key))
                 if self._began_anew_at >= sent_at:
                     break
                 if exists == [False]:
@@ -83,7 +85,7 @@ class Clocks:
                     break
                 assert exists is None or asked_at <= latest, "a key has outlived its lifetime"
 
-    async def _ask(self, command):
+    async def _ask_leader(self, command):
         """Return the results of a leader, None if none answers."""
         nodes = self._world.nodes.values()
         leaders = [node for node in nodes if node.driver and node.driver.is_active_leader]

@@ -207,6 +207,7 @@ class Node:
             on_configuration=lambda _members, _is_committed: None,
         )
         self.machine.describe_entry = driver.describe_entry
+        world.on_start(self)
 
     def ask(self, command) -> asyncio.Future:
         """Submit a command as a session does: a simple SET by the native module, if built."""
@@ -313,6 +314,8 @@ class World:
         self.installed_snapshots = 0
         self.led: dict[int, str] = {}
         self.failure = asyncio.get_running_loop().create_future()
+        # Called with each node that has started.
+        self.on_start = lambda _node: None
         self.nodes = {}
         for name in self.initial_members:
             self.nodes[name] = Node(self, name, self.offsets[name])

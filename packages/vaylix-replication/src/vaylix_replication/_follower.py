@@ -39,6 +39,7 @@ __all__ = [
     "on_install_snapshot",
     "on_second_leader",
     "reply_to_stale_leader",
+    "report_committed",
     "snapshot_received",
 ]
 
@@ -94,7 +95,20 @@ def on_append(state: NodeState, message: Append) -> None:
             state.append(batch)
     verified = message.batches[-1].last_index if message.batches else message.prev_index
     state.commit_to(commit_limit(state, message, verified))
+    _commit_if_present(state, *state.known_commit)
     _accept(state, message, verified)
+
+
+def report_committed(state: NodeState, index: int, term: int) -> None:
+    """Commit up to an entry as soon as the log holds it; then all entries before it match, too."""
+    if state.leading is None:
+        state.known_commit = max(state.known_commit, (index, term))
+        _commit_if_present(state, index, term)
+
+
+def _commit_if_present(state: NodeState, index: int, term: int) -> None:
+    if index > state.commit and state.log.term_at(index) == term:
+        state.commit_to(index)
 
 
 def on_install_snapshot(state: NodeState, message: InstallSnapshot) -> None:

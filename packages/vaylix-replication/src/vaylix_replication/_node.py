@@ -242,6 +242,13 @@ class RaftNode:
         """Start an election now. Raises `LeaderHeardError` while there is a leader."""
         _elections.campaign(self._state)
 
+    def report_committed(self, index: int, term: int) -> None:
+        """Note that the batch which ends with this entry is committed, as a leader has said.
+
+        Otherwise a follower learns that only with the next append or heartbeat.
+        """
+        _follower.report_committed(self._state, index, term)
+
     def report_down(self, node_id: str) -> None:
         """Report that a node has ended, as a refused connection shows; only the leader matters.
 

@@ -169,6 +169,7 @@ class NodeState:
         "incoming_bytes",
         "installing",
         "joining",
+        "known_commit",
         "leader_commit",
         "leader_id",
         "leading",
@@ -237,6 +238,8 @@ class NodeState:
         self.tick = 0
         # Only for reports; see `Status`.
         self.leader_commit = 0
+        # Index and term of the last entry that the driver has reported as committed.
+        self.known_commit = (0, 0)
         self.lost_index = 0
         # Set by the driver; see `RaftNode.abstain`.
         self.abstains = False

@@ -89,6 +89,10 @@ class AccessState:
         """Return the revision that created the user, which tells users of one name apart."""
         return self._created_at.get(username, 0)
 
+    def is_recreated(self, principal: Principal, *, since: int) -> bool:
+        """Return whether the user of a command that was admitted at a revision has a successor."""
+        return principal != "" and self.created_at(principal or "") > since
+
     def rights(self, username: str) -> Rights | None:
         """Return what `username` may do, None when the user is missing or disabled."""
         if self.is_empty and self.user(username) is not None:

@@ -96,7 +96,9 @@ class Composition:
 class _ClusterWiring:
     """What a member of a cluster adds to the wiring of a standalone server."""
 
-    wire_node: Callable[[WritePath, Snapshotter, AuditTrail | None], ClusterNode]
+    wire_node: Callable[
+        [WritePath, Snapshotter, AuditTrail | None, Maintenance, MemoryLimit], ClusterNode
+    ]
     # Called before segments are removed, so that Raft no longer refers to their entries.
     compact_log: Callable[[], None]
 
@@ -194,13 +196,20 @@ class Foundation:
         assert snapshots is not None
 
         def wire_node(
-            write_path: WritePath, snapshotter: Snapshotter, audit: AuditTrail | None
+            write_path: WritePath,
+            snapshotter: Snapshotter,
+            audit: AuditTrail | None,
+            maintenance: Maintenance,
+            memory: MemoryLimit,
         ) -> ClusterNode:
             host = Host(
                 settings=self.settings,
                 storage=storage,
                 access=machine.access,
                 write_path=write_path,
+                machine=machine,
+                maintenance=maintenance,
+                memory=memory,
                 events=Events(self.log, audit),
                 metrics=self.metrics,
                 problems=self.problems,
@@ -256,13 +265,14 @@ class Foundation:
             storage, machine, write_path, run_path, memory, wiring
         )
         audit = open_trail(settings, self.problems, self.log, is_durable=self.backend.is_durable)
-        cluster = None if wiring is None else wiring.wire_node(write_path, snapshotter, audit)
-        if cluster is not None:
+        cluster = None
+        if wiring is not None:
+            cluster = wiring.wire_node(write_path, snapshotter, audit, maintenance, memory)
             cluster.driver.transfers.find_shortage = memory.find_shortage
-        confirmer = ReadConfirmer(
-            write_path,
-            None if cluster is None else cluster.driver.read_index,
-            timeout_seconds=settings.replication_election_timeout_max_ms / 1000,
+        confirmer = (
+            ReadConfirmer(write_path, None, timeout_seconds=0)
+            if cluster is None
+            else cluster.confirmer
         )
         index = IndexBuilder(machine.keyspace, memory)
         tags = KeyspaceTags(machine, confirmer, index) if engine is None else EngineTags(engine)
@@ -296,7 +306,7 @@ class Foundation:
             ),
             snapshotter=snapshotter,
             backups=backups,
-            tasks=TaskRunner(run_path),
+            tasks=TaskRunner(run_path if cluster is None else cluster.forwarding.forwarder.path),
             waits=WaitRegistry(tags, machine.access, self.metrics),
             index=index,
             metrics=self.metrics,

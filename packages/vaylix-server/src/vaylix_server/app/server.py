@@ -218,6 +218,8 @@ class Server:
         self._tls_inbox.flush()
         self.registry.begin_stop()
         services.snapshotter.begin_stop()
+        if services.cluster is not None:
+            services.cluster.forwarding.receiver.begin_stop()
         await services.run_path.drain()
         await self.registry.wait_until_empty(timeout_seconds=seconds_left(CLIENTS_SHARE))
         await services.tasks.close(timeout_seconds=seconds_left(WORK_SHARE))

@@ -15,6 +15,8 @@ from typing import TYPE_CHECKING, Final, assert_never
 
 from vaylix_replication.messages import Append, Heartbeat, InstallSnapshot, PreVote, Vote
 from vaylix_server.access import ReconcileAdmin
+from vaylix_server.cluster.forwarding.admission import LeaderAdmission
+from vaylix_server.cluster.forwarding.wiring import Forwarding
 from vaylix_server.cluster.members.addresses import Addresses
 from vaylix_server.cluster.members.administrator import Administrator
 from vaylix_server.cluster.members.admission import Admission
@@ -36,6 +38,8 @@ from vaylix_server.cluster.network.peers import Peers
 from vaylix_server.cluster.network.wire import (
     AddLearner,
     ClockReading,
+    Forward,
+    ForwardReply,
     HasSecret,
     Leave,
     MemberRequest,
@@ -49,6 +53,7 @@ from vaylix_server.cluster.network.wire import (
 from vaylix_server.cluster.pause import Pause
 from vaylix_server.cluster.serving import Serving
 from vaylix_server.system.system_time import boot_ms
+from vaylix_server.write.read_confirmer import ReadConfirmer
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -62,7 +67,10 @@ if TYPE_CHECKING:
     from vaylix_server.cluster.network.links import Dial
     from vaylix_server.cluster.network.wire import Hello, InitialState, Notice
     from vaylix_server.cluster.raft.driver import Driver
+    from vaylix_server.limits.maintenance import Maintenance
+    from vaylix_server.limits.memory import MemoryLimit
     from vaylix_server.settings import Settings
+    from vaylix_server.state.machine import StateMachine
     from vaylix_server.telemetry.metrics import Metrics
     from vaylix_server.telemetry.problems import Problems
     from vaylix_server.write.write_path import WritePath
@@ -82,6 +90,9 @@ class Host:
     storage: Storage
     access: AccessState
     write_path: WritePath
+    machine: StateMachine
+    maintenance: Maintenance
+    memory: MemoryLimit
     events: Events
     problems: Problems
     metrics: Metrics
@@ -179,6 +190,27 @@ class ClusterNode:
         )
         self.pause = Pause(store.node_id, driver, events)
         self._election_log = ElectionLog(settings, driver, events)
+        self.confirmer = ReadConfirmer(
+            host.write_path,
+            driver.read_index,
+            timeout_seconds=settings.replication_election_timeout_max_ms / 1000,
+        )
+        self.forwarding = Forwarding(
+            settings,
+            driver=driver,
+            machine=host.machine,
+            write_path=host.write_path,
+            confirmer=self.confirmer,
+            admission=LeaderAdmission(
+                settings,
+                access=host.access,
+                maintenance=host.maintenance,
+                memory=host.memory,
+                write_path=host.write_path,
+            ),
+            links=peers,
+            metrics=host.metrics,
+        )
         driver.on_progress = self._on_progress
         self._replace_snapshot = host.replace_snapshot
         self._min_match_index = 0
@@ -306,8 +338,12 @@ class ClusterNode:
         else:
             self.driver.receive(message)
 
-    def _handle_request(self, sender: str, request: MemberRequest) -> None:  # noqa: C901
+    def _handle_request(self, sender: str, request: MemberRequest) -> None:  # noqa: C901, PLR0912
         match request:
+            case Forward():
+                self.forwarding.receiver.receive(sender, request)
+            case ForwardReply():
+                self.forwarding.forwarder.receive(sender, request)
             case MinMatchIndex(index):
                 self._release_log_before(index)
             case Leave():
@@ -361,6 +397,7 @@ class ClusterNode:
         self.catch_up.observe()
         self.voters.observe()
         self._election_log.observe()
+        self.forwarding.observe()
 
     def _on_elected(self) -> None:
         self._leadership.on_elected()

@@ -8,12 +8,13 @@ from typing import TypeAlias
 
 import msgspec
 
-from vaylix_protocol import Reply
+from vaylix_protocol import Reply, Request
 from vaylix_server.state.machine import Outcome
 from vaylix_server.waits.registry import Wait
+from vaylix_server.write.run import RunOwner
 from vaylix_storage.commands import Command
 
-__all__ = ["Action", "End", "HandOver", "Poll", "Read", "Start", "Submit"]
+__all__ = ["Action", "End", "HandOver", "Poll", "Read", "Retry", "Start", "Submit"]
 
 
 class Submit(msgspec.Struct, frozen=True):
@@ -47,6 +48,13 @@ class Poll(msgspec.Struct, frozen=True):
     begin: Callable[[Callable[[Reply | Exception], None]], Wait]
 
 
+class Retry(msgspec.Struct, frozen=True):
+    """Call `begin` with the session, and dispatch `request` again when it calls back, later."""
+
+    request: Request
+    begin: Callable[[RunOwner, Callable[[], None]], None]
+
+
 class End(msgspec.Struct, frozen=True):
     """Close the connection after the replies to all earlier requests, and log the reason."""
 
@@ -60,4 +68,4 @@ class HandOver(msgspec.Struct, frozen=True):
 
 
 # A bare reply is sent after all earlier ones.
-Action: TypeAlias = Reply | Submit | Read | Start | Poll | End | HandOver
+Action: TypeAlias = Reply | Submit | Read | Start | Poll | Retry | End | HandOver

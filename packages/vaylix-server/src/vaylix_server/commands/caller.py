@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from vaylix_server.access import KeyCover, Principal
     from vaylix_server.commands.services import Services
     from vaylix_server.commands.transaction import Transaction
+    from vaylix_server.write.run_path import RunPath
 
 __all__ = ["Caller"]
 
@@ -51,6 +52,14 @@ class Caller:
         self.may_log_in = True
         # Whether the client wants no data of a node that does not lead.
         self.reads_at_leader = False
+        # Whether any node serves it like the leader, and where its runs go; see `set_served`.
+        self.is_served = False
+        self.run_path: RunPath = services.run_path
+        self.set_served(is_served=services.settings.follower_mode == "serve")
+        # How often requests have arrived.
+        self.received_count = 0
+        # The password hash of a login that was checked against users which may be outdated.
+        self.unconfirmed_hash: str | None = None
         self.transaction: Transaction | None = None
         # The keys for which runs need no dispatcher; None if there are none.
         self.fast_path_gets: KeyCover | None = None
@@ -89,6 +98,29 @@ class Caller:
         return ErrorReply(
             code.code, code.title, "the request failed; the log of the server says why"
         )
+
+    def set_served(self, *, is_served: bool) -> None:
+        """Choose, before the first request, whether a follower serves this client or redirects."""
+        cluster = self.services.cluster
+        self.is_served, self.run_path = False, self.services.run_path
+        if is_served and cluster is not None:
+            self.is_served, self.run_path = True, cluster.forwarding.forwarder.path
+
+    def note_login(self, *, is_confirmed: bool) -> None:
+        """Record whether the login of just now was checked against the current users."""
+        user = None if is_confirmed else self._access.user(self.username or "")
+        self.unconfirmed_hash = None if user is None else user.password_hash
+        self._choose_path()
+
+    def confirm_login(self) -> None:
+        """Log out if the users, which are current now, have another password than at the login."""
+        if self.unconfirmed_hash is None:
+            return
+        user = self._access.user(self.username or "")
+        if user is None or user.password_hash != self.unconfirmed_hash:
+            self.username = self.rights = None
+        self.unconfirmed_hash = None
+        self._choose_path()
 
     def authenticate_local(self, username: str, rights: Rights) -> None:
         """Give a client of the local socket rights that depend on no user or role."""
@@ -132,6 +164,7 @@ class Caller:
         settings, limits, rights = self.services.settings, self.services.limits, self.rights
         has_fast_path = (
             self.transaction is None
+            and self.unconfirmed_hash is None
             and settings.requests_per_second is None
             and not settings.log_requests
             # A request within its quotas is then within the payload limit, too.

@@ -16,6 +16,7 @@ from vaylix_protocol import ErrorCode, ErrorReply, InvalidPayload, Request, erro
 from vaylix_server.access import Permission, may_apply
 from vaylix_server.commands.actions import Action, End
 from vaylix_server.commands.audited import RequestAudit, name_of
+from vaylix_server.commands.freshness import Freshness
 from vaylix_server.commands.handlers import prefixes, transactions
 from vaylix_server.commands.spec import DataCommand, ServerCommand
 from vaylix_server.commands.table import COMMANDS
@@ -38,6 +39,7 @@ class Dispatcher:
         self._services = services = caller.services
         self._has_engine = services.engine is not None
         self._payload_bytes_max = services.settings.max_request_payload_bytes
+        self._freshness = Freshness(caller)
         self._bucket: TokenBucket | None = None
         # Set for the readiness probe, whose login may take the only token. Anybody can claim to be
         # the probe, so it holds for one request.
@@ -63,7 +65,9 @@ class Dispatcher:
 
     def _decide(self, request: Request) -> Action:
         """Return the refusal of a request, or the decision of its handler."""
-        services, command = self._services, request.command
+        if request is self._freshness.retried:
+            return self._freshness.resume(request, self._check)
+        services = self._services
         refusal = self._refuse_before_decoding(request)
         if refusal is not None:
             return refusal
@@ -72,6 +76,12 @@ class Dispatcher:
         services.metrics.requests += 1
         if services.settings.log_requests:
             self._log_request(request)
+        if self._caller.is_served:
+            return self._freshness.decide(request, self._check)
+        return self._check(request)
+
+    def _check(self, request: Request) -> Action:
+        command = request.command
         if isinstance(command, InvalidPayload):
             return error_reply(command.error_code)
         record = COMMANDS[type(command)]

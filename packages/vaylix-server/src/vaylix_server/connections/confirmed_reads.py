@@ -48,6 +48,7 @@ class ConfirmedReads:
         return (
             self._gate.is_open
             and not caller.reads_at_leader
+            and not caller.is_served
             and caller.is_authenticated
             and caller.transaction is None
         )

@@ -80,8 +80,8 @@ class DataPath:
         # `SingleRequests.handle`, once the native module has seen the limits of this connection.
         self._handle_single: Callable[..., object] | None = None
 
-    def read_at_leader(self) -> None:
-        """Let the write path decide about all reads: it refuses them where another node leads."""
+    def submit_all_reads(self) -> None:
+        """Answer no read at once: its path confirms it, or refuses it where another node leads."""
         self._read_gate = ReadGate()
         self._read_gate.is_open = False
 

@@ -32,7 +32,7 @@ from vaylix_protocol import ErrorReply, Event, GetRun, LocalProtocolError, Reply
 from vaylix_protocol.error_text import describe_exception
 from vaylix_server.access.authenticator import Presence
 from vaylix_server.cluster.network.wire import PEER_NAME
-from vaylix_server.commands.actions import Action, End, HandOver, Poll, Read, Start, Submit
+from vaylix_server.commands.actions import Action, End, HandOver, Poll, Read, Retry, Start, Submit
 from vaylix_server.commands.audited import name_of
 from vaylix_server.commands.dispatcher import Dispatcher
 from vaylix_server.commands.handlers.prefixes import awaits_index
@@ -245,6 +245,7 @@ class Session:
             return
         if self._confirmed is not None:
             self._confirmed.on_input()
+        self._caller.received_count += 1
         connection = self._connection
         events = connection.receive_data(data)
         self._expects_single = False
@@ -448,7 +449,9 @@ class Session:
         self._dispatcher.has_free_health_check = hello.client_name == "vaylix-healthcheck"
         if services.cluster is not None and hello.capabilities & vtp.Capabilities.LEADER_READS:
             self._caller.reads_at_leader = True
-            self._data_path.read_at_leader()
+            self._caller.set_served(is_served=False)
+        if self._caller.reads_at_leader or self._caller.is_served:
+            self._data_path.submit_all_reads()
         # Another node takes no slot. It has to ask for its stream before the deadline.
         if self._caller.is_authenticated and not is_peer:
             self._on_authenticated()
@@ -558,7 +561,7 @@ class Session:
         if isinstance(action, Submit):
             self._data_path.write(request_id, action)
         elif isinstance(action, Read):
-            self._data_path.read(request_id, action, self._now_ms)
+            self._read(request_id, action)
         elif isinstance(action, Start):
             # In this order: if `begin` fails, nothing would end the hold.
             action.begin(partial(self._finish, request_id, monotonic()))
@@ -568,6 +571,10 @@ class Session:
             self._wait = action.begin(partial(self._finish_wait, request_id))
             self._submitted += 1
             self._hold(Hold.WAIT)
+        elif isinstance(action, Retry):
+            self._close_run()
+            action.begin(self, partial(self._retry, action.request))
+            self._hold(Hold.BARRIER)
         elif isinstance(action, End):
             self.end(action.reason)
         elif isinstance(action, HandOver):
@@ -576,6 +583,15 @@ class Session:
             if self._timer.is_deadline and self._is_monitor(action):
                 self._lift_deadline()
             self._reply(request_id, action)
+
+    def _read(self, request_id: bytes, action: Read) -> None:
+        # In a run with writes it would be forwarded, and need the index of the leader.
+        is_apart = self._caller.is_served and self._last_kind is vtp.ReadPrefix
+        if is_apart:
+            self._close_run()
+        self._data_path.read(request_id, action, self._now_ms)
+        if is_apart:
+            self._close_run()
 
     def _is_monitor(self, reply: Reply) -> bool:
         """Return whether `reply` answers the PING of a client that the registry can evict."""
@@ -638,6 +654,11 @@ class Session:
         self._timer.last_active = self._loop_time()
         self._release(Hold.WAIT)
 
+    def _retry(self, request: Request) -> None:
+        if not self._holds & Hold.ENDING:
+            self._stalled.appendleft(request)
+        self._release(Hold.BARRIER)
+
     def _after_login(self) -> None:
         if self._caller.is_authenticated:
             self._on_authenticated()
@@ -665,7 +686,7 @@ class Session:
         if self.replies.weight >= SESSION_WEIGHT_MAX:
             self._hold(Hold.IN_FLIGHT)
         self._submitted += run.count
-        write_path = self._write_path
+        write_path = self._caller.run_path
         if is_single:
             write_path.submit_single(run)
         else:

@@ -130,6 +130,14 @@ class Replication:
         default=3000,
         metadata=setting(Number(1, U32), "Upper bound of the randomized election timeout."),
     )
+    follower_mode: str = field(
+        default="redirect",
+        metadata=setting(
+            Choice(("redirect", "serve")),
+            "What a follower or read replica does for clients. `redirect` refuses writes, and its "
+            "reads may be stale; `serve` forwards writes, and its reads are linearizable.",
+        ),
+    )
 
     @property
     def forms_cluster(self) -> bool:

@@ -256,6 +256,41 @@ _OPTIONAL: Final = (
         "{connection}",
         "Connections in a WAIT now.",
     ),
+    MetricSpec(
+        "forwards_sent",
+        "vaylix.server.forward.sent.count",
+        _COUNTER,
+        "{request}",
+        "Writes sent to a leader.",
+    ),
+    MetricSpec(
+        "forward_batches",
+        "vaylix.server.forward.batch.count",
+        _COUNTER,
+        "{batch}",
+        "Batches of writes sent to a leader.",
+    ),
+    MetricSpec(
+        "forwards_unknown",
+        "vaylix.server.forward.unknown.count",
+        _COUNTER,
+        "{request}",
+        "Forwarded writes whose outcome this node has not learned.",
+    ),
+    MetricSpec(
+        "forward_queue",
+        "vaylix.server.forward.waiting",
+        _GAUGE,
+        "{request}",
+        "Requests that wait on a follower for a leader, its results or a read index.",
+    ),
+    MetricSpec(
+        "forwards_received",
+        "vaylix.server.forward.received.count",
+        _COUNTER,
+        "{request}",
+        "Writes accepted from followers.",
+    ),
 )
 
 
@@ -311,6 +346,11 @@ class Metrics:
         self.problems_reported = 0
         self.problems_active = 0
         self.connections_waiting = 0
+        self.forwards_sent = 0
+        self.forward_batches = 0
+        self.forwards_unknown = 0
+        self.forward_queue = 0
+        self.forwards_received = 0
         # These three are fields of INFO.
         self.disk_free_bytes = 0
         self.disk_total_bytes = 0

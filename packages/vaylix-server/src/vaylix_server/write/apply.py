@@ -61,6 +61,10 @@ class Applier:
         """How many applied batches the ack mode holds back."""
         return len(self._unanswered)
 
+    def unanswered_runs(self) -> list[Run]:
+        """Return the runs that the ack mode holds back, in order."""
+        return [run for _, answered in self._unanswered for run, _ in answered]
+
     def apply(self, proposal: Proposal) -> None:
         """Apply a batch and keep the results for those who wait for them."""
         machine, runs = self._machine, proposal.runs

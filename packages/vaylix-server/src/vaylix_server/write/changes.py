@@ -10,7 +10,7 @@ from vaylix_server.write.run import FutureOwner, Run
 if TYPE_CHECKING:
     from vaylix_server.access import UserCommand
     from vaylix_server.state.maintenance import SetMaintenance
-    from vaylix_server.write.write_path import WritePath
+    from vaylix_server.write.run_path import RunPath
 
 __all__ = ["submit_change"]
 
@@ -19,14 +19,14 @@ _CHANGE_BYTES: Final = 256
 
 
 async def submit_change(
-    write_path: WritePath, change: UserCommand | SetMaintenance, payload_bytes: int
+    path: RunPath, change: UserCommand | SetMaintenance, payload_bytes: int
 ) -> ErrorReply | None:
     """Log and apply what a request of that size asks for; return the error, if it has one."""
     owner = FutureOwner()
     run = Run(owner, change.principal)
     run.change = change
     run.payload_bytes = payload_bytes + _CHANGE_BYTES
-    write_path.submit(run)
+    path.submit(run)
     outcome = await owner.outcome
     if isinstance(outcome, ErrorReply):
         return outcome

@@ -91,6 +91,11 @@ class Gatherer:
         # A change of users or roles counts, too.
         self.command_count += run.count or 1
 
+    def add_admitted(self, run: Run) -> None:
+        """Add a run that was admitted earlier, or by another node."""
+        self.add(run)
+        self._access_revision = min(self._access_revision, run.access_revision)
+
     def propose(self, position: Position) -> Proposal:
         """Return a batch of the oldest runs for `position`: what fits, at least one run."""
         runs = self._pop_runs()

@@ -51,8 +51,10 @@ class Run:
     __slots__ = (
         "_native_count",
         "_native_set_count",
+        "access_revision",
         "change",
         "commands",
+        "is_served",
         "logged",
         "native",
         "owner",
@@ -88,6 +90,10 @@ class Run:
         self.started = time.monotonic()
         # What the owner charges itself for the run until it is settled; its own unit.
         self.weight = 0
+        # Set by `ServePath`: the state of users and roles under which it was admitted, and that a
+        # refusal by a deposed leader is not its answer.
+        self.access_revision = 0
+        self.is_served = False
 
     @property
     def count(self) -> int:
@@ -98,6 +104,10 @@ class Run:
     def logged_count(self) -> int:
         """How many of them change something."""
         return len(self.logged) if self.native is None else self._native_set_count
+
+    def restart_clock(self) -> None:
+        """Measure its time from now."""
+        self.started = time.monotonic()
 
     def spell_out(self) -> None:
         """Hold the commands of the native module like any other."""

@@ -191,6 +191,18 @@ class WritePath(RunPath):
         self._submitted_count += 1
         self._turn()
 
+    def submit_admitted(self, run: Run) -> None:
+        """Accept a run that was admitted under its `access_revision`, which may be outdated."""
+        self._gatherer.add_admitted(run)
+        self._submitted_count += 1
+        self.is_full = self.is_full or self._has_too_much()
+        self._schedule_turn()
+
+    def unanswered_runs(self) -> list[Run]:
+        """Return the runs whose owners have not been called back, in the order of submission."""
+        in_flight = [run for proposal in self._in_flight for run in proposal.runs]
+        return self._applier.unanswered_runs() + in_flight + self._gatherer.runs
+
     def when_applied(self, callback: Callable[[], None]) -> None:
         """Call back, later, once all that was submitted so far is applied or has failed."""
         if self._finished_count == self._submitted_count:

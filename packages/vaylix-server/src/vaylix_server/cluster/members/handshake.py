@@ -68,6 +68,7 @@ class Handshake:
             secret_ids=tuple(map(secret_id, own.secrets)) if isinstance(own, ClusterState) else (),
             password_salt=self._credentials.salt if isinstance(own, ClusterState) else b"",
             heard=self._driver.clock.heard,
+            accepts_forwards=True,
         )
 
     def key_for(

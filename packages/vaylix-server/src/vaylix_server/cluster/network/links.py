@@ -80,9 +80,19 @@ class Link:
         """Why the node cannot be reached at `address`, "" when nothing is known."""
         return self._reasons.get(self.address, "")
 
-    def send(self, frame: bytes) -> bool:
-        """Send a frame, or drop it and return False."""
-        return self._sender is not None and self._sender.send(frame)
+    @property
+    def peer(self) -> Hello | None:
+        """The hello of the other node, while frames can be sent to it."""
+        return None if self._sender is None else self._sender.peer
+
+    def send(self, frame: bytes, waiting_bytes_max: int | None = None) -> bool:
+        """Send a frame, or drop it and return False; also if more than that waits already."""
+        sender = self._sender
+        if sender is None:
+            return False
+        if waiting_bytes_max is not None and sender.waiting_bytes > waiting_bytes_max:
+            return False
+        return sender.send(frame)
 
     def move(self, address: str) -> None:
         """Dial another address from now on."""
@@ -170,6 +180,16 @@ class Sender:
         # Done once the other node is authenticated, or with the reason why not.
         self.authenticated: asyncio.Future[None] = loop.create_future()
         self.closed: asyncio.Future[None] = loop.create_future()
+
+    @property
+    def peer(self) -> Hello | None:
+        """The hello of the other node, while frames can be sent to it."""
+        return self._stream.peer if self.is_ready else None
+
+    @property
+    def waiting_bytes(self) -> int:
+        """How much waits for the network."""
+        return 0 if self._transport is None else self._transport.get_write_buffer_size()
 
     async def connect(self, address: str) -> None:
         """Dial, and return once the other node is authenticated; raises OSError."""

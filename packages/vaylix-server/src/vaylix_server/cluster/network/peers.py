@@ -35,7 +35,7 @@ if TYPE_CHECKING:
     from vaylix_replication import Message
     from vaylix_server.cluster.network.handler import PeerHandler
     from vaylix_server.cluster.network.links import Dial
-    from vaylix_server.cluster.network.wire import Hello, Request
+    from vaylix_server.cluster.network.wire import Forward, ForwardReply, Hello, Request
 
 __all__ = ["Peers"]
 
@@ -45,6 +45,8 @@ REFUSAL_DELAY_SECONDS: Final = 1.0
 UNAUTHENTICATED_MAX: Final = 64
 # So many different refusals are remembered, and not logged again.
 LOGGED_REFUSALS_MAX: Final = 16
+# Forwarding waits while a link holds more, which leaves its capacity to the log.
+FORWARD_WAITING_BYTES_MAX: Final = 16 * 1024 * 1024
 
 
 class Peers:
@@ -137,6 +139,18 @@ class Peers:
         """Send a node a request, without a reply; return whether it could be sent."""
         links = self._links.get(name)
         return links is not None and links[0].send(encode_frame(request))
+
+    def accepts_forwards(self, name: str) -> bool | None:
+        """Return whether a node has announced forwarding; None without a link to it."""
+        links = self._links.get(name)
+        peer = None if links is None else links[1].peer
+        return None if peer is None else peer.accepts_forwards
+
+    def forward(self, name: str, message: Forward | ForwardReply) -> bool:
+        """Send on the link for entries, to a node that accepts it; return whether it was sent."""
+        return bool(self.accepts_forwards(name)) and self._links[name][1].send(
+            encode_frame(message), FORWARD_WAITING_BYTES_MAX
+        )
 
     def accept(self, address: str = "unknown") -> asyncio.Protocol:
         """Return the receiving end for a connection that another node has dialed from there."""

@@ -41,6 +41,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 __all__ = [
+    "FORWARD_BYTES_MAX",
     "FRAME_BYTES_MAX",
     "HANDSHAKE_BYTES_MAX",
     "NONCE_BYTES",
@@ -50,6 +51,8 @@ __all__ = [
     "STREAM_VERSION",
     "AddLearner",
     "ClockReading",
+    "Forward",
+    "ForwardReply",
     "HasSecret",
     "Hello",
     "InitialState",
@@ -60,9 +63,11 @@ __all__ = [
     "Notice",
     "NoticeError",
     "PeerStream",
+    "Quotas",
     "Refusal",
     "Removed",
     "Request",
+    "RunResults",
     "StreamError",
     "TransferLeader",
     "WriteAdmin",
@@ -79,6 +84,8 @@ PEER_NAME: Final = "vaylix-peer"
 HANDSHAKE_BYTES_MAX: Final = 64 * 1024
 # The largest batch, or the largest chunk of a snapshot, with the rest of its message.
 FRAME_BYTES_MAX: Final = 17 * 1024 * 1024
+# The largest forwarded run, and the most results in one reply.
+FORWARD_BYTES_MAX: Final = 16 * 1024 * 1024
 
 _HEADER: Final = Struct(">II")
 _CONTROL: Final = b"\x00"
@@ -140,6 +147,8 @@ class Hello(msgspec.Struct, frozen=True, array_like=True, tag=1, kw_only=True):
     password_salt: bytes = b""
     # See `ClockReading`.
     heard: tuple[int, int, int] | None = None
+    # Whether it knows `Forward`, which would end the stream of an older node.
+    accepts_forwards: bool = False
 
 
 class Proof(msgspec.Struct, frozen=True, array_like=True, tag=2):
@@ -233,6 +242,49 @@ class HasSecret(msgspec.Struct, frozen=True, array_like=True, tag=15):
     secret_id: Annotated[bytes, msgspec.Meta(max_length=SECRET_ID_BYTES)]
 
 
+# Bytes of a key and of a value, keys of a command, and the length of a transaction.
+Quotas = tuple[int, int, int, int]
+
+
+class Forward(msgspec.Struct, frozen=True, array_like=True, tag=32, kw_only=True):
+    """Runs of the sender's clients, for the leader of `term` only; see `cluster.forwarding`.
+
+    `source` identifies the sender's process, and `serial` counts its streams. `first` is the number
+    of the first run in its stream. The sender has checked them against its `quotas`.
+    """
+
+    term: int
+    source: int
+    serial: int
+    first: int
+    quotas: Quotas
+    runs: list[bytes]
+
+
+class RunResults(msgspec.Struct, frozen=True, array_like=True):
+    """The results of a run from `offset` on, or its error. With neither, all results are OK."""
+
+    number: int
+    offset: int = 0
+    encoded: list[bytes] | None = None
+    error: bytes | None = None
+
+
+class ForwardReply(msgspec.Struct, frozen=True, array_like=True, tag=33, kw_only=True):
+    """Results for a stream. Nothing more follows for the runs before `answered`.
+
+    No run from `refused_from` on was accepted, or will be. `applied` is index and term of a
+    committed entry that none of these runs stands behind.
+    """
+
+    source: int
+    serial: int
+    results: list[RunResults]
+    answered: int
+    refused_from: int | None
+    applied: tuple[int, int]
+
+
 # What members send each other besides Raft messages.
 MemberRequest = (
     TransferLeader
@@ -244,6 +296,8 @@ MemberRequest = (
     | HasSecret
     | ClockReading
     | Moved
+    | Forward
+    | ForwardReply
 )
 Request = InitialState | MemberRequest
 _Control = Hello | Proof | Refusal | Request

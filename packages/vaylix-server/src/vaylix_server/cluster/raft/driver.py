@@ -20,7 +20,13 @@ import vaylix_replication
 from vaylix_protocol import ErrorCode, ErrorReply, error_reply
 from vaylix_replication import BatchKind, RaftNode, Restored, Role, Settings, SnapshotMeta
 from vaylix_replication.errors import CorruptionError, DivergedPeerError
-from vaylix_replication.messages import Append, Heartbeat, InstallSnapshot, ReadIndex
+from vaylix_replication.messages import (
+    Append,
+    Heartbeat,
+    InstallSnapshot,
+    ReadIndex,
+    ReadIndexReply,
+)
 from vaylix_server.cluster.raft.backlog import Backlog
 from vaylix_server.cluster.raft.chunks import ChunkQueue
 from vaylix_server.cluster.raft.lead import Lead
@@ -126,6 +132,8 @@ class Driver:
         self.on_tick: Callable[[], None] = _nothing
         self.on_left: Callable[[], None] = _nothing
         self.on_diverged_peer: Callable[[str], None] = _nothing
+        # Called when this node stops leading, before the write path refuses what waits there.
+        self.on_step_down: Callable[[], None] = _nothing
         # See `pause`.
         self.is_paused = False
         self.ignores_messages = False
@@ -355,6 +363,25 @@ class Driver:
         return None if member is None else (member.node_id, member.address)
 
     @property
+    def leader_id(self) -> str | None:
+        """The name of the leader, as far as it is known; quicker than `leader`."""
+        return None if self._node is None or self._has_stopped else self._node.leader_id
+
+    @property
+    def term(self) -> int:
+        """The current term, 0 before `join`."""
+        return 0 if self._node is None else self._node.term
+
+    @property
+    def is_running(self) -> bool:
+        """Whether this node takes part in a cluster."""
+        return self._node is not None and not self._has_stopped
+
+    def leads_in(self, term: int) -> bool:
+        """Return whether this node leads, and does so in this term."""
+        return self._lead is not None and self._lead.term == term
+
+    @property
     def is_active_leader(self) -> bool:
         """Whether this node leads, and has committed an entry of its term: it may answer then."""
         return self._lead is not None and self._lead.is_active
@@ -497,6 +524,12 @@ class Driver:
             node.report_down(name)
             self._wake()
 
+    def report_committed(self, index: int, term: int) -> None:
+        """Apply the log up to an entry that a leader has called committed."""
+        if self._node is not None and not self._has_stopped and not self.ignores_messages:
+            self._node.report_committed(index, term)
+            self._wake()
+
     def abstain(self, *, abstains: bool) -> None:
         """Start no election from now on, or do so again."""
         assert self._node is not None
@@ -515,6 +548,9 @@ class Driver:
         elif self._lead is not None and isinstance(message, ReadIndex):
             # The follower reads as of the present, not as of the last tick.
             self._node.advance_time(self._lead.clock.now())
+        if isinstance(message, ReadIndexReply) and message.granted:
+            # The read would wait for the next heartbeat otherwise. Its entry is of this term.
+            self._node.report_committed(message.index, message.term)
         try:
             self._node.step(message)
         except DivergedPeerError as error:
@@ -683,6 +719,7 @@ class Driver:
             self.is_following.set()
             self._writes.may_hold_loop = True
             self.backlog.clear()
+            self.on_step_down()
             lead.end()
 
 

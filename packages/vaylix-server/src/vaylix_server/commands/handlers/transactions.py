@@ -48,7 +48,9 @@ def _exec(caller: Caller, _request: Request) -> Action:
         return error_reply(ErrorCode.NO_TRANSACTION)
     path = caller.services.run_path
     refusal = (
-        (path.refusal() or path.data_refusal) if transaction.has_writes else path.read_gate.refusal
+        (caller.run_path.refusal() or path.data_refusal)
+        if transaction.has_writes
+        else path.read_gate.refusal
     )
     if refusal is not None:
         # The transaction stays open.

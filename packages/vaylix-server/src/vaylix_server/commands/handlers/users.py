@@ -52,7 +52,8 @@ def _change(
             if isinstance(prepared, ErrorReply):
                 return prepared
             assert type(prepared) is logged_as
-            problem = await submit_change(services.write_path, prepared, request.payload_bytes)
+            path = caller.run_path if caller.is_served else services.write_path
+            problem = await submit_change(path, prepared, request.payload_bytes)
             return vtp.Ok() if problem is None else problem
 
         return Start(lambda answer: services.tasks.start(submit(), answer, writes=True))

@@ -1,0 +1,97 @@
+"""The checks that a leader repeats for forwarded commands, since they depend on its own state.
+
+Rights and cluster maintenance are not among them: the state machine checks those at apply.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from vaylix_protocol import ErrorCode, ErrorReply, error_reply
+from vaylix_server.limits.quotas import Limits
+from vaylix_storage.commands import Bounded, Exec
+from vaylix_storage.operations import OPERATIONS, is_write
+
+if TYPE_CHECKING:
+    from vaylix_server.access import AccessState
+    from vaylix_server.cluster.forwarding.codec import ForwardedRun
+    from vaylix_server.cluster.network.wire import Quotas
+    from vaylix_server.limits.maintenance import Maintenance
+    from vaylix_server.limits.memory import MemoryLimit
+    from vaylix_server.settings import Settings
+    from vaylix_server.write.write_path import WritePath
+    from vaylix_storage.commands import Command
+
+__all__ = ["LeaderAdmission", "quotas_of"]
+
+
+def quotas_of(settings: Settings) -> Quotas:
+    """Return the quotas that the sessions of a node enforce."""
+    return (
+        settings.max_key_bytes,
+        settings.max_value_bytes,
+        settings.max_keys_per_batch,
+        settings.max_transaction_queue_len,
+    )
+
+
+class LeaderAdmission:
+    """Refuses what the sessions of this node would refuse. Used on the loop's thread only."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        *,
+        access: AccessState,
+        maintenance: Maintenance,
+        memory: MemoryLimit,
+        write_path: WritePath,
+    ) -> None:
+        self._quotas = quotas_of(settings)
+        self._limits = Limits.of(settings)
+        self._queue_max = settings.max_transaction_queue_len
+        self._access = access
+        self._maintenance = maintenance
+        self._memory = memory
+        self._write_path = write_path
+
+    def admits_all(self, checked: Quotas) -> bool:
+        """Return whether nothing is refused that is within the quotas of a follower."""
+        return (
+            not self._maintenance.is_on
+            and not self._memory.is_full
+            and self._write_path.data_refusal is None
+            and all(theirs <= own for theirs, own in zip(checked, self._quotas, strict=True))
+        )
+
+    def refuse_run(self, run: ForwardedRun) -> ErrorReply | None:
+        """Return the refusal of a whole run, if there is one."""
+        if self._access.is_recreated(run.principal, since=run.access_revision):
+            return error_reply(ErrorCode.AUTH_REQUIRED)
+        if run.change is not None and self._maintenance.is_on:
+            return self._maintenance.refuse()
+        return None
+
+    def refuse(self, command: Command) -> ErrorReply | None:
+        """Return the refusal of one command, if there is one."""
+        inner = command.command if isinstance(command, Bounded) else command
+        parts = inner.commands if isinstance(inner, Exec) else (inner,)
+        is_too_long = isinstance(inner, Exec) and len(parts) >= self._queue_max
+        if is_too_long or not all(map(self._fits, parts)):
+            return error_reply(ErrorCode.QUOTA_EXCEEDED)
+        if not is_write(command):
+            return None
+        if self._maintenance.is_on:
+            return self._maintenance.refuse()
+        if self._memory.is_full and any(OPERATIONS[type(part)].grows for part in parts):
+            return self._memory.refuse()
+        return self._write_path.data_refusal
+
+    def _fits(self, command: Command) -> bool:
+        operands, limits = OPERATIONS[type(command)].operands, self._limits
+        keys = operands.keys(command)
+        return (
+            not (operands.is_batch and len(keys) > limits.batch_keys_max)
+            and max(map(len, keys), default=0) <= limits.key_bytes_max
+            and max(map(len, operands.values(command)), default=0) <= limits.value_bytes_max
+        )

@@ -1,0 +1,382 @@
+"""Serves the runs of connections while this node does not lead.
+
+    write   waits for a leader -> `sender` -> results -> applied here -> answered
+    read    read index (`confirmations`) -> earlier runs answered -> answered from memory
+
+A run of mere reads is never forwarded. Reads between the writes of one run travel with it, since
+only the leader has the state in between. `queues` keeps the order of each connection.
+
+When this node stops leading, it takes over the runs in its write path, so that those which are
+refused there go to the next leader. When it is elected, a connection returns to the write path as
+soon as none of its runs is under way.
+
+Nothing happens inside of `submit`: one pass at the end of the loop turn makes one batch and one
+read index request for all connections.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from functools import partial
+from typing import TYPE_CHECKING, Final, Protocol
+
+from vaylix_protocol import ErrorCode, ErrorReply, error_reply
+from vaylix_server.access import Permission
+from vaylix_server.cluster.forwarding.confirmations import Confirmations
+from vaylix_server.cluster.forwarding.queues import ConnectionQueue, Pending, State, not_executed
+from vaylix_server.write.serve_path import ServePath
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from vaylix_server.cluster.forwarding.sender import Sender, Stream
+    from vaylix_server.cluster.network.wire import Forward, ForwardReply
+    from vaylix_server.cluster.raft.driver import Driver
+    from vaylix_server.state.machine import Outcome, StateMachine
+    from vaylix_server.telemetry.metrics import Metrics
+    from vaylix_server.write.read_confirmer import ReadConfirmer
+    from vaylix_server.write.run import Run, RunOwner
+    from vaylix_server.write.write_path import WritePath
+
+__all__ = ["Forwarder", "Links"]
+
+# Not Final: tests lower these. Sessions stop reading from their clients while so much waits.
+WAITING_BYTES_MAX = 16 * 1024 * 1024
+WAITING_COMMANDS_MAX = 65_536
+# How long a login, or a command about this node, waits for a read index before it does without.
+BRIEF_SECONDS = 0.5
+# How long the replies of a leader may take after its link has ended: they use another connection.
+_CLOSED_LINK_TICKS: Final = 2
+_PAUSED: Final = not_executed(
+    "replication is paused on this node; use another node, or send RESUME REPLICATION"
+)
+_STOPPED: Final = not_executed("this node has left the cluster or stops; use another node")
+_UNREACHABLE: Final = not_executed(
+    "this node has not reached a leader and a majority in time; try again, or use another node"
+)
+
+
+class Links(Protocol):
+    """The connections to other nodes."""
+
+    def accepts_forwards(self, name: str) -> bool | None:
+        """Return whether a node has announced forwarding; None without a link to it."""
+
+    def forward(self, name: str, message: Forward | ForwardReply) -> bool:
+        """Send a message, or return False."""
+
+
+class Forwarder:
+    """The `Relay` behind `path`. Used on the loop's thread only."""
+
+    def __init__(
+        self,
+        *,
+        driver: Driver,
+        machine: StateMachine,
+        write_path: WritePath,
+        links: Links,
+        metrics: Metrics,
+        confirmer: ReadConfirmer,
+        sender: Sender,
+        timeout_seconds: float,
+    ) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._driver = driver
+        self._machine = machine
+        self._write_path = write_path
+        self._links = links
+        self._metrics = metrics
+        self._timeout_seconds = timeout_seconds
+        self._sender = sender
+        self._confirmations = Confirmations(confirmer)
+        self.path = ServePath(write_path, machine.access, self)
+        self._queues: dict[RunOwner, ConnectionQueue] = {}
+        # Those for the next pass; that wait for a leader or the window; that wait for an entry.
+        self._changed: dict[ConnectionQueue, None] = {}
+        self._blocked: dict[ConnectionQueue, None] = {}
+        self._applying: dict[ConnectionQueue, None] = {}
+        self._is_scheduled = False
+        self._waiting_bytes = 0
+        self._capacity_waiters: list[Callable[[], None]] = []
+        # The term, its leader if known, and whether that is this node.
+        self._term = 0
+        self._leader: str | None = None
+        self._leads = False
+        self._applied = 0
+
+    # For sessions
+
+    @property
+    def is_full(self) -> bool:
+        """Whether sessions should stop submitting."""
+        return (
+            self._waiting_bytes >= WAITING_BYTES_MAX
+            or self._metrics.forward_queue >= WAITING_COMMANDS_MAX
+        )
+
+    def refusal(self) -> ErrorReply | None:
+        """Return why a write would be refused at once, None if it would be served."""
+        refusal, leader = self._refuse_all(), self._leader
+        if refusal is None and leader is not None and self._links.accepts_forwards(leader) is False:
+            return self._write_path.refusal()
+        return refusal
+
+    def take(self, run: Run) -> bool:
+        """Accept a run; return False if it belongs in the write path of this node."""
+        if self._leads and run.owner not in self._queues:
+            return False
+        pending = self._enqueue(run)
+        if pending.is_read:
+            self._confirmations.add(pending.deadline, partial(self._on_confirmed, pending))
+        return True
+
+    def when_capacity(self, callback: Callable[[], None]) -> None:
+        """Call back when the backpressure has ended."""
+        self._capacity_waiters.append(callback)
+        self._schedule()
+
+    def when_answered(self, callback: Callable[[], None]) -> None:
+        """Call back, at once or later, when the runs that were accepted so far are answered."""
+        left = len(self._queues) + 1
+
+        def count() -> None:
+            nonlocal left
+            left -= 1
+            if not left:
+                callback()
+
+        for owner in self._queues:
+            self._when_idle(owner, count)
+        count()
+
+    def confirm(
+        self, owner: RunOwner, done: Callable[[ErrorReply | None], None], *, is_brief: bool
+    ) -> None:
+        """Call back, later, when the runs of a connection are answered and this node is current.
+
+        `done` gets None, or why that could not be confirmed. With `is_brief` it does not wait for
+        an election.
+        """
+        seconds = min(self._timeout_seconds, BRIEF_SECONDS) if is_brief else self._timeout_seconds
+        deadline = self._loop.time() + seconds
+
+        def answered(time_ms: int | None) -> None:
+            refusal = None if time_ms is not None else self._refuse_all() or _UNREACHABLE
+            self._loop.call_soon(self._when_idle, owner, partial(done, refusal))
+
+        if is_brief and self._leader is None:
+            answered(None)
+        else:
+            self._confirmations.add(deadline, answered)
+            self._schedule()
+
+    # For the node
+
+    def receive(self, sender: str, reply: ForwardReply) -> None:
+        """Handle a reply of a leader."""
+        # Otherwise this node would learn of the commit only with the next batch or heartbeat.
+        self._driver.report_committed(*reply.applied)
+        self._sender.receive(sender, reply)
+        if self._blocked:
+            self._changed = self._blocked | self._changed
+            self._blocked = {}
+            self._schedule()
+
+    def observe(self) -> None:
+        """Follow the driver; called whenever it has worked, so the usual case is quick."""
+        driver = self._driver
+        leader, term = driver.leader_id, driver.term
+        if leader != self._leader or term != self._term or not driver.is_running:
+            self._leader, self._term, self._leads = leader, term, driver.leads_in(term)
+            self.path.is_direct = self._leads and not self._queues
+            self._sender.end_backoff()
+            self._confirmations.ask_again()
+            if not driver.is_running:
+                self._sender.give_up_all("this node has left the cluster or stops")
+            self._check_all()
+        elif self._applying and self._applied != self._machine.last_applied:
+            self._applied = self._machine.last_applied
+            self._changed.update(self._applying)
+            self._applying = {}
+            self._schedule()
+
+    def tick(self) -> None:
+        """Enforce the deadlines, and repeat what may have been lost."""
+        self._sender.tick(self._is_gone)
+        self._confirmations.tick()
+        self._check_all()
+
+    def on_step_down(self) -> None:
+        """Take over the served runs in the write path, before that refuses any of them."""
+        self._leader, self._leads, self.path.is_direct = None, False, False
+        for run in self._write_path.unanswered_runs():
+            if run.is_served and not isinstance(run.owner, ConnectionQueue):
+                pending = self._enqueue(run)
+                pending.state, run.owner = State.SENT, pending.queue
+                if pending.is_read:
+                    self._confirmations.add(pending.deadline, partial(self._on_confirmed, pending))
+
+    # One pass
+
+    def _enqueue(self, run: Run) -> Pending:
+        queue = self._queues.get(run.owner)
+        if queue is None:
+            queue = self._queues[run.owner] = ConnectionQueue(run.owner, self._on_change)
+        pending = Pending(queue, run, self._loop.time() + self._timeout_seconds)
+        queue.runs.append(pending)
+        self._count(pending, 1)
+        self._on_change(queue)
+        return pending
+
+    def _count(self, pending: Pending, sign: int) -> None:
+        self._waiting_bytes += sign * pending.payload_bytes
+        self._metrics.forward_queue += sign * (pending.run.count or 1)
+
+    def _on_change(self, queue: ConnectionQueue) -> None:
+        self._changed[queue] = None
+        self._schedule()
+
+    def _check_all(self) -> None:
+        # Those that have waited longest come first.
+        self._changed = self._blocked | dict.fromkeys(self._queues.values())
+        self._blocked, self._applying = {}, {}
+        self._schedule()
+
+    def _schedule(self) -> None:
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            self._loop.call_soon(self._pass)
+
+    def _pass(self) -> None:
+        changed, self._changed = self._changed, {}
+        of_reads, of_writes = self._refuse_all(), self.refusal()
+        stream = None
+        if of_writes is None and self._leader is not None and not self._leads:
+            stream = self._sender.stream_to(self._leader, self._term)
+        answered: list[RunOwner] = []
+        try:
+            for queue in changed:
+                if self._answer(queue, of_reads, of_writes):
+                    answered.append(queue.owner)
+                if queue.runs and self._leads and of_writes is None:
+                    self._hand_back(queue)
+                elif queue.runs and stream is not None:
+                    self._send(queue, stream)
+                if not queue.runs and self._queues.get(queue.owner) is queue:
+                    del self._queues[queue.owner]
+            self._sender.flush()
+        finally:
+            self._is_scheduled = False
+        self.path.is_direct = self._leads and not self._queues
+        if of_reads is not None:
+            self._confirmations.fail_all()
+        self._confirmations.ask()
+        for owner in answered:
+            owner.flush()
+        self._release_backpressure()
+        if self._changed:
+            self._schedule()
+
+    def _release_backpressure(self) -> None:
+        if self._capacity_waiters and not self.is_full:
+            waiters, self._capacity_waiters = self._capacity_waiters, []
+            for waiter in waiters:
+                self._loop.call_soon(waiter)
+
+    def _answer(
+        self, queue: ConnectionQueue, of_reads: ErrorReply | None, of_writes: ErrorReply | None
+    ) -> bool:
+        """Answer the first runs of a connection, as far as possible; return whether any was."""
+        runs, now, has_answered = queue.runs, self._loop.time(), False
+        while runs and (first := runs[0]).state is not State.SENT:
+            if first.state is State.WAITING:
+                refusal = first.refusal or (of_reads if first.is_read else of_writes)
+                if refusal is None and first.time_ms is not None:
+                    if queue.is_unsettled_behind(first):
+                        break
+                    first.outcome = self._read(first.run, first.time_ms)
+                elif refusal is not None or first.deadline <= now:
+                    queue.end(first, refusal or _UNREACHABLE)
+                else:
+                    break
+            # A node that lags for long answers all the same: its reads wait for their read index.
+            elif first.index > self._machine.last_applied and (
+                of_reads is None and now < first.sent_at + self._timeout_seconds
+            ):
+                self._applying[queue] = None
+                break
+            self._count(first, -1)
+            queue.answer_first()
+            for callback in first.callbacks:
+                self._loop.call_soon(callback)
+            has_answered = True
+        return has_answered
+
+    def _send(self, queue: ConnectionQueue, stream: Stream) -> None:
+        for pending in queue.sendable(stream):
+            if not self._sender.add(pending):
+                self._blocked[queue] = None
+                return
+
+    def _hand_back(self, queue: ConnectionQueue) -> None:
+        """Move the runs of a connection to the write path of this leader, if all of them wait."""
+        access = self._machine.access
+        for each in queue.runs:
+            if access.is_recreated(each.run.principal, since=each.run.access_revision):
+                each.refusal = error_reply(ErrorCode.AUTH_REQUIRED)
+        if any(each.state is not State.WAITING or each.refusal for each in queue.runs):
+            return
+        while queue.runs:
+            pending = queue.runs.popleft()
+            self._count(pending, -1)
+            # The write path measures its timeout from there.
+            pending.run.restart_clock()
+            self._write_path.submit_admitted(pending.run)
+            for callback in pending.callbacks:
+                self._write_path.when_applied(callback)
+
+    def _read(self, run: Run, time_ms: int) -> Sequence[Outcome]:
+        """Apply reads, with the rights that their user has by now."""
+        machine = self._machine
+        access, time_ms = machine.access, max(time_ms, machine.last_timestamp_ms)
+        run.spell_out()
+        if run.access_revision == access.revision:
+            return machine.apply_commands(run.commands, time_ms)
+        if access.is_recreated(run.principal, since=run.access_revision):
+            return [error_reply(ErrorCode.AUTH_REQUIRED)] * run.count
+        rights = access.rights_now(run.principal)
+        if not isinstance(rights, ErrorReply):
+            run.readable = rights.cover(Permission.READ)
+        return machine.apply_checked(run.commands, [(run.principal, run.count)], time_ms)
+
+    def _on_confirmed(self, pending: Pending, time_ms: int | None) -> None:
+        pending.time_ms = time_ms
+        if time_ms is None:
+            pending.refusal = pending.refusal or self._refuse_all() or _UNREACHABLE
+        self._on_change(pending.queue)
+
+    def _when_idle(self, owner: RunOwner, callback: Callable[[], None]) -> None:
+        queue = self._queues.get(owner)
+        if queue is None or not queue.runs:
+            callback()
+        else:
+            queue.runs[-1].callbacks += (callback,)
+
+    def _refuse_all(self) -> ErrorReply | None:
+        """Return why waiting would not help any request."""
+        driver = self._driver
+        if self._write_path.read_gate.refusal is not None:
+            return self._write_path.read_gate.refusal
+        if not driver.is_running:
+            return _STOPPED
+        return _PAUSED if driver.is_paused else None
+
+    def _is_gone(self, stream: Stream) -> bool:
+        """Return whether a former leader has had its time to answer; called once a tick."""
+        if self._term == stream.term or self._leader is None:
+            return False
+        stream.orphaned_ticks += 1
+        is_linked = self._links.accepts_forwards(stream.leader) is not None
+        ticks_max = self._driver.election_ticks_min if is_linked else _CLOSED_LINK_TICKS
+        return stream.orphaned_ticks >= ticks_max

@@ -1,0 +1,291 @@
+"""The leader's end of forwarding: submits the runs of followers, and returns their results.
+
+A follower numbers the runs of a stream. They are accepted in that order, and only in the term that
+the stream names. After a gap or a refusal the stream is closed for good, and each reply says from
+which run on nothing was accepted: the follower may send those again, in a new stream.
+
+Results return in the order of the runs. Those that the link does not accept wait for the ack
+timeout. Replies say how far the stream is answered, so the follower notices a lost one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from vaylix_protocol import FRAME_BYTES_MAX, ErrorCode, ErrorReply
+from vaylix_server.cluster.forwarding.codec import decode_run, encode_result
+from vaylix_server.cluster.network.wire import FORWARD_BYTES_MAX, ForwardReply, RunResults
+from vaylix_server.write.run import Run
+from vaylix_storage import Answer, CommandFailure, FailureCode, reply_bytes
+from vaylix_storage.operations import is_write
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from vaylix_server.cluster.forwarding.admission import LeaderAdmission
+    from vaylix_server.cluster.network.wire import Forward
+    from vaylix_server.cluster.raft.driver import Driver
+    from vaylix_server.state.machine import Outcome, StateMachine
+    from vaylix_server.telemetry.metrics import Metrics
+    from vaylix_server.write.write_path import WritePath
+
+__all__ = ["Receiver"]
+
+# Not Final: tests lower these. Runs that are accepted and not answered, of all followers together.
+PENDING_BYTES_MAX = 64 * 1024 * 1024
+PENDING_RUNS_MAX = 65_536
+# Processes whose newest stream is remembered; the one that was silent for longest is forgotten.
+SOURCES_MAX = 1024
+# A reply is cut after the result that exceeds this.
+_REPLY_BYTES: Final = 1024 * 1024
+
+
+class _Accepted:
+    """A run of a stream, until its results are sent."""
+
+    __slots__ = ("answered_at", "number", "outcome", "refusals", "sent_count", "size_bytes")
+
+    def __init__(self, number: int, size_bytes: int) -> None:
+        self.number = number
+        self.size_bytes = size_bytes
+        # Commands that were not submitted, by their position in the run.
+        self.refusals: dict[int, ErrorReply] = {}
+        self.outcome: Sequence[Outcome] | ErrorReply | None = None
+        self.answered_at = 0.0
+        self.sent_count = 0
+
+
+class _Stream:
+    """One stream of a follower, and the `RunOwner` of its runs."""
+
+    def __init__(self, sender: str, first: Forward, on_results: Callable[[_Stream], None]) -> None:
+        self.sender = sender
+        self.source = first.source
+        self.serial = first.serial
+        self.next_number = 0
+        self.is_closed = False
+        self.unanswered: deque[_Accepted] = deque()
+        self.submitted: dict[Run, _Accepted] = {}
+        self._on_results = on_results
+
+    def settle(self, run: Run, results: Sequence[Outcome]) -> None:
+        """Take the results of the commands that were submitted."""
+        accepted = self.submitted.pop(run)
+        if accepted.refusals:
+            results = list(results)
+            for position, refusal in accepted.refusals.items():
+                results.insert(position, refusal)
+        accepted.outcome = results
+
+    def fail(self, run: Run, reply: ErrorReply) -> None:
+        """Take the error of a run. No later one may overtake a run that will be sent again."""
+        self.submitted.pop(run).outcome = reply
+        self.is_closed = self.is_closed or reply.code == ErrorCode.NOT_LEADER.code
+
+    def flush(self) -> None:
+        """Have the results sent."""
+        self._on_results(self)
+
+
+class Receiver:
+    """Handles the streams of all followers. Used on the loop's thread only."""
+
+    def __init__(
+        self,
+        *,
+        driver: Driver,
+        machine: StateMachine,
+        write_path: WritePath,
+        admission: LeaderAdmission,
+        metrics: Metrics,
+        send: Callable[[str, ForwardReply], bool],
+        timeout_seconds: float,
+    ) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._driver = driver
+        self._machine = machine
+        self._write_path = write_path
+        self._admission = admission
+        self._metrics = metrics
+        self._send = send
+        self._timeout_seconds = timeout_seconds
+        self._streams: dict[tuple[str, int], _Stream] = {}
+        # Those with a reply that is due, and those whose link did not accept it.
+        self._due: dict[_Stream, None] = {}
+        self._blocked: dict[_Stream, None] = {}
+        self._pending_bytes = 0
+        self._pending_count = 0
+        self._is_stopping = False
+
+    def begin_stop(self) -> None:
+        """Accept no further run, so that the write path can drain."""
+        self._is_stopping = True
+
+    def receive(self, sender: str, batch: Forward) -> None:
+        """Submit the runs of a batch, or close its stream. A batch without runs gets a reply."""
+        key = (sender, batch.source)
+        stream = self._streams.get(key)
+        if stream is not None and batch.serial < stream.serial:
+            # The follower has replaced that stream, and newer writes may be applied by now.
+            return
+        leads = self._driver.leads_in(batch.term)
+        if stream is None or batch.serial > stream.serial:
+            stream = _Stream(sender, batch, self._reply_soon)
+            if not leads:
+                # This node may have accepted earlier runs of it before a restart.
+                stream.next_number = batch.first
+        self._streams.pop(key, None)
+        self._streams[key] = stream
+        if len(self._streams) > SOURCES_MAX:
+            del self._streams[next(iter(self._streams))]
+        if not leads or self._is_stopping or batch.first != stream.next_number:
+            stream.is_closed = True
+        admits_all = self._admission.admits_all(batch.quotas)
+        for data in batch.runs:
+            if self._pending_bytes >= PENDING_BYTES_MAX or self._pending_count >= PENDING_RUNS_MAX:
+                stream.is_closed = True
+            if stream.is_closed:
+                break
+            self._accept(stream, data, admits_all=admits_all)
+        if stream.is_closed or not batch.runs:
+            self._reply_soon(stream)
+
+    def tick(self) -> None:
+        """Send the results that wait for their link, or drop them after the timeout."""
+        blocked, self._blocked = self._blocked, {}
+        oldest = self._loop.time() - self._timeout_seconds
+        for stream in blocked:
+            queue = stream.unanswered
+            while queue and 0 < queue[0].answered_at < oldest:
+                self._release(queue.popleft())
+            self._reply_soon(stream)
+
+    def _accept(self, stream: _Stream, data: bytes, *, admits_all: bool) -> None:
+        accepted = _Accepted(stream.next_number, len(data))
+        stream.next_number += 1
+        stream.unanswered.append(accepted)
+        self._pending_bytes += len(data)
+        self._pending_count += 1
+        run = self._admit(stream, accepted, data, admits_all=admits_all)
+        if run is None:
+            self._reply_soon(stream)
+            return
+        stream.submitted[run] = accepted
+        self._metrics.forwards_received += run.logged_count or run.change is not None
+        self._write_path.submit_admitted(run)
+
+    def _admit(
+        self, stream: _Stream, accepted: _Accepted, data: bytes, *, admits_all: bool
+    ) -> Run | None:
+        """Return what is to be submitted of a run; None if it has its outcome already."""
+        try:
+            forwarded = decode_run(data)
+        except msgspec.MsgspecError as error:
+            code = ErrorCode.UNSUPPORTED_COMMAND
+            why = f"the leader cannot decode the command: {error}; upgrade all nodes"
+            accepted.outcome = ErrorReply(code.code, code.title, why)
+            return None
+        commands = forwarded.commands
+        if (refusal := self._admission.refuse_run(forwarded)) is not None:
+            accepted.outcome = [refusal] * (len(commands) or 1)
+            return None
+        if not admits_all:
+            checked = enumerate(map(self._admission.refuse, commands))
+            refusals = accepted.refusals = {at: why for at, why in checked if why is not None}
+            commands = [command for at, command in enumerate(commands) if at not in refusals]
+        if not commands and forwarded.change is None:
+            accepted.outcome = list(accepted.refusals.values())
+            return None
+        run = Run(stream, forwarded.principal)
+        run.access_revision = forwarded.access_revision
+        run.change = forwarded.change
+        run.commands = commands
+        run.logged = list(filter(is_write, commands)) if forwarded.has_reads else commands
+        run.payload_bytes = len(data)
+        return run
+
+    def _reply_soon(self, stream: _Stream) -> None:
+        # Later in this turn: the results follow the next batch on the link, and do not delay it.
+        if not self._due:
+            self._loop.call_soon(self._reply_to_all)
+        self._due[stream] = None
+
+    def _reply_to_all(self) -> None:
+        due, self._due = self._due, {}
+        for stream in due:
+            queue = stream.unanswered
+            is_sent = self._reply(stream)
+            while is_sent and queue and queue[0].outcome is not None:
+                is_sent = self._reply(stream)
+            if not is_sent and queue:
+                self._block(stream)
+
+    def _block(self, stream: _Stream) -> None:
+        self._blocked[stream] = None
+        for accepted in stream.unanswered:
+            if accepted.outcome is None:
+                return
+            accepted.answered_at = accepted.answered_at or self._loop.time()
+
+    def _reply(self, stream: _Stream) -> bool:
+        """Send one reply with the next results; return whether the link has accepted it."""
+        parts: list[RunResults] = []
+        queue, free_bytes, complete_count, sent_count = stream.unanswered, _REPLY_BYTES, 0, 0
+        for accepted in queue:
+            outcome, number = accepted.outcome, accepted.number
+            if outcome is None or free_bytes <= 0:
+                break
+            if isinstance(outcome, ErrorReply):
+                parts.append(RunResults(number, error=encode_result(outcome)))
+            elif outcome.count(Answer.OK) == len(outcome):
+                parts.append(RunResults(number))
+            else:
+                encoded: list[bytes] = []
+                end = accepted.sent_count
+                while end < len(outcome) and free_bytes > 0:
+                    encoded.append(_encode(outcome[end]))
+                    free_bytes -= len(encoded[-1])
+                    end += 1
+                parts.append(RunResults(number, accepted.sent_count, encoded))
+                if end < len(outcome):
+                    sent_count = end
+                    break
+            complete_count += 1
+        has_more = complete_count < len(queue)
+        reply = ForwardReply(
+            source=stream.source,
+            serial=stream.serial,
+            results=parts,
+            answered=queue[complete_count].number if has_more else stream.next_number,
+            refused_from=stream.next_number if stream.is_closed else None,
+            applied=(self._machine.last_applied, self._machine.last_term),
+        )
+        if not self._send(stream.sender, reply):
+            return False
+        for _ in range(complete_count):
+            self._release(queue.popleft())
+        if sent_count:
+            queue[0].sent_count = sent_count
+        return True
+
+    def _release(self, accepted: _Accepted) -> None:
+        self._pending_bytes -= accepted.size_bytes
+        self._pending_count -= 1
+
+
+def _encode(result: Outcome) -> bytes:
+    """Encode a result; one that no client could receive becomes the failure that says so."""
+    size_bytes = 0 if isinstance(result, ErrorReply) else reply_bytes(result)
+    if size_bytes <= FRAME_BYTES_MAX and len(encoded := encode_result(result)) <= (
+        FORWARD_BYTES_MAX - _REPLY_BYTES
+    ):
+        return encoded
+    return encode_result(
+        CommandFailure(
+            FailureCode.REPLY_TOO_LARGE, reply_bytes=size_bytes, reply_bytes_max=FRAME_BYTES_MAX
+        )
+    )

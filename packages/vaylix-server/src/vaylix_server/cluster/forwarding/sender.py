@@ -1,0 +1,247 @@
+"""The follower's end of forwarding: sends runs to the leader, and finds out what became of each.
+
+Runs travel in a stream, which belongs to one leader and term; see `receiver`. A run that was sent
+ends in one of three ways:
+
+    results or an error     from the leader
+    taken back              the leader says that it has not accepted it, and never will
+    unknown, SRV-035        its results were lost, its leader is gone, or the ack timeout has passed
+
+While runs are unanswered, a batch without runs is sent at each tick. Its reply shows a lost batch
+or a lost reply, even if nothing else is sent.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING, Final
+
+from vaylix_protocol import ErrorCode, ErrorReply
+from vaylix_server.cluster.forwarding.codec import decode_result, encode_run
+from vaylix_server.cluster.forwarding.queues import State
+from vaylix_server.cluster.network.wire import FORWARD_BYTES_MAX, Forward
+from vaylix_storage import Answer
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from vaylix_server.cluster.forwarding.queues import Pending
+    from vaylix_server.cluster.network.wire import ForwardReply, Quotas, RunResults
+    from vaylix_server.telemetry.metrics import Metrics
+
+__all__ = ["Sender", "Stream"]
+
+# Not Final: tests lower these. What may be sent and unanswered; the last run may exceed it.
+WINDOW_BYTES = 8 * 1024 * 1024
+WINDOW_RUNS = 8192
+# A batch is cut before the run that would exceed this.
+_BATCH_BYTES: Final = 1024 * 1024
+_TOO_LARGE: Final = ErrorReply(
+    ErrorCode.QUOTA_EXCEEDED.code,
+    ErrorCode.QUOTA_EXCEEDED.title,
+    f"nothing was written: pipelined requests of more than {FORWARD_BYTES_MAX} bytes cannot be "
+    "forwarded to the leader; send fewer at a time",
+)
+
+
+class Stream:
+    """Runs for one leader in one term, numbered from 0."""
+
+    __slots__ = ("leader", "next_number", "orphaned_ticks", "serial", "term", "unanswered")
+
+    def __init__(self, serial: int, leader: str, term: int) -> None:
+        self.serial = serial
+        self.leader = leader
+        self.term = term
+        self.next_number = 0
+        # By number, in order.
+        self.unanswered: dict[int, Pending] = {}
+        # For how long its term has been over.
+        self.orphaned_ticks = 0
+
+
+class Sender:
+    """The streams of this node. Used on the loop's thread only.
+
+    `source` is random, and distinguishes them from those before a restart.
+    """
+
+    def __init__(
+        self,
+        *,
+        source: int,
+        quotas: Quotas,
+        send: Callable[[str, Forward], bool],
+        metrics: Metrics,
+        timeout_seconds: float,
+    ) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._source = source
+        self._quotas = quotas
+        self._send = send
+        self._metrics = metrics
+        self._timeout_seconds = timeout_seconds
+        self._serial = 0
+        # The one for new runs, and by serial all that may have unanswered ones.
+        self._current: Stream | None = None
+        self._streams: dict[int, Stream] = {}
+        self._batch: list[Pending] = []
+        self._encoded: list[bytes] = []
+        self._batch_bytes = 0
+        self._window_bytes = 0
+        self._window_count = 0
+        # After a refusal or a failed send, until the next tick or leader.
+        self._is_backing_off = False
+
+    @property
+    def has_capacity(self) -> bool:
+        """Whether another run may be added."""
+        return (
+            not self._is_backing_off
+            and self._window_bytes < WINDOW_BYTES
+            and self._window_count < WINDOW_RUNS
+        )
+
+    def stream_to(self, leader: str, term: int) -> Stream:
+        """Return the stream for new runs."""
+        stream = self._current
+        if stream is None or stream.term != term:
+            self._serial += 1
+            stream = self._current = self._streams[self._serial] = Stream(
+                self._serial, leader, term
+            )
+        return stream
+
+    def end_backoff(self) -> None:
+        """Try again at once: the leader has changed."""
+        self._is_backing_off = False
+
+    def add(self, pending: Pending) -> bool:
+        """Add a run to the next batch of the current stream; return whether that was possible."""
+        stream, run = self._current, pending.run
+        assert stream is not None
+        if not self.has_capacity:
+            return False
+        run.spell_out()
+        data = encode_run(run)
+        if len(data) > FORWARD_BYTES_MAX:
+            pending.queue.end(pending, _TOO_LARGE)
+            return False
+        if self._batch_bytes + len(data) > _BATCH_BYTES and not self.flush():
+            return False
+        pending.state, pending.stream, pending.size_bytes = State.SENT, stream, len(data)
+        pending.number, pending.sent_at = stream.next_number, self._loop.time()
+        stream.unanswered[pending.number] = pending
+        stream.next_number += 1
+        self._window_bytes += len(data)
+        self._window_count += 1
+        self._batch.append(pending)
+        self._encoded.append(data)
+        self._batch_bytes += len(data)
+        return True
+
+    def flush(self) -> bool:
+        """Send the runs that were added; take them back, and return False, if that fails."""
+        stream, batch, encoded = self._current, self._batch, self._encoded
+        if not batch:
+            return True
+        assert stream is not None
+        self._batch, self._encoded, self._batch_bytes = [], [], 0
+        if self._send_batch(stream, batch[0].number, encoded):
+            self._metrics.forward_batches += 1
+            self._metrics.forwards_sent += sum(each.run.logged_count or 1 for each in batch)
+            return True
+        stream.next_number = batch[0].number
+        self._is_backing_off = True
+        for pending in batch:
+            self._remove(stream, pending)
+            pending.queue.take_back(pending)
+        return False
+
+    def receive(self, sender: str, reply: ForwardReply) -> None:
+        """Handle a reply of a leader."""
+        stream = self._streams.get(reply.serial)
+        if stream is None or reply.source != self._source or sender != stream.leader:
+            return
+        unanswered = stream.unanswered
+        for part in reply.results:
+            pending = unanswered.get(part.number)
+            if pending is not None:
+                self._collect(stream, pending, part, reply.applied[0])
+        if reply.refused_from is not None:
+            if stream is self._current:
+                self._current, self._is_backing_off = None, True
+            for pending in [each for at, each in unanswered.items() if at >= reply.refused_from]:
+                self._remove(stream, pending)
+                pending.queue.take_back(pending)
+        while unanswered and (first := next(iter(unanswered))) < reply.answered:
+            self._give_up(stream, unanswered[first], "the reply of the leader was lost")
+
+    def tick(self, is_gone: Callable[[Stream], bool]) -> None:
+        """End the runs that have waited too long or whose leader is gone; ask about the others."""
+        self._is_backing_off = False
+        oldest = self._loop.time() - self._timeout_seconds
+        for stream in list(self._streams.values()):
+            is_lost = bool(stream.unanswered) and is_gone(stream)
+            for pending in list(stream.unanswered.values()):
+                if is_lost:
+                    self._give_up(stream, pending, "the leader has changed")
+                elif pending.sent_at <= oldest:
+                    self._give_up(stream, pending, "the leader has not answered in time")
+                else:
+                    break
+            if stream.unanswered:
+                self._send_batch(stream, stream.next_number, [])
+            elif stream is not self._current:
+                del self._streams[stream.serial]
+
+    def give_up_all(self, why: str) -> None:
+        """End all unanswered runs as unknown."""
+        for stream in self._streams.values():
+            for pending in list(stream.unanswered.values()):
+                self._give_up(stream, pending, why)
+
+    def _send_batch(self, stream: Stream, first: int, runs: list[bytes]) -> bool:
+        batch = Forward(
+            term=stream.term,
+            source=self._source,
+            serial=stream.serial,
+            first=first,
+            quotas=self._quotas,
+            runs=runs,
+        )
+        return self._send(stream.leader, batch)
+
+    def _collect(self, stream: Stream, pending: Pending, part: RunResults, index: int) -> None:
+        """Take a part of the results of a run. If one is missing, the run stays unanswered."""
+        count, results = pending.run.count or 1, pending.results
+        try:
+            error = None if part.error is None else decode_result(part.error)
+            if part.encoded is not None and part.offset == len(results):
+                results += [decode_result(data) for data in part.encoded]
+        except ValueError as unknown:
+            self._give_up(stream, pending, f"the leader has returned {unknown}")
+            return
+        if error is None and part.encoded is None:
+            results = [Answer.OK] * count
+        if isinstance(error, ErrorReply):
+            self._remove(stream, pending)
+            pending.queue.finish(pending, error, 0)
+        elif len(results) == count:
+            self._remove(stream, pending)
+            pending.queue.finish(pending, results, index)
+
+    def _give_up(self, stream: Stream, pending: Pending, why: str) -> None:
+        self._remove(stream, pending)
+        self._metrics.forwards_unknown += pending.run.logged_count or 1
+        code = ErrorCode.ACK_TIMEOUT
+        message = (
+            f"the write was forwarded to {stream.leader}, and its outcome is unknown: {why}; "
+            "find out whether it has happened before you repeat it"
+        )
+        pending.queue.end(pending, ErrorReply(code.code, code.title, message))
+
+    def _remove(self, stream: Stream, pending: Pending) -> None:
+        del stream.unanswered[pending.number]
+        self._window_bytes -= pending.size_bytes
+        self._window_count -= 1

@@ -1,0 +1,78 @@
+"""Both ends of forwarding on one node: any node may lead, whatever its own follower mode."""
+
+from __future__ import annotations
+
+import secrets
+from typing import TYPE_CHECKING
+
+from vaylix_server.cluster.forwarding.admission import quotas_of
+from vaylix_server.cluster.forwarding.forwarder import Forwarder
+from vaylix_server.cluster.forwarding.receiver import Receiver
+from vaylix_server.cluster.forwarding.sender import Sender
+
+if TYPE_CHECKING:
+    from vaylix_server.cluster.forwarding.admission import LeaderAdmission
+    from vaylix_server.cluster.forwarding.forwarder import Links
+    from vaylix_server.cluster.raft.driver import Driver
+    from vaylix_server.settings import Settings
+    from vaylix_server.state.machine import StateMachine
+    from vaylix_server.telemetry.metrics import Metrics
+    from vaylix_server.write.read_confirmer import ReadConfirmer
+    from vaylix_server.write.write_path import WritePath
+
+__all__ = ["Forwarding"]
+
+
+class Forwarding:
+    """Connects `forwarder` and `receiver` to a driver."""
+
+    def __init__(
+        self,
+        settings: Settings,
+        *,
+        driver: Driver,
+        machine: StateMachine,
+        write_path: WritePath,
+        confirmer: ReadConfirmer,
+        admission: LeaderAdmission,
+        links: Links,
+        metrics: Metrics,
+    ) -> None:
+        timeout_seconds = settings.replication_ack_timeout_ms / 1000
+        sender = Sender(
+            source=secrets.randbits(63),
+            quotas=quotas_of(settings),
+            send=links.forward,
+            metrics=metrics,
+            timeout_seconds=timeout_seconds,
+        )
+        self.forwarder = Forwarder(
+            driver=driver,
+            machine=machine,
+            write_path=write_path,
+            links=links,
+            metrics=metrics,
+            confirmer=confirmer,
+            sender=sender,
+            timeout_seconds=timeout_seconds,
+        )
+        self.receiver = Receiver(
+            driver=driver,
+            machine=machine,
+            write_path=write_path,
+            admission=admission,
+            metrics=metrics,
+            send=links.forward,
+            timeout_seconds=timeout_seconds,
+        )
+        self._driver = driver
+        self._tick = driver.tick_count
+        driver.on_step_down = self.forwarder.on_step_down
+
+    def observe(self) -> None:
+        """Follow the driver; called whenever it has worked."""
+        self.forwarder.observe()
+        if self._tick != self._driver.tick_count:
+            self._tick = self._driver.tick_count
+            self.forwarder.tick()
+            self.receiver.tick()

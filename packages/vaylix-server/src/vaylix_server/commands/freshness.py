@@ -1,0 +1,155 @@
+"""Lets decisions that depend on users, roles or maintenance wait until this node is current.
+
+This concerns connections that are served on any node. A data command that is admitted needs no
+wait here: it is checked again when it is applied. The others are decided after a read index:
+
+| request | without a read index |
+| --- | --- |
+| a data command that was refused; changes and listings of users; BACKUP | SRV-037 |
+| AUTH; a command that changes this node; another command that was refused | by the state here |
+
+So an operator can log in to a node without a majority, and work on it. Such a login gives access to
+no data until a read index has shown that its password is still the current one.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import vaylix_protocol as vtp
+from vaylix_protocol import ErrorCode, ErrorReply, Reply, Request
+from vaylix_server.commands.actions import Action, Retry, Start
+from vaylix_server.commands.spec import DataCommand
+from vaylix_server.commands.table import COMMANDS
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from vaylix_server.commands.caller import Caller
+    from vaylix_server.write.run import RunOwner
+
+__all__ = ["Freshness"]
+
+
+def _about_users() -> frozenset[type[object]]:
+    admins = ("user_admin", "role_admin")
+    return frozenset([kind for kind in COMMANDS if kind.spec.permission in admins])
+
+
+def _about_node() -> frozenset[type[object]]:
+    found: list[type[object]] = []
+    for kind in COMMANDS:
+        change = kind.spec.change
+        if change is not None and change.target is vtp.Target.NODE:
+            found.append(kind)
+    return frozenset(found)
+
+
+_NEEDS_READ_INDEX: Final = _about_users() | {vtp.ShowGrants, vtp.Backup}
+_TRIES_READ_INDEX: Final = _about_node() | {vtp.Auth, vtp.WhoAmI}
+_ASKS_FIRST: Final = _NEEDS_READ_INDEX | _TRIES_READ_INDEX
+# Refusals that an entry which is not applied here yet may have made obsolete.
+_DENIED: Final = ErrorCode.PERMISSION_DENIED.code
+_MAINTENANCE: Final = ErrorCode.MAINTENANCE_MODE.code
+_INACTIVE: Final = ErrorCode.UNSUPPORTED_COMMAND.code
+
+
+class Freshness:
+    """Decides for one connection which requests wait. `check` admits a request, and handles it."""
+
+    def __init__(self, caller: Caller) -> None:
+        self._caller = caller
+        # The request that has waited, and is about to be decided.
+        self.retried: Request | None = None
+        self._needs_index = False
+        # The outcome of the last wait. It holds for all that had been received when that began.
+        self._failure: ErrorReply | None = None
+        self._received_count = -1
+
+    def decide(self, request: Request, check: Callable[[Request], Action]) -> Action:
+        """Return the action for a request, or a `Retry`."""
+        caller, kind = self._caller, type(request.command)
+        if kind in _ASKS_FIRST and (caller.is_authenticated or kind is vtp.Auth):
+            return self._retry(request, needs_index=kind in _NEEDS_READ_INDEX)
+        if caller.unconfirmed_hash is not None and _is_data(request):
+            return self._repeated_failure() or self._retry(request, needs_index=True)
+        action = check(request)
+        if not isinstance(action, ErrorReply) or not self._may_be_obsolete(request, action):
+            return action
+        if self._received_count == caller.received_count:
+            return (self._failure if _is_data(request) else None) or action
+        return self._retry(request, needs_index=_is_data(request))
+
+    def resume(self, request: Request, check: Callable[[Request], Action]) -> Action:
+        """Return the action for the request that has waited."""
+        self.retried = None
+        failure = self._failure
+        if failure is not None and self._needs_index:
+            return failure
+        action = check(request)
+        if isinstance(request.command, vtp.Auth) and isinstance(action, Start):
+            return self._watch_login(action, is_confirmed=failure is None)
+        return action
+
+    def _repeated_failure(self) -> ErrorReply | None:
+        is_covered = self._needs_index and self._received_count == self._caller.received_count
+        return self._failure if is_covered else None
+
+    def _may_be_obsolete(self, request: Request, refusal: ErrorReply) -> bool:
+        if refusal.code == _MAINTENANCE:
+            return self._caller.services.maintenance.node_reason is None
+        if refusal.code == _INACTIVE:
+            return _is_data(request)
+        # EXEC has ended its transaction by now.
+        return refusal.code == _DENIED and not isinstance(request.command, vtp.Exec)
+
+    def _retry(self, request: Request, *, needs_index: bool) -> Retry:
+        caller, received_count = self._caller, self._caller.received_count
+        cluster = caller.services.cluster
+        assert cluster is not None
+
+        def begin(owner: RunOwner, retry: Callable[[], None]) -> None:
+            def done(failure: ErrorReply | None) -> None:
+                self.retried, self._needs_index, self._failure = request, needs_index, failure
+                # A brief wait that has failed says nothing about a longer one.
+                self._received_count = received_count if needs_index or failure is None else -1
+                if failure is None:
+                    caller.confirm_login()
+                retry()
+
+            cluster.forwarding.forwarder.confirm(owner, done, is_brief=not needs_index)
+
+        return Retry(request, begin)
+
+    def _watch_login(self, login: Start, *, is_confirmed: bool) -> Start:
+        caller = self._caller
+        # Until the log holds users, only the configured administrator exists.
+        is_final = is_confirmed or caller.services.access.is_empty
+
+        def begin(answer: Callable[[Reply | Exception], None]) -> None:
+            def finish(reply: Reply | Exception) -> None:
+                if isinstance(reply, vtp.Ok):
+                    caller.note_login(is_confirmed=is_final)
+                elif not is_final and isinstance(reply, ErrorReply):
+                    reply = _in_doubt(reply)
+                answer(reply)
+
+            login.begin(finish)
+
+        return Start(begin)
+
+
+def _is_data(request: Request) -> bool:
+    command = request.command
+    if isinstance(command, (vtp.InvalidPayload, vtp.Ping)):
+        return False
+    return isinstance(command, vtp.Wait) or isinstance(COMMANDS[type(command)], DataCommand)
+
+
+def _in_doubt(refusal: ErrorReply) -> ErrorReply:
+    """Return a refusal of a login that clients may repeat: the password may be a new one."""
+    if refusal.code != ErrorCode.AUTH_FAILED.code:
+        return refusal
+    code = ErrorCode.NOT_LEADER
+    why = "this node cannot confirm that its users are current; try again, or use another node"
+    return ErrorReply(code.code, code.title, f"{refusal.message}, but {why}")

@@ -1,0 +1,380 @@
+"""`--follower-mode serve` as clients see it, on whole servers in one process."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from dataclasses import replace
+
+import msgspec
+import pytest
+
+import vaylix_client
+import vaylix_protocol as vtp
+from support.local_cluster import LocalCluster, lose_messages, stop_all, until
+from vaylix_protocol import Entries, ErrorReply, Get, Incr, Integer, NotFound, Ok, Set, Value
+from vaylix_replication.messages import Append, ReadIndexReply
+from vaylix_server.cluster.forwarding import forwarder
+from vaylix_server.cluster.members.handshake import Handshake
+from vaylix_server.testing import WireClient
+
+PASSWORD = "a long password 1"
+OTHER_PASSWORD = "another password 2"
+WITH_USERS = {"disable_auth": False, "password": PASSWORD}
+
+
+def serving(directory, count: int = 3, **settings) -> LocalCluster:
+    return LocalCluster(directory, count, follower_mode="serve", **settings)
+
+
+async def connect(node, *login: str, settings=None) -> WireClient:
+    _, client = await asyncio.get_running_loop().create_connection(
+        lambda: WireClient(settings), "127.0.0.1", node.settings.port
+    )
+    node._running.callback(client.close)
+    await client.say_hello()
+    if login:
+        assert await client.ask(vtp.Auth(*login)) == Ok()
+    return client
+
+
+async def add_user(node, name: str, *permissions: str) -> None:
+    commands = [vtp.CreateUser(name, PASSWORD), vtp.CreateRole(name), vtp.GrantRole(name, name)]
+    commands += [vtp.GrantPermission(permission, "*", name) for permission in permissions]
+    assert await node.client.ask_all(commands) == [Ok()] * len(commands)
+
+
+def code(reply) -> str | None:
+    return reply.code if isinstance(reply, ErrorReply) else None
+
+
+def metrics(node):
+    return node.server.services.metrics
+
+
+class Lag:
+    """Keeps entries from a node while it is on."""
+
+    def __init__(self, monkeypatch, node) -> None:
+        self.is_on = False
+        self._index_replies = 0
+
+        def is_lost(message) -> bool:
+            self._index_replies += isinstance(message, ReadIndexReply)
+            return self.is_on and isinstance(message, Append)
+
+        lose_messages(monkeypatch, node, is_lost)
+
+    async def ask(self, client: WireClient, command):
+        """Send a request while the node lags, and let it catch up only then."""
+        assert self.is_on
+        client.send(command)
+        seen = self._index_replies
+
+        async def has_made_a_round_trip() -> bool:
+            return self._index_replies > seen
+
+        await until(has_made_a_round_trip)
+        self.is_on = False
+        return await client.receive()
+
+
+async def test_a_follower_and_a_read_replica_answer_like_the_leader(tmp_path) -> None:
+    script = [
+        vtp.Clear(),
+        Set(b"k", b"1"),
+        Get(b"k"),
+        Incr(b"k"),
+        Get(b"k"),
+        vtp.Multi(),
+        Incr(b"k"),
+        vtp.MGet((b"k", b"none")),
+        vtp.Exec(),
+        Set(b"text", b"x"),
+        Incr(b"text"),
+        vtp.Add(b"sum", 5),
+        vtp.List(),
+        vtp.Scan(0),
+        vtp.GetDel(b"k"),
+        vtp.Exists(b"k"),
+        Get(b"k"),
+        vtp.DbSize(),
+    ]
+    async with serving(tmp_path) as cluster:
+        leader, follower, _ = await cluster.roles()
+        upstream = f"127.0.0.1:{leader.settings.port}"
+        replica = await cluster.add("replica", replication_upstream=upstream)
+        await cluster.roles()
+        expected = await leader.client.ask_all(script)
+        assert expected[:5] == [Ok(), Ok(), Value(b"1"), Integer(2), Value(b"2")]
+        for node in (follower, replica):
+            assert await node.client.ask_all(script) == expected
+            assert [await node.ask(command) for command in script] == expected
+            # The reply leaves when the write is applied here.
+            assert await node.ask(Set(b"own", node.name.encode())) == Ok()
+            assert node.server.services.keyspace.get(b"own", 0) == node.name.encode()
+            assert (await node.ask(vtp.Read((b"own",)))).items[0].value == node.name.encode()
+        shown = await follower.fields(vtp.Metrics())
+        assert shown["vaylix.server.forward.sent.count"] == "17"
+        assert "vaylix.server.forward.waiting" not in shown
+        assert (await leader.fields(vtp.Metrics()))["vaylix.server.forward.received.count"] == "34"
+
+        # What is about a node or the cluster stays so.
+        assert (await follower.health())["role"] == "follower"
+        assert await follower.ask(vtp.Save()) == Ok()
+        dump = (await follower.ask(vtp.Backup())).data.decode()
+        for command in (
+            vtp.Restore(dump),
+            vtp.ClusterRemove("replica"),
+            vtp.ClusterMaintenanceOn("why"),
+        ):
+            assert code(await follower.ask(command)) == "SRV-037"
+        assert await follower.ask(vtp.MaintenanceOn()) == Ok()
+        assert code(await follower.ask(Set(b"k", b"1"))) == vtp.ErrorCode.MAINTENANCE_MODE.code
+        assert await replica.ask(Set(b"k", b"1")) == Ok()
+
+        # A paused node can neither apply nor be current.
+        assert await replica.ask(vtp.PauseReplication()) == Ok()
+        for command in (Set(b"k", b"2"), Get(b"k")):
+            assert "replication is paused" in (await replica.ask(command)).message
+        assert await replica.ask(vtp.ResumeReplication()) == Ok()
+        assert await replica.ask(Get(b"k")) == Value(b"1")
+
+
+async def test_the_mode_belongs_to_the_connection_and_both_kinds_of_client_work(tmp_path) -> None:
+    async with serving(tmp_path) as cluster:
+        for node in cluster.nodes[1:]:
+            await node.stop()
+        cluster.nodes[2].settings = replace(cluster.nodes[2].settings, follower_mode="redirect")
+        for node in cluster.nodes[1:]:
+            await node.start()
+        first, follower, redirecting = cluster.nodes
+        await cluster.roles()
+        await first.ask(vtp.PromoteFollower())
+        await first.wait_for(role="leader")
+        await cluster.roles()
+        assert code(await redirecting.ask(Set(b"k", b"1"))) == "SRV-037"
+        session = min(redirecting.server.registry._admitted, key=lambda each: each.number)
+        session._caller.set_served(is_served=True)
+        assert await redirecting.ask(Set(b"k", b"1")) == Ok()
+
+        capabilities = vtp.ConnectionSettings().capabilities | vtp.Capabilities.LEADER_READS
+        strict = await connect(follower, settings=vtp.ConnectionSettings(capabilities=capabilities))
+        replies = await strict.ask_all([Get(b"k"), Set(b"k", b"2"), Get(b"k")])
+        assert [code(reply) for reply in replies] == ["SRV-037"] * 3
+
+        addresses = [f"127.0.0.1:{node.settings.port}" for node in (follower, first)]
+        for hosts in (addresses[0], ",".join(addresses)):
+            async with await vaylix_client.connect(f"vaylix://{hosts}") as client:
+                await client.set("counter", "0")
+                counts = await asyncio.gather(*(client.incr("counter") for _ in range(50)))
+                assert counts == list(range(1, 51))
+        assert metrics(follower).forwards_sent == 51
+
+
+async def test_reads_logins_and_rights_on_a_lagging_follower_are_current(
+    tmp_path, monkeypatch
+) -> None:
+    async with serving(tmp_path, **WITH_USERS) as cluster:
+        leader, follower, _ = await cluster.roles()
+        await add_user(follower, "ann", "read", "write")
+        ann = await connect(follower, "ann", PASSWORD)
+        lag = Lag(monkeypatch, follower)
+
+        async def change(*commands) -> None:
+            lag.is_on = True
+            assert await leader.client.ask_all(commands) == [Ok()] * len(commands)
+
+        await change(Set(b"k", b"1"))
+        assert await lag.ask(ann, Get(b"k")) == Value(b"1")
+        denied = vtp.ErrorCode.PERMISSION_DENIED.code
+        for permission, command, reply in (
+            ("write", Set(b"k", b"1"), Ok()),
+            ("read", Get(b"k"), Value(b"1")),
+        ):
+            await change(vtp.RevokePermission(permission, "*", "ann"))
+            assert code(await lag.ask(ann, command)) == denied
+            await change(vtp.GrantPermission(permission, "*", "ann"))
+            assert await lag.ask(ann, command) == reply
+
+        await change(vtp.ClusterMaintenanceOn("work"))
+        refusal = await lag.ask(ann, Set(b"k", b"2"))
+        assert code(refusal) == vtp.ErrorCode.MAINTENANCE_MODE.code
+        assert code(await ann.ask(Set(b"k", b"2"))) == refusal.code
+        await change(vtp.ClusterMaintenanceOff())
+        assert await lag.ask(ann, Set(b"k", b"2")) == Ok()
+
+        monkeypatch.setattr(forwarder, "BRIEF_SECONDS", 60)
+        await change(vtp.CreateUser("bob", PASSWORD))
+        assert b"bob" in dict((await lag.ask(follower.client, vtp.ShowUsers())).pairs)
+        await change(vtp.AlterUserPassword("bob", OTHER_PASSWORD))
+        refusal = await lag.ask(await connect(follower), vtp.Auth("bob", PASSWORD))
+        assert code(refusal) == vtp.ErrorCode.AUTH_FAILED.code
+
+        # A later user of the same name is another one.
+        await change(
+            vtp.DropUser("ann"), vtp.CreateUser("ann", OTHER_PASSWORD), vtp.GrantRole("ann", "ann")
+        )
+        assert code(await lag.ask(ann, Set(b"k", b"3"))) == vtp.ErrorCode.AUTH_REQUIRED.code
+        assert await leader.ask(Get(b"k")) == Value(b"2")
+
+
+async def test_a_login_that_could_not_be_confirmed_gets_no_data_by_an_old_password(
+    tmp_path,
+) -> None:
+    async with serving(tmp_path, **WITH_USERS) as cluster:
+        leader, follower, _ = await cluster.roles()
+        await add_user(follower, "ann", "read", "write")
+        assert await follower.ask(vtp.PauseReplication()) == Ok()
+        assert await leader.ask(vtp.AlterUserPassword("ann", OTHER_PASSWORD)) == Ok()
+        ann, admin = await connect(follower, "ann", PASSWORD), await follower.connect()
+        assert code(await ann.ask(Get(b"k"))) == "SRV-037"
+        refusal = await (await connect(follower)).ask(vtp.Auth("ann", OTHER_PASSWORD))
+        assert code(refusal) == "SRV-037"
+        assert await admin.ask(vtp.ResumeReplication()) == Ok()
+        assert code(await ann.ask(Set(b"k", b"1"))) == vtp.ErrorCode.AUTH_REQUIRED.code
+        assert await admin.ask(Get(b"k")) == NotFound()
+
+
+async def test_the_leader_checks_its_own_maintenance_quotas_and_memory(
+    tmp_path, monkeypatch
+) -> None:
+    cluster = serving(tmp_path, **WITH_USERS)
+    leader, follower, _ = cluster.nodes
+    leader.settings = replace(leader.settings, max_value_bytes=100, replication_role="leader")
+    async with cluster:
+        await leader.wait_for(role="leader")
+        await cluster.roles()
+        quota, large = vtp.ErrorCode.QUOTA_EXCEEDED.code, bytes(101)
+        replies = await follower.client.ask_all(
+            [
+                Set(b"k", b"1"),
+                Set(b"k", large),
+                Get(b"k"),
+                vtp.Multi(),
+                Set(b"k", large),
+                vtp.Exec(),
+            ]
+        )
+        assert [code(reply) for reply in replies] == [None, quota, None, None, None, quota]
+        assert replies[2] == Value(b"1")
+
+        assert await leader.ask(vtp.MaintenanceOnFor("disks")) == Ok()
+        first, read, change = await follower.client.ask_all(
+            [Set(b"k", b"2"), Get(b"k"), vtp.CreateRole("r")]
+        )
+        assert ("disks" in first.message, read, change) == (True, Value(b"1"), first)
+        assert await leader.ask(vtp.MaintenanceOff()) == Ok()
+
+        memory = leader.server.services.memory
+        monkeypatch.setattr(memory, "poll", lambda: None)
+        memory.is_full = True
+        refusal, removed = await follower.client.ask_all([Set(b"new", b"1"), vtp.GetDel(b"k")])
+        assert ("memory limit" in refusal.message, removed) == (True, Value(b"1"))
+
+
+async def test_a_connection_survives_failovers_and_gets_errors_without_a_majority(tmp_path) -> None:
+    async with serving(tmp_path, replication_ack_timeout_ms=2500, **WITH_USERS) as cluster:
+        leader, follower, third = nodes = await cluster.roles()
+        is_over = False
+
+        async def count(node) -> int:
+            client, key, total = await node.connect(), node.name.encode(), 0
+            while not is_over:
+                replies = await client.ask_all([Incr(key), Get(key), Incr(key)])
+                assert replies == [
+                    Integer(total + 1),
+                    Value(b"%d" % (total + 1)),
+                    Integer(total + 2),
+                ]
+                total += 2
+                assert await client.ask(Get(key)) == Value(b"%d" % total)
+            return total
+
+        # In a transfer every outcome is known, so no client of any node sees an error.
+        clients = [asyncio.create_task(count(node)) for node in nodes]
+        for node in (follower, third, leader):
+            await node.ask(vtp.PromoteFollower())
+            await node.wait_for(role="leader", ready="true")
+        is_over = True
+        assert all(await asyncio.gather(*clients))
+
+        leader, follower, third = await cluster.roles()
+        await leader.stop()
+        assert await follower.client.ask_all([Incr(b"k"), Get(b"k")]) == [Integer(1), Value(b"1")]
+        await stop_all([third])
+        replies = await asyncio.gather(
+            follower.ask(Get(b"k")), (await follower.connect()).ask(Incr(b"k"))
+        )
+        assert code(replies[0]) == "SRV-037"
+        assert code(replies[1]) in {"SRV-035", "SRV-037"}
+        assert isinstance(await (await follower.connect()).ask(vtp.Info()), Entries)
+
+
+async def test_a_follower_redirects_to_a_leader_that_has_not_announced_forwarding(
+    tmp_path, monkeypatch
+) -> None:
+    hello = Handshake.hello
+    monkeypatch.setattr(
+        Handshake,
+        "hello",
+        lambda self: msgspec.structs.replace(hello(self), accepts_forwards=False),
+    )
+    async with serving(tmp_path) as cluster:
+        leader, follower, _ = await cluster.roles()
+        refusal = await follower.ask(Set(b"k", b"1"))
+        assert f"the leader is {leader.name} at" in refusal.message
+        replies = await follower.client.ask_all(
+            [vtp.Multi(), Incr(b"k"), vtp.Exec(), vtp.Discard()]
+        )
+        assert replies[2:] == [refusal, Ok()]
+        assert await leader.ask(Set(b"k", b"2")) == Ok()
+        assert await follower.ask(Get(b"k")) == Value(b"2")
+        assert not metrics(follower).forward_batches
+
+
+async def test_the_node_that_was_asked_audits_a_request_once(tmp_path) -> None:
+    async with serving(tmp_path, audit_commands=True, **WITH_USERS) as cluster:
+        _, follower, _ = nodes = await cluster.roles()
+        await add_user(follower, "ann", "write")
+        ann = await connect(follower, "ann", PASSWORD)
+        replies = await ann.ask_all([Set(b"k", b"1"), Incr(b"k"), Get(b"k")])
+        assert [code(reply) for reply in replies[:2]] == [None, None]
+        peer = "{}:{}".format(*ann.transport.get_extra_info("sockname"))
+        paths = {node.name: node.server.services.audit.path for node in nodes}
+    events = [
+        (name, json.loads(line))
+        for name, path in paths.items()
+        for line in path.read_bytes().splitlines()
+    ]
+    of_ann = [
+        (name, event["opcode"], event["peer"], event["status"])
+        for name, event in events
+        if event["username"] == "ann" and event["event_type"] == "command"
+    ]
+    statuses = {"AUTH": "ok", "GET": "error", "INCR": "ok", "SET": "ok"}
+    assert sorted(of_ann) == [(follower.name, op, peer, status) for op, status in statuses.items()]
+    assert [name for name, event in events if event["event_type"] == "rbac_create_user"] == [
+        follower.name
+    ]
+
+
+@pytest.mark.parametrize("bound", ["WAITING_COMMANDS_MAX", "WAITING_BYTES_MAX"])
+async def test_a_full_queue_holds_clients_back_and_loses_nothing(
+    tmp_path, monkeypatch, bound
+) -> None:
+    monkeypatch.setattr(forwarder, bound, 1)
+    async with serving(tmp_path, 2, replication_ack_timeout_ms=60_000) as cluster:
+        _, follower = await cluster.roles()
+        peers = follower.server.services.cluster.peers
+        with monkeypatch.context() as patch:
+            patch.setattr(peers, "accepts_forwards", lambda _name: None)
+            follower.client.send(Incr(b"k"))
+            await until(lambda: asyncio.sleep(0, metrics(follower).forward_queue))
+            for _ in range(9):
+                follower.client.send(Incr(b"k"))
+            await (await follower.connect()).ask(vtp.Ping())
+            assert metrics(follower).forward_queue == 1
+        assert [await follower.client.receive() for _ in range(10)] == [
+            Integer(count) for count in range(1, 11)
+        ]

@@ -1,0 +1,320 @@
+"""Forwarding with the real driver in simulated clusters: random faults, and rare orders of events.
+
+`VAYLIX_CLUSTER_SEEDS=500` tries more seeds.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+
+import pytest
+
+from support.simulated_cluster import simulate
+from support.simulated_forwarding import Connection, Serving
+from vaylix_protocol import FRAME_BYTES_MAX
+from vaylix_replication.messages import Append, ReadIndex
+from vaylix_server.cluster.forwarding import receiver, sender
+from vaylix_server.cluster.network.wire import (
+    FORWARD_BYTES_MAX,
+    Forward,
+    ForwardReply,
+    encode_frame,
+)
+from vaylix_storage import Answer, FailureCode
+from vaylix_storage.commands import Get, GetDel, Incr, MGet, Set
+
+MIB = 1024 * 1024
+
+
+@pytest.mark.parametrize("seed", range(int(os.environ.get("VAYLIX_CLUSTER_SEEDS", "4"))))
+@pytest.mark.long
+def test_histories_on_all_nodes_are_linearizable_and_each_write_happens_at_most_once(seed) -> None:
+    async def scenario(world):
+        world.serving = serving = Serving(world)
+        async with asyncio.TaskGroup() as tasks:
+            for number in range(5):
+                tasks.create_task(serving.client(number))
+            tasks.create_task(world.client(0))
+            tasks.create_task(world.clocks.watch_lifetimes(0))
+            tasks.create_task(world.inject_faults())
+            tasks.create_task(world.disks.inject())
+            tasks.create_task(world.pause_and_report())
+            await asyncio.sleep(30)
+            await world.heal()
+        await world.heal()
+        world.check()
+        serving.check()
+        await asyncio.sleep(6)
+        assert not any(node.metrics.forward_queue for node in world.members)
+
+    counts = simulate(scenario, seed=seed, count=3 if seed % 3 else 5).serving.counts
+    # Among many seeds some keep the cluster unavailable most of the time.
+    if seed < 4:
+        assert min(counts["follower", "read"], counts["follower", "write"]) > 50, counts
+
+
+def served(scenario, **options) -> None:
+    """Run `scenario(world, serving, leader, follower, third)` in a cluster without faults."""
+
+    async def begin(world):
+        serving = Serving(world)
+        await world.heal()
+        nodes = sorted(world.nodes.values(), key=lambda node: not node.driver.is_active_leader)
+        await scenario(world, serving, *nodes)
+
+    simulate(begin, **options)
+
+
+def now() -> float:
+    return asyncio.get_running_loop().time()
+
+
+def codes(*outcomes) -> list:
+    return [getattr(each, "code", each) for results in outcomes for each in results]
+
+
+def batches(serving) -> list[Forward]:
+    return [each for each in serving.sent if isinstance(each, Forward) and each.runs]
+
+
+def first_of(is_wanted):
+    """Return a filter for the first such message, and a list that gets it."""
+    found = []
+
+    def matches(_name, message) -> bool:
+        if found or not is_wanted(message):
+            return False
+        found.append(message)
+        return True
+
+    return matches, found
+
+
+def has_runs(message) -> bool:
+    return isinstance(message, Forward) and bool(message.runs)
+
+
+def test_a_turn_makes_one_batch_and_one_read_index_request_and_waits_for_no_heartbeat() -> None:
+    async def scenario(world, serving, _leader, follower, _third):
+        requests = []
+        world.drops = lambda _, message: isinstance(message, ReadIndex) and requests.append(message)
+        began = now()
+        writes = [Connection(follower).ask(Incr(b"k")) for _ in range(50)]
+        assert codes(*await asyncio.gather(*writes)) == list(range(1, 51))
+        assert follower.machine.keyspace.get(b"k", 0) == b"50"
+        reads = [Connection(follower).ask(Get(b"k")) for _ in range(50)]
+        assert codes(*await asyncio.gather(*reads)) == [b"50"] * 50
+        assert (len(batches(serving)), len(requests)) == (1, 1)
+        assert now() - began < 0.1
+
+    served(scenario)
+
+
+def test_the_reply_waits_until_the_follower_has_applied_the_write() -> None:
+    async def scenario(world, _serving, leader, follower, _third):
+        world.drops = lambda name, message: name == follower.name and isinstance(message, Append)
+        write = Connection(follower).ask(Incr(b"k"))
+        await asyncio.sleep(1)
+        assert (leader.machine.keyspace.get(b"k", 0), write.done()) == (b"1", False)
+        world.drops = lambda _name, _message: False
+        assert await write == [1]
+        assert follower.machine.keyspace.get(b"k", 0) == b"1"
+
+    served(scenario)
+
+
+def test_results_wait_for_the_ack_mode_of_the_leader() -> None:
+    async def scenario(world, _serving, leader, follower, third):
+        mode = leader.path.ack_mode
+        object.__setattr__(mode, "acknowledged", lambda progress: min(progress.match.values()))
+        world.drops = lambda name, message: name == third.name and isinstance(message, Append)
+        write = Connection(follower).ask(Incr(b"k"))
+        await asyncio.sleep(1)
+        assert (follower.machine.keyspace.get(b"k", 0), write.done()) == (b"1", False)
+        world.drops = lambda _name, _message: False
+        assert await write == [1]
+
+    served(scenario)
+
+
+@pytest.mark.parametrize("is_followed", [False, True])
+def test_a_lost_batch_leaves_no_gap_and_has_no_effect_if_it_arrives_after_all(is_followed) -> None:
+    async def scenario(_world, serving, leader, follower, _third):
+        connection = Connection(follower)
+        serving.drops, lost = first_of(has_runs)
+        writes = [connection.ask(Incr(b"k"))]
+        await asyncio.sleep(0.001)
+        if is_followed:
+            writes.append(connection.ask(Incr(b"k")))
+        assert codes(*await asyncio.gather(*writes)) == [1, 2][: len(writes)]
+        serving.deliver(follower.name, leader.name, lost[0])
+        assert await connection.ask(Incr(b"k")) == [len(writes) + 1]
+
+    served(scenario)
+
+
+def test_a_write_whose_reply_is_lost_is_unknown_and_not_sent_again() -> None:
+    async def scenario(_world, serving, _leader, follower, _third):
+        connection, began = Connection(follower), now()
+        serving.drops, _ = first_of(lambda each: isinstance(each, ForwardReply) and each.results)
+        assert codes(await connection.ask(Incr(b"k"), Get(b"k"))) == ["SRV-035", "SRV-037"]
+        assert now() - began < 1
+        assert await connection.ask(Get(b"k")) == [b"1"]
+        assert (len(batches(serving)), follower.metrics.forwards_unknown) == (1, 1)
+
+    served(scenario)
+
+
+def test_a_batch_is_refused_in_another_term_of_the_same_leader() -> None:
+    async def scenario(world, serving, leader, follower, third):
+        serving.drops = lambda _name, _message: True
+        write = Connection(follower).ask(Incr(b"k"))
+        for old, new in ((leader, third), (third, leader)):
+            old.driver.transfer_to(new.name)
+            await asyncio.sleep(1)
+        assert leader.driver.is_active_leader
+        assert codes(await write) == ["SRV-035"]
+        (batch,) = batches(serving)
+        serving.deliver(follower.name, leader.name, batch)
+        await world.heal()
+        assert await leader.ask(Get(b"k")) == [Answer.NOT_FOUND]
+
+    served(scenario)
+
+
+def test_after_a_crash_of_the_leader_unsent_requests_wait_unless_they_follow_a_gap() -> None:
+    async def scenario(_world, serving, leader, follower, _third):
+        pipelined, began = Connection(follower), now()
+        serving.drops, _ = first_of(has_runs)
+        sent = pipelined.ask(Incr(b"sent"))
+        await asyncio.sleep(0.001)
+        leader.crash()
+        behind = [pipelined.ask(Incr(b"behind")), pipelined.ask(Get(b"behind"))]
+        others = [Connection(follower).ask(command) for command in (Incr(b"k"), Get(b"sent"))]
+        assert codes(*await asyncio.gather(sent, *behind, *others)) == [
+            "SRV-035",
+            "SRV-037",
+            Answer.NOT_FOUND,
+            1,
+            Answer.NOT_FOUND,
+        ]
+        assert now() - began < 10, "they have waited for the ack timeout"
+        assert await pipelined.ask(Incr(b"behind")) == [1]
+
+    served(scenario, ack_timeout_seconds=60)
+
+
+def test_a_deposed_leader_passes_on_what_it_has_not_committed() -> None:
+    async def scenario(world, _serving, leader, follower, third):
+        world.cut = {
+            way
+            for node in (follower, third)
+            for way in ((leader.name, node.name), (node.name, leader.name))
+        }
+        connection = Connection(leader)
+        answers = []
+        for command in (Incr(b"k"), Get(b"k"), Incr(b"k"), Get(b"k")):
+            answers.append(connection.ask(command))
+            await asyncio.sleep(3)
+        assert await Connection(follower).ask(Set(b"k", b"10")) == [Answer.OK]
+        world.cut = set()
+        assert codes(*await asyncio.gather(*answers)) == [11, b"11", 12, b"12"]
+
+    served(scenario, ack_timeout_seconds=60)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_no_client_of_any_node_sees_an_error_when_leadership_is_transferred(seed) -> None:
+    async def scenario(_world, _serving, *nodes):
+        async def count(node) -> None:
+            connection, key, total = Connection(node), node.name.encode(), 0
+            while now() < end:
+                runs = [(Incr(key), Get(key)), (Get(key),), (Incr(key),)]
+                found = codes(*await asyncio.gather(*(connection.ask(*run) for run in runs)))
+                assert found == [total + 1, *[b"%d" % (total + 1)] * 2, total + 2]
+                total += 2
+
+        end = now() + 2
+        clients = asyncio.gather(*map(count, nodes))
+        for old, new in zip(nodes, (*nodes[1:], nodes[0]), strict=True):
+            await asyncio.sleep(0.5)
+            old.driver.transfer_to(new.name)
+        await clients
+
+    served(scenario, seed=seed)
+
+
+def test_without_a_majority_every_request_gets_an_error_after_the_ack_timeout() -> None:
+    async def scenario(_world, _serving, leader, follower, third):
+        assert await Connection(follower).ask(Incr(b"k")) == [1]
+        leader.crash()
+        third.crash()
+        began, connection = now(), Connection(follower)
+        answers = [connection.ask(command) for command in (Get(b"k"), Incr(b"k"), Get(b"k"))]
+        assert codes(*await asyncio.gather(*answers)) == ["SRV-037"] * 3
+        assert 5 <= now() - began < 5.5
+
+    served(scenario)
+
+
+@pytest.mark.parametrize(
+    ("module", "bound"),
+    [
+        (sender, "WINDOW_RUNS"),
+        (sender, "WINDOW_BYTES"),
+        (receiver, "PENDING_RUNS_MAX"),
+        (receiver, "PENDING_BYTES_MAX"),
+    ],
+)
+def test_runs_beyond_a_bound_wait_on_the_follower(monkeypatch, module, bound) -> None:
+    async def scenario(world, _serving, leader, follower, _third):
+        world.drops = lambda _, message: isinstance(message, Append)
+        connection = Connection(follower)
+        writes = [connection.ask(Incr(b"k")) for _ in range(5)]
+        await asyncio.sleep(0.5)
+        assert leader.metrics.forwards_received == 1
+        world.drops = lambda _name, _message: False
+        assert codes(*await asyncio.gather(*writes)) == [1, 2, 3, 4, 5]
+
+    monkeypatch.setattr(module, bound, 1)
+    served(scenario)
+
+
+def test_a_leader_remembers_a_bounded_number_of_followers(monkeypatch) -> None:
+    async def scenario(_world, _serving, leader, *followers):
+        for count, follower in enumerate(2 * followers, 1):
+            assert await Connection(follower).ask(Incr(b"k")) == [count]
+            assert len(leader.forwarding.receiver._streams) == 1
+
+    monkeypatch.setattr(receiver, "SOURCES_MAX", 1)
+    served(scenario)
+
+
+def test_results_wait_for_a_full_link_until_the_ack_timeout() -> None:
+    async def scenario(_world, serving, leader, follower, _third):
+        for seconds, expected in ((1, 1), (6, "SRV-035")):
+            serving.refuses = lambda _, message: isinstance(message, ForwardReply)
+            write = Connection(follower).ask(Incr(b"k"))
+            await asyncio.sleep(seconds)
+            assert leader.forwarding.receiver._pending_count == (expected == 1)
+            serving.refuses = lambda _name, _message: False
+            assert codes(await write) == [expected]
+
+    served(scenario)
+
+
+def test_large_runs_and_results_fit_into_frames_or_get_an_error() -> None:
+    async def scenario(_world, serving, _leader, follower, _third):
+        connection, value = Connection(follower), bytes(MIB)
+        assert await connection.ask(Set(b"k", value)) == [Answer.OK]
+        count, too_many = FORWARD_BYTES_MAX // MIB + 2, (b"k",) * (FRAME_BYTES_MAX // MIB + 1)
+        _, too_large, *values = await connection.ask(
+            Incr(b"n"), MGet(too_many), *[Get(b"k")] * count, GetDel(b"k")
+        )
+        assert (too_large.code, values) == (FailureCode.REPLY_TOO_LARGE, [value] * (count + 1))
+        assert max(len(encode_frame(message)) for message in serving.sent) < 3 * MIB
+        assert codes(await connection.ask(*[Set(b"k", value)] * count)) == ["SRV-013"] * count
+        assert await connection.ask(Get(b"k")) == [Answer.NOT_FOUND]
+
+    served(scenario)

@@ -1,0 +1,218 @@
+"""Followers of a simulated cluster that serve clients, and clients that stay with one node."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections import Counter, deque
+from itertools import pairwise
+from types import SimpleNamespace
+
+import msgspec
+
+from support.simulated_cluster import BROKEN_DISK, KEYS
+from vaylix_protocol import ErrorReply
+from vaylix_server.cluster.forwarding.admission import LeaderAdmission
+from vaylix_server.cluster.forwarding.wiring import Forwarding
+from vaylix_server.cluster.network.wire import Forward, ForwardReply, encode_frame
+from vaylix_server.limits.maintenance import Maintenance
+from vaylix_server.limits.memory import MemoryLimit
+from vaylix_server.settings import Settings
+from vaylix_server.telemetry.metrics import Metrics
+from vaylix_server.write.read_confirmer import ReadConfirmer
+from vaylix_server.write.run import Run
+from vaylix_storage import commands as log
+from vaylix_storage.operations import is_write
+
+
+class Connection:
+    """Submits runs as a served session does, and checks that they are answered in order."""
+
+    def __init__(self, node) -> None:
+        self._path = node.forwarding.forwarder.path
+        self._waiting = deque()
+
+    def ask(self, *commands) -> asyncio.Future:
+        """Submit one run; the result is a list with the outcome of each command."""
+        run = Run(self, "")
+        for command in commands:
+            if is_write(command):
+                run.add_write(bytes(16), command, 10)
+            else:
+                run.add_read(bytes(16), command)
+        self._waiting.append((run, future := asyncio.get_running_loop().create_future()))
+        self._path.submit(run)
+        return future
+
+    def settle(self, run, results) -> None:
+        first, future = self._waiting.popleft()
+        assert first is run, "runs are answered out of order"
+        assert len(results) == run.count
+        if not future.done():
+            future.set_result(list(results))
+
+    def fail(self, run, reply) -> None:
+        self.settle(run, [reply] * run.count)
+
+    def flush(self) -> None:
+        """Nothing is buffered."""
+
+
+class Serving:
+    """Gives every node of a world both ends of forwarding, over links that lose messages."""
+
+    def __init__(self, world) -> None:
+        self._world = world
+        self._chance = random.Random(f"{world.seed} forwarding")
+        # Whether a message for a node is lost; whether its link refuses to take it.
+        self.drops = lambda _name, _message: False
+        self.refuses = lambda _name, _message: False
+        self.sent: list[Forward | ForwardReply] = []
+        self.counts = Counter()
+        self._arrivals: dict[tuple[str, str], float] = {}
+        self._bursts: list[list[SimpleNamespace]] = []
+        world.on_start = self._attach
+        world.clocks.ask = self._ask_any
+        for node in world.nodes.values():
+            self._attach(node)
+
+    def _attach(self, node) -> None:
+        world, driver = self._world, node.driver
+        settings = Settings(replication_ack_timeout_ms=round(1000 * world.ack_timeout_seconds))
+        node.metrics = Metrics()
+        node.forwarding = Forwarding(
+            settings,
+            driver=driver,
+            machine=node.machine,
+            write_path=node.path,
+            confirmer=ReadConfirmer(node.path, driver.read_index, timeout_seconds=3),
+            admission=LeaderAdmission(
+                settings,
+                access=node.machine.access,
+                maintenance=Maintenance(None),
+                memory=MemoryLimit(None, node.machine.keyspace, node.problems, int),
+                write_path=node.path,
+            ),
+            links=SimpleNamespace(
+                accepts_forwards=lambda name: None if world.nodes[name].driver is None else True,
+                forward=lambda name, message: (
+                    node.driver is driver and self._send(node.name, name, message)
+                ),
+            ),
+            metrics=node.metrics,
+        )
+        driver.on_progress = node.forwarding.observe
+
+    def _send(self, sender: str, name: str, message) -> bool:
+        world, chance, loop = self._world, self._chance, asyncio.get_running_loop()
+        if world.nodes[name].driver is None or self.refuses(name, message):
+            return False
+        self.sent.append(message)
+        if (sender, name) in world.cut or chance.random() < world.loss or self.drops(name, message):
+            return True
+        # In order, as on one connection; rarely late, as on one that has been replaced.
+        at = max(self._arrivals.get((sender, name), 0), loop.time() + chance.uniform(0.0002, 0.003))
+        self._arrivals[sender, name] = at + 1e-6
+        if chance.random() < world.loss / 2:
+            at += chance.expovariate(1)
+        body = encode_frame(message)[9:]
+        loop.call_at(
+            at, self.deliver, sender, name, msgspec.msgpack.decode(body, type=type(message))
+        )
+        return True
+
+    def deliver(self, sender: str, name: str, message) -> None:
+        node = self._world.nodes[name]
+        if node.driver is not None:
+            end = (
+                node.forwarding.receiver
+                if isinstance(message, Forward)
+                else node.forwarding.forwarder
+            )
+            end.receive(sender, message)
+
+    async def _ask_any(self, command):
+        node = self._chance.choice(list(self._world.nodes.values()))
+        if node.driver is None:
+            return None
+        try:
+            results = await asyncio.wait_for(Connection(node).ask(command), 2)
+        except TimeoutError:
+            return None
+        return None if isinstance(results[0], ErrorReply) else results
+
+    async def client(self, number: int) -> None:
+        """Pipeline reads and writes on one node for as long as it runs, whatever its role."""
+        world, chance = self._world, self._chance
+        driver = node = connection = None
+        while not world.is_over:
+            await asyncio.sleep(chance.expovariate(12))
+            if driver is None or node.driver is not driver or chance.random() < 0.02:
+                node = world.nodes[chance.choice(world.names)]
+                driver, connection = node.driver, Connection(node)
+                continue
+            burst, answers = [], []
+            self._bursts.append(burst)
+            for _ in range(chance.randint(1, 4)):
+                if node.driver is driver and not any(answer.done() for answer in answers):
+                    answers.append(self._submit(node, connection, number, burst))
+                    await asyncio.sleep(chance.choice((0, 0.001, 0.005)))
+            deadline = asyncio.get_running_loop().time() + 2 * world.ack_timeout_seconds + 1
+            while node.driver is driver and not all(answer.done() for answer in answers):
+                assert asyncio.get_running_loop().time() < deadline, (
+                    "a request has no reply in time"
+                )
+                await asyncio.wait(answers, timeout=0.2)
+
+    def _submit(self, node, connection, number: int, burst: list) -> asyncio.Future:
+        world, chance, loop = self._world, self._chance, asyncio.get_running_loop()
+        driver, operations, commands = node.driver, [], []
+        for _ in range(chance.choice((1, 1, 2, 3))):
+            key = chance.choice(KEYS)
+            value = b"s%d:%d" % (number, len(world.history)) if chance.random() < 0.5 else None
+            commands.append(log.Get(key) if value is None else log.Set(key, value))
+            operations.append(
+                SimpleNamespace(key=key, written=value, read=None, begin=loop.time(), end=None)
+            )
+            world.history.append(operations[-1])
+        burst += operations
+
+        def record(answer) -> None:
+            if node.driver is not driver:
+                return
+            role = "follower" if driver.is_following.is_set() else "leader"
+            for operation, outcome in zip(operations, answer.result(), strict=True):
+                if not isinstance(outcome, ErrorReply):
+                    operation.end = loop.time()
+                    operation.read = outcome if isinstance(outcome, bytes) else None
+                    self.counts[role, "read" if operation.written is None else "write"] += 1
+                    continue
+                assert outcome.code in {"SRV-035", "SRV-037", *BROKEN_DISK}, outcome
+                self.counts[outcome.code] += 1
+                if outcome.code == "SRV-037":
+                    operation.never = True
+
+        answer = connection.ask(*commands)
+        answer.add_done_callback(record)
+        return answer
+
+    def check(self) -> None:
+        """Check that what a connection has pipelined has happened in order, and without a gap."""
+        positions = self._world.positions
+        for burst in self._bursts:
+            written = [positions.get(each.written) for each in burst if each.written is not None]
+            for first, second in pairwise(written):
+                assert second is None or first is not None, "a write was applied behind a gap"
+                assert second is None or first < second, "writes were reordered"
+            for at, read in enumerate(burst):
+                if read.written is None and read.end is not None:
+                    self._check_read(positions.get(read.read, 0), burst[:at], burst[at:], read.key)
+
+    def _check_read(self, seen: int, earlier: list, later: list, key: bytes) -> None:
+        positions = self._world.positions
+        for write in earlier:
+            if write.key == key and write.written is not None and write.end is not None:
+                assert seen >= positions[write.written], "a read has missed a write before it"
+        for write in later:
+            if write.key == key and write.written in positions:
+                assert seen < positions[write.written], "a read has seen a write behind it"
