@@ -55,6 +55,9 @@ def test_every_code_has_one_readable_alias() -> None:
 def test_the_golden_data_has_every_code_and_no_other(error_code_rows: list[Row]) -> None:
     complete = [row["code"] for row in error_code_rows if row["table"] in ("catalogue", "client")]
 
+    # Those of ATOMIC, which version 0.9 does not have.
+    complete += ["ENG-018", "ENG-019"]
+
     assert sorted(complete) == sorted(error_code.code for error_code in ErrorCode)
 
 
@@ -77,7 +80,7 @@ def test_codes_names_and_messages_are_those_of_the_golden_data(error_code_row: R
         assert re.split(r"\{[^}]*\}", error_code.template) == parts
 
 
-FAMILIES = {"CMD": 8, "ENG": 17, "TRN": 18, "SRV": 39, "CLI": 6}
+FAMILIES = {"CMD": 8, "ENG": 19, "TRN": 18, "SRV": 39, "CLI": 6}
 
 
 @pytest.mark.parametrize("error_code", list(ErrorCode))

@@ -17,6 +17,8 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from vaylix_protocol import (
+    Add,
+    Atomic,
     Capabilities,
     Clear,
     Command,
@@ -35,15 +37,21 @@ from vaylix_protocol import (
     Multi,
     Ok,
     Opcode,
+    Read,
+    ReadPrefix,
     ReplicationFetch,
     Reply,
     ReplyKind,
     Request,
     Response,
+    RevisionGuard,
     Role,
     Scan,
+    Selector,
     Set,
+    Tag,
     Value,
+    Wait,
 )
 from vaylix_protocol._reply_codec import encode_response
 from vaylix_protocol.testing import (
@@ -146,7 +154,9 @@ def test_random_bodies_in_valid_frames(
 @given(
     st.sampled_from([open_server, open_client]),
     st.lists(
-        st.tuples(st.integers(0, 7), request_ids(), st.integers(1, 0x49), st.binary(max_size=60)),
+        st.tuples(
+            st.integers(0, 7), request_ids(), st.sampled_from(Opcode), st.binary(max_size=60)
+        ),
         max_size=5,
     ),
     cut_points,
@@ -211,7 +221,14 @@ def test_damaged_responses(sent: list[Reply], position: int, damage: int) -> Non
     check_invariant(open_client, stream, [position])
 
 
-QUEUED: tuple[Command, ...] = (Get(b"k"), MGet((b"a", b"b")), Scan(0), Set(b"k", b"v"), List())
+QUEUED: tuple[Command, ...] = (
+    Get(b"k"),
+    MGet((b"a", b"b")),
+    Scan(0),
+    Set(b"k", b"v"),
+    List(),
+    Add(b"n", 1),
+)
 COMMANDS: dict[ReplyKind, Command] = {
     ReplyKind.OK: Clear(),
     ReplyKind.VALUE: Get(b"k"),
@@ -223,6 +240,11 @@ COMMANDS: dict[ReplyKind, Command] = {
     ReplyKind.SCAN: Scan(0),
     ReplyKind.EXEC_RESULTS: Exec(),
     ReplyKind.JSON: ReplicationFetch(b"{}"),
+    ReplyKind.SUM: Add(b"n", 1),
+    ReplyKind.ITEMS: Read((b"a", b"b")),
+    ReplyKind.ITEM_PAGE: ReadPrefix(b"a"),
+    ReplyKind.CHANGED: Wait(1, (Selector(b"a", Tag(0, 0)),) * 100),
+    ReplyKind.ATOMIC_RESULT: Atomic((RevisionGuard(b"k", 0),), (MGet((b"a",)), Add(b"n", 1))),
 }
 RESPONSE_ID = bytes([255]) * 16
 

@@ -153,8 +153,8 @@ def test_the_table_is_complete_and_in_order() -> None:
     names = [spec.name for spec in COMMANDS]
     opcodes = {spec.opcode for spec in COMMANDS if spec.opcode is not None}
 
-    assert len(names) == len(set(names)) == 78
-    assert opcodes == {*range(0x01, 0x42), *range(0xE1, 0xE7), 0xEE, 0xEF}
+    assert len(names) == len(set(names)) == 81
+    assert opcodes == {*range(0x01, 0x42), *range(0xE1, 0xE9), 0xEB, 0xEE, 0xEF}
     assert {name.split()[0] for name in names} == ROOT_WORDS
     aliases = {spec.name: spec.alias_of for spec in COMMANDS if spec.alias_of}
     assert aliases == {"delete": "del", "flushdb": "clear", "quit": "exit"}
@@ -170,6 +170,8 @@ def test_help_is_as_recorded(help_row: Row) -> None:
         "show audit",
         "show backups",
         "cluster maintenance",
+        "add ",
+        "read ",
     )
     lines = [line for line in help_text().split("\n") if not line.startswith(new)]
     text = "\n".join(lines).replace("maintenance on [reason]", "maintenance on         ")

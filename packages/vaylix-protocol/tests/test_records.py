@@ -19,7 +19,7 @@ def name_of(kind):
 
 
 def test_every_opcode_has_one_exported_class():
-    assert sorted(vtp.COMMAND_TYPES) == [*range(0x01, 0x4A), *range(0xE0, 0xE7), 0xEE, 0xEF, 0xF0]
+    assert sorted(vtp.COMMAND_TYPES) == [*range(0x01, 0x4A), *range(0xE0, 0xEC), 0xEE, 0xEF, 0xF0]
     for opcode, kind in vtp.COMMAND_TYPES.items():
         assert kind.opcode is opcode
         assert kind.reply_kind is kind.spec.reply
@@ -57,15 +57,15 @@ def test_every_permission_agrees_with_what_the_command_changes():
             assert spec.writes, kind
         if spec.permission in {"read", "metrics"}:
             assert spec.change is None, kind
-        # EXEC is authorized command by command.
-        if spec.permission is None and kind is not vtp.Exec:
+        # EXEC and ATOMIC are authorized command by command.
+        if spec.permission is None and kind not in {vtp.Exec, vtp.Atomic}:
             assert spec.change is None or spec.change.target is vtp.Target.CONNECTION, kind
 
 
-def test_only_node_to_node_commands_and_one_variant_have_no_syntax():
+def test_only_commands_of_nodes_and_programs_and_one_variant_have_no_syntax():
     untyped = {kind for kind in KINDS if kind not in TYPED}
     peers = {kind for kind in KINDS if kind.opcode.name.startswith("REPLICATION_")}
-    assert untyped == {*peers, vtp.OpenPeerStream, vtp.MaintenanceOnFor}
+    assert untyped == {*peers, vtp.OpenPeerStream, vtp.MaintenanceOnFor, vtp.Wait, vtp.Atomic}
 
 
 @pytest.mark.parametrize("kind", TYPED, ids=name_of)

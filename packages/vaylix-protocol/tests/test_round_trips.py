@@ -8,10 +8,13 @@ import pytest
 from hypothesis import given
 from hypothesis import settings as effort
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 from vaylix_protocol import (
     NO_METADATA,
+    AtomicResult,
     Bool,
+    Changed,
     Command,
     Compression,
     ConnectionBroken,
@@ -21,6 +24,8 @@ from vaylix_protocol import (
     Get,
     GetRun,
     Integer,
+    Item,
+    Items,
     Json,
     Metadata,
     MGet,
@@ -96,6 +101,14 @@ def test_replies_arrive_as_they_were_sent(
     if isinstance(reply, ExecResults):
         # Nothing was queued, so there can be no results.
         reply = ExecResults(())
+    if isinstance(reply, Items):
+        reply = Items(reply.now_ms, tuple(Item(key, None, 0, 0) for key in command.keys))
+    if isinstance(reply, Changed):
+        reply = Changed(tuple(range(len(command.selectors))))
+    if isinstance(reply, AtomicResult):
+        items = () if reply.succeeded or reply.is_repeat else (Item(b"k", b"v", 1, 0),)
+        results = (Ok(),) * len(command.commands) if reply.succeeded else ()
+        reply = replace(reply, results=results, items=items * len(command.guards))
     pair = ConnectedPair(server_settings=settings)
     pair.client.send_request(request_id, command)
 

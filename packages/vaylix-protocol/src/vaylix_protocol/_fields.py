@@ -24,7 +24,7 @@ from vaylix_protocol._primitives import (
     write_u64,
     write_value,
 )
-from vaylix_protocol.errors import ErrorCode, RemoteProtocolError
+from vaylix_protocol.errors import ErrorCode, LocalProtocolError, RemoteProtocolError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -43,6 +43,7 @@ __all__ = [
     "KEY32",
     "KEYS",
     "NAME",
+    "OPTIONAL_KEY",
     "OPTIONAL_KEY32",
     "OPTIONAL_NAME",
     "OPTIONAL_U16",
@@ -59,6 +60,7 @@ __all__ = [
     "optional",
     "record",
     "repeated",
+    "repeated_within",
 ]
 
 T = TypeVar("T")
@@ -108,6 +110,30 @@ def repeated(field: Field) -> Field:
         return write_u16(len(values)) + b"".join([field.write(value) for value in values])
 
     return _field(f"repeated {field.name}", tuple, read, write)
+
+
+def repeated_within(field: Field, size_of: Callable[[object], int], size_max: int) -> Field:
+    """Do the same for values whose sizes have a limit in all; more are TRN-008."""
+    unbounded = repeated(field)
+
+    def read(reader: Reader) -> object:
+        values: list[object] = []
+        size = 0
+        for _ in range(reader.u16()):
+            values.append(field.read(reader))
+            size += size_of(values[-1])
+            if size > size_max:
+                raise RemoteProtocolError.of(ErrorCode.CORRUPTED_PAYLOAD)
+        return tuple(values)
+
+    def write(values: object) -> bytes:
+        data = unbounded.write(values)
+        assert isinstance(values, tuple)
+        if sum([size_of(value) for value in values]) > size_max:
+            raise LocalProtocolError.of(ErrorCode.CORRUPTED_PAYLOAD)
+        return data
+
+    return Field(unbounded.name, read, write)
 
 
 def record(kind: type[msgspec.Struct], *layout: Field) -> Field:
@@ -227,6 +253,7 @@ U16: Final = _field("u16", int, Reader.u16, write_u16)
 U32: Final = _field("u32", int, Reader.u32, write_u32)
 I64: Final = _field("i64", int, Reader.i64, write_i64)
 U64: Final = _field("u64", int, Reader.u64, write_u64)
+OPTIONAL_KEY: Final = optional(KEY)
 OPTIONAL_KEY32: Final = optional(KEY32)
 OPTIONAL_NAME: Final = optional(NAME)
 OPTIONAL_U16: Final = optional(U16)

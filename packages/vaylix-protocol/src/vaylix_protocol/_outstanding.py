@@ -28,15 +28,38 @@ from uuid import UUID
 
 from vaylix_protocol._constants import Status
 from vaylix_protocol._events import Response
-from vaylix_protocol._replies import ErrorReply, ExecResults, Ok, Queued, Reply, Value
+from vaylix_protocol._replies import (
+    AtomicResult,
+    Changed,
+    ErrorReply,
+    ExecResults,
+    Items,
+    Ok,
+    Queued,
+    Reply,
+    Value,
+)
 from vaylix_protocol._reply_codec import (
+    A_SUM,
     NO_STRINGS,
     QUEUED_BODY,
     Expected,
     decode_reply,
     split_response,
 )
-from vaylix_protocol.commands import Command, Discard, Exec, Get, MGet, Multi, reply_kind_of
+from vaylix_protocol.commands import (
+    Add,
+    Atomic,
+    Command,
+    Discard,
+    Exec,
+    Get,
+    MGet,
+    Multi,
+    Read,
+    Wait,
+    reply_kind_of,
+)
 from vaylix_protocol.errors import ErrorCode, LocalProtocolError, RemoteProtocolError
 
 __all__ = ["Outstanding"]
@@ -127,6 +150,8 @@ class Outstanding:
         else:
             expected = self._expected(command)
             reply = decode_reply(status, reader, reply_kind_of(command), expected)
+            if not _answers(reply, command):
+                raise RemoteProtocolError.of(ErrorCode.CORRUPTED_PAYLOAD)
             self._follow(command, reply)
         self._queue.popleft()
         return Response(request_id, reply)
@@ -137,6 +162,8 @@ class Outstanding:
         if isinstance(command, Exec):
             # Nothing is queued outside of a transaction.
             return tuple(self._queued_key_counts)
+        if isinstance(command, Atomic):
+            return tuple([_key_count(part) for part in command.commands])
         return None
 
     def _follow(self, command: Command, reply: Reply) -> None:
@@ -155,5 +182,19 @@ class Outstanding:
         self._queued_key_counts.clear()
 
 
-def _key_count(command: Command) -> int:
+def _answers(reply: Reply, command: Command) -> bool:
+    """Return whether the items or positions of a reply fit the operands of its request."""
+    if isinstance(command, Read) and isinstance(reply, Items):
+        return len(reply.items) == len(command.keys)
+    if isinstance(command, Atomic) and isinstance(reply, AtomicResult):
+        has_items = not reply.succeeded and not reply.is_repeat
+        return len(reply.items) == (len(command.guards) if has_items else 0)
+    if isinstance(command, Wait) and isinstance(reply, Changed):
+        return max(reply.positions, default=-1) < len(command.selectors)
+    return True
+
+
+def _key_count(command: object) -> int:
+    if isinstance(command, Add):
+        return A_SUM
     return len(command.keys) if isinstance(command, MGet) else NO_STRINGS

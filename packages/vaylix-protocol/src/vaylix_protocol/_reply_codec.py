@@ -8,7 +8,8 @@ their bytes. So the count of a list is checked before anything of it is read:
 
 - More items than there are bytes for them are TRN-007.
 - How many strings answer an MGET, and how many results an EXEC, is known; any other number is
-  TRN-008. Results without a transaction are as many as none.
+  TRN-008. Results without a transaction are as many as none. ATOMIC has all its results, or none.
+- The other lists of extensions have counts of 16 bits.
 - A page of SCAN has at most as many keys as can be asked for, 65 535.
 - Entries are as many as there are. They take at least 6 bytes each, so a frame holds at most 1.4
   million, about 100 MiB as objects; a client that finds this too much negotiates smaller frames.
@@ -69,9 +70,12 @@ from vaylix_protocol.errors import ErrorCode, LocalProtocolError, RemoteProtocol
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
+    from vaylix_protocol._coordination import Item
+
     _Read: TypeAlias = Callable[[Reader, "Expected"], Reply]
 
 __all__ = [
+    "A_SUM",
     "NO_STRINGS",
     "QUEUED_BODY",
     "Expected",
@@ -80,10 +84,12 @@ __all__ = [
     "split_response",
 ]
 
-# How many strings the reply must have for each command that it answers: several for EXEC, else
-# one. It is the number of keys of an MGET, and of no use for any other command (NO_STRINGS).
+# How many strings the reply must have for each command that it answers: several for EXEC and
+# ATOMIC, else one. It is the number of keys of an MGET, and NO_STRINGS for other commands.
 Expected: TypeAlias = tuple[int, ...] | None
 NO_STRINGS: Final = -1
+# Instead of NO_STRINGS for ADD. No other command has a result with the tag of SUM.
+A_SUM: Final = -2
 
 _PREFIX_BYTES: Final = REQUEST_ID_BYTES + 1
 # The length of an empty key; with that of an empty value; the flag of an absent string; a tag.
@@ -170,6 +176,8 @@ def _read_exec_result(reader: Reader, expected: Expected) -> Reply:
     tag = reader.u8()
     if tag >= len(_EXEC_READERS):
         raise RemoteProtocolError.of(ErrorCode.CORRUPTED_PAYLOAD)
+    if tag == _SUM_TAG and expected is not None and expected[0] != A_SUM:
+        raise RemoteProtocolError.of(ErrorCode.CORRUPTED_PAYLOAD)
     return _EXEC_READERS[tag](reader, expected)
 
 
@@ -180,13 +188,23 @@ def _read_untagged_bool(reader: Reader, _: Expected) -> Bool:
     return Bool(reader.flag())
 
 
-def _read_parts(reader: Reader) -> object:
-    return tuple([_read_exec_result(reader, None) for _ in range(reader.u16())])
+def _read_atomic_result(reader: Reader, expected: Expected) -> AtomicResult:
+    now_ms, succeeded, revision, count = reader.u64(), reader.flag(), reader.u64(), reader.u16()
+    if expected is None:
+        results = [_read_exec_result(reader, None) for _ in range(count)]
+    elif count == (len(expected) if succeeded else 0):
+        results = [_read_exec_result(reader, (keys,)) for keys in expected[:count]]
+    else:
+        raise RemoteProtocolError.of(ErrorCode.CORRUPTED_PAYLOAD)
+    items = cast("tuple[Item, ...]", ITEMS.read(reader))
+    return AtomicResult(now_ms, succeeded, revision, tuple(results), items, reader.flag())
 
 
-def _write_parts(value: object) -> bytes:
-    results = cast("tuple[Reply, ...]", value)
-    return U16.write(len(results)) + b"".join([_write_exec_result(each) for each in results])
+def _write_atomic_result(reply: AtomicResult) -> bytes:
+    head = write_u64(reply.now_ms) + write_bool(reply.succeeded) + write_u64(reply.revision)
+    results = [_write_exec_result(result) for result in reply.results]
+    tail = ITEMS.write(reply.items) + write_bool(reply.is_repeat)
+    return head + U16.write(len(results)) + b"".join(results) + tail
 
 
 # The replies of extensions, whose layouts serve reader and writer.
@@ -196,9 +214,6 @@ _LAYOUTS: Final[Mapping[ReplyKind, Field]] = MappingProxyType(
         ReplyKind.ITEMS: record(Items, U64, ITEMS),
         ReplyKind.ITEM_PAGE: record(ItemPage, U64, ITEMS, BOOL, optional(TAG)),
         ReplyKind.CHANGED: record(Changed, repeated(U16)),
-        ReplyKind.ATOMIC_RESULT: record(
-            AtomicResult, U64, BOOL, U64, Field("results", _read_parts, _write_parts), ITEMS, BOOL
-        ),
     }
 )
 
@@ -229,10 +244,12 @@ _EXEC_READERS: Final = tuple(read for _, read in _TAGGED)
 _EXEC_TAGS: Final[Mapping[ReplyKind, int]] = MappingProxyType(
     {kind: tag for tag, (kind, _) in enumerate(_TAGGED)}
 )
+_SUM_TAG: Final = _EXEC_TAGS[ReplyKind.SUM]
 _READERS: Final[Mapping[ReplyKind, _Read]] = MappingProxyType(
     {
         **dict(_TAGGED),
         **{kind: _reader_of(kind) for kind in _LAYOUTS},
+        ReplyKind.ATOMIC_RESULT: _read_atomic_result,
         ReplyKind.BOOL: _read_untagged_bool,
         ReplyKind.EXEC_RESULTS: _read_exec_results,
         ReplyKind.JSON: lambda reader, _: Json(reader.rest()),
@@ -292,6 +309,8 @@ def _write_payload(reply: Reply) -> bytes:  # noqa: C901 - one branch for each k
         return reply.data
     if isinstance(reply, Queued):
         return QUEUED_BODY
+    if isinstance(reply, AtomicResult):
+        return _write_atomic_result(reply)
     return _LAYOUTS[reply.kind].write(reply)
 
 

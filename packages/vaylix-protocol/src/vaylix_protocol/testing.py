@@ -6,10 +6,11 @@ Nothing else in the package needs it.
 
 from __future__ import annotations
 
-from typing import Final, TypeVar
+from typing import Final, TypeVar, get_args
 
 from hypothesis import strategies as st
 
+from vaylix_protocol import _coordination_fields as coordination
 from vaylix_protocol import _fields as fields
 from vaylix_protocol import commands as c
 from vaylix_protocol._connection import Connection
@@ -22,23 +23,38 @@ from vaylix_protocol._constants import (
     SetCondition,
     TimeUnit,
 )
+from vaylix_protocol._coordination import (
+    ExpireMs,
+    Item,
+    Once,
+    RevisionGuard,
+    Selector,
+    Tag,
+    ValueGuard,
+)
 from vaylix_protocol._events import NO_METADATA, ClientHello, Event, Metadata, ServerHello
 from vaylix_protocol._replies import (
+    AtomicResult,
     Bool,
+    Changed,
     CountReply,
     Entries,
     ErrorReply,
     ExecResults,
     Integer,
+    ItemPage,
+    Items,
     Json,
     NotFound,
     Ok,
     Reply,
     ScanPage,
     Strings,
+    Sum,
     Value,
 )
 from vaylix_protocol._settings import ConnectionSettings
+from vaylix_protocol.commands._coordination import PARTS
 
 __all__ = [
     "SERVER_ID",
@@ -131,6 +147,9 @@ def replies_of_kind(kind: ReplyKind) -> st.SearchStrategy[Reply]:
     if kind is ReplyKind.EXEC_RESULTS:
         results = st.lists(st.one_of(*simple.values()), max_size=5)
         return results.map(lambda items: ExecResults(tuple(items)))
+    of_extensions = _extension_replies(_tuples(st.one_of(*simple.values())))
+    if kind in of_extensions:
+        return of_extensions[kind]
     if kind is ReplyKind.ERROR:
         return st.builds(ErrorReply, _text(), _text(), _text())
     assert kind is ReplyKind.JSON
@@ -146,36 +165,74 @@ def _simple_replies() -> dict[ReplyKind, st.SearchStrategy[Reply]]:
         ReplyKind.VALUE: st.builds(Value, value),
         ReplyKind.BOOL: st.builds(Bool, st.booleans()),
         ReplyKind.COUNT: st.builds(CountReply, _u64()),
-        ReplyKind.INTEGER: st.builds(Integer, st.integers(-(2**63), 2**63 - 1)),
+        ReplyKind.INTEGER: st.builds(Integer, _i64()),
         ReplyKind.ENTRIES: st.builds(Entries, _tuples(st.tuples(_keys(), value))),
         ReplyKind.STRINGS: st.builds(Strings, _tuples(st.none() | value)),
         ReplyKind.SCAN: st.builds(ScanPage, _u64(), _tuples(_keys())),
+        ReplyKind.SUM: st.builds(Sum, _i64(), st.none() | _u64()),
+    }
+
+
+def _extension_replies(
+    results: st.SearchStrategy[tuple[Reply, ...]],
+) -> dict[ReplyKind, st.SearchStrategy[Reply]]:
+    number, flag = _u64(), st.booleans()
+    items = _tuples(st.builds(Item, _keys(), st.none() | st.binary(max_size=40), number, number))
+    return {
+        ReplyKind.ITEMS: st.builds(Items, number, items),
+        ReplyKind.ITEM_PAGE: st.builds(ItemPage, number, items, flag, st.none() | _tags()),
+        ReplyKind.CHANGED: st.builds(Changed, _tuples(st.integers(0, U16_MAX))),
+        ReplyKind.ATOMIC_RESULT: st.builds(
+            AtomicResult, number, flag, number, results, items, flag
+        ),
     }
 
 
 def _field_values() -> dict[fields.Field, st.SearchStrategy[object]]:
     key, value, text, number = _keys(), st.binary(max_size=80), _text(), _u64()
-    return {
+    guard = st.builds(RevisionGuard, key, number, st.none() | number)
+    values: dict[fields.Field, st.SearchStrategy[object]] = {
+        coordination.GUARDS: _tuples(guard | st.builds(ValueGuard, key, value)),
+        coordination.ONCE: st.none() | st.builds(Once, key, number),
+        coordination.SELECTORS: _tuples(st.builds(Selector, key, _tags(), st.booleans())),
         fields.ADDRESS: text,
         fields.BOOL: st.booleans(),
         fields.CONDITION: st.sampled_from(SetCondition),
         fields.CURSOR: number,
         fields.EXPIRATION: st.none() | st.builds(c.Expiration, st.sampled_from(TimeUnit), number),
+        fields.I64: _i64(),
         fields.JSON: st.binary(max_size=40),
         fields.KEY: key,
         fields.KEY32: key,
         fields.KEYS: _tuples(key),
         fields.NAME: text,
+        fields.OPTIONAL_KEY: st.none() | key,
         fields.OPTIONAL_KEY32: st.none() | key,
         fields.OPTIONAL_NAME: st.none() | text,
         fields.OPTIONAL_U16: st.none() | st.integers(0, U16_MAX),
         fields.OPTIONAL_U64: st.none() | number,
         fields.PAIRS: _tuples(st.tuples(key, value)),
         fields.TEXT: text,
+        fields.U32: st.integers(0, 2**32 - 1),
         fields.U64: number,
         fields.VALUE: value,
         fields.VERSION: st.none() | number,
     }
+    parts = [
+        st.builds(kind, *[values[field] for field in kind.spec.layout])
+        for kind in get_args(c.AtomicPart)
+        if kind is not ExpireMs
+    ]
+    values[PARTS] = _tuples(st.one_of(*parts, st.builds(ExpireMs, key, number, st.booleans())))
+    return values
+
+
+def _tags() -> st.SearchStrategy[Tag]:
+    return st.builds(Tag, _u64(), st.integers(0, 2**32 - 1))
+
+
+def _i64() -> st.SearchStrategy[int]:
+    return st.integers(-(2**63), 2**63 - 1)
 
 
 def _u64() -> st.SearchStrategy[int]:

@@ -4,27 +4,27 @@ from __future__ import annotations
 
 from typing import ClassVar, Final, TypeAlias, get_args
 
-from vaylix_protocol._constants import Opcode, ReplyKind
+from vaylix_protocol._constants import U16_MAX, Opcode, ReplyKind
 from vaylix_protocol._coordination import ExpireMs, Guard, Once, Selector
 from vaylix_protocol._coordination_fields import EXPIRE_MS, GUARDS, ONCE, SELECTORS
 from vaylix_protocol._fields import (
     I64,
     KEY,
     KEYS,
+    OPTIONAL_KEY,
     OPTIONAL_U16,
     OPTIONAL_U64,
     U32,
     Field,
     one_of,
-    optional,
     record,
-    repeated,
+    repeated_within,
 )
 from vaylix_protocol._spec import Change, Spec, Syntax, Target
 from vaylix_protocol.commands import _data as data
 from vaylix_protocol.commands._base import CommandBase
 
-__all__ = ["Add", "Atomic", "AtomicPart", "Read", "ReadPrefix", "Wait"]
+__all__ = ["PARTS", "Add", "Atomic", "AtomicPart", "Read", "ReadPrefix", "Wait"]
 
 
 class Read(CommandBase, frozen=True, gc=False):
@@ -35,6 +35,7 @@ class Read(CommandBase, frozen=True, gc=False):
         syntax=Syntax(
             "read <key> [key ...]",
             "Read values with their revisions and times to live",
+            remark="Any node of a cluster answers with the latest write, or refuses",
             example="read greeting visits",
         ),
         layout=(KEYS,),
@@ -56,12 +57,12 @@ class ReadPrefix(CommandBase, frozen=True, gc=False):
             "read prefix <prefix> [after <key>] [count <n>]",
             "Read the keys that begin with a prefix, in order",
             options=(
-                ("after <key>", "begin behind this key"),
+                ("after <key>", "begin after this key"),
                 ("count <n>", "at most this many keys"),
             ),
             example="read prefix config/ count 100",
         ),
-        layout=(KEY, optional(KEY), OPTIONAL_U16),
+        layout=(KEY, OPTIONAL_KEY, OPTIONAL_U16),
         reply=ReplyKind.ITEM_PAGE,
         permission="read",
         queueable=False,
@@ -135,6 +136,12 @@ _OnNamedKeys: TypeAlias = (
 AtomicPart: TypeAlias = _OnNamedKeys | ExpireMs
 
 
+def _key_count(part: object) -> int:
+    if isinstance(part, data.MSet):
+        return len(part.pairs)
+    return len(part.keys) if isinstance(part, data.MGet | data.Del) else 1
+
+
 def _part_field() -> Field:
     """Return the field of a part: its opcode, or 0 for `ExpireMs`, and then its payload."""
     choices: dict[int, tuple[type, Field]] = {0: (ExpireMs, EXPIRE_MS)}
@@ -143,7 +150,8 @@ def _part_field() -> Field:
     return one_of("command on named keys", choices)
 
 
-_PARTS: Final = repeated(_part_field())
+# Lists within a list could make millions of objects of one small compressed frame.
+PARTS: Final = repeated_within(_part_field(), _key_count, U16_MAX)
 
 
 class Atomic(CommandBase, frozen=True, gc=False):
@@ -155,7 +163,7 @@ class Atomic(CommandBase, frozen=True, gc=False):
     opcode: ClassVar[Opcode] = Opcode.ATOMIC
     spec: ClassVar[Spec] = Spec(
         syntax=None,
-        layout=(GUARDS, _PARTS, ONCE),
+        layout=(GUARDS, PARTS, ONCE),
         reply=ReplyKind.ATOMIC_RESULT,
         permission=None,
         queueable=False,

@@ -2,16 +2,12 @@
 
 from vaylix_protocol.grammar._completion import command_phrase, completions, usage_hint
 from vaylix_protocol.grammar._errors import Conflict
-from vaylix_protocol.grammar._format import (
-    OutputMode,
-    commands_markdown,
-    escape_controls,
-    format_reply,
-)
+from vaylix_protocol.grammar._format import OutputMode, commands_markdown, format_reply
 from vaylix_protocol.grammar._help import help_text
 from vaylix_protocol.grammar._parser import ROOT_WORDS, parse_command, parse_typed_line
 from vaylix_protocol.grammar._suggestions import suggestion
 from vaylix_protocol.grammar._table import COMMANDS, CommandSpec
+from vaylix_protocol.grammar._text import escape_controls
 
 __all__ = [
     "COMMANDS",

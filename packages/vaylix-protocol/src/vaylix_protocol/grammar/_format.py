@@ -4,17 +4,19 @@ from __future__ import annotations
 
 import enum
 import json
-import re
-import unicodedata
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, TypeAlias
 
 from vaylix_protocol._replies import (
+    AtomicResult,
     Bool,
+    Changed,
     CountReply,
     Entries,
     ErrorReply,
     ExecResults,
     Integer,
+    ItemPage,
+    Items,
     Json,
     NotFound,
     Ok,
@@ -22,26 +24,24 @@ from vaylix_protocol._replies import (
     Reply,
     ScanPage,
     Strings,
+    Sum,
     Value,
 )
+from vaylix_protocol.grammar._items import format_ttl, item_lines, items_json, items_table
 from vaylix_protocol.grammar._json_lines import json_line
 from vaylix_protocol.grammar._table import COMMANDS
+from vaylix_protocol.grammar._text import format_data, format_table
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-__all__ = ["OutputMode", "commands_markdown", "escape_controls", "format_reply", "format_table"]
+__all__ = ["OutputMode", "commands_markdown", "format_reply"]
 
 Row: TypeAlias = tuple[str, str]
 
-_WIDE: Final = frozenset(("W", "F"))
-_SHORT_ESCAPES: Final = {"\n": "\\n", "\r": "\\r", "\t": "\\t"}
-# C0, DEL, C1, and what turns the direction of writing: a terminal obeys all of them.
-_CONTROLS: Final = re.compile("[\x00-\x1f\x7f-\x9f\u200e\u200f\u202a-\u202e\u2066-\u2069]")
-
 
 class OutputMode(enum.Enum):
-    """How replies are shown. PLAIN, TABLE and JSON differ only for entries.
+    """How replies are shown. PLAIN, TABLE and JSON differ only for entries and items.
 
     JSONL is one line of JSON for any reply. RAW asks for values as bytes; as text it is PLAIN.
     """
@@ -70,6 +70,10 @@ def format_reply(reply: Reply, mode: OutputMode = OutputMode.PLAIN) -> str:
         return _format_page(reply, empty="(empty)")
     if isinstance(reply, ExecResults):
         return "\n".join(_format_result(result) for result in reply.results)
+    if isinstance(reply, Items | ItemPage):
+        return _format_items(reply, mode)
+    if isinstance(reply, AtomicResult):
+        return _format_atomic(reply)
     return _format_simple(reply)
 
 
@@ -84,20 +88,6 @@ def commands_markdown() -> str:
     return "\n".join(rows) + "\n"
 
 
-def escape_controls(text: str, *, kept: str = "") -> str:
-    r"""Return `text` with control characters as `\n` or `\u001b`, except those in `kept`.
-
-    These are the escapes of JSON, which therefore keeps its meaning.
-    """
-
-    def escaped(control: re.Match[str]) -> str:
-        if control[0] in kept:
-            return control[0]
-        return _SHORT_ESCAPES.get(control[0], f"\\u{ord(control[0]):04x}")
-
-    return _CONTROLS.sub(escaped, text)
-
-
 def _format_simple(reply: Reply) -> str:
     match reply:
         case Ok():
@@ -107,22 +97,31 @@ def _format_simple(reply: Reply) -> str:
         case Queued():
             return "QUEUED"
         case Value(data) | Json(data):
-            return _format_data(data)
+            return format_data(data)
         case Bool(value):
             return "true" if value else "false"
         case CountReply(value) | Integer(value):
             return str(value)
         case Strings(values):
-            return ", ".join("(nil)" if item is None else _format_data(item) for item in values)
+            return ", ".join("(nil)" if item is None else format_data(item) for item in values)
+        case Sum(value, ttl_ms):
+            return f"value={value}, ttl_ms={format_ttl(ttl_ms)}"
+        case Changed(positions):
+            return f"changed=[{', '.join(map(str, positions))}]"
     raise TypeError(f"not a reply: {reply!r}")
 
 
-def _format_data(data: bytes) -> str:
-    """Return `data` as text if it is UTF-8, else as `0x` and hexadecimal digits."""
-    try:
-        return data.decode()
-    except UnicodeDecodeError:
-        return f"0x{data.hex()}"
+def _format_items(reply: Items | ItemPage, mode: OutputMode) -> str:
+    if mode is OutputMode.JSON:
+        return items_json(reply)
+    return items_table(reply) if mode is OutputMode.TABLE else item_lines(reply)
+
+
+def _format_atomic(reply: AtomicResult) -> str:
+    """Return the outcome, then the results or the items of the guards."""
+    outcome = f"succeeded, revision={reply.revision}" if reply.succeeded else "conflict"
+    lines = [outcome + (", repeat" if reply.is_repeat else ""), *map(_format_result, reply.results)]
+    return "\n".join([*lines, item_lines(reply)] if reply.items else lines)
 
 
 def _format_result(reply: Reply) -> str:
@@ -135,12 +134,12 @@ def _format_result(reply: Reply) -> str:
 
 
 def _format_page(page: ScanPage, *, empty: str) -> str:
-    keys = ", ".join(_format_data(key) for key in page.keys)
+    keys = ", ".join(format_data(key) for key in page.keys)
     return f"cursor={page.cursor}, keys=[{keys if page.keys else empty}]"
 
 
 def _rows(entries: Entries) -> list[Row]:
-    return [(_format_data(key), _format_data(value)) for key, value in entries.pairs]
+    return [(format_data(key), format_data(value)) for key, value in entries.pairs]
 
 
 def _format_entries(rows: Sequence[Row], mode: OutputMode) -> str:
@@ -154,30 +153,3 @@ def _format_entries(rows: Sequence[Row], mode: OutputMode) -> str:
 
 def _format_plain(rows: Iterable[Row]) -> str:
     return ", ".join(f"{key}={value}" for key, value in rows)
-
-
-def format_table(header: Row, rows: Iterable[Row]) -> str:
-    """Return two columns with a header; line ends and other control characters are escaped."""
-    everything = [header, *((escape_controls(key), escape_controls(text)) for key, text in rows)]
-    left = max(_width(key) for key, _ in everything)
-    right = max(_width(value) for _, value in everything)
-    lines = [f"{_pad(key, left)} | {_pad(value, right)}" for key, value in everything]
-    lines.insert(1, "-" * left + "-+-" + "-" * right)
-    return "\n".join(lines)
-
-
-def _pad(text: str, width: int) -> str:
-    return text + " " * (width - _width(text))
-
-
-def _width(text: str) -> int:
-    """Return how many columns of a terminal `text` takes."""
-    if text.isascii():
-        return len(text)
-    return sum(_character_width(character) for character in text)
-
-
-def _character_width(character: str) -> int:
-    if unicodedata.combining(character):
-        return 0
-    return 2 if unicodedata.east_asian_width(character) in _WIDE else 1

@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
-from vaylix_protocol.grammar._format import format_table
 from vaylix_protocol.grammar._lexer import fold
 from vaylix_protocol.grammar._table import COMMANDS, SYNTAX
+from vaylix_protocol.grammar._text import format_table
 
 if TYPE_CHECKING:
     from collections.abc import Mapping

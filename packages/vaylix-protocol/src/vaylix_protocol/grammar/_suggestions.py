@@ -17,24 +17,23 @@ _HABITS: Final = {
     "bgsave": "snapshot",
     "client": "show clients",
     "config": "info",
-    "decrby": "decr <key>",
+    "decrby": "add <key> -<delta>",
     "echo": "ping <message>",
     "flushall": "flushdb",
     "getset": "set <key> <value> get",
-    "incrby": "incr <key>",
+    "incrby": "add <key> <delta>",
     "keys": "scan 0 match <pattern>",
     "ls": "scan 0",
     "monitor": "show audit",
     "pexpire": "getex <key> px <millis>",
     "psetex": "set <key> <value> px <millis>",
-    "pttl": "ttl <key>",
+    "pttl": "read <key>",
     "put": "set <key> <value>",
     "q": "quit",
     "rm": "del <key>",
     "role": "show replication",
     "setex": "set <key> <value> ex <seconds>",
     "unlink": "del <key>",
-    "watch": "set <key> <value> if version <version>",
 }
 _OTHER_TYPES: Final = (
     "hdel hget hgetall hmget hmset hset llen lpop lpush lrange rpop rpush sadd smembers srem type "
@@ -43,7 +42,14 @@ _OTHER_TYPES: Final = (
 # Their nearest spelling would mislead.
 _REMARKS: Final = {
     **dict.fromkeys(_OTHER_TYPES.split(), 'all values are byte strings; see "help set"'),
+    "atomic": "ATOMIC is for programs: see transaction() and check() of the Python client",
     "cls": "Ctrl-L clears the screen",
+    "lock": 'outside of the prompt, run "vaylix-client lock <name> -- <command>"',
+    **dict.fromkeys(
+        ("subscribe", "wait", "watch"),
+        'outside of the prompt, "vaylix-client watch <key>" follows a key; for compare-and-set, '
+        'see "help set"',
+    ),
     "select": "there is one database; separate keys by a prefix",
 }
 _WORD_LENGTH_MAX: Final = 32
