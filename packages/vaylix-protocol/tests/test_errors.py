@@ -26,7 +26,7 @@ Row = dict[str, Any]
 
 TEXT_FIELDS = (
     *("command", "usage", "field", "value", "option", "detail", "start", "err", "resource"),
-    *("key", "what", "name", "path", "username", "seconds", "n", "mode"),
+    *("key", "what", "name", "path", "username", "seconds", "n", "mode", "why"),
 )
 NUMBER_FIELDS = ("opcode", "status", "flags", "expected", "actual", "length", "maximum")
 SAMPLES: dict[str, object] = dict.fromkeys(TEXT_FIELDS, "x") | dict.fromkeys(NUMBER_FIELDS, 1)
@@ -55,8 +55,8 @@ def test_every_code_has_one_readable_alias() -> None:
 def test_the_golden_data_has_every_code_and_no_other(error_code_rows: list[Row]) -> None:
     complete = [row["code"] for row in error_code_rows if row["table"] in ("catalogue", "client")]
 
-    # Those of ATOMIC, which version 0.9 does not have.
-    complete += ["ENG-018", "ENG-019"]
+    # Those of ATOMIC and of locks, which version 0.9 does not have.
+    complete += ["ENG-018", "ENG-019", "CLI-009", "CLI-010", "CLI-011", "CLI-012"]
 
     assert sorted(complete) == sorted(error_code.code for error_code in ErrorCode)
 
@@ -80,7 +80,7 @@ def test_codes_names_and_messages_are_those_of_the_golden_data(error_code_row: R
         assert re.split(r"\{[^}]*\}", error_code.template) == parts
 
 
-FAMILIES = {"CMD": 8, "ENG": 19, "TRN": 18, "SRV": 39, "CLI": 6}
+FAMILIES = {"CMD": 8, "ENG": 19, "TRN": 18, "SRV": 39, "CLI": 10}
 
 
 @pytest.mark.parametrize("error_code", list(ErrorCode))

@@ -30,8 +30,10 @@ def permission_name(kind: type[log.Command]) -> str | None:
 
 
 def test_wire_and_log_records_of_data_commands_agree():
-    assert {record.logged_as for record in DATA.values()} == set(get_args(log.SimpleCommand))
-    assert set(DATA) == {kind for kind in COMMANDS if kind.spec.queueable}
+    queued = {kind: record.logged_as for kind, record in DATA.items() if record.is_queueable}
+    # Only ATOMIC holds an absolute expiry.
+    assert {*queued.values(), log.ExpireAt} == set(get_args(log.SimpleCommand))
+    assert set(queued) == {kind for kind in COMMANDS if kind.spec.queueable}
     for kind, record in DATA.items():
         operation = OPERATIONS[record.logged_as]
         assert kind.spec.writes is (operation.writes is not False), kind
@@ -57,7 +59,8 @@ def test_a_data_command_on_all_keys_does_not_reach_a_data_engine_unawares():
 def test_exactly_the_server_commands_that_write_are_logged_and_none_runs_in_maintenance():
     for kind, record in SERVER.items():
         is_logged = kind.spec.writes or kind in CLUSTER_MAINTENANCE
-        assert is_logged is (record.since > 0), kind
+        # WAIT logs nothing, but compares revisions.
+        assert (is_logged or kind is vtp.Wait) is (record.since > 0), kind
         assert not (kind.spec.writes and record.in_maintenance), kind
 
 

@@ -14,7 +14,8 @@
 | `member_moved` | the leader logs the new address of a member |
 | `slow_command` | a request that took `--slow-command-threshold-ms` or longer |
 
-Passwords, values and dumps never get into an event.
+Passwords, keys, values and dumps never get into an event: the audit log is not encrypted. That of
+an ATOMIC says whether its guards held, and whether it was a repeat.
 """
 
 from __future__ import annotations
@@ -30,8 +31,8 @@ from vaylix_protocol.commands import CommandBase
 from vaylix_server.commands.actions import Action, Poll, Read, Start, Submit
 from vaylix_server.plain_requests import PlainRun
 from vaylix_server.system.system_time import wall_ms
-from vaylix_storage import Answer, CommandFailure
-from vaylix_storage.commands import Get
+from vaylix_storage import Answer, AtomicResult, CommandFailure
+from vaylix_storage.commands import Get, ReadPrefix
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -91,6 +92,8 @@ def name_of(kind: type[object]) -> str:
     """Return the name of a command by its type, or by that of a run of GETs or SETs."""
     if issubclass(kind, CommandBase):
         return kind.opcode.name
+    if kind is ReadPrefix:
+        return vtp.Opcode.READ_PREFIX.name
     return kind.__name__.removesuffix("Run").upper()
 
 
@@ -170,7 +173,7 @@ class RequestAudit:
             user = self._caller.username
 
             def note(outcome: Outcome) -> None:
-                self._record(request, started, user, *_status_of_outcome(outcome))
+                self._record_outcome(request, started, user, outcome)
 
             if isinstance(action, Read):
                 return Read(action.command, note)
@@ -251,6 +254,19 @@ class RequestAudit:
         mode = _MODES.get(type(command))
         if mode is not None and status is AuditStatus.OK:
             self._trail.runtime("maintenance_mode", {"enabled": mode})
+
+    def _record_outcome(
+        self, request: Request, started: float, user: str | None, result: Outcome
+    ) -> None:
+        if not isinstance(result, AtomicResult):
+            self._record(request, started, user, *_status_of_outcome(result))
+            return
+        details = {"result": "succeeded" if result.succeeded else "conflict"}
+        if result.is_repeat:
+            details["repeat"] = "true"
+        template = self._new_template("command", details, user, "ATOMIC", _OK, None)
+        latency_ms = round((time.monotonic() - started) * 1000)
+        self._trail.add((template, wall_ms(), request.request_id, latency_ms), is_admitted=True)
 
     def _command(
         self, user: str | None, opcode: str, status: AuditStatus, code: str | None

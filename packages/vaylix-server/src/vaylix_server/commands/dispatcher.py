@@ -27,6 +27,7 @@ from vaylix_storage.operations import is_write
 
 if TYPE_CHECKING:
     from vaylix_server.commands.caller import Caller
+    from vaylix_server.commands.transaction import Transaction
 
 __all__ = ["Dispatcher"]
 
@@ -94,24 +95,24 @@ class Dispatcher:
         services, caller = self._services, self._caller
         command = record.translate(request.command)
         if not record.fits(command, services.limits):
-            return error_reply(ErrorCode.QUOTA_EXCEEDED)
+            return record.refuse_size(command, services.limits)
         refusal = self._refuse_session(needs_login=not isinstance(command, Ping))
         if refusal is not None:
             return refusal
         if services.maintenance.is_on and is_write(command):
             return services.maintenance.refuse()
         transaction = caller.transaction
-        if transaction is not None and not transaction.can_queue(request.payload_bytes):
-            return error_reply(ErrorCode.QUOTA_EXCEEDED)
+        if transaction is not None and not (
+            record.is_queueable and transaction.can_queue(request.payload_bytes)
+        ):
+            return _refuse_queueing(transaction, request)
         if record.since > BASELINE_VERSION and not self._is_active(record.since):
             return self._refuse_version(request, record.since)
-        if record.grows and services.memory.is_full:
+        if services.memory.is_full and record.may_grow(command):
             return services.memory.refuse()
         rights = caller.rights
         if rights is not None and not rights.is_admin and not may_apply(command, rights):
-            if isinstance(command, ReadPrefix):
-                return prefixes.beyond_grant(command.prefix)
-            return error_reply(ErrorCode.PERMISSION_DENIED)
+            return _refuse_rights(command)
         refusal = services.run_path.data_refusal
         if refusal is not None and is_write(command):
             return refusal
@@ -174,9 +175,7 @@ class Dispatcher:
         ):
             return maintenance.refuse()
         if transaction is not None and type(command) not in transactions.COMMANDS:
-            if not transaction.can_queue(request.payload_bytes):
-                return error_reply(ErrorCode.QUOTA_EXCEEDED)
-            return error_reply(ErrorCode.UNSUPPORTED_COMMAND)
+            return _refuse_queueing(transaction, request)
         if record.since > BASELINE_VERSION and not self._is_active(record.since):
             return self._refuse_version(request, record.since)
         if record.grows and services.memory.is_full:
@@ -212,6 +211,18 @@ class Dispatcher:
             f"{self._caller.label} request_id={UUID(bytes=request.request_id)} "
             f"opcode={type(request.command).__name__}",
         )
+
+
+def _refuse_queueing(transaction: Transaction, request: Request) -> ErrorReply:
+    """Refuse a request that a transaction has no capacity for, or that is never queued."""
+    fits = transaction.can_queue(request.payload_bytes)
+    return error_reply(ErrorCode.UNSUPPORTED_COMMAND if fits else ErrorCode.QUOTA_EXCEEDED)
+
+
+def _refuse_rights(command: object) -> ErrorReply:
+    if isinstance(command, ReadPrefix):
+        return prefixes.beyond_grant(command.prefix)
+    return error_reply(ErrorCode.PERMISSION_DENIED)
 
 
 def _is_about_nodes(command: vtp.Command) -> bool:

@@ -38,7 +38,7 @@ DataHandler: TypeAlias = Callable[[Caller, log.Command, int], Action]
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class DataCommand:
-    """A command that the keyspace answers, and that a transaction can queue."""
+    """A command that the keyspace answers."""
 
     # The log command that `translate` makes of the wire command.
     logged_as: type[log.Command]
@@ -50,6 +50,7 @@ class DataCommand:
     operands: Operands
     grows: bool
     since: int
+    is_queueable: bool
 
     def fits(self, command: log.Command, limits: Limits) -> bool:
         """Return whether the translated command is within all quotas."""
@@ -63,6 +64,16 @@ class DataCommand:
             max(map(len, keys), default=0) <= limits.key_bytes_max
             and max(map(len, operands.values(command)), default=0) <= limits.value_bytes_max
         )
+
+    def refuse_size(self, command: log.Command, limits: Limits) -> vtp.ErrorReply:
+        """Return the reply to a command that does not fit."""
+        del command, limits
+        return vtp.error_reply(vtp.ErrorCode.QUOTA_EXCEEDED)
+
+    def may_grow(self, command: log.Command) -> bool:
+        """Return whether the memory limit refuses this command."""
+        del command
+        return self.grows
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -78,7 +89,7 @@ class ServerCommand:
     in_maintenance: bool
     # Whether it can make the data grow, which the memory limit refuses.
     grows: bool
-    # The state machine version of the newest log command that it writes; 0 if it writes none.
+    # The state machine version that it needs, usually for the log command that it writes; or 0.
     since: int
 
     def fits(self, command: vtp.Command, limits: Limits) -> bool:

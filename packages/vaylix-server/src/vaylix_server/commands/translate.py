@@ -138,7 +138,7 @@ def send_result(
     command: log.Command,
     result: Outcome,
 ) -> bytes:
-    """Return the bytes of the reply to a command, and count a transaction that was carried out.
+    """Return the bytes of the reply to a command, and count the outcome of EXEC and ATOMIC.
 
     One that is too large becomes SRV-013. LocalProtocolError when the client does not take even
     that.
@@ -148,6 +148,9 @@ def send_result(
         return connection.send_reply(request_id, result)
     if isinstance(result, ExecResult):
         metrics.transactions_committed += 1
+    elif isinstance(result, AtomicResult):
+        metrics.atomic_repeats += result.is_repeat
+        metrics.atomic_conflicts += not result.succeeded and not result.is_repeat
     if isinstance(command, log.Bounded):
         command = command.command
     bytes_max = _reply_bytes_max(connection)
@@ -180,8 +183,7 @@ def _failure(failure: CommandFailure) -> vtp.ErrorReply:
         quota = ErrorCode.QUOTA_EXCEEDED
         return vtp.ErrorReply(quota.code, quota.title, failure.message)
     if failure.code is FailureCode.NOT_AN_INTEGER:
-        value = failure.value.decode(errors="replace")
-        return error_reply(ErrorCode.NOT_AN_INTEGER, key=key, value=value)
+        return error_reply(ErrorCode.NOT_AN_INTEGER, key=key, value=failure.shown_value)
     if failure.code is FailureCode.ONCE_KEY_IN_USE:
         return error_reply(ErrorCode.ONCE_KEY_IN_USE, key=key)
     if failure.code is FailureCode.NO_SUCH_RESTORE:

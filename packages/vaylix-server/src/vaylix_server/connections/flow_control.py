@@ -122,6 +122,10 @@ def command_weight(command: log.Command) -> int:
     """Return the weight of a command without its payload."""
     if isinstance(command, log.Exec):
         return 1 + sum(command_weight(part) for part in command.commands)
+    if isinstance(command, log.Atomic):
+        # A failed guard returns the values of all guarded keys.
+        parts = sum(command_weight(part) for part in command.commands)
+        return 1 + max(parts, VALUE_WEIGHT * len(command.guards))
     values = _VALUES_MAX[type(command)]
     if values is None:
         return SESSION_WEIGHT_MAX

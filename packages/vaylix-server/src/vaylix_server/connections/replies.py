@@ -21,7 +21,7 @@ from vaylix_protocol import ErrorCode, ErrorReply, LocalProtocolError, error_rep
 from vaylix_server.commands.translate import readable_part, send_result, value_bytes_max_of
 from vaylix_server.connections.flow_control import frame_weight
 from vaylix_storage import Answer
-from vaylix_storage.commands import Exec, Get
+from vaylix_storage.commands import Atomic, Exec, Get, Read, ReadPrefix
 from vaylix_storage.operations import is_write
 
 if TYPE_CHECKING:
@@ -161,6 +161,9 @@ class ReplyQueue:
                 outcomes.append(reply)
             elif reply.code == _IN_DOUBT.code:
                 outcomes.append(_NOT_LEADING)
+            elif isinstance(command, (Read, ReadPrefix, Atomic)):
+                # These are linearizable, and nothing has confirmed the state in memory.
+                outcomes.append(reply)
             else:
                 outcomes.append(self._keyspace.apply((command,), now_ms, want_results=True)[0])
         return outcomes

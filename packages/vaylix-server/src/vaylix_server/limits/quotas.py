@@ -18,8 +18,14 @@ class Limits:
     key_bytes_max: int
     value_bytes_max: int
     batch_keys_max: int
+    atomic_commands_max: int
 
     @classmethod
     def of(cls, settings: Settings) -> Limits:
         """Return the limits of the settings."""
-        return cls(settings.max_key_bytes, settings.max_value_bytes, settings.max_keys_per_batch)
+        return cls(
+            settings.max_key_bytes,
+            settings.max_value_bytes,
+            settings.max_keys_per_batch,
+            settings.max_transaction_queue_len,
+        )

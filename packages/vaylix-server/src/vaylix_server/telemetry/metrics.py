@@ -250,6 +250,20 @@ _OPTIONAL: Final = (
         "Problems that degrade HEALTH now.",
     ),
     MetricSpec(
+        "atomic_conflicts",
+        "vaylix.server.atomic.conflict.count",
+        _COUNTER,
+        "{request}",
+        "ATOMIC requests with a guard that did not hold.",
+    ),
+    MetricSpec(
+        "atomic_repeats",
+        "vaylix.server.atomic.repeat.count",
+        _COUNTER,
+        "{request}",
+        "ATOMIC requests answered from the record of their once key.",
+    ),
+    MetricSpec(
         "connections_waiting",
         "vaylix.server.connection.waiting",
         _GAUGE,
@@ -345,6 +359,8 @@ class Metrics:
         self.engine_failures = 0
         self.problems_reported = 0
         self.problems_active = 0
+        self.atomic_conflicts = 0
+        self.atomic_repeats = 0
         self.connections_waiting = 0
         self.forwards_sent = 0
         self.forward_batches = 0

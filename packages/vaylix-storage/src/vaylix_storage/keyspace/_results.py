@@ -16,6 +16,7 @@
 
 from __future__ import annotations
 
+import re
 from enum import Enum
 from typing import Final, TypeAlias
 
@@ -41,6 +42,7 @@ __all__ = [
 
 # A prefix with more keys has no tag. It is also the largest page.
 PREFIX_KEYS_MAX: Final = 10_000
+_DECIMAL: Final = re.compile(rb"[+-]?0{0,20}[0-9]{1,18}")
 
 
 class Answer(Enum):
@@ -76,12 +78,19 @@ class CommandFailure(msgspec.Struct, frozen=True, gc=False):
     reply_bytes_max: int = 0
 
     @property
+    def shown_value(self) -> str:
+        """`value` as text, with a remedy if it is a number that INCR takes and ADD does not."""
+        text = self.value.decode(errors="replace")
+        if _DECIMAL.fullmatch(self.value) is None or str(int(text)) == text:
+            return text
+        return f"{text}; ADD needs the canonical form, so set the key to {int(text)}"
+
+    @property
     def message(self) -> str:
         """The text of the error, as the error catalogue words it (without a prefix)."""
         key = self.key.decode(errors="replace")
         if self.code is FailureCode.NOT_AN_INTEGER:
-            value = self.value.decode(errors="replace")
-            return f"value for key '{key}' is not a valid integer: {value}"
+            return f"value for key '{key}' is not a valid integer: {self.shown_value}"
         if self.code is FailureCode.NUMERIC_OVERFLOW:
             return f"numeric overflow for key '{key}'"
         if self.code is FailureCode.ONCE_KEY_IN_USE:

@@ -6,7 +6,7 @@ protocol gets new features, while old log entries must be replayed for ever.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, cast, get_args
 
 import vaylix_protocol as vtp
 from vaylix_server.commands.actions import Action, Read, Submit
@@ -75,9 +75,7 @@ def _run(caller: Caller, command: log.Command, payload_bytes: int) -> Action:
     """Submit a write, read, or queue either in the open transaction."""
     writes, transaction = is_write(command), caller.transaction
     if transaction is not None:
-        if not isinstance(command, log.SimpleCommand):
-            return vtp.error_reply(vtp.ErrorCode.UNSUPPORTED_COMMAND)
-        transaction.add(command, payload_bytes, is_write=writes)
+        transaction.add(cast("log.SimpleCommand", command), payload_bytes, is_write=writes)
         return _QUEUED
     return Submit(command, payload_bytes) if writes else Read(command)
 
@@ -110,6 +108,7 @@ def data(
         operands=operation.operands,
         grows=operation.grows,
         since=operation.since,
+        is_queueable=logged_as in get_args(log.SimpleCommand),
     )
 
 

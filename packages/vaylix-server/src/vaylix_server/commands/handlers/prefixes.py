@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from vaylix_protocol import ErrorCode, ErrorReply, error_reply
+from vaylix_protocol import ErrorCode, ErrorReply
 from vaylix_server.commands.actions import Action, Read
 
 if TYPE_CHECKING:
@@ -39,6 +39,4 @@ def awaits_index(caller: Caller, prefix: bytes) -> bool:
 
 def read(caller: Caller, command: log.Command, _payload_bytes: int) -> Action:
     """READ PREFIX, for which the session has awaited the index."""
-    if caller.transaction is not None:
-        return error_reply(ErrorCode.UNSUPPORTED_COMMAND)
     return caller.services.index.refusal() or Read(command)
