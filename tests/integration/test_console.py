@@ -120,7 +120,7 @@ def test_a_user_who_may_read_some_keys_reads_them(tmp_path: Path) -> None:
         settings = ConsoleSettings(name="here", addresses=(address,), user="tim", password=password)
         async with open_console(settings) as driver:
             await driver.see("One node, ready")
-            await driver.press("2", "slash", *"app:*", "enter")
+            await driver.press("2")
             await driver.see("app:1 · 5 bytes")
             assert "Delete" not in driver.screen
 

@@ -16,7 +16,7 @@ from vaylix_tui.facts.verdict import assess
 from vaylix_tui.nodes.access import Access, Login
 from vaylix_tui.nodes.fleet import Fleet
 from vaylix_tui.nodes.runner import Runner
-from vaylix_tui.testing import NAMES, ToyCluster
+from vaylix_tui.testing import NAMES, ToyCluster, entries
 
 
 @asynccontextmanager
@@ -184,3 +184,13 @@ async def test_a_node_that_expects_tls_is_said_to():
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     async with ToyServer(tls=context) as server, watching(f"127.0.0.1:{server.port}") as fleet:
         await fleet.until(lambda cluster: "expects TLS" in (cluster.nodes[0].failure or ""))
+
+
+async def test_errors_and_latency_come_from_successive_replies_to_info():
+    async with ToyCluster() as toys, watching(toys.addresses["node-1"]) as fleet:
+        fleet.change_pace(-2)
+        await fleet.until(lambda cluster: cluster.nodes[0].info)
+        usage = {"usage.error_replies": "9", "usage.latency_us": "1000:0,2000:8,inf:0"}
+        toys.nodes["node-1"].replies[vtp.Info] = entries(usage)
+        facts = await fleet.until(lambda cluster: cluster.nodes[0].errors_per_second)
+        assert facts.nodes[0].p50_ms == 1.5

@@ -102,3 +102,22 @@ async def test_the_console_says_that_it_tried_the_default_password(tmp_path):
         settings = resolve([url], {}, lambda: contexts_with(tmp_path))
         async with open_console(settings) as driver:
             await driver.see("no password was given, so the default")
+
+
+def test_a_server_is_named_as_in_the_shell(tmp_path):
+    known = contexts_with(tmp_path)
+
+    def settings(*servers, **flags):
+        return resolve(servers, {"VAYLIX_URL": "vaylix://other"}, lambda: known, **flags)
+
+    assert settings("db1:7001", "[::1]:7002").addresses == ("db1:7001", "[::1]:7002")
+    assert settings(host="db1").addresses == ("db1:9173",)
+    assert settings(port=7001).addresses == ("127.0.0.1:7001",)
+    local = settings(data_dir=str(tmp_path))
+    assert (local.addresses, local.user) == ((f"{tmp_path}/server.sock",), None)
+    assert settings("prod-eu").is_named
+    assert not settings("db1:7001").is_named
+    with pytest.raises(ConfigurationError, match="--port and --data-dir exclude each other"):
+        settings(port=1, data_dir="d")
+    with pytest.raises(ConfigurationError, match="port"):
+        settings("db1:http")

@@ -8,6 +8,7 @@ from contextlib import asynccontextmanager
 import pytest
 
 import vaylix_protocol as vtp
+from vaylix_tui.facts.text import Grade
 from vaylix_tui.settings import ConsoleSettings
 from vaylix_tui.testing import ToyCluster, entries, open_console, replication
 from vaylix_tui.widgets.lines import Lines
@@ -59,7 +60,6 @@ async def test_a_key_is_read_with_its_value_and_time_to_live():
         await driver.write("user:1234")
         await driver.press("enter")
         await driver.see("user:1234 · 14 bytes · JSON · never expires")
-        assert not [each for each in toys.nodes["node-1"].received if isinstance(each, vtp.Scan)]
 
 
 async def test_a_pattern_scans_the_keys_of_the_leader():
@@ -418,7 +418,7 @@ async def test_a_list_says_when_it_was_read_and_shows_what_the_user_adds():
         replies = toys.nodes["node-1"].replies
         replies |= {vtp.ShowUsers: entries({}), vtp.CreateUser: vtp.Ok()}
         await driver.press("2", "slash", "k", "enter")
-        await driver.see("k · as of ")
+        await driver.see(" k · as of ")
         await driver.press("4")
         await driver.see("0 users, 0 locked at node-1 · as of ")
         replies[vtp.ShowUsers] = entries({"tim": "roles= disabled=false"})
@@ -448,3 +448,103 @@ async def test_a_new_member_that_the_leader_reaches_is_shown_as_catching_up():
         assert "catching up" in driver.screen
         toys.say("node-1", lags={"node-3": 891}, silences={"node-3": 9000})
         await driver.see("node-3 does not follow the leader yet")
+
+
+async def test_an_unnamed_cluster_is_called_by_its_own_name():
+    async with ToyCluster() as toys, console_on(toys, name="db1:9173", is_named=False) as driver:
+        await driver.press("colon", *"clear", "enter")
+        await driver.see("ALL KEYS OF shop ARE DELETED. It has 1 204 311 now.")
+        assert "cluster shop" in driver.screen
+        assert "db1" not in driver.screen
+        await driver.press("s", "h")
+        assert "type shop to confirm" in driver.screen
+        await driver.press("enter")
+        await driver.see('"sh" does not match')
+
+
+async def test_in_an_outage_screens_ask_a_survivor_and_enter_leads_to_the_recovery():
+    async with ToyCluster() as toys, console_on(toys) as driver:
+        survivor = toys.nodes["node-3"]
+        survivor.store.apply(vtp.Set(b"kept", b"v"))
+        survivor.replies |= {vtp.ShowAudit: entries({}), vtp.ShowUsers: entries({})}
+        driver.console.report("leadership moved to node-1", Grade.GOOD)
+        await toys.nodes["node-1"].stop()
+        await toys.nodes["node-2"].stop()
+        toys.say("node-3", leader=None, said={"ready": "false", "reason": "election_in_progress"})
+        await driver.press("r")
+        await driver.see("QUORUM LOST")
+        assert not driver.console.message.plain
+        await driver.press("enter")
+        await driver.see("vaylix cluster recover --data-dir DIR --yes")
+        assert "Stop node-3." in driver.screen
+        await driver.press("escape")
+        for digit, text in (("2", "1 found at node-3"), ("4", "at node-3"), ("5", "log of node-3")):
+            await driver.press(digit)
+            await driver.see(text)
+            assert "QUORUM LOST" in driver.screen
+        driver.console.run_line("get kept")
+        await driver.see("○ v")
+
+
+async def test_passwords_are_hidden_and_a_refusal_is_shown_whole_in_its_form():
+    refusal = vtp.ErrorReply("SRV-032", "Policy", f"[b]{'too weak, ' * 12}[/x] add a digit")
+    async with ToyCluster() as toys, console_on(toys) as driver:
+        leader = toys.nodes["node-1"]
+        leader.replies |= {vtp.ShowUsers: entries({}), vtp.CreateUser: refusal}
+        await driver.press("colon", *"AUTH bob qwe")
+        await driver.see("AUTH bob ***")
+        await driver.press("escape", "4", "n")
+        await driver.see("New user")
+        await driver.press(*"bob", "enter", *"qwe", "enter", *"qw", "enter")
+        await driver.see("The two passwords differ")
+        await driver.press("e", "enter")
+        await driver.see("[/x] add a digit")
+        assert "qwe" not in driver.screen
+        assert vtp.CreateUser("bob", "qwe") in leader.received
+        await driver.press("escape")
+        await driver.see("Create user bob: SRV-032")
+        assert "digit" in driver.screen
+
+
+async def test_members_join_and_are_removed_through_forms():
+    async with ToyCluster() as toys, console_on(toys) as driver:
+        toys.nodes["node-1"].replies |= {vtp.ClusterJoin: vtp.Ok(), vtp.ClusterRemove: vtp.Ok()}
+        await driver.press("a")
+        await driver.see("Join a node to prod-eu")
+        await driver.press("n", "enter", "h", "enter")
+        await driver.see('"h" is not HOST:PORT')
+        await driver.press(*":1", "enter")
+        await driver.see("type n to confirm")
+        await driver.press("n", "enter")
+        await driver.see("join n: done")
+        await driver.press("G", "d")
+        await driver.see("Remove a node from prod-eu")
+        await driver.press("enter")
+        await driver.see("node-3 stops serving")
+        await driver.press(*"node-3", "enter")
+        await driver.see("remove node-3: done")
+        assert asked(toys, "node-1") == [vtp.ClusterJoin("n", "h:1"), vtp.ClusterRemove("node-3")]
+
+
+async def test_a_backup_of_a_follower_is_restored_after_that_has_become_the_leader():
+    async with ToyCluster() as toys, console_on(toys) as driver:
+        for toy in toys.nodes.values():
+            toy.replies[vtp.ShowBackups] = entries({})
+        follower = toys.nodes["node-2"]
+        follower.replies |= {
+            vtp.ShowBackups: entries({"b.json": "created_at_ms=5 entries=7"}),
+            vtp.RestoreCheckFrom: vtp.CountReply(7),
+            vtp.RestoreFrom: vtp.CountReply(7),
+            vtp.PromoteFollower: vtp.Ok(),
+        }
+        await driver.press("3")
+        await driver.see("b.json")
+        await driver.press("enter")
+        await driver.see("node-2 becomes the leader first")
+        await driver.press(*"prod-eu", "enter")
+        await driver.see("Make node-2 the leader of prod-eu …")
+        assert vtp.RestoreFrom("b.json") not in follower.received
+        for name in toys.nodes:
+            toys.say(name, leader="node-2", term=8)
+        await driver.see("7 keys restored from b.json")
+        assert asked(toys, "node-2") == [vtp.PromoteFollower()]

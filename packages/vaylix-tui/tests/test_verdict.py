@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -16,6 +17,7 @@ from vaylix_tui.facts.text import Grade
 from vaylix_tui.facts.verdict import assess, summary
 from vaylix_tui.settings import ConsoleSettings
 from vaylix_tui.testing import NAMES, cluster, electing, node, open_console, silent
+from vaylix_tui.widgets.node_tables import resource_table, service_table
 
 HEALTHY = (node("node-1"), node("node-2"), node("node-3", applied=1_284_911))
 
@@ -304,3 +306,40 @@ def test_writes_do_not_continue_while_the_ack_mode_waits_for_a_lost_voter():
     verdict = assess(cluster(leader, HEALTHY[1], silent("node-3")))
     assert verdict.headline == "node-3 does not answer"
     assert verdict.consequence.startswith("No writes: the ack mode waits")
+
+
+def with_ack_mode(mode, *nodes):
+    changed = (
+        replace(each, replication={**each.replication, "write_ack_mode": mode}) for each in nodes
+    )
+    return assess(cluster(*changed))
+
+
+def test_with_the_ack_mode_all_no_node_may_fail_and_a_lost_one_stops_writes():
+    assert with_ack_mode("all", *HEALTHY).consequence.startswith("No node may fail")
+    # The leader itself does not report it yet.
+    verdict = with_ack_mode("all", MISSES_NODE_3, HEALTHY[1], silent("node-3"))
+    assert (verdict.grade, verdict.consequence[:10]) == (Grade.BAD, "No writes:")
+    verdict = with_ack_mode("all", *HEALTHY[:2], node("node-3", said=DISK))
+    assert verdict.consequence.startswith("No writes:")
+    assert "unknown" in with_ack_mode("of-a-plugin", *HEALTHY).consequence
+
+
+def test_a_leader_that_has_lost_both_followers_promises_no_writes():
+    leader = node("node-1")
+    leader.replication.update({"follower.node-2.stale": "true", "follower.node-3.stale": "true"})
+    verdict = assess(cluster(leader, silent("node-2"), silent("node-3")))
+    assert verdict.consequence.startswith("Writes stop")
+
+
+def test_voters_that_are_not_polled_do_not_count_as_lost():
+    verdict = assess(cluster(electing("node-1")))
+    assert verdict.headline == "NO LEADER known to node-1"
+
+
+def test_what_an_older_server_does_not_report_is_a_dash():
+    old = node("node-1", info={}, errors_per_second=None, p50_ms=None, p99_ms=None)
+    (_, (row,)) = resource_table(cluster(old), 120)
+    assert row.text.split()[2:] == ["–"] * 5
+    (_, (row,)) = service_table(cluster(old), 80)
+    assert "4 812 – – –" in row.text

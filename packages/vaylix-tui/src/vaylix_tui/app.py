@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import time
+import weakref
 from dataclasses import replace
 from typing import TYPE_CHECKING, ClassVar, Final
 
@@ -276,7 +277,10 @@ class Console(App[None]):
 
     def work(self, coroutine: Coroutine[None, None, None]) -> Worker[None]:
         """Run a coroutine in the background. An exception is reported and ends nothing else."""
-        return self.run_worker(coroutine, exit_on_error=False)
+        worker = self.run_worker(coroutine, exit_on_error=False)
+        # A worker that is cancelled before it starts would leave its coroutine unawaited.
+        weakref.finalize(worker, coroutine.close)
+        return worker
 
     def on_worker_state_changed(self, event: Worker.StateChanged) -> None:
         """Report the exception of a worker."""

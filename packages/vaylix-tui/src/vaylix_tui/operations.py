@@ -87,13 +87,15 @@ class Operations:
     async def run(self, node: NodeFacts, command: vtp.Command, title: str) -> vtp.Reply | None:
         """Run a command without asking for confirmation."""
         try:
-            return await self._attempt(node, command, title)
+            return await self.attempt(node, command, title)
         except InputError:
             return None
 
-    async def _attempt(self, node: NodeFacts, command: vtp.Command, title: str) -> vtp.Reply:
-        """Return the reply. A failure is reported, and raised as `InputError`."""
+    async def attempt(self, node: NodeFacts | None, command: vtp.Command, title: str) -> vtp.Reply:
+        """Run a command without asking. A failure is reported, and raised as `InputError`."""
         console = self._console
+        if node is None:
+            raise InputError("No node is known.")
         if not reads_only(command):
             console.say(f"{title} …")
         try:
@@ -122,17 +124,21 @@ class Operations:
         needs_word = self._consent(node, command).word is not None
         if needs_word and not await self.consented(node, command, title):
             return False
-        await self._attempt(node, command, title)
+        await self.attempt(node, command, title)
         self.report_done(title)
         return True
 
-    def change(self, command: vtp.Command, title: str) -> None:
+    def change(self, command: vtp.Command, title: str, node: NodeFacts | None = None) -> None:
         """Confirm and run a change in the background, and report its outcome."""
-        self._console.work(self._change(command, title))
+        node = node or self._console.node_for(command)
+        if node is not None:
+            self._console.work(self._change(node, command, title))
 
-    async def _change(self, command: vtp.Command, title: str) -> None:
-        node = self._console.node_for(command)
-        if node is not None and await self.carry_out(node, command, title) is not None:
+    async def _change(self, node: NodeFacts, command: vtp.Command, title: str) -> None:
+        reply = await self.carry_out(node, command, title)
+        if isinstance(reply, vtp.Bool | vtp.CountReply) and not reply.value:
+            self._console.say(f"{title}: there was nothing to change")
+        elif reply is not None:
             self.report_done(title)
 
     def report_done(self, title: str) -> None:

@@ -17,6 +17,12 @@ def advice(cluster: ClusterFacts, node: NodeFacts) -> list[str]:
     """Return sentences about the state of a node and the next steps."""
     if cluster.is_quorum_lost and cluster.answering:
         return [*_of_node(cluster, node)[:2], "", *_recovery(cluster)]
+    if not cluster.has_leader and any(cluster.find(name) is None for name in cluster.voters):
+        return [
+            *_of_node(cluster, node),
+            "Check the other members: they are not polled with --only or --data-dir.",
+            "If most of them are gone for good, see: vaylix cluster recover --help",
+        ]
     return _of_node(cluster, node)
 
 

@@ -64,7 +64,7 @@ def _on_keys(command: vtp.Command) -> list[str]:  # noqa: C901 - one for each co
             return [f"Renames {_keys([source])}.", f"Any value of {_keys([destination])} is lost."]
         case vtp.RenameNx(source=source):
             return [f"Renames {_keys([source])}, unless the new name exists."]
-        case vtp.Incr(key=key) | vtp.Decr(key=key):
+        case vtp.Incr(key=key) | vtp.Decr(key=key) | vtp.Add(key=key):
             return [f"Changes the number in {_keys([key])}."]
     return []
 

@@ -55,13 +55,20 @@ def audit_line(number: str, text: str) -> AuditLine:
             None if milliseconds is None else float(milliseconds) / 1000,
             str(record.get("username") or "–"),
             str(record.get("peer") or "–"),
-            str(record.get("opcode") or record.get("event_type") or "–"),
+            _event(str(record.get("opcode") or ""), str(record.get("event_type") or "–")),
             result,
             " ".join(f"{key}={value}" for key, value in details.items() if key not in _IN_COLUMNS)
             or " ".join(f"{key}={value}" for key, value in details.items()),
         )
     except (ValueError, TypeError, AttributeError):
         return AuditLine(as_number(number) or 0, None, "–", "–", "unreadable", "", text)
+
+
+def _event(opcode: str, event_type: str) -> str:
+    """Name a record by its command; the server's own events have none."""
+    if opcode in {"", "RUNTIME"}:
+        return event_type
+    return f"slow {opcode}" if event_type.startswith("slow") else opcode
 
 
 def compare(infos: Sequence[Mapping[str, str]]) -> list[tuple[str, tuple[str, ...], bool]]:

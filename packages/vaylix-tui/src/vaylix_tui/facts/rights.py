@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 __all__ = ["Rights"]
 
 # WHOAMI names only what is held on all keys; these two are of use on some keys, too.
-_ON_SOME_KEYS: Final = re.compile(r"role=.+? (read|write) on ")
+_ON_SOME_KEYS: Final = re.compile(r"role=.+? (read|write) on (.*)")
 _TYPES_BY_NAME: Final = {
     row.name: vtp.COMMAND_TYPES[row.opcode] for row in vtp.COMMANDS if row.opcode is not None
 }
@@ -29,6 +29,8 @@ class Rights:
 
     permissions: frozenset[str] | None = None
     is_read_only: bool = False
+    readable: tuple[str, ...] = ("*",)
+    """Patterns that cover the keys which the user may read."""
 
     @classmethod
     def of(cls, whoami: Mapping[str, str] | None, *, is_read_only: bool) -> Rights:
@@ -36,8 +38,10 @@ class Rights:
         if whoami is None or "permissions" not in whoami:
             return cls(None, is_read_only)
         names = frozenset(name.strip() for name in whoami["permissions"].split(","))
-        names |= {found[1] for text in whoami.values() if (found := _ON_SOME_KEYS.match(text))}
-        return cls(names - {"", "none"}, is_read_only)
+        grants = [found for text in whoami.values() if (found := _ON_SOME_KEYS.match(text))]
+        patterns = () if names & {"read", "admin"} else {g[2] for g in grants if g[1] == "read"}
+        names |= {found[1] for found in grants}
+        return cls(names - {"", "none"}, is_read_only, tuple(sorted(patterns)) or ("*",))
 
     def allow(self, permission: str | None, *, changes: bool = False) -> bool:
         """Whether something that needs this permission is worth offering."""

@@ -27,8 +27,8 @@ __all__ = [
 _BARS: Final = " ▁▂▃▄▅▆▇█"
 # One character for one, so that columns stay where they are.
 _ASCII: Final = str.maketrans(
-    "●○▲×•·–…↓─│╭╮╰╯▁▂▃▄▅▆▇█░",
-    "+o!x*--~v-|++++..::||##.",
+    "●○▲×■·–…↓─│╭╮╰╯▁▂▃▄▅▆▇█░",
+    "+o!x#--~v-|++++..::||##.",
 )
 _WIDE: Final = frozenset(("W", "F"))
 

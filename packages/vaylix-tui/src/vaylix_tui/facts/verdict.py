@@ -135,6 +135,12 @@ def _election(cluster: ClusterFacts) -> Verdict | None:
         return None
     if any(node.has_failed for node in cluster.answering):
         return None
+    is_partial = any(cluster.find(name) is None for name in cluster.voters)
+    if is_partial and len(cluster.answering) < cluster.quorum:
+        headline = f"NO LEADER known to {_names(cluster.answering)}"
+        return Verdict(
+            Grade.BAD, headline, "The other nodes are not polled: enter shows what to do."
+        )
     count, total = len(cluster.answering), max(len(cluster.voters), len(cluster.answering))
     consequence = "Writes are blocked. An election takes seconds."
     if cluster.leaderless_seconds > _LONG_ELECTION_SECONDS:

@@ -9,6 +9,8 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from vaylix_client import Call
 from vaylix_client.contexts import reads_only
+from vaylix_client.errors import server_error
+from vaylix_protocol import ErrorReply, Wait
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Callable, Sequence
@@ -17,11 +19,25 @@ if TYPE_CHECKING:
     from vaylix_protocol import Command, Reply
     from vaylix_tui.nodes.access import Access
 
-__all__ = ["Runner"]
+__all__ = ["Runner", "expecting"]
 
 T = TypeVar("T")
+# An address, and whether the connection is for long polls, which any other request would end.
+_Lane = tuple[str, bool]
 
 _IDLE_SECONDS: Final = 60.0
+
+
+def expecting(command: Command, kind: type[T]) -> Call[T]:
+    """Return a call whose reply is of this kind; an error reply raises its `ServerError`."""
+
+    def decode(reply: Reply) -> T:
+        if isinstance(reply, ErrorReply):
+            raise server_error(reply)
+        assert isinstance(reply, kind)
+        return reply
+
+    return Call(command, decode, reads_only=reads_only(command))
 
 
 class Runner:
@@ -29,10 +45,10 @@ class Runner:
 
     def __init__(self, access: Callable[[], Access]) -> None:
         self._access = access
-        self._clients: dict[str, Client] = {}
-        self._in_flight: dict[str, int] = {}
-        self._idle_timers: dict[str, asyncio.TimerHandle] = {}
-        self._connect_locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
+        self._clients: dict[_Lane, Client] = {}
+        self._in_flight: dict[_Lane, int] = {}
+        self._idle_timers: dict[_Lane, asyncio.TimerHandle] = {}
+        self._connect_locks: defaultdict[_Lane, asyncio.Lock] = defaultdict(asyncio.Lock)
         self._closing: set[asyncio.Task[None]] = set()
 
     async def run(self, address: str, command: Command) -> Reply:
@@ -42,21 +58,12 @@ class Runner:
 
     async def ask(self, address: str, call: Call[T]) -> T:
         """Return the result of a call, without a timeout."""
-        async with self._client(address) as client:
+        async with self._client((address, isinstance(call.command, Wait))) as client:
             return await client.execute(call)
-
-    @asynccontextmanager
-    async def dedicated(self, address: str) -> AsyncIterator[Client]:
-        """Yield a connection of its own, for a long poll: any other request would end that."""
-        client = await self._access().connect(address, call_timeout_seconds=None)
-        try:
-            yield client
-        finally:
-            await client.close()
 
     async def run_as_one(self, address: str, commands: Sequence[Command]) -> list[Reply]:
         """Execute commands as one transaction."""
-        async with self._client(address) as client:
+        async with self._client((address, False)) as client:
             async with client.transaction() as transaction:
                 pending = [
                     transaction.execute(Call(command, lambda reply: reply)) for command in commands
@@ -72,29 +79,27 @@ class Runner:
             await client.close()
 
     @asynccontextmanager
-    async def _client(self, address: str) -> AsyncIterator[Client]:
-        async with self._connect_locks[address]:
-            client = self._clients.get(address)
+    async def _client(self, lane: _Lane) -> AsyncIterator[Client]:
+        async with self._connect_locks[lane]:
+            client = self._clients.get(lane)
             # A client would log in again by itself, also with a password that was refused.
             if client is None or not client.is_connected:
-                client = await self._access().connect(address, call_timeout_seconds=None)
-                self._clients[address] = client
-        if address in self._idle_timers:
-            self._idle_timers.pop(address).cancel()
-        self._in_flight[address] = self._in_flight.get(address, 0) + 1
+                client = await self._access().connect(lane[0], call_timeout_seconds=None)
+                self._clients[lane] = client
+        if lane in self._idle_timers:
+            self._idle_timers.pop(lane).cancel()
+        self._in_flight[lane] = self._in_flight.get(lane, 0) + 1
         try:
             yield client
         finally:
-            self._in_flight[address] -= 1
-            if not self._in_flight[address]:
+            self._in_flight[lane] -= 1
+            if not self._in_flight[lane]:
                 loop = asyncio.get_running_loop()
-                self._idle_timers[address] = loop.call_later(
-                    _IDLE_SECONDS, self._close_idle, address
-                )
+                self._idle_timers[lane] = loop.call_later(_IDLE_SECONDS, self._close_idle, lane)
 
-    def _close_idle(self, address: str) -> None:
-        self._idle_timers.pop(address, None)
-        client = self._clients.pop(address, None)
+    def _close_idle(self, lane: _Lane) -> None:
+        self._idle_timers.pop(lane, None)
+        client = self._clients.pop(lane, None)
         if client is not None:
             task = asyncio.ensure_future(client.close())
             self._closing.add(task)

@@ -71,6 +71,8 @@ class Watcher:
         self._rate: float | None = None
         self._slow: int | None = None
         self._error_rate: float | None = None
+        self._counted: tuple[float, dict[str, str]] | None = None
+        self._own_requests = 0
         self._latencies: deque[str] = deque(maxlen=_LATENCY_POLLS)
         self._failure: str | None = None
         self._failing_since: float | None = None
@@ -142,10 +144,7 @@ class Watcher:
             if client is None:
                 client = await access.connect(self.address, call_timeout_seconds=CALL_SECONDS)
                 self.whoami = await _whoami(client)
-            had_health = _HEALTH in self._replies
             await self._ask(client)
-            if not had_health and "extensions" in self._replies.get(_HEALTH, {}):
-                await self._ask_first_info(client)
         except ClientError as error:
             self._failure = _reason(error)
             self._failing_since = started if self._failing_since is None else self._failing_since
@@ -168,6 +167,7 @@ class Watcher:
         # On 0.9 servers, which list no extensions, INFO resets the count of failed logins.
         if "extensions" in self._replies.get(_HEALTH, {}):
             requests[INFO] = client.info
+        had_health = _HEALTH in self._replies
         asked = [name for name in requests if name not in self._refused]
         started = time.monotonic()
         answers = await asyncio.gather(
@@ -184,35 +184,34 @@ class Watcher:
             elif isinstance(answer, BaseException):
                 raise answer
             else:
-                self._count(name, answer, now, len(asked))
                 self._replies[name] = answer
         if is_rate_limited:
             self._slowdown = min(16, 2 * self._slowdown)
             return
+        if not had_health and "extensions" in self._replies.get(_HEALTH, {}):
+            # The first poll could not know yet that INFO is safe to send.
+            with suppress(ServerError):
+                self._replies[INFO] = await client.info()
         self._answered_at, self._answer_seconds = now, now - started
+        self._count(now, len(asked))
 
-    async def _ask_first_info(self, client: Client) -> None:
-        """Complete the first poll, which could not know yet that INFO is safe to send."""
-        with suppress(ServerError):
-            self._replies[INFO] = await client.info()
-            self._latencies.append(self._replies[INFO].get(LATENCY, ""))
-
-    def _count(self, name: str, answer: dict[str, str], now: float, own_requests: int) -> None:
-        """Derive rates from the counters of a reply; the console's own polls are no traffic."""
-        before = self._replies.get(name, {})
-        seconds = 0.0 if self._answered_at is None else now - self._answered_at
-
-        def growth(field: str) -> int | None:
-            return increase(as_number(before.get(field)), as_number(answer.get(field)))
-
-        def per_second(count: int | None, own: int = 0) -> float | None:
-            return None if count is None or seconds <= 0 else max(0, count - own) / seconds
-
-        if name == _METRICS:
-            self._slow, self._rate = growth(_SLOW), per_second(growth(_REQUESTS), own_requests)
-        elif name == INFO:
-            self._error_rate = per_second(growth(_ERRORS))
-            self._latencies.append(answer.get(LATENCY, ""))
+    def _count(self, now: float, own_requests: int) -> None:
+        """Derive rates from the counters of the replies; the console's own polls are no traffic."""
+        self._own_requests += own_requests
+        counters = {**self._replies.get(_METRICS, {}), **self._replies.get(INFO, {})}
+        counted_at, before = self._counted or (now, {})
+        seconds = now - counted_at
+        # A poll right after another one, as after an action, would give a spike.
+        if before and seconds < self.interval_seconds / 2:
+            return
+        requests, errors, self._slow = (
+            increase(as_number(before.get(name)), as_number(counters.get(name)))
+            for name in (_REQUESTS, _ERRORS, _SLOW)
+        )
+        self._rate = None if requests is None else max(0, requests - self._own_requests) / seconds
+        self._error_rate = None if errors is None else errors / seconds
+        self._latencies.append(counters.get(LATENCY, ""))
+        self._counted, self._own_requests = (now, counters), 0
 
     async def _wait_for_next_poll(self, *, is_refused: bool) -> None:
         """Wait for the polling interval or the backoff to pass, or for `wake`."""

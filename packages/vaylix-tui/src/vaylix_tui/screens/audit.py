@@ -33,8 +33,8 @@ class AuditScreen(TableScreen):
     columns: ClassVar = (
         Column("TIME", 8),
         Column("USER", 8),
-        Column("FROM", 13, screen_width_min=70),
-        Column("COMMAND", 13),
+        Column("FROM", 13, screen_width_min=100),
+        Column("EVENT", 19),
         Column("RESULT", 13),
         Column("DETAILS"),
     )
@@ -67,7 +67,10 @@ class AuditScreen(TableScreen):
         self._texts = {str(each.number): self._texts[str(each.number)] for each in self._lines}
         self.rows.fill(_row(each) for each in self._lines)
         newest = self._lines[0].number if self._lines else 0
-        self.caption(f"audit log of {node.name}, {newest} records", "Following; newest first.")
+        self.caption(
+            f"audit log of {node.name}, {newest} records",
+            "Following; newest first. For another node, select it on screen 1.",
+        )
 
     def show_facts(self, cluster: ClusterFacts) -> None:
         """Tail the log while the screen is visible."""

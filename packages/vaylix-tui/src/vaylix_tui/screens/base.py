@@ -191,14 +191,13 @@ class ConsoleScreen(Screen[None]):
             for act in self.all_acts
             if act.label
         }
-        left = width - parts["question_mark"].cell_len
-        text = line()
-        for key, part in parts.items():
-            if key == "question_mark":
-                text.append_text(part)
-            elif part.cell_len <= left:
-                left -= part.cell_len
-                text.append_text(part)
+        # The keys of the screen come before the common ones.
+        shown, left = set(), width + 1
+        for key in dict.fromkeys(("question_mark", *(act.key for act in self.acts), "q", *parts)):
+            if key in parts and parts[key].cell_len <= left:
+                shown.add(key)
+                left -= parts[key].cell_len
+        text = line().join(part for key, part in parts.items() if key in shown)
         text.rstrip()
         return text
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, ClassVar, Final
 
+from rich.highlighter import Highlighter
 from textual.containers import Vertical
 from textual.content import Content
 from textual.screen import ModalScreen
@@ -15,7 +16,7 @@ from vaylix_tui.widgets.lines import DIM, HEAD, KEY, Lines, Paragraphs, graded, 
 from vaylix_tui.widgets.rows import Column, Row, Rows
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from rich.text import Text
     from textual import events
@@ -23,7 +24,7 @@ if TYPE_CHECKING:
 
     from vaylix_tui.facts.danger import Consent
 
-__all__ = ["Box", "Choice", "Confirm", "LoginDialog", "Reader", "TextField"]
+__all__ = ["Box", "Choice", "Confirm", "LoginDialog", "Mask", "Reader", "TextField"]
 
 
 _PAUSE_SECONDS: Final = 0.3
@@ -39,6 +40,19 @@ class Box(Vertical):
         self.border_title = Content(in_ascii(text) if Lines.is_ascii else text)
 
 
+class Mask(Highlighter):
+    """Draws a text as asterisks from the position that `start_of` returns, if any."""
+
+    def __init__(self, start_of: Callable[[str], int | None]) -> None:
+        self._start_of = start_of
+
+    def highlight(self, text: Text) -> None:
+        """Replace the secret part."""
+        start = self._start_of(text.plain)
+        if start is not None:
+            text.plain = text.plain[:start].ljust(len(text.plain), "*")
+
+
 class TextField(Input):
     """A borderless input field whose cursor does not blink."""
 
@@ -50,7 +64,9 @@ class TextField(Input):
         password: bool = False,
         id: str | None = None,  # noqa: A002 - the name in Textual
     ) -> None:
-        super().__init__(value, placeholder, password=password, id=id, compact=True)
+        super().__init__(value, placeholder, id=id, compact=True)
+        # The mask of Textual is not ASCII.
+        self.highlighter = Mask(lambda _: 0) if password else None
         self.cursor_blink = False
 
 

@@ -12,7 +12,7 @@ from textual.widgets import Input
 from vaylix_tui.facts.text import Grade
 from vaylix_tui.facts.user_input import InputError
 from vaylix_tui.screens.dialogs import Box, TextField
-from vaylix_tui.widgets.lines import DIM, KEY, Lines, Paragraphs, graded, line
+from vaylix_tui.widgets.lines import DIM, GRADES, KEY, Lines, Paragraphs, line
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Sequence
@@ -118,7 +118,8 @@ class Form(ModalScreen[None]):
                 self.dismiss(None)
         except InputError as error:
             first, *others = str(error).split("\n")
-            errors.show([graded(Grade.BAD, first), *(line(f"  {each}") for each in others)])
+            headline = line((f"{Grade.BAD.sign} {first}", GRADES[Grade.BAD]))
+            errors.show([headline, *(line(f"  {each}") for each in others)])
         finally:
             self._is_submitting = False
 

@@ -1,228 +1,342 @@
-"""Keys: one by its name, or all that match a pattern, with value and time to live."""
+"""The keys screen: lists and filters keys, and follows the selected one."""
 
 from __future__ import annotations
 
 import asyncio
+import codecs
 import time
+from contextlib import aclosing, suppress
 from typing import TYPE_CHECKING, ClassVar, Final
 
 import vaylix_protocol as vtp
 from vaylix_client.errors import ClientError
 from vaylix_tui.facts.listings import shown_key, shown_value
+from vaylix_tui.facts.node import as_number
 from vaylix_tui.facts.text import Grade, duration, number, size
+from vaylix_tui.facts.user_input import InputError, parse_lifetime
+from vaylix_tui.nodes import keys
 from vaylix_tui.screens.acts import Action
+from vaylix_tui.screens.key_forms import LIFETIME_HINT, edit_form, new_form
 from vaylix_tui.screens.table import TableScreen
-from vaylix_tui.widgets.lines import KEY, line
+from vaylix_tui.widgets.lines import KEY, line, wrapped
 from vaylix_tui.widgets.rows import Column, Row
 
 if TYPE_CHECKING:
     from textual.worker import Worker
 
+    from vaylix_tui.facts.cluster import ClusterFacts
     from vaylix_tui.facts.node import NodeFacts
+    from vaylix_tui.nodes.keys import KeyState
 
 __all__ = ["KeysScreen"]
 
 _FOUND_MAX: Final = 5000
-_PAGE: Final = 1000
 # Larger values are shown with enter only.
 _SHOWN_BYTES_MAX: Final = 64 * 1024
-_PROGRESS_WIDTH: Final = 20
+# Larger values, and lists that take more pages, are not read again at each poll.
+_POLLED_BYTES_MAX: Final = 4096
+_POLLED_PAGES_MAX: Final = 2
+_TYPING_PAUSE_SECONDS: Final = 0.15
 
 
 class KeysScreen(TableScreen):
-    """`/` accepts a key, which is read directly, or a pattern with `*`, which scans all keys."""
+    """A filter matches any part of a key; with a `*` it is a pattern of SCAN."""
 
     title_text = "Keys"
     acts: ClassVar = (
         Action("enter", "Value", "Show the whole value", "open", "read"),
         Action(
-            "slash", "Find", "Read a key, or find all that match a pattern with *", "find", "read"
+            "slash", "Filter", "Filter by a part of the key, or a pattern with *", "find", "read"
         ),
+        Action("n", "New", "Create a key", "new", "write", changes=True),
+        Action("e", "Edit", "Edit the value", "edit", "write", changes=True),
+        Action("t", "TTL", "Set the time to live of the key", "expire", "write", changes=True),
+        Action("d", "Delete", "Delete the key", "delete", "write", changes=True),
         Action("c", "Copy", "Copy the value", "copy", "read"),
         Action("x", "Hex", "Toggle between hex and text", "hex", "read"),
-        Action("e", "Expire", "Set the time to live of the key", "expire", "write", changes=True),
-        Action("d", "Delete", "Delete the key", "delete", "write", changes=True),
     )
-    columns: ClassVar = (Column("KEY", 30), Column("TTL", 8, is_right=True), Column("VALUE"))
+    columns: ClassVar = (
+        Column("KEY", 24),
+        Column("REVISION", 16, is_right=True, screen_width_min=70),
+        Column("TTL", 8, is_right=True),
+        Column("VALUE"),
+    )
 
     def __init__(self) -> None:
         super().__init__()
-        self._found: list[bytes] = []
-        self._values: dict[bytes, tuple[int, bytes | None]] = {}
-        self._pattern = ""
+        self._filter = ""
+        # The listed keys by the names of their rows, in order.
+        self._found: dict[str, bytes] = {}
+        # Only of the visible rows: all values together might not fit in memory.
+        self._states: dict[bytes, KeyState] = {}
         self._as_hex = False
-        self._scan: Worker[None] | None = None
+        self._is_short_scan = False
+        self._shows_progress = False
+        self._polled_at = 0.0
+        self._reader: Worker[None] | None = None
+        self._follower: Worker[None] | None = None
+        self._followed: tuple[str, bytes] | None = None
+        self._is_live = False
+        self._read_keys: list[bytes] = []
+
+    @property
+    def node(self) -> NodeFacts | None:
+        """The node that is read: the leader, whose values are never stale, if there is one."""
+        return self.console.leader_node
+
+    # The list
+
+    def do_now(self) -> None:
+        """List the keys, and read the visible ones again."""
+        self._stop()
+        super().do_now()
+
+    def _stop(self) -> None:
+        """Cancel the scan and all reads."""
+        for worker in (self._loader, self._reader, self._follower):
+            if worker is not None:
+                worker.cancel()
+        self._loader = self._reader = self._follower = self._followed = None
+        self._is_short_scan = self._shows_progress = self._is_live = False
+
+    def on_screen_suspend(self) -> None:
+        """Send nothing while another screen or a dialog is shown."""
+        self._stop()
 
     async def load(self) -> None:
-        """Show a usage hint, or reload the visible values."""
-        if self._pattern:
-            self._values.clear()
-            self.read_at = time.time()
-            await self._read_visible()
-        else:
-            self.caption("/ reads a key by its name", "With a * it finds all keys that match.")
+        """List the keys that match the filter."""
+        if self.is_typing:
+            await asyncio.sleep(_TYPING_PAUSE_SECONDS)
+        await self._list(is_poll=False)
+
+    async def _list(self, *, is_poll: bool) -> None:
+        node, runner, text = self.node, self.console.runner, self._filter
+        if node is None:
+            return
+        self._polled_at, self._is_short_scan = time.monotonic(), False
+        found: set[bytes] = set()
+        pages = 0
+        patterns = [text] if "*" in text else self.console.fleet.rights.readable
+        if text and "*" not in text:
+            # A whole name needs no scan, which takes long among many keys.
+            with suppress(ClientError):
+                if await runner.run(node.address, vtp.Exists(text.encode())) == vtp.Bool(
+                    value=True
+                ):
+                    found.add(text.encode())
+        try:
+            async with aclosing(keys.scan(runner, node, patterns)) as scan:
+                async for page in scan:
+                    found.update(key for key in page if self._matches(key))
+                    pages += 1
+                    if len(found) > _FOUND_MAX:
+                        break
+                    if pages > _POLLED_PAGES_MAX:
+                        self._show_progress(node, found, pages)
+        except ClientError as error:
+            self._shows_progress = False
+            self._show_keys(found)
+            self.caption(self._title, f"{node.name}: {error.message} ({error.code})")
+            return
+        self._is_short_scan, self._shows_progress = not self._shows_progress, False
+        self.read_at = time.time()
+        self._show_keys(found, reads_again=not is_poll)
+        more = ", and there are more: / filters" if len(found) > _FOUND_MAX else ""
+        count = number(len(self._found))
+        self.caption(self._title, f"{count} found at {node.name}{more}{self._limits(node)}")
+
+    def _matches(self, key: bytes) -> bool:
+        return "*" in self._filter or self._filter.casefold() in shown_key(key).casefold()
+
+    @property
+    def _title(self) -> str:
+        return self._filter or "All keys"
+
+    def _limits(self, node: NodeFacts) -> str:
+        """Say what is unavailable."""
+        cluster = self.console.fleet.cluster
+        if cluster.is_cluster and not cluster.has_leader:
+            return ". No leader: values may be stale, and cannot be changed."
+        if not keys.has_revisions(node) or any(
+            each.revision is None for each in self._states.values()
+        ):
+            return ". No revisions here: no editing, no live view."
+        return ""
+
+    def _show_progress(self, node: NodeFacts, found: set[bytes], pages: int) -> None:
+        self._shows_progress = True
+        if not found <= set(self._found.values()):
+            self._show_keys(found | set(self._found.values()))
+        # A data engine does not count its keys.
+        total = as_number(node.info.get("storage.key_count"))
+        done = f", {min(99, 100 * pages * keys.PAGE_KEYS // total)} % searched" if total else ""
+        self.caption(self._title, f"{number(len(found))} found so far{done}; esc stops")
+
+    def _show_keys(self, found: set[bytes], *, reads_again: bool = False) -> None:
+        exact = self._filter.encode()
+        ordered = sorted(found, key=lambda key: (key != exact, key))[:_FOUND_MAX]
+        self._found = {shown_key(key): key for key in ordered}
+        self.rows.empty_text = "No key matches." if self._filter else "No keys; n creates one."
+        self._draw()
+        self._read_visible(bytes_max=None if reads_again else _POLLED_BYTES_MAX)
 
     def do_find(self) -> None:
-        """Type a name or a pattern."""
-        self.prompt.open("/", self._pattern, self._find, hint="a key, or a pattern with *")
+        """Filter the keys while the user types."""
+        hint = "any part of a key, or a pattern such as user:*"
+        self.prompt.open("/", self._filter, self._find, hint=hint, on_change=self._find)
 
     def _find(self, text: str) -> None:
-        self._stop()
-        self._pattern = text
-        self._found, self._values = [], {}
-        self.read_at = time.time() if text else None
-        if not text:
-            self.rows.fill(())
-            self.detail([])
-            self.console.work(self.load())
-        elif "*" in text:
-            self._scan = self.console.work(self._scan_keys(text))
-        else:
-            self._found = [text.encode()]
-            self.console.work(self._read_visible())
-
-    def _stop(self) -> bool:
-        """Cancel the scan; return whether one was running."""
-        scan, self._scan = self._scan, None
-        if scan is None or scan.is_finished:
-            return False
-        scan.cancel()
-        return True
+        if text == self._filter:
+            return
+        self._filter = text
+        self._found = {name: key for name, key in self._found.items() if self._matches(key)}
+        if "*" in text:
+            self._found = {}
+        self.rows.empty_text = ""
+        self._draw()
+        self.caption(self._title, "searching")
+        self.do_now()
 
     def do_back(self) -> None:
-        """Stop the scan, clear the list, or go back."""
-        if self._stop():
-            self.caption(self._pattern, f"{number(len(self._found))} found, stopped")
-        elif self._pattern:
+        """Stop a long scan, clear the filter, or go back."""
+        if self._shows_progress:
+            self._stop()
+            self.caption(self._title, f"{number(len(self._found))} found, stopped")
+        elif self._filter:
             self._find("")
         else:
             super().do_back()
 
-    @property
-    def _target(self) -> NodeFacts | None:
-        """The node that is read: the leader, whose values are never stale."""
-        return self.console.leader_node
+    # Values
 
-    async def _scan_keys(self, pattern: str) -> None:
-        node = self._target
-        if node is None:
-            return
-        runner, cursor, scanned = self.console.runner, 0, 0
-        try:
-            total = await runner.run(node.address, vtp.DbSize())
-            count = total.value if isinstance(total, vtp.CountReply) else 0
-            while True:
-                page = await runner.run(node.address, vtp.Scan(cursor, pattern, _PAGE))
-                if not isinstance(page, vtp.ScanPage):
-                    message = page.message if isinstance(page, vtp.ErrorReply) else ""
-                    self.caption(pattern, message)
-                    return
-                self._found += page.keys
-                cursor, scanned = page.cursor, min(count, scanned + _PAGE)
-                if cursor == 0 or len(self._found) >= _FOUND_MAX:
-                    break
-                self._show_progress(pattern, scanned, count)
-                self._show_rows()
-        except ClientError as error:
-            self.caption(pattern, error.message)
-            return
-        self._found = sorted(set(self._found))[:_FOUND_MAX]
-        more = ", and there are more" if cursor else ""
-        self.caption(pattern, f"{number(len(self._found))} found at {node.name}{more}")
-        await self._read_visible()
-
-    def _show_progress(self, pattern: str, scanned: int, count: int) -> None:
-        if not count:
-            # A data engine does not count its keys.
-            self.caption(pattern, f"{number(len(self._found))} found   esc stops")
-            return
-        done = round(_PROGRESS_WIDTH * scanned / count)
-        bar = "█" * done + "░" * (_PROGRESS_WIDTH - done)
-        found = f"{number(len(self._found))} found · {bar}"
-        self.caption(pattern, f"{found} {number(scanned)} of {number(count)} keys   esc stops")
-
-    async def _read_visible(self) -> None:
-        """Read the values of the visible rows."""
-        node = self._target
-        self._show_rows()
-        wanted = [key for key in self._visible_keys() if key not in self._values]
-        if node is None:
-            return
-        try:
-            answers = await asyncio.gather(*(self._read(node, key) for key in wanted))
-        except ClientError as error:
-            self.caption(self._pattern, error.message)
-            return
-        found = self._values | dict(zip(wanted, answers, strict=True))
-        # Drop the values that are not visible: together they might not fit in memory.
-        self._values = {key: found[key] for key in self._visible_keys() if key in found}
-        if "*" not in self._pattern:
-            is_there = self._values.get(self._pattern.encode(), (-2, None))[1] is not None
-            self.caption(self._pattern, f"{'read' if is_there else 'no such key'} at {node.name}")
-        self._show_rows()
-
-    async def _read(self, node: NodeFacts, key: bytes) -> tuple[int, bytes | None]:
-        """Return TTL and value; `None` for what cannot be read."""
-        runner = self.console.runner
-        value, ttl = await asyncio.gather(
-            runner.run(node.address, vtp.Get(key)), runner.run(node.address, vtp.Ttl(key))
-        )
-        if isinstance(value, vtp.ErrorReply):
-            self.console.say(f"{value.message} ({value.code})", Grade.BAD)
-        seconds = ttl.value if isinstance(ttl, vtp.Integer) else -2
-        return seconds, value.data if isinstance(value, vtp.Value) else None
-
-    def _visible_keys(self) -> list[bytes]:
-        keys = {shown_key(key): key for key in self._found}
-        return [keys[name] for name in self.rows.in_sight if name in keys]
-
-    def _show_rows(self) -> None:
-        self.rows.empty_text = "No keys."
-        self.rows.fill(self._row(key) for key in self._found)
-        self._show_value()
-
-    def _row(self, key: bytes) -> Row:
-        name = shown_key(key)
-        if key not in self._values:
-            return Row(name, (name, "", "…"))
-        ttl, value = self._values[key]
-        if value is None:
-            return Row(name, (name, "–", "–"))
-        return Row(name, (name, _ttl(ttl), shown_key(value[:400])))
-
-    @property
-    def _selected(self) -> tuple[bytes, int, bytes] | None:
-        """Key, TTL and value of the selected row."""
-        for key in self._visible_keys():
-            if shown_key(key) == self.rows.selected and key in self._values:
-                ttl, value = self._values[key]
-                return None if value is None else (key, ttl, value)
-        return None
+    def show_facts(self, cluster: ClusterFacts) -> None:
+        """Count the times to live down, and poll the list and the visible values."""
+        fleet = self.console.fleet
+        is_due = time.monotonic() - self._polled_at >= fleet.interval_seconds
+        is_idle = all(each is None or each.is_finished for each in (self._loader, self._reader))
+        if is_due and is_idle and self.is_active and cluster.answering and not fleet.paused_at:
+            self._polled_at = time.monotonic()
+            if self._is_short_scan:
+                self._loader = self.console.work(self._list(is_poll=True))
+            else:
+                self._read_visible(bytes_max=_POLLED_BYTES_MAX)
+        elif self.is_active and self._visible != self._read_keys:
+            self._read_visible(bytes_max=-1)
+        self._draw()
 
     def on_moved(self) -> None:
         """Show the value under the cursor, and read those that scrolled into view."""
+        self._draw()
+        self._read_visible(bytes_max=-1)
+
+    @property
+    def _visible(self) -> list[bytes]:
+        return [self._found[name] for name in self.rows.in_sight if name in self._found]
+
+    def _read_visible(self, *, bytes_max: int | None) -> None:
+        """Read the visible keys that are unknown, and again those with up to `bytes_max`."""
+        node, selected = self.node, self._found.get(self.rows.selected or "")
+        if node is None or not node.answers:
+            return
+        self._read_keys = self._visible
+        self._states = {key: self._states[key] for key in self._visible if key in self._states}
+        wanted = [
+            key
+            for key in self._visible
+            if bytes_max is None
+            or key not in self._states
+            or len(self._states[key].value or b"") <= bytes_max
+            or (key == selected and bytes_max > 0 and not self._is_live)
+        ]
+        if wanted:
+            if self._reader is not None:
+                self._reader.cancel()
+            self._reader = self.console.work(self._read(node, wanted))
+        self._follow_selected(node, selected)
+
+    async def _read(self, node: NodeFacts, wanted: list[bytes]) -> None:
+        reads = (keys.read(self.console.runner, node, key) for key in wanted)
+        for state in await asyncio.gather(*reads, return_exceptions=True):
+            if isinstance(state, ClientError):
+                self.console.say(f"{node.name}: {state.message} ({state.code})", Grade.BAD)
+            elif isinstance(state, BaseException):
+                raise state
+            else:
+                self._keep(state)
+        self._draw()
+
+    def _keep(self, state: KeyState) -> None:
+        """Store a state, unless the follower has delivered a newer one meanwhile."""
+        known = self._states.get(state.key)
+        if not (known and known.revision and state.revision and state.revision < known.revision):
+            self._states[state.key] = state
+
+    def _follow_selected(self, node: NodeFacts, key: bytes | None) -> None:
+        wanted = (node.address, key) if key is not None and "wait" in node.extensions else None
+        if wanted == self._followed:
+            return
+        if self._follower is not None:
+            self._follower.cancel()
+        self._followed, self._follower, self._is_live = wanted, None, False
+        if wanted is not None:
+            self._follower = self.console.work(self._follow(node, wanted[1]))
+
+    async def _follow(self, node: NodeFacts, key: bytes) -> None:
+        # After a failure the key is polled, and the next poll tries to follow it again.
+        with suppress(ClientError):
+            async for state in keys.follow(self.console.runner, node, key):
+                self._is_live = True
+                if not self.console.fleet.paused_at:
+                    self._keep(state)
+                    self._draw()
+        self._followed, self._is_live = None, False
+
+    # Drawing
+
+    def _draw(self) -> None:
+        if not self.has_parts:
+            return
+        longest = max(map(len, self._found), default=0)
+        width = max(12, min(longest, self.app.size.width * 2 // 5))
+        self.rows.columns = (Column("KEY", width), *self.columns[1:])
+        self.rows.fill(self._row(name, key) for name, key in self._found.items())
         self._show_value()
-        if any(key not in self._values for key in self._visible_keys()):
-            self.console.work(self._read_visible())
+
+    def _row(self, name: str, key: bytes) -> Row:
+        state = self._states.get(key)
+        if state is None:
+            return Row(name, (name, "", "", "…"))
+        if state.value is None:
+            return Row(name, (name, "–", "–", "(deleted or expired)"))
+        ttl = "–" if state.ttl_seconds is None else duration(state.ttl_seconds)
+        return Row(name, (name, str(state.revision or "–"), ttl, _preview(state.value)))
+
+    @property
+    def _selected(self) -> KeyState | None:
+        """The key under the cursor, if it has been read and exists."""
+        state = self._states.get(self._found.get(self.rows.selected or "", b""))
+        return None if state is None or state.value is None else state
 
     def _show_value(self) -> None:
-        if self._selected is None:
-            self.detail([])
-            return
-        key, ttl, value = self._selected
-        kind, lines = shown_value(value[:_SHOWN_BYTES_MAX], as_hex=self._as_hex)
-        expires = "never expires" if ttl < 0 else f"expires in {duration(ttl)}"
-        head = f"─ {shown_key(key)} · {size(len(value))} · {kind} · {expires} "
-        width = self.app.size.width
-        self.detail(
-            [line((head.ljust(width, "─"), KEY)), *(line(f" {each}") for each in lines[:40])]
-        )
+        """Fill the pane below the table. Its height is fixed, so that the rows do not move."""
+        state, (width, height) = self._selected, self.app.size
+        lines = []
+        if state is not None and state.value is not None:
+            kind, texts = shown_value(state.value[:_SHOWN_BYTES_MAX], as_hex=self._as_hex)
+            ttl = state.ttl_seconds
+            parts = [shown_key(state.key), size(len(state.value)), kind]
+            parts.append("never expires" if ttl is None else f"expires in {duration(ttl)}")
+            parts += ["live"] * self._is_live
+            lines = [line((f"─ {' · '.join(parts)} ".ljust(width, "─"), KEY))]
+            lines += wrapped((line(f" {each[: width * height]}") for each in texts[:height]), width)
+        self.detail([*lines, *[line()] * height][: height // 3])
+
+    # Actions
 
     def do_open(self) -> None:
         """Show the whole value."""
-        if self._selected is not None:
-            key, _, value = self._selected
-            self.console.read_value(shown_key(key), value, as_hex=self._as_hex)
+        if (state := self._selected) is not None:
+            self.console.read_value(shown_key(state.key), state.value or b"", as_hex=self._as_hex)
 
     def do_hex(self) -> None:
         """Toggle between text and hex."""
@@ -231,36 +345,47 @@ class KeysScreen(TableScreen):
 
     def do_copy(self) -> None:
         """Copy the value."""
-        if self._selected is not None:
-            self.console.copy(shown_key(self._selected[2]))
+        if (state := self._selected) is not None:
+            self.console.copy(shown_key(state.value or b""))
+
+    def do_new(self) -> None:
+        """Create a key."""
+        self.app.push_screen(new_form(self.console))
+
+    def do_edit(self) -> None:
+        """Edit the value."""
+        if (state := self._selected) is None:
+            return
+        try:
+            self.app.push_screen(edit_form(self.console, state))
+        except InputError as error:
+            self.console.say(str(error), Grade.BAD)
 
     def do_expire(self) -> None:
         """Type the time to live."""
-        if self._selected is None:
+        if (state := self._selected) is None:
             return
-        key = self._selected[0]
+        key, name = state.key, shown_key(state.key)
 
         def on_submit(text: str) -> None:
-            if text.isdecimal():
-                expiry = vtp.Expire(key, int(text))
-                self.console.work(self._change(expiry, f"Expire {shown_key(key)} in {text} s"))
+            seconds = parse_lifetime(text)
+            if seconds is None:
+                self.console.operations.change(vtp.Persist(key), f"Keep {name}")
+            else:
+                title = f"Expire {name} in {text.strip()}{' s' * text.strip().isdecimal()}"
+                self.console.operations.change(vtp.Expire(key, seconds), title)
 
-        self.prompt.open("seconds ", "", on_submit, hint="the time to live of the key")
+        self.prompt.open("lifetime ", "", on_submit, hint=LIFETIME_HINT)
 
     def do_delete(self) -> None:
         """Delete the key."""
-        if self._selected is not None:
-            key = self._selected[0]
-            self.console.work(self._change(vtp.Del((key,)), f"Delete {shown_key(key)}"))
-
-    async def _change(self, command: vtp.Command, title: str) -> None:
-        node = self._target
-        if node is None:
-            return
-        lines = [f"In {self.console.settings.name}. This cannot be undone."]
-        if await self.console.operations.carry_out(node, command, title, lines) is not None:
-            self.console.report(f"{title.lower()}: done, by {self.console.user}", Grade.GOOD)
+        if (state := self._selected) is not None:
+            self.console.operations.change(vtp.Del((state.key,)), f"Delete {shown_key(state.key)}")
 
 
-def _ttl(seconds: int) -> str:
-    return "–" if seconds < 0 else duration(seconds)
+def _preview(value: bytes) -> str:
+    """Return the start of a value; a character that is cut in two does not make it binary."""
+    try:
+        return codecs.getincrementaldecoder("utf-8")().decode(value[:400])
+    except UnicodeDecodeError:
+        return f"0x{value[:200].hex()}"

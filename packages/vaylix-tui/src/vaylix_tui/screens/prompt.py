@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from rich.highlighter import Highlighter
 from textual.widgets import Input
 
 from vaylix_protocol.grammar import completions, usage_hint
 from vaylix_tui.facts.text import Grade, fit
 from vaylix_tui.facts.user_input import InputError, password_start
+from vaylix_tui.screens.dialogs import Mask
 from vaylix_tui.widgets.lines import DIM, KEY, Lines, graded, line
 
 if TYPE_CHECKING:
@@ -21,16 +21,6 @@ if TYPE_CHECKING:
 __all__ = ["Prompt"]
 
 _HISTORY_MAX: Final = 100
-
-
-class _PasswordMask(Highlighter):
-    """Draws the password of a command line as dots."""
-
-    def highlight(self, text: Text) -> None:
-        start = password_start(text.plain)
-        if start is not None:
-            dot = "*" if Lines.is_ascii else "•"
-            text.plain = text.plain[:start].ljust(len(text.plain), dot)
 
 
 class Prompt(Input):
@@ -64,7 +54,7 @@ class Prompt(Input):
         `on_change` is called after each edit, and with an empty text if the user cancels.
         """
         self._on_change = on_change
-        self.highlighter = _PasswordMask() if is_command else None
+        self.highlighter = Mask(password_start) if is_command else None
         self._callback, self._is_command, self._hint = take, is_command, hint
         self._history_index = len(self.history)
         box = self.screen.query_one("#sign", Lines)

@@ -16,7 +16,11 @@ from vaylix_tui.widgets.rows import Column, Row
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
+    from vaylix_tui.facts.cluster import ClusterFacts
+
 __all__ = ["ServerScreen"]
+
+_NAME_WIDTH_MAX = 54
 
 
 class ServerScreen(TableScreen):
@@ -24,6 +28,7 @@ class ServerScreen(TableScreen):
 
     title_text = "Server"
     acts: ClassVar = (
+        Action("enter", "Field", "Show the whole name and values of the field", "open"),
         Action("d", "Differences", "Toggle between differences and all fields", "differences"),
     )
     columns: ClassVar = (Column("INFO", 40), Column("", 16))
@@ -31,6 +36,7 @@ class ServerScreen(TableScreen):
     def __init__(self) -> None:
         super().__init__()
         self._compared: list[tuple[str, tuple[str, ...], bool]] = []
+        self._names: list[str] = []
         self._shows_all = True
 
     async def load(self) -> None:
@@ -40,16 +46,32 @@ class ServerScreen(TableScreen):
         infos: list[Mapping[str, str]] = [answer or {} for answer in answers]
         if not any(infos):
             return
-        width = 34 if self.app.size.width < 100 else 44
-        node_width = max(8, (self.app.size.width - width - 3) // len(nodes) - 2)
-        self.rows.columns = (
-            Column("INFO", width),
-            *(Column(node.name, node_width) for node in nodes),
-        )
+        self._names = [node.name for node in nodes]
         self._compared = compare(infos)
         self._fill()
 
+    def show_facts(self, cluster: ClusterFacts) -> None:
+        """Share the width between the names of the fields and the nodes."""
+        super().show_facts(cluster)
+        available, count = self.app.size.width - 2, max(1, len(self._names))
+        width = max(24, min(_NAME_WIDTH_MAX, available - 11 * count))
+        node_width = max(8, (available - width) // count - 2)
+        self.rows.columns = (
+            Column("INFO", width),
+            *(Column(name, node_width) for name in self._names),
+        )
+
+    def do_open(self) -> None:
+        """Show the selected field in full."""
+        for name, values, _ in self._compared:
+            if name == self.rows.selected:
+                pairs = zip(self._names, values, strict=True)
+                self.console.read(
+                    name, "\n".join([*(f"{node}: {value}" for node, value in pairs), ""])
+                )
+
     def _fill(self) -> None:
+        self.refresh_all()
         count = sum(differs for *_, differs in self._compared)
         self.caption(f"INFO: {count} of {len(self._compared)} fields differ unexpectedly")
         self.rows.empty_text = "No unexpected differences."

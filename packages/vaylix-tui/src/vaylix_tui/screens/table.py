@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, ClassVar, TypeVar
 
 from vaylix_client.errors import ClientError, ServerError
 from vaylix_tui.screens.base import ConsoleScreen
-from vaylix_tui.widgets.cluster_view import clock
+from vaylix_tui.widgets.cluster_view import alert_lines, clock
 from vaylix_tui.widgets.lines import DIM, HEAD, Lines, Paragraphs, line
 from vaylix_tui.widgets.rows import Rows
 
@@ -45,6 +45,7 @@ class TableScreen(ConsoleScreen):
 
     def body(self) -> Iterable[Widget]:
         """Return title, table and details."""
+        yield Lines(id="alert")
         yield Paragraphs(id="title")
         yield Rows(self.columns)
         yield Lines(id="detail")
@@ -62,8 +63,10 @@ class TableScreen(ConsoleScreen):
         self.do_now()
 
     def refresh_all(self) -> None:
-        """Redraw, and reload if other nodes answer than at the last load."""
+        """Redraw with any warning of the verdict; reload if other nodes answer than before."""
         super().refresh_all()
+        for alert in self.query("#alert").results(Lines):
+            alert.show(alert_lines(self.console.fleet.cluster, self.app.size.width))
         if self.has_parts and self._loaded_from not in {None, self._sources}:
             # It may be waiting for a node that hangs.
             if self._loader is not None:

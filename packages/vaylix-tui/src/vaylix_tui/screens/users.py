@@ -143,16 +143,15 @@ class UsersScreen(TableScreen):
 
     def do_unlock(self) -> None:
         """Unlock a user."""
-        self._change(vtp.UnlockUser(self.rows.selected or ""), "Unlock")
+        if (name := self.rows.selected) is not None:
+            # Each node has its own locks.
+            self.console.operations.change(vtp.UnlockUser(name), f"Unlock {name}", self.node)
 
     def do_drop(self) -> None:
         """Delete a user or role."""
-        name = self.rows.selected or ""
-        self._change(vtp.DropRole(name) if self._shows_roles else vtp.DropUser(name), "Drop")
-
-    def _change(self, command: vtp.Command, verb: str) -> None:
-        if self.rows.selected is not None:
-            self.console.operations.change(command, f"{verb} {self.rows.selected}")
+        if (name := self.rows.selected) is not None:
+            command = vtp.DropRole(name) if self._shows_roles else vtp.DropUser(name)
+            self.console.operations.change(command, f"Drop {name}")
 
 
 def _roles(text: str) -> list[str]:

@@ -22,7 +22,15 @@ if TYPE_CHECKING:
 
     _Format = Callable[[float | None], str]
 
-__all__ = ["clock", "graph_grid", "graph_lines", "journal_lines", "node_lines", "verdict_lines"]
+__all__ = [
+    "alert_lines",
+    "clock",
+    "graph_grid",
+    "graph_lines",
+    "journal_lines",
+    "node_lines",
+    "verdict_lines",
+]
 
 _LABEL_WIDTH: Final = 12
 _FIGURES_WIDTH: Final = 34
@@ -48,6 +56,15 @@ def verdict_lines(cluster: ClusterFacts, width: int) -> list[Text]:
     facts = f"   {summary(cluster)}"
     space = max(1, width - len(facts) - len(cluster.user) - 1)
     return [*lines, line((f"{facts}{' ' * space}{cluster.user}", DIM))]
+
+
+def alert_lines(cluster: ClusterFacts, width: int) -> list[Text]:
+    """Return the headline for the other screens, if it is a warning or worse."""
+    verdict = assess(cluster)
+    if verdict.grade < Grade.WARNING:
+        return []
+    text = padded(line(f" {verdict.grade.sign} {verdict.headline}"), width).plain
+    return [line((text, f"{'reverse ' * (verdict.grade is Grade.BAD)}{GRADES[verdict.grade]}"))]
 
 
 def _series(

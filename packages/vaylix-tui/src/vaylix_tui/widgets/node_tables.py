@@ -136,7 +136,7 @@ def _resources(node: NodeFacts, *, has_meters: bool) -> list[_Cell]:
 def _usage(text: str, share: float, *, has_meter: bool) -> _Cell:
     if has_meter:
         full = max(0, min(_METER_WIDTH, round(share * _METER_WIDTH)))
-        text = f"{'█' * full}{'░' * (_METER_WIDTH - full)} {text}"
+        text = f"{'■' * full}{'·' * (_METER_WIDTH - full)} {text}"
     if share < _WARNING_SHARE:
         return text
     return text, GRADES[Grade.BAD if share >= _BAD_SHARE else Grade.WARNING]

@@ -106,11 +106,6 @@ class Rows(Lines):
         self._cursor = max(0, min(self._cursor + by, len(self._rows) - 1))
         self._scroll()
 
-    def select(self, key: str) -> None:
-        """Move the cursor to the row with this key, if there is one."""
-        found = (index for index, row in enumerate(self._rows) if row.key == key)
-        self.move(next(found, self._cursor) - self._cursor)
-
     @property
     def page(self) -> int:
         """How many rows fit."""

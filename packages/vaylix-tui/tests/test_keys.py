@@ -1,0 +1,111 @@
+"""The keys screen, on a server in this process."""
+
+from __future__ import annotations
+
+from contextlib import asynccontextmanager
+
+import pytest
+
+import vaylix_protocol as vtp
+from vaylix_client import connect
+from vaylix_server.app.server import compose
+from vaylix_server.settings import Settings
+from vaylix_tui.settings import ConsoleSettings
+from vaylix_tui.testing import ToyCluster, open_console
+
+pytestmark = pytest.mark.long
+
+
+@asynccontextmanager
+async def keys_of(tmp_path, values):
+    """Yield the console on its keys screen, and a client of the same server."""
+    settings = Settings(port=0, data_dir=tmp_path / "data", disable_auth=True)
+    async with (
+        compose(settings) as server,
+        await connect(f"vaylix://{server.address}", authenticate=False) as client,
+        open_console(
+            ConsoleSettings(name="here", addresses=(server.address,), user=None)
+        ) as driver,
+    ):
+        await client.mset(values)
+        await driver.see("One node, ready")
+        await driver.press("2")
+        await driver.see(f"{len(values)} found at")
+        yield driver, client
+
+
+async def test_it_opens_with_keys_filters_while_one_types_and_follows_the_selected_key(tmp_path):
+    values = {"a": "first", "cart[items]": "[b]x[/b]", "path[/tmp]": "[/oops]"}
+    async with keys_of(tmp_path, values) as (driver, client):
+        await driver.see(str((await client.read("a")).revision))
+        await driver.see("[b]x[/b]")
+        await driver.press("slash", *"TMP")
+        await driver.see("1 found at")
+        assert "cart" not in driver.screen
+        await driver.press("enter", "d")
+        await driver.see("─ Delete path[/tmp] ─")
+        assert "Deletes the key path[/tmp]." in driver.screen
+        await driver.press("escape")
+        # No poll can deliver the change before `see` gives up.
+        driver.console.fleet.interval_seconds = 30.0
+        await driver.see("never expires · live")
+        await client.set("path[/tmp]", "changed", ex=7300)
+        await driver.see("7 bytes · text · expires in 2 h · live")
+        await client.delete("path[/tmp]")
+        await driver.see("(deleted or expired)")
+
+
+async def test_a_save_is_guarded_by_the_revision_and_keeps_the_expiry(tmp_path):
+    async with keys_of(tmp_path, {"a": "old\n", "b": b"\xff"}) as (driver, client):
+        await driver.see("a · 4 bytes")
+        await driver.press("e")
+        await driver.see("Saved only if")
+        await client.set("a", "theirs", ex=3600)
+        await driver.press("x", "ctrl+s")
+        await driver.see("CONFLICT, not saved")
+        assert "theirs" in driver.screen
+        assert await client.get("a") == b"theirs"
+        await driver.press("ctrl+s")
+        await driver.see("edit a: done")
+        item = await client.read("a")
+        assert (item.value, item.ttl is not None) == (b"xold\n", True)
+        await driver.press("down")
+        await driver.see("b · 1 byte · binary")
+        await driver.press("e")
+        await driver.see("This value is binary")
+
+
+async def test_a_new_key_overwrites_none_and_a_lifetime_has_units(tmp_path):
+    async with keys_of(tmp_path, {"a": "old"}) as (driver, client):
+        await driver.press("n")
+        await driver.see("New key in here")
+        await driver.press("a", "enter", "enter", "v", "ctrl+s")
+        await driver.see("Not saved: a exists")
+        await driver.press("tab", "b", "ctrl+s")
+        await driver.see("2 found at")
+        assert await client.mget("a", "b") == [b"old", b"v"]
+        await driver.see("a · 3 bytes")
+        await driver.press("t", *"10x", "enter")
+        await driver.see('"10x" is not a lifetime')
+        await driver.press("backspace", "m", "enter")
+        await driver.see("Deletes the key a in 10 min.")
+        await driver.press("a", "enter")
+        await driver.see("expire a in 10m: done")
+        assert 0 < await client.ttl("a") <= 600
+
+
+async def test_without_revisions_keys_are_shown_and_editing_is_said_to_be_unavailable():
+    async with ToyCluster() as toys:
+        leader = toys.nodes["node-1"]
+        leader.store.apply(vtp.Set(b"k", b"old"))
+        addresses = tuple(toys.addresses.values())
+        settings = ConsoleSettings(name="here", addresses=addresses, user="ada", password="ada")
+        async with open_console(settings) as driver:
+            await driver.see("All 3 nodes")
+            await driver.press("2")
+            await driver.see("1 found at node-1. No revisions here: no editing, no live view.")
+            leader.store.apply(vtp.Set(b"k", b"newer"))
+            await driver.see("k · 5 bytes")
+            await driver.press("e")
+            await driver.see("Editing needs a revision")
+        assert not [each for each in leader.received if isinstance(each, vtp.Read | vtp.Wait)]
