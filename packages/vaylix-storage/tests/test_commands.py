@@ -8,6 +8,8 @@ from hypothesis import strategies as st
 
 from vaylix_storage.commands import (
     U64_MAX,
+    Add,
+    Atomic,
     Bounded,
     Clear,
     Command,
@@ -18,6 +20,7 @@ from vaylix_storage.commands import (
     Exec,
     Exists,
     Expire,
+    ExpireAt,
     Get,
     GetDel,
     GetEx,
@@ -25,6 +28,7 @@ from vaylix_storage.commands import (
     List,
     MGet,
     MSet,
+    Once,
     Persist,
     Ping,
     Rename,
@@ -32,12 +36,14 @@ from vaylix_storage.commands import (
     RestoreBegin,
     RestoreChunk,
     RestoreCommit,
+    RevisionGuard,
     Scan,
     Set,
     SetCondition,
     SetNx,
     SetOptions,
     Ttl,
+    ValueGuard,
     decode_commands,
     encode_commands,
 )
@@ -62,6 +68,8 @@ GOLDEN: list[tuple[Command, str]] = [
     (Rename(b"k", b"l"), "930bc4016bc4016c"),
     (RenameNx(b"k", b"l"), "930cc4016bc4016c"),
     (Clear(), "910d"),
+    (Add(b"k", -2, 1500), "940ec4016bfecd05dc"),
+    (ExpireAt(b"k", 1500), "930fc4016bcd05dc"),
     (Get(b"k"), "9220c4016b"),
     (Exists(b"k"), "9221c4016b"),
     (MGet((b"k",)), "922291c4016b"),
@@ -73,6 +81,12 @@ GOLDEN: list[tuple[Command, str]] = [
     (Ping(b"m"), "9228c4016d"),
     (Exec((Incr(b"k"), Get(b"k"))), "9240929207c4016b9220c4016b"),
     (Bounded(GetDel(b"k"), 9), "93449203c4016b09"),
+    (
+        Atomic(
+            (RevisionGuard(b"k", 7, 9), ValueGuard(b"k", b"v")), (Incr(b"k"),), Once(b"o", 5, b"d")
+        ),
+        "9445929401c4016b07099302c4016bc40176919207c4016b93c4016f05c40164",
+    ),
     (RestoreBegin(b"id"), "9241c4026964"),
     (
         RestoreChunk(b"id", ((b"k", b"v", U64_MAX, 0), (b"l", b"", 1, 1500))),

@@ -11,13 +11,19 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 
 from vaylix_storage import (
     Answer,
+    AtomicResult,
     CommandFailure,
     ExecResult,
     FailureCode,
+    Item,
+    ItemPage,
+    Items,
     Keyspace,
     Result,
     ScanPage,
     SimpleResult,
+    Sum,
+    Tag,
 )
 from vaylix_storage import commands as c
 from vaylix_storage.keyspace._keyspace_snapshot import (
@@ -27,18 +33,20 @@ from vaylix_storage.keyspace._keyspace_snapshot import (
     load_keyspace_chunk,
 )
 from vaylix_storage.keyspace._packing import PACKED_VALUE_BYTES_MAX, pack, unpack
+from vaylix_storage.operations import is_write
 
 pytestmark = pytest.mark.long
 
-Entries = dict[bytes, tuple[bytes, int, int]]
-GONE = (b"", 0, 0)
+Entries = dict[bytes, tuple[bytes, int, int, int]]
+GONE = (b"", 0, 0, 0)
 NO_SUCH_RESTORE = CommandFailure(FailureCode.NO_SUCH_RESTORE)
 
 
 class ModelRestore:
     """A restore that has begun."""
 
-    def __init__(self, restore_id: bytes, now_ms: int) -> None:
+    def __init__(self, restore_id: bytes, now_ms: int, revision: int) -> None:
+        self.revision = revision
         self.restore_id, self.begun_at_ms, self.last_at_ms = restore_id, now_ms, now_ms
         self.data: Entries = {}
         self.chunk_count = self.count = 0
@@ -48,25 +56,26 @@ class ModelRestore:
         self.chunk_count += 1
         for key, value, version, expires_at_ms in command.entries:
             if expires_at_ms == 0 or expires_at_ms > self.begun_at_ms:
-                self.data[key] = (value, max(version, 1), expires_at_ms)
+                self.data[key] = (value, max(version, 1), expires_at_ms, self.revision)
                 self.count += 1
 
 
 class Model:
-    """Value, version and expiry by key; dead keys are removed before anything else."""
+    """Value, version, expiry and revision by key; dead keys are removed before anything else."""
 
     def __init__(self) -> None:
         self.data: Entries = {}
         self.open_restore: ModelRestore | None = None
+        self.revision = 1
 
     def put(self, key: bytes, value: bytes, expires_at_ms: int = 0) -> Answer:
-        self.data[key] = (value, self.data.get(key, GONE)[1] + 1, expires_at_ms)
+        self.data[key] = (value, self.data.get(key, GONE)[1] + 1, expires_at_ms, self.revision)
         return Answer.OK
 
     def expire(self, key: bytes, ttl_ms: int, now_ms: int) -> bool:
-        value, version, _ = self.data.pop(key, GONE)
+        value, version, _, revision = self.data.pop(key, GONE)
         if version and ttl_ms:
-            self.data[key] = (value, version, now_ms + ttl_ms)
+            self.data[key] = (value, version, now_ms + ttl_ms, revision)
         return version > 0
 
     def value(self, key: bytes) -> bytes | Answer:
@@ -79,9 +88,35 @@ class Model:
         self.put(key, str(int(text) + delta).encode())
         return int(text) + delta
 
+    def add_keeping_expiry(self, command: c.Add, now_ms: int) -> SimpleResult:
+        text, _, expires_at_ms, _ = self.data.get(command.key, (b"0", 0, 0, 0))
+        if not re.fullmatch(rb"0|-?[1-9][0-9]*", text):
+            return CommandFailure(FailureCode.NOT_AN_INTEGER, command.key, text[:256])
+        number = int(text) + command.delta
+        self.put(command.key, b"%d" % number, expires_at_ms)
+        if not expires_at_ms and command.ttl_ms is not None:
+            self.expire(command.key, command.ttl_ms, now_ms)
+        return Sum(number, expires_at_ms - now_ms if expires_at_ms else command.ttl_ms)
+
+    def item(self, key: bytes) -> Item:
+        value, version, expires_at_ms, revision = self.data.get(key, GONE)
+        return Item(key, value if version else None, revision, expires_at_ms)
+
+    def atomic(self, command: c.Atomic, now_ms: int) -> Result:
+        items = tuple(self.item(guard.key) for guard in command.guards)
+        for guard, item in zip(command.guards, items, strict=True):
+            is_of_value = isinstance(guard, c.ValueGuard)
+            if (guard.value != item.value) if is_of_value else (guard.revision != item.revision):
+                return AtomicResult(now_ms, False, 0, (), items, False)
+        result = self.execute(command, now_ms)
+        if isinstance(result, CommandFailure):
+            return result
+        revision = self.revision if is_write(command) else 0
+        return AtomicResult(now_ms, True, revision, result.results, (), False)
+
     def set(self, command: c.Set, now_ms: int) -> SimpleResult:
         options = command.options or c.SetOptions()
-        previous, (_, version, expires_at_ms) = (
+        previous, (_, version, expires_at_ms, _) = (
             self.value(command.key),
             self.data.get(command.key, GONE),
         )
@@ -96,17 +131,24 @@ class Model:
         return passes if options.condition or options.if_version is not None else Answer.OK
 
     def rename(self, source: bytes, destination: bytes) -> bool:
-        value, version, expires_at_ms = self.data.pop(source, GONE)
+        value, version, expires_at_ms, _ = self.data.pop(source, GONE)
         return version > 0 and self.put(destination, value, expires_at_ms) is Answer.OK
 
     def apply(self, command: c.Command, now_ms: int) -> Result:
         self.data = {k: e for k, e in self.data.items() if not 0 < e[2] <= now_ms}
         if self.open_restore and now_ms >= self.open_restore.last_at_ms + 300_000:
             self.open_restore = None
+        if is_write(command):
+            self.revision = max(self.revision + 1, now_ms * 1024)
+        if isinstance(command, c.Atomic):
+            return self.atomic(command, now_ms)
         if isinstance(command, c.RestoreBegin | c.RestoreChunk | c.RestoreCommit):
             return self.restore(command, now_ms)
         if not isinstance(command, c.Exec):
             return self.apply_one(command, now_ms)
+        return self.execute(command, now_ms)
+
+    def execute(self, command: c.Exec | c.Atomic, now_ms: int) -> ExecResult | CommandFailure:
         before, results = dict(self.data), []
         for part in command.commands:
             results.append(self.apply_one(part, now_ms))
@@ -117,7 +159,7 @@ class Model:
 
     def restore(self, command: c.RestoreCommand, now_ms: int) -> SimpleResult:
         if isinstance(command, c.RestoreBegin):
-            self.open_restore = ModelRestore(command.restore_id, now_ms)
+            self.open_restore = ModelRestore(command.restore_id, now_ms, self.revision)
             return Answer.OK
         restore = self.open_restore
         if restore is None or restore.restore_id != command.restore_id:
@@ -150,7 +192,7 @@ class Model:
                 if ttl_ms is not None:
                     self.expire(key, ttl_ms, now_ms)
                 elif persist and key in self.data:
-                    self.data[key] = (*self.data[key][:2], 0)
+                    self.data[key] = (*self.data[key][:2], 0, self.data[key][3])
                 return result
             case c.Del(keys):
                 return sum(self.data.pop(key, None) is not None for key in keys)
@@ -160,10 +202,20 @@ class Model:
                 return self.add(key, -1)
             case c.Expire(key, ttl_ms):
                 return self.expire(key, ttl_ms, now_ms)
+            case c.Add():
+                return self.add_keeping_expiry(command, now_ms)
+            case c.ExpireAt(key, expires_at_ms):
+                return self.expire(key, max(expires_at_ms - now_ms, 0), now_ms)
+            case c.Read(keys):
+                return Items(now_ms, tuple(map(self.item, keys)))
+            case c.ReadPrefix(prefix):
+                items = tuple(self.item(key) for key in sorted(self.data) if key.startswith(prefix))
+                tag = Tag(max((item.revision for item in items), default=0), len(items))
+                return ItemPage(now_ms, items, False, tag)
             case c.Persist(key):
-                value, version, expires_at_ms = self.data.get(key, GONE)
+                value, version, expires_at_ms, revision = self.data.get(key, GONE)
                 if expires_at_ms:
-                    self.data[key] = (value, version, 0)
+                    self.data[key] = (value, version, 0, revision)
                 return expires_at_ms > 0
             case c.Rename(source, destination):
                 return self.rename(source, destination)
@@ -177,7 +229,7 @@ class Model:
             case c.MGet(keys):
                 return tuple(self.data[key][0] if key in self.data else None for key in keys)
             case c.Ttl(key):
-                _, version, expires_at_ms = self.data.get(key, GONE)
+                _, version, expires_at_ms, _ = self.data.get(key, GONE)
                 if not expires_at_ms:
                     return -1 if version else -2
                 return (expires_at_ms - now_ms + 999) // 1000
@@ -201,7 +253,7 @@ VALUES = st.sampled_from(
 )
 TTLS = st.sampled_from([0, 1, 2, 10, 1000, 5000])
 
-SIMPLE: st.SearchStrategy[c.SimpleCommand] = st.one_of(
+PARTS: st.SearchStrategy[c.AtomicPart] = st.one_of(
     st.builds(c.Set, KEYS, VALUES),
     st.builds(
         c.Set,
@@ -221,13 +273,19 @@ SIMPLE: st.SearchStrategy[c.SimpleCommand] = st.one_of(
     st.builds(c.GetEx, KEYS, st.none() | TTLS, st.booleans()),
     st.builds(c.Del, st.lists(KEYS, max_size=4).map(tuple)),
     st.builds(c.Expire, KEYS, TTLS),
+    st.builds(c.ExpireAt, KEYS, st.sampled_from([0, 1010, 3000, 10**6])),
+    st.builds(c.Add, KEYS, st.integers(-9, 9), st.none() | TTLS),
     st.builds(c.Rename, KEYS, KEYS),
     st.builds(c.RenameNx, KEYS, KEYS),
     st.builds(c.MGet, st.lists(KEYS, max_size=4).map(tuple)),
     *(
         st.builds(kind, KEYS)
-        for kind in (c.Get, c.GetDel, c.Incr, c.Decr, c.Persist, c.Exists, c.Ttl, c.Ping)
+        for kind in (c.Get, c.GetDel, c.Incr, c.Decr, c.Persist, c.Exists, c.Ttl)
     ),
+)
+SIMPLE: st.SearchStrategy[c.SimpleCommand] = st.one_of(
+    PARTS,
+    st.builds(c.Ping, KEYS),
     *(st.builds(kind) for kind in (c.Clear, c.DbSize, c.Count, c.List)),
     st.just(c.Scan(0, None, 1000)),
 )
@@ -241,21 +299,36 @@ RESTORE: st.SearchStrategy[c.RestoreCommand] = st.one_of(
     st.builds(c.RestoreChunk, RESTORE_IDS, st.lists(RESTORED, max_size=5).map(tuple)),
     st.builds(c.RestoreCommit, RESTORE_IDS, st.integers(0, 2)),
 )
+GUARDS = st.builds(c.RevisionGuard, KEYS, st.just(0)) | st.builds(c.ValueGuard, KEYS, VALUES)
 COMMANDS: st.SearchStrategy[c.Command] = st.one_of(
-    SIMPLE, SIMPLE, st.builds(c.Exec, st.lists(SIMPLE, max_size=6).map(tuple)), RESTORE
+    SIMPLE,
+    st.builds(c.Exec, st.lists(SIMPLE, max_size=6).map(tuple)),
+    st.builds(
+        c.Atomic, st.lists(GUARDS, max_size=2).map(tuple), st.lists(PARTS, max_size=4).map(tuple)
+    ),
+    st.builds(c.Read, st.lists(KEYS, max_size=4).map(tuple)),
+    st.builds(c.ReadPrefix, st.sampled_from([b"", b"n"])),
+    RESTORE,
 )
+
+
+def with_revisions() -> Keyspace:
+    keyspace = Keyspace()
+    keyspace.enable_revisions()
+    return keyspace
 
 
 class KeyspaceMachine(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
-        self.keyspace, self.model = Keyspace(), Model()
-        self.replica = Keyspace()
+        self.keyspace, self.model = with_revisions(), Model()
+        self.replica = with_revisions()
         self.now_ms = 1_000
         # A dump that is under way, what it has yielded, and what it is to show.
         self.dump: KeyspaceDump | None = None
         self.chunks: list[tuple[bytes, int]] = []
         self.held_at_begin: Entries = {}
+        self.revision_at_begin = 0
 
     @rule(commands=st.lists(COMMANDS, min_size=1, max_size=6))
     def apply(self, commands: list[c.Command]) -> None:
@@ -294,7 +367,7 @@ class KeyspaceMachine(RuleBasedStateMachine):
     @precondition(lambda self: self.dump is None)
     @rule(chunk_bytes=st.sampled_from([1, 100, CHUNK_BYTES]))
     def begin_dump(self, chunk_bytes: int) -> None:
-        self.held_at_begin = held_by(self.keyspace)
+        self.held_at_begin, self.revision_at_begin = held_by(self.keyspace), self.model.revision
         self.dump = KeyspaceDump(self.keyspace.begin_iteration(), chunk_bytes)
         self.chunks = []
 
@@ -315,6 +388,7 @@ class KeyspaceMachine(RuleBasedStateMachine):
         loader.finish()
         for keyspace in (loaded, by_loader):
             assert held_by(keyspace) == self.held_at_begin
+            assert keyspace.table.revision == self.revision_at_begin
             check_totals(keyspace)
 
     @precondition(lambda self: self.dump is not None)
@@ -327,12 +401,11 @@ class KeyspaceMachine(RuleBasedStateMachine):
     @rule(commands=st.lists(COMMANDS, max_size=4))
     def restore(self, commands: list[c.Command]) -> None:
         """Replace everything by what some commands lead to."""
-        self.model.data.clear()
-        self.model.open_restore = None
+        self.model = Model()
         for command in commands:
             self.model.apply(command, self.now_ms)
         for keyspace in (self.keyspace, self.replica):
-            shadow = Keyspace()
+            shadow = with_revisions()
             shadow.apply(commands, self.now_ms, want_results=False)
             keyspace.replace_with(shadow)
             assert held_by(shadow) == {}
@@ -343,6 +416,7 @@ class KeyspaceMachine(RuleBasedStateMachine):
         live = {k: e for k, e in self.model.data.items() if not 0 < e[2] <= self.now_ms}
         for keyspace in (self.keyspace, self.replica):
             assert keyspace.key_count(self.now_ms) == len(live)
+            assert keyspace.table.revision == self.model.revision
             held = held_by(keyspace)
             assert {key: held.get(key) for key in live} == live
             assert all(keyspace.table.find(key, self.now_ms) for key in live)
@@ -351,7 +425,7 @@ class KeyspaceMachine(RuleBasedStateMachine):
 
 def held_by(keyspace: Keyspace) -> Entries:
     return {
-        key: (entry.value, entry.version, entry.expires_at_ms)
+        key: (entry.value, entry.version, entry.expires_at_ms, entry.revision)
         for key, entry in keyspace.table.entries().items()
     }
 

@@ -8,7 +8,7 @@ from typing import NamedTuple, get_args
 import msgspec
 import pytest
 
-from vaylix_storage import CommandFailure, Entry, Keyspace, Result, reply_bytes
+from vaylix_storage import CommandFailure, Entry, Keyspace, Result, Sum, reply_bytes
 from vaylix_storage import commands as c
 from vaylix_storage.operations import (
     OPERATIONS,
@@ -23,8 +23,8 @@ NOW = 1_000_000
 KEYS = (b"a", b"b", b"c", b"d")
 LONG = b"v" * 500
 VALUES = (b"", b"9", b"-9", b"%d" % (2**63 - 1), LONG)
-SIMPLE = get_args(c.SimpleCommand)
-CONTAINERS = (c.Exec, c.Bounded)
+SIMPLE = (*get_args(c.SimpleCommand), c.Read, c.ReadPrefix)
+CONTAINERS = (c.Exec, c.Atomic, c.Bounded)
 TRIALS = 200
 
 
@@ -89,7 +89,7 @@ def trials(request: pytest.FixtureRequest) -> list[Trial]:
 def parts_of(command: c.Command) -> list[c.Command]:
     if isinstance(command, c.Bounded):
         return parts_of(command.command)
-    return list(command.commands) if isinstance(command, c.Exec) else [command]
+    return list(command.commands) if isinstance(command, c.Exec | c.Atomic) else [command]
 
 
 def test_every_command_class_has_a_record() -> None:
@@ -100,7 +100,7 @@ def test_every_command_class_has_a_record() -> None:
         and issubclass(kind, msgspec.Struct)
         and kind.__struct_config__.tag is not None
     }
-    assert set(OPERATIONS) == tagged
+    assert set(OPERATIONS) == tagged - set(get_args(c.Guard))
     assert {kind for kind, each in OPERATIONS.items() if each.apply is None} == set(CONTAINERS)
 
 
@@ -168,7 +168,8 @@ def test_a_command_names_every_field_that_holds_a_key_or_a_value(trials: list[Tr
             field = fields.pop()
             if isinstance(field, tuple):
                 fields += field
-            assert not isinstance(field, bytes) or field in named
+            # A prefix is named as a pattern, and a key after which to go on is below it.
+            assert not isinstance(field, bytes) or field in named or type(command) is c.ReadPrefix
 
 
 def test_only_growing_commands_add_data(trials: list[Trial]) -> None:
@@ -191,7 +192,7 @@ def test_a_result_holds_no_more_than_its_record_says(trials: list[Trial]) -> Non
             continue
         values_max = OPERATIONS[type(command)].returns.values_max
         if not returns_data(command):
-            assert reply_bytes(result) <= reply_bytes(0)
+            assert reply_bytes(result) <= reply_bytes(Sum(0, 0))
         if values_max is not None and not isinstance(command, c.Ping):
             count = values_max if isinstance(values_max, int) else values_max(command)
             assert reply_bytes(result) < (count + 1) * len(LONG)

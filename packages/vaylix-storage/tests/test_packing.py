@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from vaylix_storage import Keyspace
 from vaylix_storage.commands import U64_MAX, Set, SetOptions
-from vaylix_storage.keyspace._entry import Entry
+from vaylix_storage.keyspace._entry import REVISION_MAX, Entry, make_entry
 from vaylix_storage.keyspace._packing import PACKED_VALUE_BYTES_MAX, pack, unpack
 
 U64 = st.integers(0, U64_MAX)
@@ -18,9 +18,11 @@ LENGTHS = st.integers(0, 40) | st.integers(PACKED_VALUE_BYTES_MAX - 2, PACKED_VA
 NOW = 1_700_000_000_000
 
 
-@given(LENGTHS, st.integers(1, U64_MAX), st.just(0) | U64)
-def test_every_entry_comes_back(length: int, version: int, expires_at_ms: int) -> None:
-    entry = Entry(b"v" * length, version, expires_at_ms)
+@given(LENGTHS, st.integers(1, U64_MAX), st.just(0) | U64, st.integers(1, REVISION_MAX))
+def test_every_entry_comes_back(
+    length: int, version: int, expires_at_ms: int, revision: int
+) -> None:
+    entry = make_entry(b"v" * length, version, expires_at_ms, revision)
     assert unpack(pack(entry)) == entry
 
 

@@ -403,7 +403,7 @@ def test_the_log_of_a_server_or_of_a_later_release_is_refused(batch: Batch) -> N
         [("keyspace", b"\x90")],
         [("access", b"\x90")],
         [],
-        [("store", b"\x92\xacvaylix store\x02")],
+        [("store", b"\x92\xacvaylix store\x03")],
     ],
 )
 def test_the_snapshot_of_a_server_is_refused(sections: list[tuple[str, bytes]]) -> None:

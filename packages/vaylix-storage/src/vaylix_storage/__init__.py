@@ -60,7 +60,7 @@ from vaylix_storage.log._recovery import RecoveryOutcome
 from vaylix_storage.log._segment_facts import SegmentStat
 from vaylix_storage.snapshot._manifest import Manifest, ManifestEntry
 from vaylix_storage.snapshot._snapshot import SnapshotInfo, SnapshotReader, SnapshotWriter
-from vaylix_storage.store import Store, StoreBatch
+from vaylix_storage.store import Store, StoreBatch, StoreItem, StoreSum
 
 __all__ = [
     "ENTRY_BYTES_MAX",
@@ -122,6 +122,8 @@ __all__ = [
     "SnapshotWriter",
     "Store",
     "StoreBatch",
+    "StoreItem",
+    "StoreSum",
     "Sum",
     "SyncPolicy",
     "Tag",

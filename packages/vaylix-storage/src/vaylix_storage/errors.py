@@ -6,7 +6,7 @@ the offset where it happened, and a remedy for the operator.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, ClassVar, Final
+from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -23,6 +23,7 @@ __all__ = [
     "BackupVersionError",
     "BatchError",
     "CommandEncodingError",
+    "ConflictError",
     "CorruptionError",
     "DirectoryLockedError",
     "EntryTooLargeError",
@@ -258,6 +259,22 @@ class BatchError(StorageError):
 
     code = "ENG-011"
     name = "Invalid Storage Operation"
+
+
+class ConflictError(StorageError):
+    """A key that a batch checks has changed since it was read. Nothing was changed.
+
+    `items` holds the present `StoreItem` for each check, in their order.
+    """
+
+    code = "ENG-011"
+    name = "Invalid Storage Operation"
+
+    def __init__(
+        self, reason: str, *, items: tuple[Any, ...] = (), remedy: str | None = None
+    ) -> None:
+        super().__init__(reason, remedy=remedy)
+        self.items = items
 
 
 class LogClosedError(StorageError):

@@ -28,17 +28,15 @@ def apply_atomic(
 ) -> AtomicResult | CommandFailure:
     """Carry out ATOMIC; change nothing if it fails, or if its reply exceeds `bytes_max`."""
     table, once = state.table, command.once
-    result = None if once is None else _recorded(table.value(once.key, now_ms), once, now_ms)
-    if result is not None:
-        return result
+    recorded = _recorded(state, command, now_ms)
     table.begin()
-    result = _run(state, command, now_ms)
+    result = _run(state, command, now_ms) if recorded is None else recorded
     if bytes_max is not None and reply_bytes(result) > bytes_max:
         result = too_large(reply_bytes(result), bytes_max)
     if isinstance(result, CommandFailure):
         table.roll_back()
         return result
-    if once is not None:
+    if once is not None and recorded is None:
         record = encode_record(once.digest, result)
         set_value(state, c.Set(once.key, record, c.SetOptions(ttl_ms=once.ttl_ms)), now_ms)
     table.commit()
@@ -46,18 +44,19 @@ def apply_atomic(
 
 
 def _recorded(
-    value: bytes | None, once: c.Once, now_ms: int
+    state: KeyspaceState, command: c.Atomic, now_ms: int
 ) -> AtomicResult | CommandFailure | None:
     """Return the reply that the value of the once key decides; None if the request is to run."""
-    if value is None:
+    once = command.once
+    if once is None or (value := state.table.value(once.key, now_ms)) is None:
         return None
-    record = decode_record(value, now_ms)
-    if record is not None:
-        digest, repeat = record
-        if digest == once.digest:
+    record = decode_record(value)
+    if record is not None and record.digest == once.digest:
+        repeat = record.repeat(command.commands, now_ms)
+        if repeat is not None:
             return repeat
-        if not repeat.succeeded:
-            return None
+    elif record is not None and not record.succeeded:
+        return None
     return CommandFailure(FailureCode.ONCE_KEY_IN_USE, once.key)
 
 

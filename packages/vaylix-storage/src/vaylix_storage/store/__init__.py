@@ -20,6 +20,7 @@ refused. Data change sides by logical backups.
 """
 
 from vaylix_storage.store._batch import StoreBatch
+from vaylix_storage.store._items import StoreItem, StoreSum
 from vaylix_storage.store._store import Store
 
-__all__ = ["Store", "StoreBatch"]
+__all__ = ["Store", "StoreBatch", "StoreItem", "StoreSum"]

@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from vaylix_storage._names import IDENTITY_NAME, KEYRING_NAME
-from vaylix_storage.commands import U64_MAX, Set, SetCondition, SetOptions
+from vaylix_storage.commands import U64_MAX, Add, Set, SetCondition, SetOptions
 from vaylix_storage.directory._engine import EngineOptions
 from vaylix_storage.directory._retention import RetentionPolicy
 from vaylix_storage.errors import BackupFileError, BackupPathError
@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from vaylix_storage._vfs import Vfs
 
 __all__ = [
+    "add_command",
     "check_backup_path",
     "check_bytes",
     "check_number",
@@ -30,6 +31,7 @@ __all__ = [
 
 # The latest time that a batch may have.
 _TIME_MS_MAX: Final = 2**63 - 1
+_DELTAS: Final = range(-(2**63), 2**63)
 # The one folder in a data directory where its own files never are.
 _BACKUPS_NAME: Final = "backups"
 
@@ -137,6 +139,18 @@ def set_command(
         value,
         SetOptions(condition=condition, ttl_ms=ttl_ms, keep_ttl=keep_ttl, if_version=if_version),
     )
+
+
+def add_command(key: bytes, delta: int, ttl_ms: int | None) -> Add:
+    """Return the command of an ADD, its arguments checked."""
+    check_bytes(key)
+    if type(delta) is not int:
+        raise TypeError(f"delta is an int, not {type(delta).__name__}")
+    if delta not in _DELTAS:
+        raise ValueError(f"delta is not a number from {_DELTAS[0]} to {_DELTAS[-1]}")
+    if ttl_ms is not None:
+        check_number("ttl_ms", ttl_ms)
+    return Add(key, delta, ttl_ms)
 
 
 def _check_type(name: str, value: object, kind: type) -> None:

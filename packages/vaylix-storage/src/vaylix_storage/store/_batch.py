@@ -15,6 +15,7 @@ from vaylix_storage.commands import (
     Incr,
     Persist,
     Rename,
+    RevisionGuard,
     SetCondition,
 )
 from vaylix_storage.errors import (
@@ -24,7 +25,8 @@ from vaylix_storage.errors import (
     StorageError,
 )
 from vaylix_storage.keyspace._results import FailureCode
-from vaylix_storage.store._arguments import check_bytes, check_number, set_command
+from vaylix_storage.store._arguments import add_command, check_bytes, check_number, set_command
+from vaylix_storage.store._items import StoreItem
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -32,11 +34,13 @@ if TYPE_CHECKING:
 
     from vaylix_storage.commands import SimpleCommand
     from vaylix_storage.keyspace._results import CommandFailure, SimpleResult
+    from vaylix_storage.store._items import StoreSum
     from vaylix_storage.store._lock import CallLock
 
 __all__ = ["Results", "StoreBatch", "failure_of"]
 
-Results: TypeAlias = "tuple[SimpleResult, ...]"
+Results: TypeAlias = "tuple[SimpleResult | StoreSum, ...]"
+_CarryOut: TypeAlias = "Callable[[tuple[RevisionGuard, ...], tuple[SimpleCommand, ...]], Results]"
 
 
 def failure_of(failure: CommandFailure) -> StorageError:
@@ -57,15 +61,22 @@ class StoreBatch:
     nothing?
     """
 
-    __slots__ = ("__weakref__", "_carry_out", "_commands", "_lock", "_results", "_thread_id")
+    __slots__ = (
+        "__weakref__",
+        "_carry_out",
+        "_commands",
+        "_guards",
+        "_lock",
+        "_results",
+        "_thread_id",
+    )
 
-    def __init__(
-        self, lock: CallLock, carry_out: Callable[[tuple[SimpleCommand, ...]], Results]
-    ) -> None:
+    def __init__(self, lock: CallLock, carry_out: _CarryOut) -> None:
         """Use `Store.batch`; `lock` is that of the store."""
         self._lock = lock
         self._carry_out = carry_out
         self._results: Results = ()
+        self._guards: list[RevisionGuard] = []
         self._thread_id = 0
         # None before and after the block.
         self._commands: list[SimpleCommand] | None = None
@@ -105,23 +116,40 @@ class StoreBatch:
         traceback: TracebackType | None,
     ) -> None:
         commands, self._commands = self._commands, None
-        if kind is not None or not commands:
+        if kind is not None or commands is None or not (commands or self._guards):
             return
         if get_ident() != self._thread_id:
             raise _elsewhere()
-        self._results = self._carry_out(tuple(commands))
+        self._results = self._carry_out(tuple(self._guards), tuple(commands))
 
     @property
     def _is_open(self) -> bool:
         return self._commands is not None
 
     def _add(self, command: SimpleCommand) -> None:
+        self._open_commands().append(command)
+
+    def _open_commands(self) -> list[SimpleCommand]:
+        """Return the writes so far; raise unless this is the block of the batch."""
         self._lock.check()
         if self._commands is None:
             raise _over() if self._thread_id else _not_begun()
         if get_ident() != self._thread_id:
             raise _elsewhere()
-        self._commands.append(command)
+        return self._commands
+
+    def check(self, item: StoreItem) -> None:
+        """Carry out the batch only if the key still has the revision of the item, or is absent.
+
+        Otherwise the end of the block raises ConflictError. All checks come before all writes,
+        and have no entry in `results`. A change of the time to live is no conflict.
+        """
+        if type(item) is not StoreItem:
+            raise TypeError(f"a check takes what `Store.read` returns, not {type(item).__name__}")
+        check_bytes(item.key)
+        check_number("revision", item.revision)
+        self._open_commands()
+        self._guards.append(RevisionGuard(item.key, item.revision))
 
     def set(
         self,
@@ -159,6 +187,10 @@ class StoreBatch:
         """Subtract one, as `incr` adds one."""
         check_bytes(key)
         self._add(Decr(key))
+
+    def add(self, key: bytes, delta: int, *, ttl_ms: int | None = None) -> None:
+        """Add to a decimal number; if that fails, nothing of the batch is done."""
+        self._add(add_command(key, delta, ttl_ms))
 
     def expire(self, key: bytes, ttl_ms: int) -> None:
         """Set the time to live of a key."""

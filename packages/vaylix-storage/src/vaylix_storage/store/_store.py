@@ -23,10 +23,19 @@ from vaylix_storage.commands import (
 )
 from vaylix_storage.directory._engine import Engine
 from vaylix_storage.keys._key_providers import FileKeyProvider
-from vaylix_storage.keyspace._results import Answer, CommandFailure, ExecResult, Result, ScanPage
+from vaylix_storage.keyspace._results import (
+    Answer,
+    CommandFailure,
+    ExecResult,
+    Result,
+    ScanPage,
+    SimpleResult,
+    Sum,
+)
 from vaylix_storage.log._options import SEGMENT_BYTES_MAX_DEFAULT, SyncPolicy
 from vaylix_storage.offline.pitr import Point, RestoreOptions, restore
 from vaylix_storage.store._arguments import (
+    add_command,
     check_bytes,
     check_number,
     check_time,
@@ -36,6 +45,7 @@ from vaylix_storage.store._arguments import (
 from vaylix_storage.store._batch import StoreBatch, failure_of
 from vaylix_storage.store._copies import Copies
 from vaylix_storage.store._core import Core
+from vaylix_storage.store._items import StoreItem, StoreSum, check_guards, read_keys, read_prefix
 from vaylix_storage.store._lock import CallLock
 from vaylix_storage.store._state import load
 
@@ -44,7 +54,7 @@ if TYPE_CHECKING:
     from types import TracebackType
 
     from vaylix_storage._vfs import Vfs
-    from vaylix_storage.commands import SimpleCommand
+    from vaylix_storage.commands import RevisionGuard, SimpleCommand
     from vaylix_storage.directory._retention import RetentionPolicy
     from vaylix_storage.format._snapshot_format import SnapshotMeta
     from vaylix_storage.keys._key_providers import KeyProvider
@@ -132,6 +142,27 @@ class Store:
         """Return the values of several keys at one moment."""
         check_bytes(*keys)
         return self._lock.run(lambda: list(self._core.keyspace.mget(keys, self._core.read_time())))
+
+    def read(self, key: bytes) -> StoreItem:
+        """Return value, revision and time to live of a key, also of one that is absent.
+
+        Each write of a value has a revision above all earlier ones; `StoreBatch.check` compares it.
+        """
+        return self.read_many(key)[0]
+
+    def read_many(self, *keys: bytes) -> list[StoreItem]:
+        """Return the items of several keys at one moment."""
+        check_bytes(*keys)
+        return self._lock.run(lambda: read_keys(self._core.keyspace, keys, self._core.read_time()))
+
+    def read_prefix(self, prefix: bytes) -> list[StoreItem]:
+        """Return the items of all keys that begin with a literal prefix, sorted, at one moment.
+
+        The first call orders all keys; later ones cost their own keys and a search.
+        """
+        check_bytes(prefix)
+        core = self._core
+        return self._lock.run(lambda: read_prefix(core.keyspace, prefix, core.read_time()))
 
     def exists(self, key: bytes) -> bool:
         """Return whether a key exists."""
@@ -232,6 +263,15 @@ class Store:
         check_bytes(key)
         return cast("int", self._write(Decr(key)))
 
+    def add(self, key: bytes, delta: int, *, ttl_ms: int | None = None) -> StoreSum:
+        """Add to a decimal number (0 if there is none), and keep its time to live.
+
+        `ttl_ms` applies only if the key has none. Raises NotAnIntegerError, also for a number with
+        leading zeros or a plus sign, and IntegerOverflowError; nothing is changed then.
+        """
+        result = cast("Sum", self._write(add_command(key, delta, ttl_ms)))
+        return StoreSum(result.value, result.ttl_ms)
+
     def expire(self, key: bytes, ttl_ms: int) -> bool:
         """Set the time to live of a key, 0 removes it; False if there is no such key."""
         check_bytes(key)
@@ -255,8 +295,9 @@ class Store:
     def batch(self) -> StoreBatch:
         """Collect writes, and carry out all of them at the end of the `with` block, or none.
 
-        None when the block raises, or when one of them does as `incr` says. Then `results` of the
-        batch holds an answer for each. Writes to the store itself in the block come before them.
+        None when the block raises, when one of them does as `incr` says, or when a `check` of the
+        batch fails. Afterwards `results` of the batch holds an answer for each. Writes to the store
+        itself in the block come before them.
         """
         self._check_open()
         return StoreBatch(self._lock, self._apply_batch)
@@ -379,16 +420,34 @@ class Store:
         """Raise what a call would raise here and now."""
         self._lock.run(self._core.check_not_closed)
 
-    def _write(self, command: Command) -> Result:
-        """Log and apply one command."""
-        (result,) = self._lock.run(
-            lambda: self._core.log_and_apply([[command]], self._core.write_time())
-        )
+    def _write(self, command: Command, guards: tuple[RevisionGuard, ...] = ()) -> Result:
+        """Log and apply one command, if the guards hold; a conflict does not reach the log."""
+
+        def write() -> list[Result]:
+            now_ms = self._core.write_time()
+            if guards:
+                check_guards(self._core.keyspace, guards, now_ms)
+            return self._core.log_and_apply([[command]], now_ms)
+
+        (result,) = self._lock.run(write)
         if isinstance(result, CommandFailure):
             raise failure_of(result)
         return result
 
-    def _apply_batch(self, commands: tuple[SimpleCommand, ...]) -> Results:
+    def _apply_batch(
+        self, guards: tuple[RevisionGuard, ...], commands: tuple[SimpleCommand, ...]
+    ) -> Results:
         """Log and apply the commands of a batch."""
-        result = cast("ExecResult", self._write(Exec(commands)))
-        return tuple(True if part is Answer.OK else part for part in result.results)
+        if not commands:
+            core = self._core
+            self._lock.run(lambda: check_guards(core.keyspace, guards, core.read_time()))
+            return ()
+        result = cast("ExecResult", self._write(Exec(commands), guards))
+        return tuple(map(_answer, result.results))
+
+
+def _answer(result: SimpleResult) -> SimpleResult | StoreSum:
+    """Return the result of a write in a batch as the method of `Store` would."""
+    if isinstance(result, Sum):
+        return StoreSum(result.value, result.ttl_ms)
+    return True if result is Answer.OK else result

@@ -15,8 +15,15 @@ __all__ = ["random_command"]
 _VALUES = (b"7", b"-1", b"text", b"", b"\0\xff" * 40)
 
 
-def random_command(chance: random.Random, keys: Sequence[bytes]) -> c.Command:
-    """Return any command that names its keys, or a transaction of several."""
+def random_command(
+    chance: random.Random, keys: Sequence[bytes], *, with_revisions: bool = False
+) -> c.Command:
+    """Return any command that names its keys, or a transaction of several.
+
+    `with_revisions` includes those that came with revisions: READ, ATOMIC, ADD and `ExpireAt`.
+    """
+    if with_revisions and chance.random() < 0.4:
+        return _with_revisions(chance, keys)
     if chance.random() < 0.2:
         return c.Exec(tuple(_simple(chance, keys) for _ in range(chance.randrange(5))))
     if chance.random() < 0.1:
@@ -24,7 +31,25 @@ def random_command(chance: random.Random, keys: Sequence[bytes]) -> c.Command:
     return _simple(chance, keys)
 
 
-def _simple(chance: random.Random, keys: Sequence[bytes]) -> c.SimpleCommand:
+def _with_revisions(chance: random.Random, keys: Sequence[bytes]) -> c.Command:
+    key, other = chance.choice(keys), chance.choice(keys)
+    add = c.Add(key, chance.choice((1, -3, 2**63 - 1)), chance.choice((None, 0, 40)))
+    expire_at = c.ExpireAt(key, chance.choice((1, c.U64_MAX)))
+    guard = chance.choice((c.RevisionGuard(key, 0), c.ValueGuard(key, chance.choice(_VALUES))))
+    parts = [part for _ in range(3) if not isinstance(part := _simple(chance, keys), c.Ping)]
+    once = c.Once(other, 40, chance.choice((b"one", b"another")))
+    commands: tuple[c.Command, ...] = (
+        add,
+        expire_at,
+        c.Read((key, other)),
+        c.Atomic((), (*parts, add)),
+        c.Atomic((guard,), (*parts, expire_at)),
+        c.Atomic((guard,), (add,), None if other == key else once),
+    )
+    return chance.choice(commands)
+
+
+def _simple(chance: random.Random, keys: Sequence[bytes]) -> c.AtomicPart | c.Ping:
     key, other, value = chance.choice(keys), chance.choice(keys), chance.choice(_VALUES)
     ttl_ms = chance.choice((None, 0, 40, c.U64_MAX))
     options = c.SetOptions(
@@ -34,7 +59,7 @@ def _simple(chance: random.Random, keys: Sequence[bytes]) -> c.SimpleCommand:
         chance.random() < 0.5,
         chance.choice((None, None, 1, 2)),
     )
-    commands: tuple[c.SimpleCommand, ...] = (
+    commands: tuple[c.AtomicPart | c.Ping, ...] = (
         c.Set(key, value),
         c.Set(key, value, options),
         c.SetNx(key, value),
