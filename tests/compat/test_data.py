@@ -30,6 +30,7 @@ async def test_a_directory_has_every_key_user_and_grant(archive: Path, tmp_path:
         await contents.check_keys(client)
         await contents.check_no_other_keys(client)
         await contents.check_access(client)
+        assert {item.revision for item in (await client.ask(vtp.ReadPrefix(b""))).items} == {1}
     # The second start reads what the first has made of the directory.
     async with serve_in_memory(tmp_path, settings) as server:
         clients = {

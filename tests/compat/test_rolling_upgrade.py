@@ -1,9 +1,14 @@
-"""A cluster of the last release is upgraded node by node while a client writes."""
+"""A cluster of the last release is upgraded node by node while a client writes.
+
+In the middle, snapshots travel from an old node to a new one and the other way.
+"""
 
 import itertools
 import os
 import subprocess
 import threading
+import time
+from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
@@ -11,12 +16,13 @@ import pytest
 
 import vaylix_protocol as vtp
 from compat.record import export, git
-from vaylix_server.testing import ClusterProcesses, free_ports
+from vaylix_server.testing import ClusterProcesses, SocketClient, free_ports
 
 RELEASE = "79324c418507699d39e764601490e34818e3e889"
 NAMES = ("n1", "n2", "n3")
 WRITES_PER_STEP = 25
 WAIT_SECONDS_MAX = 60
+SHORT_LOG = ("--wal-retain-segments=0", "--snapshot-retain=1")
 # Makes a process leave a list of the files that its modules of Vaylix came from.
 SITECUSTOMIZE = """
 import atexit, os, pathlib, sys
@@ -75,20 +81,45 @@ class Writer(threading.Thread):
         self.join()
 
 
+def wait_until(condition: Callable[[], object]) -> None:
+    end = time.monotonic() + WAIT_SECONDS_MAX
+    while not condition():
+        assert time.monotonic() < end
+        time.sleep(0.02)
+
+
+def shorten_log(client: SocketClient) -> None:
+    """Return when the leader has lost its first entries, so that a new node needs a snapshot."""
+
+    def is_short() -> bool:
+        assert client.ask(vtp.Save()) == vtp.Ok()
+        return int(dict(client.ask(vtp.Info()).pairs)[b"persistence.oldest_retained_sequence"]) > 1
+
+    wait_until(is_short)
+
+
 @pytest.mark.long
 def test_no_acknowledged_write_is_lost(release: Path, tmp_path: Path) -> None:
     ports = dict(zip(NAMES, free_ports(len(NAMES)), strict=True))
     path = os.pathsep.join(map(str, [release, *release.glob("packages/*/src")]))
-    old = ClusterProcesses(tmp_path, ports=ports, wrapper=("env", f"PYTHONPATH={path}"))
-    new = ClusterProcesses(tmp_path, ports=ports)
+    old = ClusterProcesses(tmp_path, *SHORT_LOG, ports=ports, wrapper=("env", f"PYTHONPATH={path}"))
+    new = ClusterProcesses(tmp_path, *SHORT_LOG, ports=ports)
     writer = Writer(old)
+
+    def add_replica(cluster: ClusterProcesses, name: str, upstream: str) -> None:
+        cluster.add(name, upstream=upstream)
+        cluster.wait_until_current(name)
+        assert list((tmp_path / name / "snapshots").glob("*.snapshot"))
 
     def upgrade(name: str) -> None:
         node = old.nodes.pop(name)
         assert node.stop() == 0
         sources = (release / f"{node.pid}.sources").read_text().splitlines()
         assert {Path(source).is_relative_to(release) for source in sources} == {True}
-        new.start(name).wait_until_listening()
+        if name in NAMES:
+            new.start(name).wait_until_listening()
+        else:
+            new.add(name, upstream=first)
         new.wait_until_current(name)
         writer.wait_for_more_writes()
 
@@ -102,21 +133,40 @@ def test_no_acknowledged_write_is_lost(release: Path, tmp_path: Path) -> None:
         writer.wait_for_more_writes()
         # A new node follows an old leader, then old nodes follow a new one.
         upgrade(first)
+        with old.admin(leader) as client:
+            shorten_log(client)
+        add_replica(new, "new-replica", leader)
         with new.admin(first) as client:
             assert client.ask(vtp.PromoteFollower()) == vtp.Ok()
             # The old nodes could not apply it.
             assert client.ask(vtp.ClusterMaintenanceOn()).code == "SRV-016"
+            assert client.ask(vtp.Add(b"count", 1)).code == "SRV-016"
+            shorten_log(client)
+        add_replica(old, "old-replica", first)
         writer.wait_for_more_writes()
         upgrade(leader)
         upgrade(second)
+        with old.admin("old-replica") as client:
+            assert client.ask(vtp.Get(writer.acknowledged[0])) == vtp.Value(writer.acknowledged[0])
+        upgrade("old-replica")
+        with new.admin(new.wait_for_leader()) as client:
+            wait_until(lambda: isinstance(client.ask(vtp.Add(b"count", 1)), vtp.Sum))
+        writer.wait_for_more_writes()
         writer.stop()
 
         with new.admin(new.wait_for_leader()) as client:
             assert client.ask(vtp.Set(b"last", b"write")) == vtp.Ok()
-        for name in NAMES:
+            items = client.ask(vtp.ReadPrefix(b"")).items
+        by_key = {item.key: item.revision for item in items}
+        revisions = [by_key[key] for key in (*writer.acknowledged, b"last")]
+        later = revisions[revisions.count(1) :]
+        assert revisions[0] == 1 < later[0]
+        assert later == sorted(set(later))
+        for name in new.nodes:
             with new.admin(name) as client:
                 # A node that has applied the last write has applied all.
                 while client.ask(vtp.Get(b"last")) != vtp.Value(b"write"):
                     new.wait_until_current(name)
+                assert client.ask(vtp.ReadPrefix(b"")).items == items
                 values = dict(client.ask(vtp.List()).pairs)
             assert [key for key in writer.acknowledged if values.get(key) != key] == []

@@ -587,7 +587,7 @@ def interval_of(operation, positions) -> Interval:
 
 def contents(node) -> bytes:
     now_ms = node.machine.last_timestamp_ms
-    return repr([node.machine.keyspace.get(key, now_ms) for key in KEYS]).encode()
+    return repr([node.machine.keyspace.table.find(key, now_ms) for key in KEYS]).encode()
 
 
 def simulate(scenario, *, seed: int = 0, count: int = 3, ack_timeout_seconds: float = 5.0) -> World:

@@ -25,8 +25,9 @@ from vaylix_protocol.testing import ConnectedPair
 from vaylix_server.connections.sender import Sender
 from vaylix_server.plain_requests import PlainRun, take_plain
 from vaylix_server.settings import Settings
+from vaylix_server.state.machine import StateMachine
 from vaylix_server.testing import WireClient, serve_in_memory
-from vaylix_storage import BatchKind
+from vaylix_storage import BatchKind, Keyspace
 
 pytestmark = pytest.mark.skipif(
     take_plain is None, reason="the native module is not built here, or VAYLIX_PURE is set"
@@ -159,12 +160,16 @@ async def serve(
             totals = table.entry_count, table.content_bytes
             logged: list[object] = []
             assert backend.log is not None
+            replayed = StateMachine(Keyspace())
             for batch in backend.log.read(1):
+                replayed.replay(batch)
                 if batch.kind == BatchKind.KEYSPACE:
                     payload = msgspec.msgpack.decode(batch.payload)
                     assert msgspec.msgpack.encode(payload) == batch.payload
                     assert len(payload[2]) == batch.count
                     logged += payload[2]
+            assert replayed.keyspace.table.entries() == table.entries()
+            assert replayed.keyspace.table.revision == table.revision
             # The times of a SET with an expiration are its own.
             entries = {
                 key: (entry.value, entry.version, entry.expires_at_ms > 0)

@@ -23,7 +23,7 @@ NOW = 1_000_000
 KEYS = (b"a", b"b", b"c", b"d")
 LONG = b"v" * 500
 VALUES = (b"", b"9", b"-9", b"%d" % (2**63 - 1), LONG)
-SIMPLE = (*get_args(c.SimpleCommand), c.Read, c.ReadPrefix)
+SIMPLE = (*get_args(c.SimpleCommand), c.Read)
 CONTAINERS = (c.Exec, c.Atomic, c.Bounded)
 TRIALS = 200
 
@@ -168,8 +168,7 @@ def test_a_command_names_every_field_that_holds_a_key_or_a_value(trials: list[Tr
             field = fields.pop()
             if isinstance(field, tuple):
                 fields += field
-            # A prefix is named as a pattern, and a key after which to go on is below it.
-            assert not isinstance(field, bytes) or field in named or type(command) is c.ReadPrefix
+            assert not isinstance(field, bytes) or field in named
 
 
 def test_only_growing_commands_add_data(trials: list[Trial]) -> None:

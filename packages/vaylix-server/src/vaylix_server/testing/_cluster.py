@@ -124,6 +124,7 @@ class ClusterProcesses:
             f"--password={self.password}",
             *self._flags,
             *flags,
+            wrapper=self._wrapper,
         )
         node.wait_until_listening()
         return address
