@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import os
+import tracemalloc
 
 import pytest
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorReply, Ok
-from vaylix_server.limits.memory import container_limit, held_bytes
+from vaylix_server.limits.memory import _ENTRY_BYTES, container_limit, held_bytes
 from vaylix_server.settings import Settings
 from vaylix_server.testing import serve_in_memory
+from vaylix_storage import Keyspace
 
 MIB = 1024 * 1024
 
@@ -43,6 +45,19 @@ async def test_at_the_limit_data_shrinks_and_grows_back_and_reads_go_on(tmp_path
         assert await client.ask(vtp.Del((kept[0], kept[1]))) == vtp.CountReply(2)
         memory.poll()
         assert await client.ask(vtp.Set(b"again", value)) == Ok()
+
+
+def test_the_estimate_for_a_key_is_close_to_what_it_takes():
+    keyspace, count = Keyspace(), 50_000
+    keyspace.enable_revisions()
+    tracemalloc.start()
+    try:
+        keyspace.set_all([b"%d" % key for key in range(count)], [b"v"] * count, 1_700_000_000_000)
+        taken, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    estimate = _ENTRY_BYTES * count
+    assert 0.75 * estimate < taken - keyspace.table.content_bytes < estimate
 
 
 @pytest.fixture

@@ -22,6 +22,7 @@ __all__ = [
     "HEADER",
     "HEADER_BYTES",
     "PACKED_VALUE_BYTES_MAX",
+    "VERSION",
     "expiry_of",
     "live_value",
     "pack",
@@ -38,9 +39,12 @@ PACKED_VALUE_BYTES_MAX: Final = 448
 
 HEADER: Final = Struct("<QQ")
 HEADER_BYTES: Final = HEADER.size
+# The beginning of the header: a write needs no more of the entry that it replaces.
+VERSION: Final = Struct("<Q")
 # Looked up once; and compiled code needs the result types.
 _encode_header: Final[Callable[[int, int], bytes]] = HEADER.pack
 _decode_header: Final[Callable[[bytes], tuple[int, int]]] = HEADER.unpack_from
+_decode_version: Final[Callable[[bytes], tuple[int]]] = VERSION.unpack_from
 
 
 def pack(entry: Entry) -> Held:
@@ -82,7 +86,7 @@ def value_bytes_of(held: Held) -> int:
 
 def version_of(held: Held) -> int:
     """Return the version of the entry that is held."""
-    return _decode_header(held)[0] if isinstance(held, bytes) else held.version
+    return _decode_version(held)[0] if isinstance(held, bytes) else held.version
 
 
 def revision_of(held: Held) -> int:

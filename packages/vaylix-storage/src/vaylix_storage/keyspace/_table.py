@@ -32,6 +32,7 @@ from vaylix_storage.keyspace._packing import (
     HEADER,
     HEADER_BYTES,
     PACKED_VALUE_BYTES_MAX,
+    VERSION,
     expiry_of,
     live_value,
     pack,
@@ -206,8 +207,9 @@ class Table:
         if not keys:
             return
         encode_header: Callable[[int, int], bytes] = HEADER.pack
-        decode_header: Callable[[bytes], tuple[int, int]] = HEADER.unpack_from
-        first, step = self.next_revision(now_ms), int(self.has_revisions)
+        decode_version: Callable[[bytes], tuple[int]] = VERSION.unpack_from
+        step = int(self.has_revisions)
+        revision = self.next_revision(now_ms) - step
         shards = self._shards_of(keys)
         # Kept until the end, so that what is replaced is freed in one loop, too.
         before = _look_up(keys, shards)
@@ -215,31 +217,30 @@ class Table:
         index = self.index
         if self.changed is not None:
             self.changed += keys
-        crowd_keys = 0 if self.crowds else self._crowd_keys
+        shard_keys_max, value_bytes_max = self.fast_path_limits()
         for position, key in enumerate(keys):
-            revision = self.revision = first + position * step
+            revision += step
             value = values[position]
             shard = shards[position]
             # Not from `before`: the same key may have been set a moment ago.
             old = shard.get(key)
-            if (
-                self._is_watched
-                or len(value) > PACKED_VALUE_BYTES_MAX
-                or (old is None and len(shard) >= crowd_keys)
-            ):
-                self.set_plain(key, value, now_ms)
-            elif old is None:
+            value_bytes = len(value)
+            if value_bytes <= value_bytes_max and isinstance(old, bytes):
+                version = decode_version(old)[0]
+                if version < U64_MAX:
+                    version += 1
+                shard[key] = encode_header(version, revision) + value
+                new_bytes += HEADER_BYTES + value_bytes - len(old)
+            elif value_bytes <= value_bytes_max and old is None and len(shard) < shard_keys_max:
                 shard[key] = encode_header(1, revision) + value
                 if index is not None:
                     index.insert(key)
                 new_count += 1
-                new_bytes += len(key) + len(value)
-            elif isinstance(old, bytes):
-                version = decode_header(old)[0]
-                shard[key] = encode_header(version + (version < U64_MAX), revision) + value
-                new_bytes += HEADER_BYTES + len(value) - len(old)
+                new_bytes += len(key) + value_bytes
             else:
+                self.revision = revision
                 self.set_plain(key, value, now_ms)
+        self.revision = revision
         self.entry_count += new_count
         self.content_bytes += new_bytes
         before.clear()
