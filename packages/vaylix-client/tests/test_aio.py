@@ -214,11 +214,11 @@ async def test_a_request_that_cannot_be_encoded_harms_nobody_else() -> None:
         assert results[2] == b"1"
 
 
-async def test_an_expiry_that_is_no_whole_number_is_the_error_of_one_call() -> None:
+async def test_a_cursor_that_is_no_whole_number_is_the_error_of_one_call() -> None:
     async with ToyServer() as server, await connect(server.url) as client:
         results = await asyncio.gather(
             client.set("a", "1"),
-            client.set("b", "1", ex=1.5),  # type: ignore[arg-type]
+            client.scan_page(1.5),  # type: ignore[arg-type]
             client.get("a"),
             return_exceptions=True,
         )

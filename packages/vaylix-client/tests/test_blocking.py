@@ -174,12 +174,12 @@ def test_a_request_that_cannot_be_encoded_harms_nobody_else(client: Client) -> N
     assert client.get("a") is None
 
 
-def test_an_expiry_that_is_no_whole_number_is_the_error_of_one_call(
+def test_a_cursor_that_is_no_whole_number_is_the_error_of_one_call(
     server: ToyServer, client: Client
 ) -> None:
     pipe = client.pipeline()
     pipe.set("a", "1")
-    pipe.set("b", "1", px=1.5)  # type: ignore[arg-type]
+    pipe.scan_page(1.5)  # type: ignore[arg-type]
     found = pipe.get("a")
     with pytest.raises(InvalidCallError):
         pipe.__exit__(None, None, None)
@@ -404,10 +404,13 @@ def test_a_call_that_waited_for_another_thread_has_the_rest_of_its_time(
     exchange_all, transact = SocketLink.exchange_all, SocketLink.transact
 
     def noted_exchange(
-        link: SocketLink, calls: Sequence[Call[object] | RawCommand], seconds: float | None
+        link: SocketLink,
+        calls: Sequence[Call[object] | RawCommand],
+        seconds: float | None,
+        latest: float | None = None,
     ) -> list[Outcome]:
         left.append(seconds)
-        return exchange_all(link, calls, seconds)
+        return exchange_all(link, calls, seconds, latest)
 
     def noted_transaction(
         link: SocketLink, plan: TransactionPlan, seconds: float | None

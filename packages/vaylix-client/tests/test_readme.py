@@ -13,7 +13,9 @@ _README = Path(__file__).parents[1] / "README.md"
 _BLOCKS = re.findall(r"```python\n(.*?)```", _README.read_text(encoding="utf-8"), re.DOTALL)
 
 
-@pytest.mark.parametrize(("position", "output"), [(0, "visits: 4\n"), (1, "a: 2\n")])
+@pytest.mark.parametrize(
+    ("position", "output"), [(0, "visits: 4\n"), (1, "a: 2\n"), (2, "{'config/db': b'db1,db2'}\n")]
+)
 def test_the_examples_run(position: int, output: str) -> None:
     with toy_server_thread() as server:
         program = _BLOCKS[position].replace(":9173", f":{server.port}")
@@ -28,4 +30,4 @@ def test_the_examples_run(position: int, output: str) -> None:
 
 
 def test_all_examples_are_tested() -> None:
-    assert len(_BLOCKS) == 2
+    assert len(_BLOCKS) == 3

@@ -4,18 +4,16 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import inspect
-from contextlib import asynccontextmanager
+from contextlib import suppress
 
 import pytest
 
+from support.client_kinds import call, following, kinds, opened
 from vaylix_client import (
     ConnectError,
     NotSentError,
-    Pool,
     _leader_watch,
     _watches,
-    blocking,
     connect,
 )
 from vaylix_client.errors import PermissionDeniedError, QuotaExceededError
@@ -33,39 +31,11 @@ from vaylix_protocol import (
     error_reply,
 )
 
-kinds = pytest.mark.parametrize("kind", ["asyncio", "asyncio pool", "blocking", "blocking pool"])
-
 
 @pytest.fixture(autouse=True)
 def _long_polls(monkeypatch):
     # So that a test cannot pass by the next poll.
     monkeypatch.setattr(_watches, "_POLL_SECONDS", 600)
-
-
-async def call(function, *arguments):
-    result = await asyncio.to_thread(function, *arguments)
-    return await result if inspect.isawaitable(result) else result
-
-
-@asynccontextmanager
-async def opened(kind, url, **options):
-    makers = {
-        "asyncio": connect,
-        "asyncio pool": Pool,
-        "blocking": blocking.connect,
-        "blocking pool": blocking.Pool,
-    }
-    client = await call(lambda: makers[kind](url, **options))
-    try:
-        yield client
-    finally:
-        await call(client.close)
-
-
-def following(watch):
-    """Return a task for the next state."""
-    is_async = inspect.isasyncgen(watch)
-    return asyncio.ensure_future(anext(watch) if is_async else asyncio.to_thread(next, watch))
 
 
 async def waiting(server, count=1):
@@ -148,15 +118,32 @@ async def test_a_watch_survives_a_restart_and_a_lost_leader(kind):
         assert (await state).value == b"1"
 
 
-@kinds
-async def test_a_watch_outlasts_the_call_timeout_and_leaves_a_connection_that_hangs(
+@pytest.mark.parametrize("kind", ["asyncio pool", "blocking pool"])
+async def test_a_wait_outlasts_the_call_timeout(kind):
+    async with ToyServer() as server, opened(kind, server.url, call_timeout_seconds=0.01) as pool:
+        watch = pool.watch("k")
+        await following(watch)
+        state = following(watch)
+        await waiting(server)
+        await asyncio.sleep(0.05)
+        put(server, b"k", b"1")
+        assert (await state).value == b"1"
+        assert [type(each) for each in server.received].count(Wait) == 1
+
+
+@pytest.mark.parametrize("kind", ["asyncio", "blocking"])
+async def test_a_watch_leaves_a_connection_that_hangs_even_without_a_call_timeout(
     kind, monkeypatch
 ):
     monkeypatch.setattr(_watches, "_POLL_SECONDS", 0.01)
     monkeypatch.setattr(_watches, "GRACE_SECONDS", 0.1)
+    monkeypatch.setattr("vaylix_client.aio._WATCH_LATE_SECONDS", 0.01)
     async with ToyServer() as server, opened(kind, server.url, call_timeout_seconds=None) as client:
-        watch = client.watch("k")
-        await following(watch)
+        # On a loaded machine the first login can take longer than those times.
+        while True:
+            with suppress(ConnectError):
+                await following(watch := client.watch("k"))
+                break
         for session in server.sessions:
             session.pause_reading()
         put(server, b"k", b"1")

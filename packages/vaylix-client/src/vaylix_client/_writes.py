@@ -16,7 +16,7 @@ from vaylix_client._read_commands import ReadCommands
 from vaylix_client._retry import backoff_seconds
 from vaylix_client._session import not_sent_after
 from vaylix_client._steps import Pause, is_transient, send
-from vaylix_client.errors import ClientError, ConflictError, OutcomeUnknownError
+from vaylix_client.errors import ClientError, ConflictError, NotSentError, OutcomeUnknownError
 from vaylix_protocol import Atomic, RevisionGuard, Set
 from vaylix_protocol import Item as WireItem
 
@@ -31,6 +31,7 @@ __all__ = ["checked", "exactly_once", "update"]
 
 T = TypeVar("T")
 
+_UNSENT_RETRIES_MAX: Final = 3
 _CONFLICT_PAUSE_SECONDS_MIN: Final = 0.002
 _CONFLICT_DOUBLINGS_MAX: Final = 8
 
@@ -40,7 +41,7 @@ def exactly_once(runtime: Runtime, call: OnceCall[T]) -> Steps[T]:
     deadline = runtime.now() + call.retry_seconds
     attempt = Call(call.command, call.decode)
     try:
-        return (yield from send(attempt))
+        return (yield from _send_again_if_unsent(runtime, attempt))
     except OutcomeUnknownError as unknown:
         return (yield from _repeat(runtime, attempt, unknown, deadline))
 
@@ -75,7 +76,7 @@ def update(
         guards = [RevisionGuard(name, item.revision, item.expires_at_ms)] * copies
         call = atomic_call(guards, [Set(name, value, keep_ttl=True)], once)
         try:
-            result = yield from send(call)
+            result = yield from _send_again_if_unsent(runtime, call)
         except OutcomeUnknownError as unknown:
             # An absent key can have been written and deleted since, so its guard may hold twice.
             if once is not None or item.value is None:
@@ -94,12 +95,23 @@ def update(
         yield Pause(runtime.random() * longest)
 
 
+def _send_again_if_unsent(runtime: Runtime, call: Call[T]) -> Steps[T]:
+    """Send a call, on the next connection if this one ends before the call has left."""
+    for _ in range(_UNSENT_RETRIES_MAX):
+        try:
+            return (yield from send(call))
+        except NotSentError as error:
+            if isinstance(error, TimeoutError) or runtime.is_closed():
+                raise
+    return (yield from send(call))
+
+
 def _read(runtime: Runtime, key: bytes, deadline: float) -> Steps[Item]:
     """Read a key. A lost answer is not reported, since it would look like that of the write."""
     attempts = 0
     while True:
         try:
-            return (yield from send(ReadCommands.read(key)))
+            return (yield from _send_again_if_unsent(runtime, ReadCommands.read(key)))
         except OutcomeUnknownError as error:
             if runtime.now() >= deadline or runtime.is_closed():
                 raise not_sent_after(error) from error
