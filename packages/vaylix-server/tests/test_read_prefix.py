@@ -7,9 +7,11 @@ import asyncio
 import pytest
 
 import vaylix_protocol as vtp
+from support.local_cluster import LocalCluster, until
 from vaylix_server.settings import Settings
 from vaylix_server.testing import MemoryEngine, serve_in_memory
 from vaylix_server.waits import index_builder
+from vaylix_server.waits.prefix_reads import ROUND_KEYS
 
 OPEN = Settings(disable_auth=True)
 PASSWORD = "a long password 1"
@@ -73,6 +75,34 @@ async def test_others_are_served_while_the_index_is_built(tmp_path, monkeypatch)
         assert keys_of(await reader.receive()) == [b"p/a"]
         assert await reader.receive() == vtp.Value(b"PONG")
         assert services.index.is_ready
+
+
+async def test_readers_of_a_large_prefix_take_turns_with_other_clients(tmp_path) -> None:
+    async with serve_in_memory(tmp_path, OPEN) as server:
+        other, *readers = [await server.handshake() for _ in range(31)]
+        fill(server, ROUND_KEYS)
+        read, metrics = vtp.ReadPrefix(b"other/", None, 1), server.server.services.metrics
+        page, before = await other.ask(read), metrics.fast_path_reads
+        for reader in readers:
+            reader.send(read)
+        assert (await other.ask(vtp.ReadPrefix(b"small/"))).items == ()
+        assert metrics.fast_path_reads - before < 10
+        assert [(await reader.receive()).tag for reader in readers] == [page.tag] * 30
+
+
+async def test_every_node_serves_all_readers_of_a_large_prefix(tmp_path) -> None:
+    async with LocalCluster(tmp_path) as cluster:
+        leader, follower, _ = await cluster.roles()
+        await leader.client.ask_all([vtp.Set(b"p/%d" % each, b"") for each in range(ROUND_KEYS)])
+        read = vtp.ReadPrefix(b"p/", None, 1)
+
+        async def is_served() -> bool:
+            return isinstance(await follower.ask(read), vtp.ItemPage)
+
+        await until(is_served)
+        readers = [await node.connect() for node in (leader, follower) for _ in range(5)]
+        replies = await asyncio.gather(*(reader.ask_all([read] * 3) for reader in readers))
+        assert {page.tag.count for pages in replies for page in pages} == {ROUND_KEYS}
 
 
 @pytest.mark.parametrize(

@@ -41,6 +41,7 @@ from vaylix_server.system.system_time import boot_ms, wall_ms
 from vaylix_server.waits.engine_tags import EngineTags
 from vaylix_server.waits.index_builder import IndexBuilder
 from vaylix_server.waits.keyspace_tags import KeyspaceTags
+from vaylix_server.waits.prefix_reads import PrefixReadQueue
 from vaylix_server.waits.registry import WaitRegistry
 from vaylix_server.write.engine import Engine
 from vaylix_server.write.persist import LocalPersister
@@ -309,6 +310,7 @@ class Foundation:
             tasks=TaskRunner(run_path if cluster is None else cluster.forwarding.forwarder.path),
             waits=WaitRegistry(tags, machine.access, self.metrics),
             index=index,
+            prefix_reads=PrefixReadQueue(machine.keyspace, confirmer),
             metrics=self.metrics,
             problems=self.problems,
             log=self.log,

@@ -27,6 +27,7 @@ if TYPE_CHECKING:
     from vaylix_server.telemetry.metrics import Metrics
     from vaylix_server.telemetry.problems import Problems
     from vaylix_server.waits.index_builder import IndexBuilder
+    from vaylix_server.waits.prefix_reads import PrefixReadQueue
     from vaylix_server.waits.registry import WaitRegistry
     from vaylix_server.write.engine import Engine
     from vaylix_server.write.read_confirmer import ReadConfirmer
@@ -60,6 +61,7 @@ class Services:
     tasks: TaskRunner
     waits: WaitRegistry
     index: IndexBuilder
+    prefix_reads: PrefixReadQueue
     metrics: Metrics
     problems: Problems
     log: EventLog

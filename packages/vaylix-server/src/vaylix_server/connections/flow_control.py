@@ -69,8 +69,8 @@ class Hold(enum.Flag):
     BARRIER = enum.auto()
     # A read waits until this node is known to be current.
     CONFIRMATION = enum.auto()
-    # READ PREFIX waits for the index of the keys.
-    INDEX = enum.auto()
+    # READ PREFIX waits for the index of the keys, or for its turn.
+    PREFIX = enum.auto()
     # A WAIT is open. Reading goes on until the next request, which ends it.
     WAIT = enum.auto()
     # The connection is being closed, or is lost.

@@ -35,7 +35,7 @@ from vaylix_server.cluster.network.wire import PEER_NAME
 from vaylix_server.commands.actions import Action, End, HandOver, Poll, Read, Retry, Start, Submit
 from vaylix_server.commands.audited import name_of
 from vaylix_server.commands.dispatcher import Dispatcher
-from vaylix_server.commands.handlers.prefixes import awaits_index
+from vaylix_server.commands.handlers.prefixes import may_read
 from vaylix_server.connections.confirmed_reads import ConfirmedReads
 from vaylix_server.connections.data_path import DataPath
 from vaylix_server.connections.fast_path import GETS_PER_STEP_MAX, OUT_BYTES_MAX
@@ -119,6 +119,8 @@ class Session:
         self._is_overdue = False
         self._linger: asyncio.TimerHandle | None = None
         self._wait: Wait | None = None
+        # The READ PREFIX that was postponed has its turn.
+        self._has_prefix_turn = False
         self.number = 0
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -625,15 +627,24 @@ class Session:
         self._release(Hold.BARRIER)
 
     def _postpones(self, request: Request) -> bool:
-        """Hold a WAIT until earlier writes are answered, and READ PREFIX until it has its index."""
-        command = request.command
-        if isinstance(command, vtp.ReadPrefix):
-            if awaits_index(self._caller, command.prefix):
-                self._hold(Hold.INDEX)
-                self._services.index.when_ready(partial(self._release, Hold.INDEX))
-        elif self.replies.waiting:
-            self._hold(Hold.IN_FLIGHT)
+        """Hold a WAIT behind earlier writes, and READ PREFIX until it has its index and turn."""
+        command, services = request.command, self._services
+        if isinstance(command, vtp.Wait):
+            if self.replies.waiting:
+                self._hold(Hold.IN_FLIGHT)
+        elif isinstance(command, vtp.ReadPrefix) and may_read(self._caller, command.prefix):
+            if not services.index.is_ready:
+                self._hold(Hold.PREFIX)
+                services.index.when_ready(partial(self._release, Hold.PREFIX))
+            elif self._has_prefix_turn:
+                self._has_prefix_turn = False
+            elif not services.prefix_reads.admit(command.prefix, self._on_prefix_turn):
+                self._hold(Hold.PREFIX)
         return self._is_held
+
+    def _on_prefix_turn(self) -> None:
+        self._has_prefix_turn = True
+        self._release(Hold.PREFIX)
 
     def _read_during(self, wait: Wait) -> None:
         """Read until the next request or the end of the input, and then end the WAIT."""

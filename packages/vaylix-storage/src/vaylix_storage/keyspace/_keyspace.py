@@ -18,7 +18,7 @@ from vaylix_storage import commands as c
 from vaylix_storage.keyspace import _semantics as semantics
 from vaylix_storage.keyspace._atomic import apply_atomic
 from vaylix_storage.keyspace._operations import OPERATIONS, is_write
-from vaylix_storage.keyspace._prefix import key_tag, prefix_tag
+from vaylix_storage.keyspace._prefix import indexed_count, key_tag, prefix_tag
 from vaylix_storage.keyspace._results import (
     Answer,
     CommandFailure,
@@ -260,6 +260,10 @@ class Keyspace(KeyspaceState):
         A prefix with more than `PREFIX_KEYS_MAX` keys has no tag.
         """
         return (prefix_tag if is_prefix else key_tag)(self._table, name, now_ms)
+
+    def indexed_count(self, prefix: bytes, count_max: int) -> int:
+        """Return how many keys a read of the prefix visits, but at most `count_max`."""
+        return indexed_count(self._table, prefix, count_max)
 
     def scan(self, cursor: int, pattern: bytes | None, count: int | None, now_ms: int) -> ScanPage:
         """Return a page of keys; start with cursor 0, end when the returned cursor is 0.

@@ -9,7 +9,7 @@ from __future__ import annotations
 from bisect import bisect_left
 from typing import TYPE_CHECKING, Final
 
-from vaylix_storage.keyspace._packing import expiry_of, revision_of, unpack
+from vaylix_storage.keyspace._packing import HEADER_BYTES, revision_of
 from vaylix_storage.keyspace._results import (
     PREFIX_KEYS_MAX,
     Item,
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
     from vaylix_storage import commands as c
     from vaylix_storage.keyspace._table import Table
 
-__all__ = ["key_tag", "prefix_page", "prefix_tag"]
+__all__ = ["indexed_count", "key_tag", "prefix_page", "prefix_tag"]
 
 _NO_TAG: Final[tuple[Tag | None, int]] = (None, 0)
 
@@ -41,6 +41,16 @@ def prefix_tag(table: Table, prefix: bytes, now_ms: int) -> tuple[Tag | None, in
     return _tag_of(table, _blocks(table, prefix, prefix), now_ms)
 
 
+def indexed_count(table: Table, prefix: bytes, count_max: int) -> int:
+    """Return how many keys have a prefix, dead ones included, but at most `count_max`."""
+    count = 0
+    for keys in _blocks(table, prefix, prefix):
+        count += len(keys)
+        if count >= count_max:
+            return count_max
+    return count
+
+
 def prefix_page(table: Table, command: c.ReadPrefix, now_ms: int) -> ItemPage:
     """Return a page within the bounds of the command, but with at least one item if one is left."""
     prefix = command.prefix
@@ -52,10 +62,12 @@ def prefix_page(table: Table, command: c.ReadPrefix, now_ms: int) -> ItemPage:
     items: list[Item] = []
     for keys in _blocks(table, prefix, start):
         for position, held in enumerate(table.held_by(keys)):
-            if held is None or 0 < expiry_of(held) <= now_ms:
+            if isinstance(held, bytes):
+                item = Item(keys[position], held[HEADER_BYTES:], revision_of(held), 0)
+            elif held is None or 0 < held.expires_at_ms <= now_ms:
                 continue
-            entry = unpack(held)
-            item = Item(keys[position], entry.value, entry.revision, entry.expires_at_ms)
+            else:
+                item = Item(keys[position], held.value, held.revision, held.expires_at_ms)
             page_bytes += item_bytes(item)
             if len(items) == count or (items and bytes_max is not None and page_bytes > bytes_max):
                 return ItemPage(now_ms, tuple(items), has_more=True, tag=tag)
@@ -67,17 +79,16 @@ def _tag_of(table: Table, blocks: Iterable[list[bytes]], now_ms: int) -> tuple[T
     highest = count = first_expiry_ms = 0
     for keys in blocks:
         for held in table.held_by(keys):
-            if held is None:
+            if isinstance(held, bytes):
+                revision = revision_of(held)
+            elif held is None or 0 < (expires_at_ms := held.expires_at_ms) <= now_ms:
                 continue
-            expires_at_ms = expiry_of(held)
-            if expires_at_ms:
-                if expires_at_ms <= now_ms:
-                    continue
-                if not first_expiry_ms or expires_at_ms < first_expiry_ms:
+            else:
+                revision = held.revision
+                if expires_at_ms and not 0 < first_expiry_ms <= expires_at_ms:
                     first_expiry_ms = expires_at_ms
             count += 1
-            revision = revision_of(held)
-            if revision > highest:  # noqa: PLR1730 - a call of `max` would double the time.
+            if revision > highest:  # noqa: PLR1730 - a call of `max` would be slower.
                 highest = revision
         if count > PREFIX_KEYS_MAX:
             return _NO_TAG

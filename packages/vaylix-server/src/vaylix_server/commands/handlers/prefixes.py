@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from vaylix_server.commands.caller import Caller
     from vaylix_storage import commands as log
 
-__all__ = ["awaits_index", "beyond_grant", "read"]
+__all__ = ["beyond_grant", "may_read", "read"]
 
 
 def beyond_grant(prefix: bytes) -> ErrorReply:
@@ -24,12 +24,11 @@ def beyond_grant(prefix: bytes) -> ErrorReply:
     return ErrorReply(code.code, code.title, why)
 
 
-def awaits_index(caller: Caller, prefix: bytes) -> bool:
-    """Return whether a READ PREFIX has to wait for the index. One that is refused builds none."""
+def may_read(caller: Caller, prefix: bytes) -> bool:
+    """Return whether a READ PREFIX will be served. One that is refused builds no index."""
     services, readable = caller.services, caller.readable
     return (
-        not services.index.is_ready
-        and services.engine is None
+        services.engine is None
         and caller.transaction is None
         and readable is not None
         and readable.has_prefix(prefix)
