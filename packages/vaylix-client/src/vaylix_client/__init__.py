@@ -14,6 +14,7 @@ if TYPE_CHECKING:
     from vaylix_client import blocking
     from vaylix_client._call import MISSING, Call, Missing, Page
     from vaylix_client._item import Item, ItemPage, Sum
+    from vaylix_client._lock import Lock
     from vaylix_client._pending import Pending
     from vaylix_client._settings import ConnectOptions
     from vaylix_client.aio import Client, Pipeline, Transaction, connect
@@ -42,6 +43,7 @@ __all__ = [
     "InvalidCallError",
     "Item",
     "ItemPage",
+    "Lock",
     "Missing",
     "NotSentError",
     "OutcomeUnknownError",
@@ -63,6 +65,7 @@ __all__ = [
 _MODULES = {
     "vaylix_client._call": ("MISSING", "Call", "Missing", "Page"),
     "vaylix_client._item": ("Item", "ItemPage", "Sum"),
+    "vaylix_client._lock": ("Lock",),
     "vaylix_client._pending": ("Pending",),
     "vaylix_client._settings": ("ConnectOptions",),
     "vaylix_client.aio": ("Client", "Pipeline", "Transaction", "connect"),

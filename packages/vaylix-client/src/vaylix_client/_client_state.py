@@ -26,9 +26,7 @@ class ClientState(Generic[LinkT]):
 
     def __init__(self, settings: Settings, route: Route | None) -> None:
         self._settings = settings
-        self._configured_login = (
-            (settings.user, settings.password) if settings.authenticate else None
-        )
+        self._configured_login = settings.login
         self._login = self._configured_login
         self._link: LinkT | None = None
         # Of the latest connection, also after it has ended.

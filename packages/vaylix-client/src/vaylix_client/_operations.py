@@ -11,8 +11,10 @@ from vaylix_client import _watches, _writes
 from vaylix_client._atomic import ONCE_SECONDS, once_of
 from vaylix_client._command import AsyncExecutor
 from vaylix_client._driver import run_steps
+from vaylix_client._lock import Lock
+from vaylix_client._lock_base import DEFAULT_TTL_SECONDS
 from vaylix_client._session import Cause
-from vaylix_client._steps import Runtime, Send
+from vaylix_client._steps import Poll, Runtime, Send
 from vaylix_client._watch_connections import Subscription
 
 if TYPE_CHECKING:
@@ -21,8 +23,9 @@ if TYPE_CHECKING:
     from vaylix_client._arguments import Key, Lifetime, Value
     from vaylix_client._call import Call
     from vaylix_client._item import Item
+    from vaylix_client._lock_keeper import LockKeeper
     from vaylix_client._settings import Settings
-    from vaylix_client._steps import Poll, Steps
+    from vaylix_client._steps import Steps
     from vaylix_client._watch_connections import WatchConnections
     from vaylix_protocol import Selector
 
@@ -32,13 +35,14 @@ T = TypeVar("T")
 
 
 class AsyncOperations(AsyncExecutor):
-    """Runs the steps of `_writes` and `_watches`, which both kinds of client share."""
+    """Runs the steps of writes, watches and locks, which both kinds of client share."""
 
     __slots__ = ()
 
     _settings: Settings
     _is_closed: bool
     _watch_connections: WatchConnections
+    _lock_keeper: LockKeeper
 
     async def update(
         self,
@@ -56,6 +60,23 @@ class AsyncOperations(AsyncExecutor):
         """
         steps = _writes.update(self._runtime(), key, change, once_of(once, once_ttl))
         return await self._run(steps)
+
+    def lock(
+        self,
+        name: Key,
+        *,
+        ttl: Lifetime = DEFAULT_TTL_SECONDS,
+        wait: Lifetime | None = None,
+        value: Value = b"",
+    ) -> Lock:
+        """Return the lock with the key `name`: `async with client.lock(name) as lock:`.
+
+        It expires `ttl` seconds after its last renewal, and is renewed every third of that, on an
+        extra connection. `wait` limits the wait for another owner: 0 tries once, `None` waits for
+        ever. Others see `value` as `lock_value` of the key's item. It is not reentrant, nor fair.
+        """
+        runtime, keeper = self._runtime(), self._lock_keeper
+        return Lock(self._run, runtime, keeper, name=name, ttl=ttl, wait=wait, value=value)
 
     async def read_prefix(self, prefix: Key) -> list[Item]:
         """Return the sorted items below a literal prefix, all of one state.
@@ -97,7 +118,8 @@ class AsyncOperations(AsyncExecutor):
         return await run_steps(steps, self._perform)
 
     async def _perform(self, step: Send | Poll) -> object:
-        assert isinstance(step, Send), "a poll needs a connection of its own"
+        if isinstance(step, Poll):
+            return await self._wait_for_change(step.selector, step.seconds)
         if step.deadline is None:
             return await self.execute(step.call)
         return await self._execute_until(step.call, step.deadline)

@@ -131,8 +131,12 @@ class Route:
             return None
         if waited_seconds >= self.connect_seconds:
             return None
-        self._leader = named_leader(error.message, self.only) or self._leader
+        self.note_refusal(error)
         return PAUSE_SECONDS
+
+    def note_refusal(self, error: ClientError) -> None:
+        """Record the leader that an error names, if it names one."""
+        self._leader = named_leader(error.message, self.only) or self._leader
 
     def no_leader(self) -> ConnectError:
         """Return the error for a cluster in which no node leads."""

@@ -107,6 +107,11 @@ class Settings:
         return f"{host}:{self.port}"
 
     @property
+    def login(self) -> tuple[str, str] | None:
+        """User and password for AUTH, if one is sent."""
+        return (self.user, self.password) if self.authenticate else None
+
+    @property
     def tls_name(self) -> str:
         """The name that the certificate must have: the host without the zone of an IPv6 address."""
         return self.host.partition("%")[0] if ":" in self.host else self.host

@@ -19,6 +19,7 @@ from vaylix_client._dial import dial_leader
 from vaylix_client._forks import watch_forks
 from vaylix_client._leader_watch import REPLACED
 from vaylix_client._link import Link
+from vaylix_client._lock_keeper import LockKeeper
 from vaylix_client._operations import AsyncOperations
 from vaylix_client._read_commands import ReadCommands
 from vaylix_client._retry import retry_pause_seconds
@@ -218,6 +219,7 @@ class Client(ClientState[Link], AsyncCommands):
         self._dialling: _PendingDial | None = None
         self._is_inherited = False
         self._watch_connections = self._new_watch_connections()
+        self._lock_keeper = LockKeeper(self._route, self._login)
         watch_forks(self)
 
     async def __aenter__(self) -> Self:
@@ -237,6 +239,7 @@ class Client(ClientState[Link], AsyncCommands):
 
     async def close(self) -> None:
         """Close the connection. Calls without an answer end as interrupted; later ones too."""
+        await self._lock_keeper.close()
         self._is_closed = True
         if self._is_inherited:
             return
@@ -270,7 +273,7 @@ class Client(ClientState[Link], AsyncCommands):
             if not is_login_decided(error):
                 link.abort(Cause.io_error("a login was interrupted"))
             raise
-        self._login = (user, password)
+        self._login = self._lock_keeper.login = (user, password)
         link.note_login(self._login)
         await self._watch_connections.close()
 

@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager
 from typing import TYPE_CHECKING, Self, TypeVar
 
 from vaylix_client._forks import watch_forks
+from vaylix_client._lock_keeper import LockKeeper
 from vaylix_client._route import Route
 from vaylix_client._session import Cause
 from vaylix_client._settings import ConnectOptions, resolve
@@ -61,6 +62,7 @@ class Pool(AsyncCommands):
         self._is_closed = False
         self._start_empty()
         self._watch_connections = self._new_watch_connections()
+        self._lock_keeper = LockKeeper(self._route, self._settings.login)
         watch_forks(self)
 
     def _start_empty(self) -> None:
@@ -86,6 +88,7 @@ class Pool(AsyncCommands):
 
     async def close(self) -> None:
         """Close all connections, the ones that are lent too, and refuse all calls."""
+        await self._lock_keeper.close()
         self._is_closed = True
         clients = [client for client, _ in self._idle] + list(self._lent)
         self._idle.clear()

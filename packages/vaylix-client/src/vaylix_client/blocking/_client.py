@@ -21,6 +21,7 @@ from vaylix_client._settings import ConnectOptions, Settings, resolve
 from vaylix_client._wire import check_login, is_login_decided
 from vaylix_client.blocking._dial import dial_leader
 from vaylix_client.blocking._link import RawCommand, SocketLink
+from vaylix_client.blocking._lock_keeper import LockKeeper
 from vaylix_client.blocking._operations import BlockingOperations
 from vaylix_client.blocking._semaphore import FairSemaphore, Waiter
 from vaylix_client.blocking._watch_connections import WatchConnections
@@ -182,6 +183,7 @@ class Client(ClientState[SocketLink], BlockingCommands):
         super().__init__(settings, route)
         self._semaphore = FairSemaphore(1)
         self._watch_connections = self._new_watch_connections()
+        self._lock_keeper = LockKeeper(self._route, self._login)
         watch_forks(self)
 
     def __enter__(self) -> Self:
@@ -202,6 +204,7 @@ class Client(ClientState[SocketLink], BlockingCommands):
     def close(self) -> None:
         """Close the connection, after the call that another thread may have on it."""
         self._is_closed = True
+        self._lock_keeper.close()
         self._watch_connections.close()
         self._exclusively(
             lambda _: self._drop("connection closed by this client"), waits_forever=True
@@ -228,7 +231,7 @@ class Client(ClientState[SocketLink], BlockingCommands):
                 if not is_login_decided(error):
                     link.abort(Cause.io_error("a login was interrupted"))
                 raise
-            self._login = (user, password)
+            self._login = self._lock_keeper.login = (user, password)
             link.note_login(self._login)
 
         self._exclusively(log_in)

@@ -11,6 +11,7 @@ from vaylix_client._route import Route
 from vaylix_client._session import Cause
 from vaylix_client._settings import ConnectOptions, resolve
 from vaylix_client.blocking._client import BlockingCommands, Client, Pipeline, Transaction
+from vaylix_client.blocking._lock_keeper import LockKeeper
 from vaylix_client.blocking._semaphore import FairSemaphore, Waiter
 from vaylix_client.errors import configuration_error
 
@@ -51,6 +52,7 @@ class Pool(BlockingCommands):
         self._idle: deque[Client] = deque()
         self._is_closed = False
         self._watch_connections = self._new_watch_connections()
+        self._lock_keeper = LockKeeper(self._route, self._settings.login)
         watch_forks(self)
 
     def __enter__(self) -> Self:
@@ -67,6 +69,7 @@ class Pool(BlockingCommands):
     def close(self) -> None:
         """Close idle connections now and the ones that are lent when they come back."""
         self._is_closed = True
+        self._lock_keeper.close()
         self._watch_connections.close()
         while (client := self._pop_idle()) is not None:
             client.close()

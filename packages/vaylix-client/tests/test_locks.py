@@ -1,0 +1,588 @@
+"""Locks of both clients and both pools. Their clock moves only when a test moves it."""
+
+from __future__ import annotations
+
+import asyncio
+import importlib
+import os
+import re
+import signal
+import threading
+import time
+from contextlib import asynccontextmanager, suppress
+from datetime import timedelta
+
+import pytest
+
+import vaylix_client
+from vaylix_client import _lease, _lock_clock, _lock_keeper, _lock_steps, blocking, errors
+from vaylix_client.blocking import _lock as blocking_lock
+from vaylix_client.blocking import _lock_keeper as blocking_keeper
+from vaylix_client.testing import Fault, ToyServer, toy_server_thread
+from vaylix_protocol import (
+    Atomic,
+    Auth,
+    Del,
+    Entries,
+    ErrorCode,
+    ExpireMs,
+    Health,
+    Set,
+    Wait,
+    error_reply,
+)
+
+OTHER = b"0" * 32 + b":other"
+
+
+class Clock:
+    seconds = 1000.0
+
+    def __call__(self):
+        return self.seconds
+
+
+@pytest.fixture(autouse=True)
+def clock(monkeypatch):
+    clock = Clock()
+    monkeypatch.setattr(_lock_clock, "now", clock)
+    monkeypatch.setattr(_lock_keeper, "_POLL_SECONDS_MAX", 0.002)
+    monkeypatch.setattr(blocking_keeper, "_POLL_SECONDS", 0.002)
+    monkeypatch.setattr(blocking_lock, "_POLL_SECONDS", 0.002)
+    return clock
+
+
+class Server(ToyServer):
+    """Calls `before` with each ATOMIC, so that a test can set the fault of that one."""
+
+    before = None
+
+    def note(self, command):
+        super().note(command)
+        if isinstance(command, Atomic) and self.before is not None:
+            self.before(command)
+
+    def sent(self, kind):
+        atomics = [each for each in self.received if isinstance(each, Atomic)]
+        return [each for each in atomics if isinstance(each.commands[0], kind)]
+
+    def fail_once(self, kind, fault, then=None):
+        def before(command):
+            self.faults.pop(Atomic, None)
+            if isinstance(command.commands[0], kind) and len(self.sent(kind)) == 1:
+                self.faults[Atomic] = fault
+            elif then is not None and self.sent(kind):
+                then()
+
+        self.before = before
+
+    def put(self, value):
+        self.store.apply(Del((b"job",)) if value is None else Set(b"job", value))
+        self.wake()
+
+    @property
+    def has_waiter(self):
+        return any(isinstance(each, Wait) for each in self.received)
+
+
+class Driver:
+    """One of the four, behind the interface of asyncio."""
+
+    def __init__(self, kind, url):
+        self.is_blocking = kind.startswith("blocking")
+        module = blocking if self.is_blocking else vaylix_client
+        if kind.endswith("pool"):
+            self.client = module.Pool(url, size_max=1)
+        else:
+            self.client = module.Client(vaylix_client._settings.resolve(url, {}))
+
+    async def call(self, function, *arguments):
+        if self.is_blocking:
+            return await asyncio.to_thread(function, *arguments)
+        return await function(*arguments)
+
+    @asynccontextmanager
+    async def block(self, manager):
+        if not self.is_blocking:
+            async with manager as entered:
+                yield entered
+            return
+        entered = await asyncio.to_thread(manager.__enter__)
+        try:
+            yield entered
+        except BaseException as error:
+            await asyncio.to_thread(manager.__exit__, type(error), error, None)
+            raise
+        await asyncio.to_thread(manager.__exit__, None, None, None)
+
+    def lock(self, **options):
+        return self.block(self.client.lock("job", **options))
+
+    async def token(self, **options):
+        async with self.lock(**options) as lock:
+            return lock.token
+
+
+@pytest.fixture(params=["client", "pool", "blocking client", "blocking pool"])
+def kind(request):
+    return request.param
+
+
+@asynccontextmanager
+async def running(kind):
+    async with Server() as server:
+        driver = Driver(kind, server.url)
+        try:
+            yield server, driver
+        finally:
+            await driver.call(driver.client.close)
+
+
+async def until(condition):
+    while not condition():
+        await asyncio.sleep(0.001)
+
+
+async def renewed(lock, clock, seconds=5):
+    """Let time pass, and the pauses between attempts, until a renewal is confirmed."""
+    clock.seconds += seconds
+    while (renew_at := lock._lease.renew_at) < clock.seconds + 4:
+        assert not lock.lost.is_set()
+        clock.seconds = max(clock.seconds, renew_at)
+        await asyncio.sleep(0.001)
+
+
+async def test_a_lock_is_an_expiring_key_whose_revision_is_the_token(kind, clock):
+    async with running(kind) as (server, driver):
+        async with driver.lock(value="host-1") as lock:
+            item = await driver.call(driver.client.read, "job")
+            assert re.fullmatch(rb"[0-9a-f]{32}:host-1", item.value)
+            assert (item.revision, item.ttl, item.lock_value) == (lock.token, 15, b"host-1")
+        assert not server.store.values
+        assert await driver.token(ttl=timedelta(seconds=1.5)) > lock.token
+        assert server.sent(Set)[-1].commands[0].expiration.amount == 1500
+        clock.seconds += 60
+        assert not lock.lost.is_set()
+
+
+async def test_an_uncontended_lock_costs_two_requests_and_no_connection_or_thread(kind):
+    async with running(kind) as (server, driver):
+        await driver.token()
+        threads = {each for each in threading.enumerate() if each.name == "vaylix-locks"}
+        server.received.clear()
+        for _ in range(5):
+            await driver.token()
+        assert list(map(type, server.received)) == [Atomic] * 10
+        assert server.connection_count == 1
+        assert {each for each in threading.enumerate() if each.name == "vaylix-locks"} <= threads
+
+
+async def test_a_lock_is_renewed_after_a_third_of_its_ttl_and_keeps_its_token(kind, clock):
+    async with running(kind) as (server, driver), driver.lock() as lock:
+        for count in range(1, 5):
+            server.advance(5)
+            await renewed(lock, clock)
+            assert len(server.sent(ExpireMs)) == count
+        assert (server.store.revisions[b"job"], server.store.expiries[b"job"]) == (lock.token, 15)
+        assert (server.connection_count, lock.lost.is_set()) == (2, False)
+
+
+@pytest.mark.parametrize("kind", ["pool", "blocking pool"])
+async def test_an_exhausted_pool_holds_up_no_renewal(kind, clock):
+    async with (
+        running(kind) as (_, driver),
+        driver.lock() as lock,
+        driver.block(driver.client.acquire()),
+    ):
+        await renewed(lock, clock)
+
+
+@pytest.mark.parametrize("kind", ["client", "blocking client"])
+async def test_a_transaction_that_hangs_holds_up_no_renewal(kind, clock):
+    async def commit():
+        async with driver.block(driver.client.transaction()) as tx:
+            tx.delete("k")
+
+    async with running(kind) as (server, driver), driver.lock() as lock:
+        server.faults[Del] = Fault.HOLD
+        committing = asyncio.create_task(commit())
+        await until(lambda: isinstance(server.received[-1], Del))
+        await renewed(lock, clock)
+        server.release()
+        await committing
+
+
+@pytest.mark.parametrize("fault", [Fault.DROP, Fault.SWALLOW, Fault.HOLD])
+async def test_a_renewal_without_an_answer_is_repeated_on_a_new_connection(
+    kind, clock, fault, monkeypatch
+):
+    monkeypatch.setattr(_lease, "_REPLY_SECONDS_MAX", 0.1)
+    async with running(kind) as (server, driver), driver.lock() as lock:
+        server.fail_once(ExpireMs, fault)
+        renewing = asyncio.create_task(renewed(lock, clock))
+        await until(lambda: server.sent(ExpireMs))
+        monkeypatch.setattr(_lease, "_REPLY_SECONDS_MAX", 10)
+        await renewing
+        assert server.connection_count >= 3
+
+
+async def test_renewals_follow_the_leader(kind, clock):
+    async with Server() as old, Server() as new:
+        new.store = old.store
+        driver = Driver(kind, f"{old.url},127.0.0.1:{new.port}")
+        async with driver.lock() as lock:
+            await renewed(lock, clock)
+            old.replies[Atomic] = error_reply(ErrorCode.NOT_LEADER)
+            old.replies[Health] = Entries(((b"role", b"follower"),))
+            await renewed(lock, clock)
+            assert new.sent(ExpireMs)
+        assert not new.store.values
+        await driver.call(driver.client.close)
+
+
+@pytest.mark.parametrize("successor", [None, OTHER])
+async def test_a_renewal_that_finds_the_lock_gone_reports_it_and_changes_nothing(
+    kind, clock, successor
+):
+    async with running(kind) as (server, driver):
+        with pytest.raises(errors.LockLostError, match=r"CLI-011.*'job'"):  # noqa: PT012
+            async with driver.lock() as lock:
+                server.put(successor)
+                clock.seconds += 5
+                await driver.call(lock.lost.wait)
+        assert (server.store.values.get(b"job"), server.store.expiries) == (successor, {})
+
+
+async def test_a_loss_that_only_the_release_finds_is_reported_too(kind):
+    async with running(kind) as (server, driver):
+        with pytest.raises(errors.LockLostError):
+            async with driver.lock() as lock:
+                server.put(OTHER)
+        assert lock.lost.is_set()
+        assert server.store.values[b"job"] == OTHER
+
+
+async def test_a_lock_that_a_restore_has_given_a_new_revision_is_lost_and_deleted(kind):
+    async with running(kind) as (server, driver):
+        with pytest.raises(errors.LockLostError):
+            async with driver.lock():
+                server.put(server.store.values[b"job"])
+        assert not server.store.values
+
+
+async def test_a_lock_is_lost_at_nine_tenths_of_its_ttl_while_a_renewal_hangs(kind, clock):
+    async with running(kind) as (server, driver):
+        with pytest.raises(errors.LockLostError, match=r"within 13\.5 s"):  # noqa: PT012
+            async with driver.lock() as lock:
+                server.faults[Atomic] = Fault.HOLD
+                waiting = asyncio.create_task(driver.call(lock.lost.wait))
+                clock.seconds += 5
+                await until(lambda: server.sent(ExpireMs))
+                clock.seconds += 8.4
+                assert not lock.lost.is_set()
+                clock.seconds += 0.2
+                await waiting
+                # The reply that comes now changes nothing.
+                server.release()
+        assert not server.store.values
+
+
+async def test_the_time_of_a_renewal_counts_from_its_sending(kind, clock):
+    async with running(kind) as (server, driver):
+        with pytest.raises(errors.LockLostError):  # noqa: PT012
+            async with driver.lock() as lock:
+                server.before = lambda _: setattr(clock, "seconds", 1009)
+                clock.seconds = 1005
+                await until(lambda: lock._lease.renew_at > 1005)
+                # As after a suspend: no timer has run.
+                server.before, clock.seconds = None, 1018.6
+                assert lock.lost.is_set()
+
+
+async def test_a_loss_does_not_hide_the_exception_of_the_block(kind):
+    async with running(kind) as (server, driver):
+        with pytest.raises(KeyError) as raised:  # noqa: PT012
+            async with driver.lock():
+                server.put(None)
+                raise KeyError
+        assert "CLI-011" in raised.value.__notes__[0]
+
+
+async def test_a_refused_login_is_not_repeated_by_renewals(kind, clock):
+    async with running(kind) as (server, driver):
+        with pytest.raises(errors.LockLostError, match="SRV-008"):  # noqa: PT012
+            async with driver.lock() as lock:
+                server.credentials = ("vaylix", "changed")
+                clock.seconds += 5
+                await until(lambda: lock._lease.renew_at > clock.seconds + 100)
+                clock.seconds += 9
+        assert sum(isinstance(each, Auth) for each in server.received) == 2
+
+
+@pytest.mark.parametrize("kind", ["client", "blocking client"])
+async def test_renewals_use_the_login_of_auth(kind, clock):
+    async with running(kind) as (server, driver):
+        await driver.token()
+        server.credentials = ("ada", "secret")
+        await driver.call(driver.client.auth, "ada", "secret")
+        async with driver.lock() as lock:
+            await renewed(lock, clock)
+
+
+async def test_closing_the_client_loses_its_locks(kind):
+    async with running(kind) as (_, driver):
+        with pytest.raises(errors.LockLostError, match="closed"):  # noqa: PT012
+            async with driver.lock() as lock:
+                await driver.call(driver.client.close)
+                assert lock.lost.is_set()
+
+
+async def test_a_transaction_runs_only_while_its_lock_is_held(kind):
+    async def write(lock, value):
+        async with driver.block(driver.client.transaction()) as tx:
+            tx.check(lock)
+            tx.set("last", value)
+
+    async with running(kind) as (server, driver):
+        async with driver.lock() as first:
+            await write(first, "1")
+        async with driver.lock():
+            with pytest.raises(errors.ConflictError):
+                await write(first, "2")
+        assert server.store.values[b"last"] == b"1"
+
+
+@pytest.mark.parametrize("wait", [0, 0.02])
+async def test_a_held_lock_is_waited_for_only_as_long_as_asked(kind, wait):
+    async with running(kind) as (server, driver):
+        server.put(OTHER)
+        with pytest.raises(errors.LockTimeoutError, match=rf"'job'.* {wait} s") as raised:
+            await driver.token(wait=wait)
+        assert isinstance(raised.value, TimeoutError)
+        assert (server.store.values[b"job"], server.sent(Del)) == (OTHER, [])
+        assert wait or not server.has_waiter
+
+
+async def test_a_waiter_does_not_poll_and_leaves_the_client_usable(kind):
+    async with running(kind) as (server, driver):
+        server.put(OTHER)
+        waiter = asyncio.create_task(driver.token())
+        await until(lambda: server.has_waiter)
+        await driver.call(driver.client.delete, "job")
+        await waiter
+        assert len(server.sent(Set)) == 2
+
+
+async def test_a_waiter_outlasts_a_restart(kind):
+    async with running(kind) as (server, driver):
+        server.put(OTHER)
+        waiter = asyncio.create_task(driver.token())
+        await until(lambda: server.has_waiter)
+        await server.stop()
+        server.put(None)
+        await server.start()
+        assert await waiter
+
+
+async def test_holders_take_turns_and_their_tokens_grow(kind):
+    inside, tokens = [], []
+
+    async def contend():
+        for _ in range(5):
+            async with driver.lock() as lock:
+                inside.append(lock)
+                await asyncio.sleep(0)
+                assert inside == [lock]
+                tokens.append(inside.pop().token)
+
+    async with running(kind) as (_, driver):
+        await asyncio.gather(*(contend() for _ in range(3)))
+    assert tokens == sorted(set(tokens))
+
+
+async def test_an_acquire_whose_answer_is_lost_finds_its_id_and_renews_before_it_returns(kind):
+    async with running(kind) as (server, driver):
+        server.fail_once(Set, Fault.SWALLOW, then=lambda: server.advance(4))
+        async with driver.lock(wait=0) as lock:
+            assert (server.store.revisions, server.store.expiries) == (
+                {b"job": lock.token},
+                {b"job": 15},
+            )
+            server.before = None
+
+
+async def test_an_acquire_that_was_answered_late_renews_before_it_returns(kind, clock):
+    async with running(kind) as (server, driver):
+        server.before = lambda _: setattr(clock, "seconds", 1014)
+        async with driver.lock(wait=0) as lock:
+            assert (len(server.sent(ExpireMs)), lock.lost.is_set()) == (1, False)
+
+
+async def test_a_delayed_duplicate_of_an_acquire_costs_one_ttl_at_most(kind):
+    async with running(kind) as (server, driver):
+        server.fail_once(Set, Fault.DROP)
+        first = await driver.token(wait=0)
+        async with await vaylix_client.connect(server.url) as network:
+            await network.execute(vaylix_client.Call(server.sent(Set)[0], lambda reply: reply))
+        assert server.store.revisions[b"job"] > first
+        waiter = asyncio.create_task(driver.token())
+        await until(lambda: server.has_waiter)
+        server.advance(15)
+        assert await waiter > first
+
+
+async def test_an_acquire_whose_outcome_stays_unknown_says_so(kind, monkeypatch):
+    monkeypatch.setattr(_lock_steps, "ABANDON_SECONDS", 0.01)
+    async with running(kind) as (server, driver):
+        server.faults[Atomic] = Fault.DROP
+        with pytest.raises(errors.OutcomeUnknownError):
+            await driver.token(wait=0, ttl=0.1)
+
+
+@pytest.mark.parametrize("fault", [Fault.DROP, Fault.SWALLOW])
+async def test_a_release_without_an_answer_is_repeated_and_spares_the_successor(kind, fault):
+    def succeed():
+        if not server.store.values:
+            server.put(OTHER)
+
+    async with running(kind) as (server, driver):
+        server.fail_once(Del, fault, then=succeed)
+        await driver.token()
+        assert server.store.values == ({} if fault is Fault.DROP else {b"job": OTHER})
+
+
+@pytest.mark.parametrize("kind", ["client", "pool"])
+async def test_a_cancellation_at_any_step_leaves_no_lock(kind):
+    async with running(kind) as (_server, driver):
+        await driver.token()
+        for turns in range(30):
+            task = asyncio.create_task(driver.token(wait=0))
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            task.cancel()
+            with suppress(asyncio.CancelledError):
+                await task
+            assert await driver.client.get("job") is None
+
+
+@pytest.mark.parametrize("kind", ["client", "pool"])
+async def test_a_second_cancellation_does_not_stop_the_release(kind):
+    async with running(kind) as (server, driver):
+        server.faults[Atomic] = Fault.HOLD
+        task = asyncio.create_task(driver.token())
+        await until(lambda: server.store.values)
+        while not task.done():
+            task.cancel()
+            await asyncio.sleep(0)
+        server.release()
+        await until(lambda: not server.store.values)
+
+
+@pytest.mark.usefixtures("interruptible")
+def test_ctrl_c_during_an_acquire_leaves_no_lock():
+    def interrupt(command):
+        server.faults.clear()
+        if isinstance(command.commands[0], Set):
+            server.faults[Atomic] = Fault.HOLD
+            signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
+
+    with toy_server_thread(Server()) as server, blocking.connect(server.url) as client:
+        server.before = interrupt
+        with pytest.raises(KeyboardInterrupt), client.lock("job"):
+            pass
+        assert (len(server.sent(Set)), client.get("job")) == (1, None)
+
+
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+def test_a_forked_process_leaves_the_lock_to_its_parent_and_renews_its_own(clock):
+    with (
+        toy_server_thread(Server()) as server,
+        blocking.connect(server.url) as client,
+        client.lock("job") as lock,
+    ):
+        asyncio.run(renewed(lock, clock))
+        child = os.fork()
+        if child == 0:
+            try:
+                signal.alarm(60)
+                lock.__exit__(None, None, None)
+                with client.lock("own") as own:
+                    asyncio.run(renewed(own, clock))
+                os._exit(0)
+            finally:
+                os._exit(1)
+        assert os.waitpid(child, 0)[1] == 0
+        assert [each.guards[0].key for each in server.sent(ExpireMs)] == [b"job", b"own"]
+        asyncio.run(renewed(lock, clock))
+
+
+def test_the_thread_ends_when_it_is_idle_and_the_next_lock_starts_one(clock):
+    with toy_server_thread(Server()) as server, blocking.connect(server.url) as client:
+        for _ in range(2):
+            before = set(threading.enumerate())
+            with client.lock("job") as lock:
+                (thread,) = (t for t in set(threading.enumerate()) - before if "locks" in t.name)
+                asyncio.run(renewed(lock, clock))
+            while thread.is_alive():
+                clock.seconds += 100
+                thread.join(0.01)
+
+
+async def test_a_key_with_another_value_is_no_lock_and_stays(kind):
+    async with running(kind) as (server, driver):
+        server.put(b"data")
+        with pytest.raises(errors.NotALockError, match=r"CLI-012.*'job'.*name of its own"):
+            await driver.token()
+        assert server.store.values[b"job"] == b"data"
+
+
+async def test_missing_rights_an_old_server_and_no_server_are_errors_at_once(kind):
+    async with running(kind) as (server, driver):
+        server.replies[Health] = Entries(())
+        with pytest.raises(errors.ClientError, match="need a newer server"):
+            await driver.token()
+        assert not server.sent(Set)
+        server.replies = {Atomic: error_reply(ErrorCode.PERMISSION_DENIED)}
+        with pytest.raises(errors.PermissionDeniedError, match="read and write its key 'job'"):
+            await driver.token()
+        await server.stop()
+        await server.departure()
+        with suppress(errors.ClientError):
+            await driver.call(driver.client.ping)
+        with pytest.raises(errors.ConnectError):
+            await driver.token()
+
+
+@pytest.mark.parametrize(
+    "options",
+    [{"ttl": 0}, {"ttl": float("nan")}, {"ttl": 1e9}, {"wait": -1}, {"wait": float("nan")}],
+)
+def test_bad_times_are_refused_with_the_range(options):
+    with pytest.raises(errors.InvalidCallError, match=f"invalid {next(iter(options))}.*give"):
+        blocking.Pool().lock("job", **options)
+
+
+async def test_a_lock_serves_one_block_after_the_other(kind):
+    async with running(kind) as (_, driver):
+        lock = driver.client.lock("job")
+        with pytest.raises(RuntimeError, match="not acquired"):
+            lock.token  # noqa: B018
+        async with driver.block(lock):
+            first = lock.token
+            with pytest.raises(RuntimeError, match="in use"):
+                async with driver.block(lock):
+                    pass
+        async with driver.block(lock):
+            assert lock.token > first
+
+
+def test_the_clock_counts_a_suspend_where_the_system_can(monkeypatch):
+    assert _lock_clock.CLOCK_ID == time.CLOCK_BOOTTIME
+    try:
+        with monkeypatch.context() as patch:
+            patch.delattr(time, "CLOCK_BOOTTIME")
+            patch.delattr(time, "CLOCK_MONOTONIC")
+            importlib.reload(_lock_clock)
+            assert time.monotonic() <= _lock_clock.now() <= time.monotonic()
+    finally:
+        importlib.reload(_lock_clock)
