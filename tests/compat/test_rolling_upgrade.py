@@ -117,7 +117,7 @@ def test_no_acknowledged_write_is_lost(release: Path, tmp_path: Path) -> None:
         sources = (release / f"{node.pid}.sources").read_text().splitlines()
         assert {Path(source).is_relative_to(release) for source in sources} == {True}
         if name in NAMES:
-            new.start(name).wait_until_listening()
+            new.start(name, "--follower-mode=serve").wait_until_listening()
         else:
             new.add(name, upstream=first)
         new.wait_until_current(name)
@@ -137,6 +137,10 @@ def test_no_acknowledged_write_is_lost(release: Path, tmp_path: Path) -> None:
             shorten_log(client)
         add_replica(new, "new-replica", leader)
         with new.admin(first) as client:
+            # The old leader knows no forwarding, and reads are current all the same.
+            assert f"the leader is {leader} at" in client.ask(vtp.Set(b"k", b"1")).message
+            newest = writer.acknowledged[-1]
+            assert client.ask(vtp.Get(newest)) == vtp.Value(newest)
             assert client.ask(vtp.PromoteFollower()) == vtp.Ok()
             # The old nodes could not apply it.
             assert client.ask(vtp.ClusterMaintenanceOn()).code == "SRV-016"
@@ -145,6 +149,8 @@ def test_no_acknowledged_write_is_lost(release: Path, tmp_path: Path) -> None:
         add_replica(old, "old-replica", first)
         writer.wait_for_more_writes()
         upgrade(leader)
+        with new.admin(leader) as client:
+            assert client.ask(vtp.Incr(b"forwarded")) == vtp.Integer(1)
         upgrade(second)
         with old.admin("old-replica") as client:
             assert client.ask(vtp.Get(writer.acknowledged[0])) == vtp.Value(writer.acknowledged[0])

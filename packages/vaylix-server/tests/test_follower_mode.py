@@ -114,10 +114,16 @@ async def test_a_follower_and_a_read_replica_answer_like_the_leader(tmp_path) ->
             assert await node.ask(Set(b"own", node.name.encode())) == Ok()
             assert node.server.services.keyspace.get(b"own", 0) == node.name.encode()
             assert (await node.ask(vtp.Read((b"own",)))).items[0].value == node.name.encode()
+        # No other node builds an index for a prefix that is read behind a write.
+        *_, page, _ = await replica.client.ask_all(
+            [Set(b"p/a", b"1"), vtp.ReadPrefix(b"p/"), Set(b"p/b", b"2")]
+        )
+        assert [item.key for item in page.items] == [b"p/a"]
+        assert not leader.server.services.index.is_ready
         shown = await follower.fields(vtp.Metrics())
         assert shown["vaylix.server.forward.sent.count"] == "17"
         assert "vaylix.server.forward.waiting" not in shown
-        assert (await leader.fields(vtp.Metrics()))["vaylix.server.forward.received.count"] == "34"
+        assert (await leader.fields(vtp.Metrics()))["vaylix.server.forward.received.count"] == "36"
 
         # What is about a node or the cluster stays so.
         assert (await follower.health())["role"] == "follower"
@@ -211,6 +217,11 @@ async def test_reads_logins_and_rights_on_a_lagging_follower_are_current(
         refusal = await lag.ask(await connect(follower), vtp.Auth("bob", PASSWORD))
         assert code(refusal) == vtp.ErrorCode.AUTH_FAILED.code
 
+        await change(vtp.GrantPermission("admin", "*", "ann"))
+        assert isinstance(await lag.ask(ann, vtp.ShowCluster()), Entries)
+        await change(vtp.RevokePermission("admin", "*", "ann"))
+        assert code(await lag.ask(ann, vtp.ShowAudit())) == denied
+
         # A later user of the same name is another one.
         await change(
             vtp.DropUser("ann"), vtp.CreateUser("ann", OTHER_PASSWORD), vtp.GrantRole("ann", "ann")
@@ -228,7 +239,8 @@ async def test_a_login_that_could_not_be_confirmed_gets_no_data_by_an_old_passwo
         assert await follower.ask(vtp.PauseReplication()) == Ok()
         assert await leader.ask(vtp.AlterUserPassword("ann", OTHER_PASSWORD)) == Ok()
         ann, admin = await connect(follower, "ann", PASSWORD), await follower.connect()
-        assert code(await ann.ask(Get(b"k"))) == "SRV-037"
+        replies = await ann.ask_all([Get(b"k"), vtp.Read((b"k",)), vtp.ShowGrants()])
+        assert [code(reply) for reply in replies] == ["SRV-037"] * 3
         refusal = await (await connect(follower)).ask(vtp.Auth("ann", OTHER_PASSWORD))
         assert code(refusal) == "SRV-037"
         assert await admin.ask(vtp.ResumeReplication()) == Ok()
@@ -273,13 +285,16 @@ async def test_the_leader_checks_its_own_maintenance_quotas_and_memory(
         assert ("memory limit" in refusal.message, removed) == (True, Value(b"1"))
 
 
+@pytest.mark.long
 async def test_a_connection_survives_failovers_and_gets_errors_without_a_majority(tmp_path) -> None:
     async with serving(tmp_path, replication_ack_timeout_ms=2500, **WITH_USERS) as cluster:
         leader, follower, third = nodes = await cluster.roles()
         is_over = False
 
-        async def count(node) -> int:
-            client, key, total = await node.connect(), node.name.encode(), 0
+        totals = {await node.connect(): 0 for node in nodes}
+
+        async def count(client, key: bytes) -> None:
+            total = 0
             while not is_over:
                 replies = await client.ask_all([Incr(key), Get(key), Incr(key)])
                 assert replies == [
@@ -289,26 +304,32 @@ async def test_a_connection_survives_failovers_and_gets_errors_without_a_majorit
                 ]
                 total += 2
                 assert await client.ask(Get(key)) == Value(b"%d" % total)
-            return total
+                totals[client] = total
+
+        async def wait_for_all_clients() -> None:
+            before = dict(totals)
+            while any(totals[client] == total for client, total in before.items()):
+                for ended in (await asyncio.wait(clients, timeout=0.01))[0]:
+                    ended.result()
 
         # In a transfer every outcome is known, so no client of any node sees an error.
-        clients = [asyncio.create_task(count(node)) for node in nodes]
+        clients = [asyncio.create_task(count(each, b"%d" % at)) for at, each in enumerate(totals)]
         for node in (follower, third, leader):
             await node.ask(vtp.PromoteFollower())
             await node.wait_for(role="leader", ready="true")
+            await wait_for_all_clients()
         is_over = True
-        assert all(await asyncio.gather(*clients))
+        await asyncio.gather(*clients)
 
         leader, follower, third = await cluster.roles()
         await leader.stop()
         assert await follower.client.ask_all([Incr(b"k"), Get(b"k")]) == [Integer(1), Value(b"1")]
         await stop_all([third])
-        replies = await asyncio.gather(
-            follower.ask(Get(b"k")), (await follower.connect()).ask(Incr(b"k"))
-        )
+        other = await follower.connect()
+        replies = await asyncio.gather(follower.ask(Get(b"k")), other.ask(Incr(b"k")))
         assert code(replies[0]) == "SRV-037"
         assert code(replies[1]) in {"SRV-035", "SRV-037"}
-        assert isinstance(await (await follower.connect()).ask(vtp.Info()), Entries)
+        assert isinstance(await other.ask(vtp.Info()), Entries)
 
 
 async def test_a_follower_redirects_to_a_leader_that_has_not_announced_forwarding(
@@ -359,22 +380,20 @@ async def test_the_node_that_was_asked_audits_a_request_once(tmp_path) -> None:
     ]
 
 
-@pytest.mark.parametrize("bound", ["WAITING_COMMANDS_MAX", "WAITING_BYTES_MAX"])
-async def test_a_full_queue_holds_clients_back_and_loses_nothing(
-    tmp_path, monkeypatch, bound
-) -> None:
-    monkeypatch.setattr(forwarder, bound, 1)
+async def test_a_full_queue_holds_clients_back_and_loses_nothing(tmp_path, monkeypatch) -> None:
     async with serving(tmp_path, 2, replication_ack_timeout_ms=60_000) as cluster:
         _, follower = await cluster.roles()
         peers = follower.server.services.cluster.peers
-        with monkeypatch.context() as patch:
-            patch.setattr(peers, "accepts_forwards", lambda _name: None)
-            follower.client.send(Incr(b"k"))
-            await until(lambda: asyncio.sleep(0, metrics(follower).forward_queue))
-            for _ in range(9):
-                follower.client.send(Incr(b"k"))
-            await (await follower.connect()).ask(vtp.Ping())
-            assert metrics(follower).forward_queue == 1
-        assert [await follower.client.receive() for _ in range(10)] == [
-            Integer(count) for count in range(1, 11)
-        ]
+        for bound in ("WAITING_COMMANDS_MAX", "WAITING_BYTES_MAX"):
+            with monkeypatch.context() as patch:
+                patch.setattr(forwarder, bound, 1)
+                patch.setattr(peers, "accepts_forwards", lambda _name: None)
+                follower.client.send(Incr(bound.encode()))
+                await until(lambda: asyncio.sleep(0, metrics(follower).forward_queue))
+                for _ in range(9):
+                    follower.client.send(Incr(bound.encode()))
+                await (await follower.connect()).ask(vtp.Ping())
+                assert metrics(follower).forward_queue == 1
+            assert [await follower.client.receive() for _ in range(10)] == [
+                Integer(count) for count in range(1, 11)
+            ]

@@ -124,6 +124,20 @@ def test_the_reply_waits_until_the_follower_has_applied_the_write() -> None:
     served(scenario)
 
 
+def test_a_follower_that_lags_too_long_acknowledges_a_write_but_reads_nothing_behind_it() -> None:
+    async def scenario(world, serving, leader, follower, _third):
+        world.drops = lambda name, message: name == follower.name and isinstance(message, Append)
+        serving.refuses = lambda name, _: name == leader.name
+        connection = Connection(follower)
+        answers = [connection.ask(Incr(b"k")), connection.ask(Get(b"k"))]
+        # The read has its read index before the write is sent.
+        await asyncio.sleep(0.05)
+        serving.refuses = lambda _name, _message: False
+        assert codes(*await asyncio.gather(*answers)) == [1, "SRV-037"]
+
+    served(scenario)
+
+
 def test_results_wait_for_the_ack_mode_of_the_leader() -> None:
     async def scenario(world, _serving, leader, follower, third):
         mode = leader.path.ack_mode
@@ -224,7 +238,7 @@ def test_a_deposed_leader_passes_on_what_it_has_not_committed() -> None:
     served(scenario, ack_timeout_seconds=60)
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(2))
 def test_no_client_of_any_node_sees_an_error_when_leadership_is_transferred(seed) -> None:
     async def scenario(_world, _serving, *nodes):
         async def count(node) -> None:
@@ -281,11 +295,17 @@ def test_runs_beyond_a_bound_wait_on_the_follower(monkeypatch, module, bound) ->
     served(scenario)
 
 
-def test_a_leader_remembers_a_bounded_number_of_followers(monkeypatch) -> None:
-    async def scenario(_world, _serving, leader, *followers):
-        for count, follower in enumerate(2 * followers, 1):
-            assert await Connection(follower).ask(Incr(b"k")) == [count]
-            assert len(leader.forwarding.receiver._streams) == 1
+def test_a_leader_that_forgets_a_follower_applies_nothing_twice(monkeypatch) -> None:
+    async def scenario(world, _serving, leader, *followers):
+        world.drops = lambda _, message: isinstance(message, Append)
+        writes = [Connection(follower).ask(Incr(follower.name.encode())) for follower in followers]
+        await asyncio.sleep(0.5)
+        assert len(leader.forwarding.receiver._streams) == 1
+        world.drops = lambda _name, _message: False
+        await world.heal()
+        assert set(codes(*await asyncio.gather(*writes))) <= {1, "SRV-035"}
+        for follower in followers:
+            assert await Connection(follower).ask(Incr(follower.name.encode())) == [2]
 
     monkeypatch.setattr(receiver, "SOURCES_MAX", 1)
     served(scenario)

@@ -100,7 +100,7 @@ class Caller:
         )
 
     def set_served(self, *, is_served: bool) -> None:
-        """Choose, before the first request, whether a follower serves this client or redirects."""
+        """Choose, with the hello at the latest, whether a follower serves or redirects."""
         cluster = self.services.cluster
         self.is_served, self.run_path = False, self.services.run_path
         if is_served and cluster is not None:

@@ -6,7 +6,7 @@ wait here: it is checked again when it is applied. The others are decided after 
 | request | without a read index |
 | --- | --- |
 | a data command that was refused; changes and listings of users; BACKUP | SRV-037 |
-| AUTH; a command that changes this node; another command that was refused | by the state here |
+| AUTH; commands about this node, but for its status; any other refusal | by the state here |
 
 So an operator can log in to a node without a majority, and work on it. Such a login gives access to
 no data until a read index has shown that its password is still the current one.
@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply, Reply, Request
 from vaylix_server.commands.actions import Action, Retry, Start
-from vaylix_server.commands.spec import DataCommand
+from vaylix_server.commands.spec import DataCommand, ServerCommand
 from vaylix_server.commands.table import COMMANDS
 
 if TYPE_CHECKING:
@@ -39,14 +39,19 @@ def _about_users() -> frozenset[type[object]]:
 def _about_node() -> frozenset[type[object]]:
     found: list[type[object]] = []
     for kind in COMMANDS:
-        change = kind.spec.change
-        if change is not None and change.target is vtp.Target.NODE:
+        change, permission = kind.spec.change, kind.spec.permission
+        is_about_node = change is None or change.target is vtp.Target.NODE
+        if is_about_node and permission is not None and isinstance(COMMANDS[kind], ServerCommand):
             found.append(kind)
     return frozenset(found)
 
 
 _NEEDS_READ_INDEX: Final = _about_users() | {vtp.ShowGrants, vtp.Backup}
-_TRIES_READ_INDEX: Final = _about_node() | {vtp.Auth, vtp.WhoAmI}
+# Monitors poll these, and need them most when this node lags.
+_STATUS: Final = frozenset(
+    (vtp.Info, vtp.Metrics, vtp.MetricsProm, vtp.ShowCluster, vtp.ShowReplication)
+)
+_TRIES_READ_INDEX: Final = (_about_node() - _STATUS) | {vtp.Auth, vtp.WhoAmI}
 _ASKS_FIRST: Final = _NEEDS_READ_INDEX | _TRIES_READ_INDEX
 # Refusals that an entry which is not applied here yet may have made obsolete.
 _DENIED: Final = ErrorCode.PERMISSION_DENIED.code

@@ -54,6 +54,11 @@ _STOPPED: Final = not_executed("this node has left the cluster or stops; use ano
 _UNREACHABLE: Final = not_executed(
     "this node has not reached a leader and a majority in time; try again, or use another node"
 )
+_DEFECT: Final = ErrorReply(
+    ErrorCode.ENGINE_UNAVAILABLE.code,
+    ErrorCode.ENGINE_UNAVAILABLE.title,
+    "the request failed; the log of the server says why",
+)
 
 
 class Links(Protocol):
@@ -292,10 +297,12 @@ class Forwarder:
         while runs and (first := runs[0]).state is not State.SENT:
             if first.state is State.WAITING:
                 refusal = first.refusal or (of_reads if first.is_read else of_writes)
-                if refusal is None and first.time_ms is not None:
+                # Its read index may be older than the writes before it.
+                is_behind = queue.answered_index > self._machine.last_applied
+                if refusal is None and first.time_ms is not None and not is_behind:
                     if queue.is_unsettled_behind(first):
                         break
-                    first.outcome = self._read(first.run, first.time_ms)
+                    first.outcome = self._read_or_report(first.run, first.time_ms)
                 elif refusal is not None or first.deadline <= now:
                     queue.end(first, refusal or _UNREACHABLE)
                 else:
@@ -335,6 +342,14 @@ class Forwarder:
             self._write_path.submit_admitted(pending.run)
             for callback in pending.callbacks:
                 self._write_path.when_applied(callback)
+
+    def _read_or_report(self, run: Run, time_ms: int) -> Sequence[Outcome]:
+        """Let a programming error end one run, not the pass for all connections."""
+        try:
+            return self._read(run, time_ms)
+        except Exception as error:  # noqa: BLE001 - the loop logs it.
+            self._loop.call_exception_handler({"message": "a read failed", "exception": error})
+            return [_DEFECT] * run.count
 
     def _read(self, run: Run, time_ms: int) -> Sequence[Outcome]:
         """Apply reads, with the rights that their user has by now."""

@@ -100,11 +100,13 @@ class ConnectionQueue:
     It is also the `RunOwner` of runs that were in the write path when this node stopped leading.
     """
 
-    __slots__ = ("_has_returned", "_on_change", "owner", "runs")
+    __slots__ = ("_has_returned", "_on_change", "answered_index", "owner", "runs")
 
     def __init__(self, owner: RunOwner, on_change: Callable[[ConnectionQueue], None]) -> None:
         self.owner = owner
         self.runs: deque[Pending] = deque()
+        # The last entry that an answered run has waited for, perhaps in vain.
+        self.answered_index = 0
         self._on_change = on_change
         # Whether a run was ever refused; until then no waiting run stands before a sent one.
         self._has_returned = False
@@ -171,6 +173,7 @@ class ConnectionQueue:
         """Pass the outcome of the first run to its owner, which has to be flushed afterwards."""
         pending = self.runs.popleft()
         run, outcome = pending.run, pending.outcome
+        self.answered_index = max(self.answered_index, pending.index)
         if not isinstance(outcome, ErrorReply):
             self.owner.settle(run, outcome)
         elif run.change is not None or outcome.code == ErrorCode.NOT_LEADER.code:

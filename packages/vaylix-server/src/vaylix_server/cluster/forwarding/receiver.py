@@ -114,6 +114,7 @@ class Receiver:
         self._send = send
         self._timeout_seconds = timeout_seconds
         self._streams: dict[tuple[str, int], _Stream] = {}
+        self._has_forgotten = False
         # Those with a reply that is due, and those whose link did not accept it.
         self._due: dict[_Stream, None] = {}
         self._blocked: dict[_Stream, None] = {}
@@ -134,14 +135,16 @@ class Receiver:
             return
         leads = self._driver.leads_in(batch.term)
         if stream is None or batch.serial > stream.serial:
+            # Earlier runs may have been accepted before a restart, or in a forgotten stream.
+            is_uncertain = not leads or (stream is None and self._has_forgotten)
             stream = _Stream(sender, batch, self._reply_soon)
-            if not leads:
-                # This node may have accepted earlier runs of it before a restart.
-                stream.next_number = batch.first
+            if is_uncertain and batch.first:
+                stream.next_number, stream.is_closed = batch.first, True
         self._streams.pop(key, None)
         self._streams[key] = stream
         if len(self._streams) > SOURCES_MAX:
             del self._streams[next(iter(self._streams))]
+            self._has_forgotten = True
         if not leads or self._is_stopping or batch.first != stream.next_number:
             stream.is_closed = True
         admits_all = self._admission.admits_all(batch.quotas)

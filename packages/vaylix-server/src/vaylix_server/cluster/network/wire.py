@@ -302,6 +302,7 @@ MemberRequest = (
 Request = InitialState | MemberRequest
 _Control = Hello | Proof | Refusal | Request
 _Received = Message | Request
+_DECODE_CONTROL: Final = msgspec.msgpack.Decoder(_Control).decode
 
 
 def encode_frame(content: bytes | _Control) -> bytes:
@@ -385,7 +386,7 @@ class PeerStream:
                 raise _refuse(f"a message cannot be read: {error}") from None
             return
         try:
-            control: _Control = msgspec.msgpack.decode(memoryview(body)[1:], type=_Control)
+            control: _Control = _DECODE_CONTROL(memoryview(body)[1:])
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
             raise _refuse(f"the handshake cannot be read: {error}") from None
         if isinstance(control, Refusal):
