@@ -35,6 +35,8 @@ T = TypeVar("T")
 _Change: TypeAlias = "asyncio.Future[ClientError | None]"
 
 _WAITS_IN_FLIGHT_MAX: Final = 2
+# After a change, the READ goes first: it would wait behind a new WAIT, and then end it.
+_RENEW_SECONDS: Final = 0.002
 # Between two rounds, if a server accepts the selectors one by one but not together.
 _PAUSE_SECONDS: Final = 0.25
 
@@ -56,6 +58,7 @@ class _SharedConnection:
         self._waiting: dict[_Change, Selector] = {}
         self._is_due = asyncio.Event()
         self._waits: list[asyncio.Task[None]] = []
+        self._wait_count = 0
         self._is_isolating = False
         # Whether a WAIT was due and could not be sent.
         self._is_stale = False
@@ -90,6 +93,7 @@ class _SharedConnection:
                 has_capacity = len(self._waits) < _WAITS_IN_FLIGHT_MAX and not self._is_isolating
                 if self._waiting and has_capacity:
                     self._waits.append(asyncio.create_task(self._wait()))
+                    self._wait_count += 1
                     self._is_stale = False
                 else:
                     self._is_stale = True
@@ -108,10 +112,17 @@ class _SharedConnection:
         finally:
             task = asyncio.current_task()
             assert task is not None
-            # An older WAIT that was ended by the latest one must not end that one in turn.
-            if self._is_stale or task is self._waits[-1]:
-                self._is_due.set()
+            is_latest = task is self._waits[-1]
             self._waits.remove(task)
+            if self._is_stale:
+                self._is_due.set()
+            elif is_latest:
+                # An older WAIT was ended by the latest one, and must not end that one in turn.
+                task.get_loop().call_later(_RENEW_SECONDS, self._renew, self._wait_count)
+
+    def _renew(self, wait_count: int) -> None:
+        if wait_count == self._wait_count:
+            self._is_due.set()
 
     async def _ask(self, waiting: dict[_Change, Selector], seconds: float) -> ClientError | None:
         """Send one WAIT and settle its futures. Return a refusal that may concern only some."""

@@ -150,9 +150,10 @@ class AsyncCommands(AsyncOperations, DataCommands, ReadCommands, AdminCommands):
         """Return a transaction: many calls as one. `once` and `once_ttl` work as for `add`."""
         return Transaction(self._commit, once_of(once, once_ttl))
 
-    @abstractmethod
     def _extra_client(self, settings: Settings) -> Client:
         """Return a client with the present login, not yet connected. Raise if this is closed."""
+        # Not abstract, so that subclasses without watches keep working.
+        raise NotImplementedError
 
     def _new_watch_connections(self) -> WatchConnections:
         settings = _watches.watch_settings(self._settings, _WATCH_LATE_SECONDS)

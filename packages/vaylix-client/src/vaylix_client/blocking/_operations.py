@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import random
 import time
-from abc import abstractmethod
 from typing import TYPE_CHECKING, TypeVar
 
 from vaylix_client import _watches, _writes
@@ -123,5 +122,6 @@ class BlockingOperations(BlockingExecutor):
             return self.execute(step.call)
         return self._execute_until(step.call, step.deadline)
 
-    @abstractmethod
-    def _execute_until(self, call: Call[T], deadline: float) -> T: ...
+    def _execute_until(self, call: Call[T], deadline: float) -> T:
+        # Not abstract, so that subclasses without once keys keep working.
+        raise NotImplementedError
