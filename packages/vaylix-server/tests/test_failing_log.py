@@ -61,6 +61,18 @@ async def test_a_failed_write_is_not_acknowledged_and_reads_go_on(
         assert await client.ask(vtp.Set(b"k", b"after")) == Ok()
 
 
+async def test_a_linearizable_read_behind_a_failed_write_shares_its_error(tmp_path: Path) -> None:
+    backend = FailingBackend()
+    async with serve_in_memory(tmp_path, OF_TEST, extra_plugins=[backend]) as server:
+        client = await server.login()
+        assert backend.log is not None
+        backend.log.fail = "sync"
+        requests = (vtp.Add(b"n", 1), vtp.Read((b"n",)))
+        client.send_bytes(b"".join(client.connection.send_request(bytes(16), r) for r in requests))
+        assert [(await client.receive()).code for _ in requests] == ["ENG-002"] * 2
+        assert isinstance(await client.ask(vtp.Read((b"n",))), vtp.Items)
+
+
 async def test_everything_under_way_is_answered_when_the_log_fails(tmp_path: Path) -> None:
     backend = FailingBackend()
     async with serve_in_memory(tmp_path, OF_TEST, extra_plugins=[backend]) as server:
