@@ -337,10 +337,20 @@ class Operations:
         reply = await self.carry_out(node, command, title)
         if reply is None:
             return
-        if not reads_only(command):
-            self._console.report(f"{title}: done, by {self._console.user}", Grade.GOOD)
-        if reads_only(command) or not isinstance(reply, vtp.Ok):
-            self._console.read(title, format_reply(reply, OutputMode.TABLE))
+        text, done = (
+            format_reply(reply, OutputMode.TABLE),
+            f"{title}: done, by {self._console.user}",
+        )
+        if reads_only(command):
+            self._console.read(title, text)
+        elif isinstance(reply, vtp.Ok):
+            self._console.report(done, Grade.GOOD)
+        elif isinstance(reply, vtp.Bool | vtp.Integer | vtp.CountReply):
+            self._console.report(f"{done}; reply: {text}", Grade.GOOD)
+        else:
+            # Values stay out of the journal.
+            self._console.report(done, Grade.GOOD)
+            self._console.read(title, text)
 
     def _effects_of_all(self, node: NodeFacts, commands: Sequence[vtp.Command]) -> list[str]:
         """Return the first sentence about each change; those on all keys come first."""

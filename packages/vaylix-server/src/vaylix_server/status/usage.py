@@ -25,7 +25,7 @@ _NOT_TIMED: Final = frozenset(
     kind.__name__.lower()
     for kind in COMMAND_TYPES.values()
     if kind.spec.permission not in {"read", "write"}
-) - {"exec"} | {"wait"}
+) - {"atomic", "exec"} | {"wait"}
 
 
 class Usage:

@@ -88,7 +88,7 @@ class ClusterScreen(ConsoleScreen):
         self.rows.columns, rows = service_table(cluster, width)
         self.rows.fill(rows)
         # Header, verdict, nodes and footer always show; the rest shares the remaining height.
-        left = max(2, height - len(lines) - (2 if self.has_class("tight") else 5))
+        left = max(2, height - len(lines) - (3 if self.has_class("tight") else 5))
         table_height = min(self.rows.count or 1, left - 1) + 1
         self.rows.styles.height = table_height
         left -= table_height
@@ -98,7 +98,9 @@ class ClusterScreen(ConsoleScreen):
         resources.styles.height = table_height
         resources.display = left > table_height
         left -= (table_height + 1) * resources.display
-        self.query_one("#below", Lines).show(self._below(cluster, width, left))
+        below = self.query_one("#below", Lines)
+        below.display = left > 0
+        below.show(self._below(cluster, width, left))
 
     def _below(self, cluster: ClusterFacts, width: int, height: int) -> list[Text]:
         """Return graphs and journal."""
