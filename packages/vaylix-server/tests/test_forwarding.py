@@ -272,6 +272,24 @@ def test_without_a_majority_every_request_gets_an_error_after_the_ack_timeout() 
     served(scenario)
 
 
+def test_the_timeout_of_a_request_begins_neither_at_a_step_down_nor_behind_another() -> None:
+    async def scenario(_world, _serving, leader, follower, third):
+        follower.crash()
+        third.crash()
+        began, connection, answers = now(), Connection(leader), []
+
+        def submit_what_was_held_back() -> None:
+            if len(answers) < 3:
+                answers.append(connection.ask(Get(b"k")))
+
+        connection.flush = submit_what_was_held_back
+        submit_what_was_held_back()
+        assert [codes(await answers[at]) for at in range(3)] == [["SRV-037"]] * 3
+        assert 5 <= now() - began < 5.5
+
+    served(scenario)
+
+
 @pytest.mark.parametrize(
     ("module", "bound"),
     [

@@ -101,6 +101,8 @@ class Forwarder:
         self._changed: dict[ConnectionQueue, None] = {}
         self._blocked: dict[ConnectionQueue, None] = {}
         self._applying: dict[ConnectionQueue, None] = {}
+        # During a pass: the connections with a run that it has answered after its deadline.
+        self._overdue: set[RunOwner] = set()
         self._is_scheduled = False
         self._waiting_bytes = 0
         self._capacity_waiters: list[Callable[[], None]] = []
@@ -131,9 +133,9 @@ class Forwarder:
         """Accept a run; return False if it belongs in the write path of this node."""
         if self._leads and run.owner not in self._queues:
             return False
-        pending = self._enqueue(run)
-        if pending.is_read:
-            self._confirmations.add(pending.deadline, partial(self._on_confirmed, pending))
+        # What a session has held back behind an overdue run has waited as long as that.
+        is_overdue = run.owner in self._overdue and self._leader is None
+        self._enqueue(run, waited_seconds=self._timeout_seconds if is_overdue else 0)
         return True
 
     def when_capacity(self, callback: Callable[[], None]) -> None:
@@ -217,19 +219,19 @@ class Forwarder:
         self._leader, self._leads, self.path.is_direct = None, False, False
         for run in self._write_path.unanswered_runs():
             if run.is_served and not isinstance(run.owner, ConnectionQueue):
-                pending = self._enqueue(run)
+                pending = self._enqueue(run, waited_seconds=run.age_seconds())
                 pending.state, run.owner = State.SENT, pending.queue
-                if pending.is_read:
-                    self._confirmations.add(pending.deadline, partial(self._on_confirmed, pending))
 
     # One pass
 
-    def _enqueue(self, run: Run) -> Pending:
+    def _enqueue(self, run: Run, *, waited_seconds: float) -> Pending:
         queue = self._queues.get(run.owner)
         if queue is None:
             queue = self._queues[run.owner] = ConnectionQueue(run.owner, self._on_change)
-        pending = Pending(queue, run, self._loop.time() + self._timeout_seconds)
+        pending = Pending(queue, run, self._loop.time() + (self._timeout_seconds - waited_seconds))
         queue.runs.append(pending)
+        if pending.is_read:
+            self._confirmations.add(pending.deadline, partial(self._on_confirmed, pending))
         self._count(pending, 1)
         self._on_change(queue)
         return pending
@@ -279,6 +281,7 @@ class Forwarder:
         self._confirmations.ask()
         for owner in answered:
             owner.flush()
+        self._overdue.clear()
         self._release_backpressure()
         if self._changed:
             self._schedule()
@@ -313,6 +316,8 @@ class Forwarder:
             ):
                 self._applying[queue] = None
                 break
+            if first.deadline <= now:
+                self._overdue.add(queue.owner)
             self._count(first, -1)
             queue.answer_first()
             for callback in first.callbacks:
@@ -337,6 +342,7 @@ class Forwarder:
         while queue.runs:
             pending = queue.runs.popleft()
             self._count(pending, -1)
+            pending.run.owner = queue.owner
             # The write path measures its timeout from there.
             pending.run.restart_clock()
             self._write_path.submit_admitted(pending.run)

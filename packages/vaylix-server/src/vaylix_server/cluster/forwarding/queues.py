@@ -198,5 +198,4 @@ class ConnectionQueue:
         """Do nothing: `on_change` has been called."""
 
     def _find(self, run: Run) -> Pending:
-        run.owner = self.owner
         return next(pending for pending in self.runs if pending.run is run)
