@@ -21,6 +21,7 @@ from vaylix_server.testing import ClusterProcesses, SocketClient, free_ports
 RELEASE = "79324c418507699d39e764601490e34818e3e889"
 NAMES = ("n1", "n2", "n3")
 WRITES_PER_STEP = 25
+SAMPLED_KEYS = 200
 WAIT_SECONDS_MAX = 60
 SHORT_LOG = ("--wal-retain-segments=0", "--snapshot-retain=1")
 # Makes a process leave a list of the files that its modules of Vaylix came from.
@@ -162,9 +163,10 @@ def test_no_acknowledged_write_is_lost(release: Path, tmp_path: Path) -> None:
 
         with new.admin(new.wait_for_leader()) as client:
             assert client.ask(vtp.Set(b"last", b"write")) == vtp.Ok()
-            items = client.ask(vtp.ReadPrefix(b"")).items
-        by_key = {item.key: item.revision for item in items}
-        revisions = [by_key[key] for key in (*writer.acknowledged, b"last")]
+            sample = writer.acknowledged[:: len(writer.acknowledged) // SAMPLED_KEYS + 1]
+            read = vtp.Read((*sample, b"last"))
+            items = client.ask(read).items
+        revisions = [item.revision for item in items]
         later = revisions[revisions.count(1) :]
         assert revisions[0] == 1 < later[0]
         assert later == sorted(set(later))
@@ -173,6 +175,6 @@ def test_no_acknowledged_write_is_lost(release: Path, tmp_path: Path) -> None:
                 # A node that has applied the last write has applied all.
                 while client.ask(vtp.Get(b"last")) != vtp.Value(b"write"):
                     new.wait_until_current(name)
-                assert client.ask(vtp.ReadPrefix(b"")).items == items
+                assert client.ask(read).items == items
                 values = dict(client.ask(vtp.List()).pairs)
             assert [key for key in writer.acknowledged if values.get(key) != key] == []

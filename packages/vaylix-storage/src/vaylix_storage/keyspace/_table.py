@@ -188,7 +188,7 @@ class Table:
         """
         if self.has_revisions:
             floor = min(now_ms, _FLOOR_MS_MAX) * REVISIONS_PER_MS
-            self.revision = max(self.revision + 1, floor)
+            self.revision = floor if floor > self.revision else self.revision + 1
         return self.revision
 
     def put(self, key: bytes, entry: Entry) -> None:
