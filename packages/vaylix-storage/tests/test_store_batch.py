@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from vaylix_storage import Store, StoreBatch
+from vaylix_storage import Store, StoreBatch, StoreItem
 from vaylix_storage.errors import BatchError, LogClosedError, NotAnIntegerError
 from vaylix_storage.testing import MemoryVfs
 
@@ -23,6 +23,8 @@ METHODS: dict[str, Callable[[StoreBatch], object]] = {
     "delete": lambda batch: batch.delete(b"k"),
     "incr": lambda batch: batch.incr(b"k"),
     "decr": lambda batch: batch.decr(b"k"),
+    "add": lambda batch: batch.add(b"k", 2),
+    "check": lambda batch: batch.check(StoreItem(b"never", None, 0, None)),
     "expire": lambda batch: batch.expire(b"k", 1),
     "persist": lambda batch: batch.persist(b"k"),
     "rename": lambda batch: batch.rename(b"k", b"k2"),
