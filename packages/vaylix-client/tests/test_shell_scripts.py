@@ -79,7 +79,7 @@ def test_each_argument_is_one_token_whatever_is_in_it(server):
 
 
 def test_help_and_mistakes_need_no_server():
-    assert run("--port", 0, "help").stdout == f"{help_text()}\n"
+    assert run("--port", 0, "help").stdout.startswith(f"{help_text()}\n")
     assert "Example: set greeting" in run("--port", 0, "help", "set").stdout
     assert run("--port", 0, "gett", "visits").exit_code == 2
 

@@ -125,7 +125,7 @@ class LockKeeper:
             async with asyncio.timeout(seconds):
                 outcome = await link.exchange(lease.renewal().command, reads_only=False)
         except TimeoutError:
-            outcome = Cause.timeout(seconds).outcome_unknown(reads_only=False)
+            outcome = Cause.timeout(round(seconds, 2)).outcome_unknown(reads_only=False)
         fault = self._settle(lease, outcome, sent_at)
         if fault is not None:
             self._route.note_refusal(fault)

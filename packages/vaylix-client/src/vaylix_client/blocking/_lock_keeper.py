@@ -18,7 +18,7 @@ from vaylix_client._forks import watch_forks
 from vaylix_client._lock_base import CLOSED
 from vaylix_client._session import Cause
 from vaylix_client.blocking._dial import dial_leader
-from vaylix_client.errors import ClientError
+from vaylix_client.errors import CallTimeoutError, ClientError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -66,7 +66,7 @@ class LockKeeper:
     def add(self, lease: Lease, on_loss: Callable[[], None]) -> None:
         """Renew a lease until it ends or is lost; `on_loss` may be called in any thread."""
         self._held[lease] = on_loss
-        self._used_at = lease.renew_at
+        self._used_at = clock.now()
         if self._is_closed:
             self.close()
         elif not self._running:
@@ -145,7 +145,13 @@ class LockKeeper:
             sent_at = clock.now()
             due = [lease for lease in due if lease.is_due(sent_at)]
             seconds = min((lease.reply_seconds(sent_at) for lease in due), default=0.0)
-            outcomes = link.exchange_all([lease.renewal() for lease in due], seconds)
+            calls = [lease.renewal() for lease in due]
+            # The connection would name the call timeout of the application.
+            late = Cause.timeout(round(seconds, 2)).outcome_unknown(reads_only=False)
+            outcomes = [
+                late if isinstance(outcome, CallTimeoutError) else outcome
+                for outcome in link.exchange_all(calls, seconds)
+            ]
         for lease, outcome in zip(due, outcomes, strict=True):
             fault = lease.on_renewal(outcome, sent_at, clock.now())
             if fault is not None:

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import time
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from vaylix_client._route import PAUSE_SECONDS, named_leader
 from vaylix_client._session import Cause
+from vaylix_client._settings import Settings
+from vaylix_client.blocking import Client
 from vaylix_client.blocking._dial import dial
 from vaylix_client.blocking._link import RawCommand
 from vaylix_client.contexts import reads_only
@@ -17,7 +20,6 @@ from vaylix_protocol import Auth, CountReply, DbSize, ErrorCode, ErrorReply, Ok
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from vaylix_client._settings import Settings
     from vaylix_client.blocking._link import SocketLink
     from vaylix_client.shell._flags import ShellSettings
     from vaylix_client.shell._screen import Screen
@@ -28,7 +30,8 @@ __all__ = ["ShellConnection", "underlying_error"]
 
 def underlying_error(error: ClientError) -> ClientError:
     """Return what is known of the command that a lost connection interrupted, or `error` itself."""
-    return error.__cause__ if isinstance(error.__cause__, ClientError) else error
+    cause = error.__cause__
+    return cause if isinstance(error, ConnectError) and isinstance(cause, ClientError) else error
 
 
 class ShellConnection:
@@ -44,6 +47,7 @@ class ShellConnection:
         self._screen = screen
         self._ask = None if settings.has_password else ask
         self._link: SocketLink | None = None
+        self._node = settings.connections[0]
         self._login: Auth | None = None
         self._is_default_password = not settings.has_password
         self.address = ""
@@ -74,7 +78,7 @@ class ShellConnection:
                 self._screen.log("client.startup", str(error))
             else:
                 self._screen.log("client.startup", "connection established")
-                self.address = settings.address
+                self._node, self.address = settings, settings.address
                 if is_first and settings.authenticate:
                     self._login = Auth(settings.user, settings.password)
                 return
@@ -149,6 +153,21 @@ class ShellConnection:
             reply = self.exchange(command)
         return reply
 
+    def client(self) -> Client:
+        """Return a client with the present login, which follows the leader among the servers."""
+        node, login = self._node, self._login
+        others = [each for each in self._settings.connections if each.address != node.address]
+        return Client(
+            replace(
+                node,
+                other_hosts=tuple((each.host, each.port) for each in others),
+                authenticate=login is not None,
+                user=node.user if login is None else login.username,
+                password=node.password if login is None else login.password,
+                call_timeout_seconds=Settings.call_timeout_seconds,
+            )
+        )
+
     def count_keys(self) -> int | None:
         """Return the number of keys, if the server tells it. Not for use in a transaction."""
         reply = self.exchange(DbSize())
@@ -162,7 +181,7 @@ class ShellConnection:
         except ConnectError:
             return False
         self.close()
-        self._link, self.address = link, settings.address
+        self._link, self._node, self.address = link, settings, settings.address
         self._screen.log("client.session", f"connected to the leader, {settings.address}")
         return True
 

@@ -25,6 +25,7 @@ from vaylix_client.shell._history import (
     write_private,
 )
 from vaylix_client.shell._input import NOT_TEXT, InputInterruptedError, UnreadableLineError
+from vaylix_client.shell._own_commands import WATCH_OPERANDS, own_completions
 from vaylix_protocol import CommandError
 from vaylix_protocol.grammar import command_phrase, completions, parse_typed_line, usage_hint
 
@@ -54,10 +55,11 @@ class KeywordCompleter(Completer):
     ) -> Iterable[Completion]:
         """Offer what can stand at the end of the text before the cursor."""
         typed = document.text_before_cursor
-        if typed.lower().startswith("help "):
+        is_topic = typed.lower().startswith("help ")
+        if is_topic:
             typed = typed[5:]
         partial = "" if not typed or typed[-1].isspace() else typed.split()[-1]
-        for word in completions(typed):
+        for word in sorted([*completions(typed), *own_completions(typed, is_topic=is_topic)]):
             yield Completion(word, start_position=-len(partial))
 
 
@@ -70,7 +72,7 @@ class PhraseLexer(Lexer):
 
         def coloured(number: int) -> StyleAndTextTuples:
             line = lines[number]
-            phrase = command_phrase(line) if number == 0 else ""
+            phrase = _phrase(line) if number == 0 else ""
             return [("class:phrase", phrase), ("", line[len(phrase) :])]
 
         return coloured
@@ -197,7 +199,12 @@ def _commands_in(text: str) -> list[str]:
     return [text]
 
 
+def _phrase(line: str) -> str:
+    root = line.partition(" ")[0]
+    return root if root.lower() == "watch" else command_phrase(line)
+
+
 def _hint() -> str:
     typed = get_app().current_buffer.text
-    hint = usage_hint(typed)
+    hint = WATCH_OPERANDS if typed.strip().lower() == "watch" else usage_hint(typed)
     return f" {hint}" if hint and not typed.endswith(" ") else hint

@@ -8,6 +8,8 @@ from vaylix_client.errors import (
     AuthenticationError,
     ConfigurationError,
     ConnectError,
+    LockLostError,
+    LockTimeoutError,
     NotFoundError,
     NotSentError,
     OutcomeUnknownError,
@@ -19,6 +21,8 @@ if TYPE_CHECKING:
 
 __all__ = [
     "DENIED",
+    "LOCK_LOST",
+    "LOCK_TIMEOUT",
     "NOT_FOUND",
     "OUTCOME_UNKNOWN",
     "REFUSED",
@@ -33,6 +37,9 @@ UNREACHABLE: Final = 3
 DENIED: Final = 4
 NOT_FOUND: Final = 5
 OUTCOME_UNKNOWN: Final = 9
+# Apart from the small numbers that the command of `lock` is likely to use.
+LOCK_TIMEOUT: Final = 75
+LOCK_LOST: Final = 76
 
 
 def exit_code_of(error: ClientError) -> int:
@@ -48,4 +55,8 @@ def exit_code_of(error: ClientError) -> int:
             return NOT_FOUND
         case ConfigurationError():
             return USAGE
+        case LockTimeoutError():
+            return LOCK_TIMEOUT
+        case LockLostError():
+            return LOCK_LOST
     return REFUSED

@@ -7,9 +7,11 @@ again. Nothing is sent twice.
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
-from typing import TYPE_CHECKING, NoReturn
+from typing import TYPE_CHECKING, Final, NoReturn
 
+import click
 from msgspec.structs import replace
 
 from vaylix_client.contexts import reads_only
@@ -18,8 +20,11 @@ from vaylix_client.shell._confirmation import destroys_all_keys, question
 from vaylix_client.shell._connection import ShellConnection, underlying_error
 from vaylix_client.shell._exit_codes import DENIED, NOT_FOUND, REFUSED, USAGE, exit_code_of
 from vaylix_client.shell._input import InputInterruptedError, UnreadableLineError
+from vaylix_client.shell._own_commands import EXPLANATIONS, OVERVIEW, parse_watch
 from vaylix_client.shell._screen import as_reply
+from vaylix_client.shell._streams import StreamError
 from vaylix_client.shell._transaction import TransactionGuard
+from vaylix_client.shell._watch import show_states
 from vaylix_protocol import (
     BackupVerify,
     ClusterRemove,
@@ -41,7 +46,7 @@ from vaylix_protocol import (
     ShowCluster,
     Value,
 )
-from vaylix_protocol.grammar import format_reply, help_text, parse_typed_line, suggestion
+from vaylix_protocol.grammar import format_reply, help_text, parse_typed_line, suggestion, tokenize
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -52,6 +57,9 @@ if TYPE_CHECKING:
     from vaylix_protocol import Command, Reply
 
 __all__ = ["run_shell"]
+
+# As in `watch --prefix`.
+_READ_PREFIX: Final = re.compile(r"^read\s+--prefix\s", re.IGNORECASE)
 
 
 class _EndOfSessionError(Exception):
@@ -152,12 +160,16 @@ class _Shell:
 
     def _execute(self, line: str) -> None:
         root, _, topic = line.partition(" ")
-        explanation = help_text(topic.strip()) if topic and root.lower() == "help" else ""
+        explanation = _explanation(topic.strip()) if topic and root.lower() == "help" else ""
         if explanation:
             self._screen.show(Value(explanation.encode()))
             return
         try:
-            command = parse_typed_line(line)
+            # A script could never go on after it.
+            if root.lower() == "watch" and (self._lines.is_interactive or self._lines.is_given):
+                self._watch(line)
+                return
+            command = parse_typed_line(_READ_PREFIX.sub("read prefix ", line))
         except CommandError as error:
             reply = ErrorReply(error.error_code.code, error.error_code.title, error.message)
             self._refuse_line(line, error.described, USAGE, reply, suggestion(line))
@@ -165,7 +177,7 @@ class _Shell:
         if self._value is not None and isinstance(command, Set | SetNx):
             command = replace(command, value=self._value)
         if isinstance(command, Help):
-            self._screen.show(Value(help_text().encode()))
+            self._screen.show(Value(f"{help_text()}\n\n{OVERVIEW}".encode()))
             if self._lines.is_interactive:
                 self._screen.note('\n"help set" explains one command, with an example.')
         elif isinstance(command, Exit):
@@ -175,6 +187,24 @@ class _Shell:
             self._refuse_line(line, why, DENIED)
         else:
             self._send(command, line)
+
+    def _watch(self, line: str) -> None:
+        try:
+            request = parse_watch(tokenize(line, is_lenient=True)[1:])
+        except click.UsageError as error:
+            self._refuse_line(line, error.message, USAGE)
+            return
+        if self._transaction.is_open:
+            self._refuse_line(line, "watch cannot be part of a transaction", USAGE)
+            return
+        try:
+            self._renew_connection()
+            with self._connection.client() as client:
+                show_states(client, request, self._screen)
+        except ClientError as error:
+            if isinstance(error, StreamError) or not self._lines.is_interactive:
+                raise
+            self._screen.refuse(str(error), as_reply(error))
 
     def _send(self, command: Command, line: str) -> None:
         try:
@@ -303,6 +333,10 @@ class _Shell:
     def _located(self, line: str, text: str) -> str:
         location = self._lines.location(line) if self._screen.is_strict else ""
         return f"{location}: {text}" if location else text
+
+
+def _explanation(topic: str) -> str:
+    return EXPLANATIONS.get(topic.lower()) or help_text(topic)
 
 
 def _remedy(command: Command, *, is_large: bool) -> str:

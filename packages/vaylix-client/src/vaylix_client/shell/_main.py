@@ -21,6 +21,7 @@ from vaylix_client.shell._flags import Flags, ShellSettings, shell_settings
 from vaylix_client.shell._input import GivenInput, PipedInput, ends_lines_with_cr
 from vaylix_client.shell._loop import run_shell
 from vaylix_client.shell._operands import read_value, with_dump, with_empty_value
+from vaylix_client.shell._own_commands import LockRequest, asks_for_help, parse_lock
 from vaylix_client.shell._screen import Screen, as_reply, complain
 from vaylix_client.shell._streams import (
     StreamError,
@@ -47,10 +48,14 @@ Examples:
   vaylix-client --file seed.txt --fail   a script, up to the first refused line
   vaylix-client backup > dump.json       and back: vaylix-client restore < dump.json
   vaylix-client --value-file a.png set logo    and back: vaylix-client --output raw get logo
+  vaylix-client read config/db           value, revision and time to live
+  vaylix-client add visits 5 ex 60       add to a number
+  vaylix-client watch --prefix config/   the state after each change
+  vaylix-client lock daily -- ./job.sh   a command under a lock; see: vaylix-client help lock
 
 \b
 Exit codes of a single command, of -c and with --fail: 1 refused, 2 usage, 3 server not reached,
-4 denied, 5 not found, 9 outcome unknown.
+4 denied, 5 not found, 9 outcome unknown. Of lock also: the command's, 75 not acquired, 76 lost.
 Else 0, also when commands were refused, and 1 without a connection.
 
 \b
@@ -69,6 +74,7 @@ class _Work:
     value_file: str | None
     is_quiet: bool
     is_strict: bool
+    lock: LockRequest | None
 
 
 @click.command(
@@ -133,6 +139,8 @@ def main(
         words, ssl = (ssl, *words), "true"
     if sum(map(bool, (words, commands, file))) > 1:
         raise click.UsageError("a command, -c and --file exclude each other")
+    if asks_for_help(words):
+        words = ("help", words[0])
     is_given = bool(words or commands)
     work = _Work(
         words=words if value_file is None else with_empty_value(words),
@@ -141,6 +149,7 @@ def main(
         value_file=value_file,
         is_quiet=is_quiet or is_given or file is not None,
         is_strict=is_strict or is_given,
+        lock=parse_lock(words[1:]) if words and words[0].lower() == "lock" else None,
     )
     sys.exit(_run(Flags(ssl=ssl == "true", **flags), work))  # type: ignore[arg-type] # by click
 
@@ -157,9 +166,15 @@ def _run(flags: Flags, work: _Work) -> int:
             is_quiet=work.is_quiet,
             is_strict=work.is_strict,
         )
+        ask = _ask if is_terminal() else None
+        if work.lock is not None:
+            # Imported here, since no other command starts processes.
+            from vaylix_client.shell._lock import run_locked  # noqa: PLC0415
+
+            return run_locked(settings, screen, ask, work.lock)
         value = None if work.value_file is None else read_value(work.value_file)
         with _lines(work, settings) as lines:
-            return run_shell(settings, lines, screen, _ask if is_terminal() else None, value=value)
+            return run_shell(settings, lines, screen, ask, value=value)
     except ClientError as error:
         if screen is not None:
             with suppress(StreamError):

@@ -47,6 +47,15 @@ class Screen:
         self._is_quiet = is_quiet or output in {OutputMode.JSONL, OutputMode.RAW}
         self.is_strict = is_strict
 
+    def with_output(self, output: OutputMode) -> Screen:
+        """Return a screen like this one, in another mode."""
+        return Screen(self._out, output=output, is_quiet=self._is_quiet, is_strict=self.is_strict)
+
+    def separate(self) -> None:
+        """Write an empty line between results of several lines; JSONL has none."""
+        if self._output is not OutputMode.JSONL:
+            self.write("")
+
     def log(self, topic: str, text: str) -> None:
         """Report what the shell does, unless it is quiet."""
         self.note(f"[INFO] [{topic}] {text}")

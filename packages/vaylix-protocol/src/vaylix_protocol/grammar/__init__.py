@@ -4,6 +4,7 @@ from vaylix_protocol.grammar._completion import command_phrase, completions, usa
 from vaylix_protocol.grammar._errors import Conflict
 from vaylix_protocol.grammar._format import OutputMode, commands_markdown, format_reply
 from vaylix_protocol.grammar._help import help_text
+from vaylix_protocol.grammar._lexer import tokenize
 from vaylix_protocol.grammar._parser import ROOT_WORDS, parse_command, parse_typed_line
 from vaylix_protocol.grammar._suggestions import suggestion
 from vaylix_protocol.grammar._table import COMMANDS, CommandSpec
@@ -24,5 +25,6 @@ __all__ = [
     "parse_command",
     "parse_typed_line",
     "suggestion",
+    "tokenize",
     "usage_hint",
 ]

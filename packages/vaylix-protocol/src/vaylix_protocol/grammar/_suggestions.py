@@ -47,8 +47,7 @@ _REMARKS: Final = {
     "lock": 'outside of the prompt, run "vaylix-client lock <name> -- <command>"',
     **dict.fromkeys(
         ("subscribe", "wait", "watch"),
-        'outside of the prompt, "vaylix-client watch <key>" follows a key; for compare-and-set, '
-        'see "help set"',
+        '"vaylix-client watch <key>" follows a key; for compare-and-set, see "help set"',
     ),
     "select": "there is one database; separate keys by a prefix",
 }

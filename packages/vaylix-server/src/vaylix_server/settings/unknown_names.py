@@ -16,6 +16,7 @@ _PREFIX: Final = "VAYLIX_"
 _OTHER_NAMES: Final = (
     "config",
     "git_sha",
+    "lock_token",
     "new_storage_key",
     "pure",
     "runtime_gid",

@@ -1,0 +1,146 @@
+"""The commands of the shell itself, `watch` and `lock`: their arguments, help and completion."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final, TypeVar
+
+import click
+
+from vaylix_client._lock_base import DEFAULT_TTL_SECONDS, TTL_SECONDS_MAX, TTL_SECONDS_MIN
+from vaylix_protocol.grammar import OutputMode
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+__all__ = [
+    "EXPLANATIONS",
+    "OVERVIEW",
+    "WATCH_OPERANDS",
+    "LockRequest",
+    "WatchRequest",
+    "asks_for_help",
+    "own_completions",
+    "parse_lock",
+    "parse_watch",
+]
+
+T = TypeVar("T")
+
+WATCH_OPERANDS: Final = "[--prefix] <key>"
+_LOCK_USAGE: Final = "lock <name> [option ...] -- <command> [argument ...]"
+_GRACE_SECONDS: Final = 5
+OVERVIEW: Final = f"""\
+Of vaylix-client itself:
+  watch {WATCH_OPERANDS}
+  {_LOCK_USAGE}"""
+EXPLANATIONS: Final = {
+    "watch": f"""\
+watch {WATCH_OPERANDS}
+  Show a key now and after each change, until Ctrl-C. Not in scripts.
+    --prefix         all keys that begin with <key>
+    --output <mode>  as for vaylix-client; jsonl gives one line for each state
+  Example: watch --prefix config/""",
+    "lock": f"""\
+{_LOCK_USAGE}
+  Run a command while holding a lock, with its token in VAYLIX_LOCK_TOKEN. Not at the prompt.
+  The exit code is the command's, 75 if the lock was not acquired, and 76 if it was lost.
+    --ttl <seconds>    how long the lock lasts without a renewal; default {DEFAULT_TTL_SECONDS}
+    --wait <seconds>   how long to wait for it; 0 tries once; default: no limit
+    --value <text>     what others see in the lock, such as the name of this host
+    --grace <seconds>  from SIGTERM to SIGKILL when the command must end; default {_GRACE_SECONDS}
+  Example: vaylix-client lock jobs/nightly --wait 0 -- ./job.sh""",
+}
+
+
+@dataclass(frozen=True, kw_only=True)
+class WatchRequest:
+    """The arguments of `watch`."""
+
+    key: str
+    is_prefix: bool
+    output: str | None
+
+
+@dataclass(frozen=True, kw_only=True)
+class LockRequest:
+    """The arguments of `lock`; times are seconds."""
+
+    name: str
+    command: Sequence[str]
+    ttl: float
+    wait: float | None
+    value: str
+    grace: float
+
+
+def parse_watch(words: Sequence[str]) -> WatchRequest:
+    """Parse what follows `watch`. Raise `click.UsageError`."""
+    if len(words) > 1 and words[0].lower() == "prefix" and not words[1].startswith("--"):
+        # As in `read prefix`.
+        words = ["--prefix", *words[1:]]
+    parameters = [
+        click.Argument(["key"]),
+        click.Option(["--prefix", "is_prefix"], is_flag=True),
+        click.Option(["--output"], type=click.Choice([mode.value for mode in OutputMode])),
+    ]
+    return _parse(WatchRequest, parameters, words, f"watch {WATCH_OPERANDS}")
+
+
+def parse_lock(words: Sequence[str]) -> LockRequest:
+    """Parse what follows `lock`. Raise `click.UsageError`."""
+    end = words.index("--") if "--" in words else len(words)
+    command = words[end + 1 :]
+    if not command:
+        raise click.UsageError(f"lock needs -- and a command; usage: {_LOCK_USAGE}")
+    parameters = [
+        click.Argument(["name"]),
+        click.Option(["--ttl"], type=_ttl, default=DEFAULT_TTL_SECONDS),
+        click.Option(["--wait"], type=_seconds),
+        click.Option(["--value"], default=""),
+        click.Option(["--grace"], type=_seconds, default=_GRACE_SECONDS),
+    ]
+    return _parse(LockRequest, parameters, words[:end], _LOCK_USAGE, command=command)
+
+
+def asks_for_help(words: Sequence[str]) -> bool:
+    """Whether these arguments are one of the two commands with `--help`."""
+    return len(words) == 2 and words[0].lower() in EXPLANATIONS and words[1] in {"-h", "--help"}
+
+
+def own_completions(typed: str, *, is_topic: bool) -> list[str]:
+    """Return what can stand at the end of a line at the prompt, or of a topic of `help`."""
+    *before, last = typed.lower().lstrip().split(" ")
+    if before:
+        return ["--prefix"] if before == ["watch"] and "--prefix".startswith(last) else []
+    return [name for name in (EXPLANATIONS if is_topic else ["watch"]) if name.startswith(last)]
+
+
+def _seconds(text: str) -> float:
+    try:
+        if float(text) >= 0:
+            return float(text)
+    except ValueError:
+        pass
+    raise click.BadParameter(f"{text!r} is not a number of seconds")
+
+
+def _ttl(text: str) -> float:
+    if not TTL_SECONDS_MIN <= _seconds(text) <= TTL_SECONDS_MAX:
+        raise click.BadParameter(f"give from {TTL_SECONDS_MIN} to {TTL_SECONDS_MAX} seconds")
+    return float(text)
+
+
+def _parse(
+    kind: Callable[..., T],
+    parameters: list[click.Parameter],
+    words: Sequence[str],
+    usage: str,
+    **more: object,
+) -> T:
+    parser = click.Command(None, params=parameters, add_help_option=False)
+    try:
+        return kind(**parser.make_context(None, list(words)).params, **more)
+    except click.UsageError as error:
+        why = error.format_message().rstrip(".")
+        raise click.UsageError(f"{why[0].lower()}{why[1:]}; usage: {usage}") from None
