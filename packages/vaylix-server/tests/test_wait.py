@@ -294,7 +294,7 @@ async def watch_on(node, command):
 
 
 async def test_every_node_is_current_and_wakes_at_a_write_and_at_an_expiry(tmp_path) -> None:
-    async with LocalCluster(tmp_path) as cluster:
+    async with LocalCluster(tmp_path, follower_mode="serve") as cluster:
         leader, *_ = await with_revisions(cluster)
         await cluster.add("replica", replication_upstream=f"127.0.0.1:{leader.settings.port}")
         nodes = await with_revisions(cluster)
@@ -306,6 +306,9 @@ async def test_every_node_is_current_and_wakes_at_a_write_and_at_an_expiry(tmp_p
         for node in nodes:
             await leader.ask(vtp.Set(b"p/a", b"2"))
             assert await node.ask(vtp.Wait(0, await present(leader.client))) == NONE
+            # A forwarded write of its own connection counts.
+            pipeline = [vtp.Del((b"p/a",)), vtp.Wait(0, (key(b"p/a"), prefix(b"p/")))]
+            assert await node.client.ask_all(pipeline) == [vtp.CountReply(1), NONE]
 
 
 async def test_a_node_that_falls_behind_or_loses_its_leader_ends_it(tmp_path, monkeypatch) -> None:
