@@ -35,6 +35,8 @@ class Connection:
     def ask(self, *commands) -> asyncio.Future:
         """Submit one run; the result is a list with the outcome of each command."""
         run = Run(self, "")
+        # A compiled `Run` reads the real clock.
+        run.started = asyncio.get_running_loop().time()
         for command in commands:
             if is_write(command):
                 run.add_write(bytes(16), command, 10)

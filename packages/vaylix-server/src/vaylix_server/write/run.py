@@ -105,14 +105,6 @@ class Run:
         """How many of them change something."""
         return len(self.logged) if self.native is None else self._native_set_count
 
-    def age_seconds(self) -> float:
-        """Return how long ago it began."""
-        return time.monotonic() - self.started
-
-    def restart_clock(self) -> None:
-        """Measure its time from now."""
-        self.started = time.monotonic()
-
     def spell_out(self) -> None:
         """Hold the commands of the native module like any other."""
         native, self.native = self.native, None

@@ -219,7 +219,7 @@ class Forwarder:
         self._leader, self._leads, self.path.is_direct = None, False, False
         for run in self._write_path.unanswered_runs():
             if run.is_served and not isinstance(run.owner, ConnectionQueue):
-                pending = self._enqueue(run, waited_seconds=run.age_seconds())
+                pending = self._enqueue(run, waited_seconds=self._driver.now() - run.started)
                 pending.state, run.owner = State.SENT, pending.queue
 
     # One pass
@@ -344,7 +344,7 @@ class Forwarder:
             self._count(pending, -1)
             pending.run.owner = queue.owner
             # The write path measures its timeout from there.
-            pending.run.restart_clock()
+            pending.run.started = self._driver.now()
             self._write_path.submit_admitted(pending.run)
             for callback in pending.callbacks:
                 self._write_path.when_applied(callback)

@@ -204,6 +204,7 @@ class Receiver:
             accepted.outcome = list(accepted.refusals.values())
             return None
         run = Run(stream, forwarded.principal)
+        run.started = self._driver.now()
         run.access_revision = forwarded.access_revision
         run.change = forwarded.change
         run.commands = commands

@@ -377,6 +377,10 @@ class Driver:
         """Whether this node takes part in a cluster."""
         return self._node is not None and not self._has_stopped
 
+    def now(self) -> float:
+        """Return the time, in seconds, by which the age of a run is measured."""
+        return self._now()
+
     def leads_in(self, term: int) -> bool:
         """Return whether this node leads, and does so in this term."""
         return self._lead is not None and self._lead.term == term
