@@ -41,7 +41,7 @@ async def draw() -> str:
             user="ada",
             password="ada",  # noqa: S106
         )
-        async with open_console(settings, size=(120, 32)) as driver:
+        async with open_console(settings, size=(112, 33)) as driver:
             await driver.see("All 3 nodes are healthy")
             fleet = driver.console.fleet
             now = fleet.journal.lines[0].time

@@ -94,7 +94,7 @@ class ClusterScreen(ConsoleScreen):
         left -= table_height
         resources = self.query_one("#resources", Rows)
         resources.columns, rows = resource_table(cluster, width)
-        resources.fill(row for row in rows if row.key in self.rows.in_sight)
+        resources.fill(row for row in rows if row.key in self.rows.passing)
         resources.styles.height = table_height
         resources.display = left > table_height
         left -= (table_height + 1) * resources.display
@@ -105,7 +105,7 @@ class ClusterScreen(ConsoleScreen):
     def _below(self, cluster: ClusterFacts, width: int, height: int) -> list[Text]:
         """Return graphs and journal."""
         fleet, is_cluster = self.console.fleet, cluster.is_cluster
-        graph_height = min(_GRAPH_HEIGHT_MAX, (height - 10) // 3)
+        graph_height = min(_GRAPH_HEIGHT_MAX, (height - 9) // 3)
         if width >= _GRID_WIDTH_MIN and graph_height > 1:
             graphs = graph_grid(fleet.history, width, graph_height, is_cluster=is_cluster)
         else:
@@ -115,7 +115,7 @@ class ClusterScreen(ConsoleScreen):
         return [*lines, *journal_lines(fleet.journal.lines, max(0, height - len(lines)), width)]
 
     def on_moved(self) -> None:
-        """Keep both tables on the same nodes."""
+        """Apply the filter to both tables."""
         self.refresh_all()
 
     def do_join(self) -> None:

@@ -53,7 +53,7 @@ class Rows(Lines):
 
     def __init__(self, columns: Sequence[Column], *, id: str | None = None) -> None:  # noqa: A002
         super().__init__(id=id)
-        self.columns = tuple(columns)
+        self._columns = tuple(columns)
         self.filter = ""
         self._all: tuple[Row, ...] = ()
         self._rows: tuple[Row, ...] = ()
@@ -62,6 +62,22 @@ class Rows(Lines):
         self._is_chosen = False
         self.empty_text = ""
         self.has_cursor = True
+
+    @property
+    def columns(self) -> tuple[Column, ...]:
+        """The columns; setting others redraws the table."""
+        return self._columns
+
+    @columns.setter
+    def columns(self, columns: Sequence[Column]) -> None:
+        if tuple(columns) != self._columns:
+            self._columns = tuple(columns)
+            self.refresh()
+
+    @property
+    def passing(self) -> list[str]:
+        """The keys of the rows that pass the filter."""
+        return [row.key for row in self._rows]
 
     @property
     def selected(self) -> str | None:
