@@ -28,7 +28,10 @@ class Figures(NamedTuple):
 
 
 class Target(NamedTuple):
-    """Something that can be put under load: protocol, host, port, user, password."""
+    """Something that can be put under load: protocol, host, port, user, password.
+
+    Connections are spread over several ports if `port` lists them, with commas.
+    """
 
     protocol: str
     host: str
@@ -73,9 +76,11 @@ def put_load(
     )
 
 
-def read_options(description: str | None, seconds: float = 1) -> argparse.Namespace:
-    """Read `--rounds` and `--seconds`."""
+def read_options(description: str | None, seconds: float = 1, **flags: str) -> argparse.Namespace:
+    """Read `--rounds`, `--seconds`, and further flags, each given with its help."""
     parser = argparse.ArgumentParser(description=description)
+    for flag, text in flags.items():
+        parser.add_argument(f"--{flag}", action="store_true", help=text)
     # Many short rounds: the speed of a shared machine changes within seconds.
     parser.add_argument("--rounds", type=int, default=9)
     parser.add_argument("--seconds", type=float, default=seconds)

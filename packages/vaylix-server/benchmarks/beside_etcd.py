@@ -1,19 +1,24 @@
-"""Writes to the leader of three nodes, beside an etcd of three nodes that is measured in turn.
+"""Writes to three nodes, beside an etcd of three nodes that is measured in turn.
 
+First all clients are at the leader; then 64 are spread over the nodes, whose followers forward.
 Both sync each write on a majority before they answer it, and neither asks for a login. All six
 nodes share machine and disk, and every client has a connection of its own.
 """
 
 from __future__ import annotations
 
+import itertools
 import json
+import os
 import shutil
+import statistics
 import subprocess
 import tempfile
 import time
+from collections import Counter
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 from urllib.request import Request, urlopen
 
 from _load import KEYS, Target, build_load_generator, compare, put_load, read_options
@@ -21,19 +26,45 @@ from _load import KEYS, Target, build_load_generator, compare, put_load, read_op
 from vaylix_server.testing import ClusterProcesses, free_ports
 
 if TYPE_CHECKING:
+    import argparse
     from collections.abc import Iterator
 
 SHAPES = ((1, 1), (64, 1), (1000, 1))
+SPREAD_SHAPE = (64, 1)
 TIMEOUT_SECONDS = 60
 
 
+class Group(NamedTuple):
+    """The ports and process ids of three nodes, the leader first."""
+
+    protocol: str
+    nodes: list[tuple[int, int]]
+
+    def target(self, count: int) -> Target:
+        """Return the first nodes as a target."""
+        ports = ",".join(str(port) for port, _ in self.nodes[:count])
+        return Target(self.protocol, "127.0.0.1", ports, "", "")
+
+    def cpu_seconds(self) -> tuple[float, float]:
+        """Return the CPU time of the leader, and of both followers together."""
+        leader, *followers = (cpu_seconds_of(pid) for _, pid in self.nodes)
+        return leader, sum(followers)
+
+
+def cpu_seconds_of(pid: int) -> float:
+    """Return the user and system time of a process."""
+    fields = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8").rpartition(")")[2].split()
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+
 @contextmanager
-def start_etcd(directory: Path) -> Iterator[Target]:
-    """Run an etcd of three nodes with its defaults; give its leader."""
+def start_etcd(directory: Path) -> Iterator[Group]:
+    """Run an etcd of three nodes with its defaults."""
     ports = free_ports(6)
     clients = [f"http://127.0.0.1:{port}" for port in ports[:3]]
     peers = [f"http://127.0.0.1:{port}" for port in ports[3:]]
     everybody = ",".join(f"e{number}={url}" for number, url in enumerate(peers))
+    nodes = []
     with ExitStack() as ends:
         for number, (client, peer) in enumerate(zip(clients, peers, strict=True)):
             flags = {
@@ -50,7 +81,9 @@ def start_etcd(directory: Path) -> Iterator[Target]:
             process = subprocess.Popen(command, stdout=output, stderr=output)
             ends.callback(process.wait)
             ends.callback(process.terminate)
-        yield Target("etcd", "127.0.0.1", str(find_leader(ports[:3])), "", "")
+            nodes.append((ports[number], process.pid))
+        leader = find_leader(ports[:3])
+        yield Group("etcd", sorted(nodes, key=lambda node: node[0] != leader))
 
 
 def find_leader(ports: list[int]) -> int:
@@ -70,8 +103,39 @@ def find_leader(ports: list[int]) -> int:
     raise TimeoutError(f"etcd has no leader within {TIMEOUT_SECONDS} s")
 
 
+def compare_spread(binary: Path, groups: dict[str, Group], options: argparse.Namespace) -> None:
+    """Load each group in turn at its leader and at all nodes; print medians."""
+    rounds: dict[tuple[str, int], list[tuple[float, ...]]] = {}
+    errors: Counter[tuple[str, int]] = Counter()
+    for _ in range(options.rounds):
+        for (name, group), count in itertools.product(groups.items(), (1, 3)):
+            before = group.cpu_seconds()
+            run = put_load(
+                binary, group.target(count), SPREAD_SHAPE, "set", keys=KEYS, seconds=options.seconds
+            )
+            writes = max(1, run.rate * options.seconds)
+            used = zip(before, group.cpu_seconds(), strict=True)
+            cpu_us = [1e6 * (end - begin) / writes for begin, end in used]
+            rounds.setdefault((name, count), []).append((run.rate, run.p99_us / 1000, *cpu_us))
+            errors[name, count] += run.errors
+    print("| server | clients at | SET/s | p99 ms | leader CPU µs | followers CPU µs | errors |")
+    print("| --- | --- | --- | --- | --- | --- | --- |")
+    rates = {}
+    for (name, count), runs in rounds.items():
+        rates[name, count], p99, leader, followers = map(statistics.median, zip(*runs, strict=True))
+        print(
+            f"| {name} | {'the leader' if count == 1 else 'all nodes'} | {rates[name, count]:.0f} "
+            f"| {p99:.2f} | {leader:.0f} | {followers:.0f} | {errors[name, count]} |"
+        )
+    spread = rates["vaylix", 3]
+    print(
+        f"\nAt all nodes: {spread / rates['vaylix', 1]:.2f} of the rate at the leader, "
+        f"{spread / rates['etcd', 3]:.2f} times that of etcd."
+    )
+
+
 def main() -> None:
-    options = read_options(__doc__)
+    options = read_options(__doc__, spread="only compare clients at the leader and at all nodes")
     if shutil.which("etcd") is None:
         print("skipped, since etcd is not installed: apt-get install -y etcd-server")
         return
@@ -79,15 +143,19 @@ def main() -> None:
     with tempfile.TemporaryDirectory(dir=Path.cwd(), prefix=".bench-") as name:
         directory = Path(name)
         binary = build_load_generator(directory)
-        with (
-            start_etcd(directory) as rival,
-            ClusterProcesses(directory, "--max-connections=1100", "--disable-auth") as cluster,
-        ):
-            port = cluster.nodes[cluster.wait_for_leader()].address[1]
-            vaylix = Target("vtp2", "127.0.0.1", str(port), "", "")
-            for target in (vaylix, rival):
+        flags = ("--max-connections=1100", "--disable-auth", "--follower-mode=serve")
+        with start_etcd(directory) as rival, ClusterProcesses(directory, *flags) as cluster:
+            leader = cluster.nodes[cluster.wait_for_leader()]
+            nodes = sorted(cluster.nodes.values(), key=lambda node: node is not leader)
+            vaylix = Group("vtp2", [(node.address[1], node.pid) for node in nodes])
+            groups = {"vaylix": vaylix, "etcd": rival}
+            leaders = {name: group.target(1) for name, group in groups.items()}
+            for target in leaders.values():
                 put_load(binary, target, (8, 1), "fill", keys=KEYS, seconds=0)
-            compare(binary, {"vaylix": vaylix, "etcd": rival}, SHAPES, options, ("set",))
+            if not options.spread:
+                compare(binary, leaders, SHAPES, options, ("set",))
+                print()
+            compare_spread(binary, groups, options)
 
 
 if __name__ == "__main__":
