@@ -297,6 +297,7 @@ def cluster(session: nox.Session) -> None:
         print(
             f"\nA client, for another terminal:  {commands}/vaylix-client --url {url}\n"
             "  It follows the leader, which 'show cluster' names: kill -9 that, and go on.\n"
+            "  Any one of these addresses will do, too: followers forward writes.\n"
             f"The console:  {commands}/vaylix-tui {url.partition(',')[0]}\n"
             f"Data and logs are in {own.data_dir}. To stop the cluster:  Ctrl-C\n",
             flush=True,
@@ -307,8 +308,8 @@ def cluster(session: nox.Session) -> None:
             with (home / f"{name}.log").open("ab") as log:
                 command = [str(commands / "vaylix"), *flags, f"--cluster-peers={peers}"]
                 command += ["--password=cluster", *others]
-                # A variable, so that a flag of the caller can override it.
-                env = {"VAYLIX_LOG_TIMESTAMPS": "on", **os.environ}
+                # Variables, so that a flag of the caller can override them.
+                env = {"VAYLIX_LOG_TIMESTAMPS": "on", "VAYLIX_FOLLOWER_MODE": "serve", **os.environ}
                 servers.append(subprocess.Popen(command, stdout=log, stderr=log, env=env))
             print(f"  {name}  port {port}  process {servers[-1].pid}", flush=True)
         # The terminal interrupts them, too.

@@ -1,6 +1,7 @@
 # Three nodes on one machine, to try a cluster:
 #   VAYLIX_PASSWORD=... podman-compose -f deploy/compose.yaml up     (or docker compose)
-# Clients on this machine find the leader, and the console all nodes, with this URL:
+# Any node serves any request. Containers on the network of this file need only vaylix://vaylix,
+# a name of all three. On this machine any one port will do; this URL survives the loss of a node:
 #   vaylix://127.0.0.1:9173,127.0.0.1:9174,127.0.0.1:9175
 x-node: &node
   image: vaylix
@@ -8,9 +9,13 @@ x-node: &node
   pull_policy: never
   restart: unless-stopped
   stop_grace_period: 15s
+  networks:
+    default:
+      aliases: [vaylix]
 
 x-environment: &environment
   VAYLIX_CLUSTER_PEERS: a@a:9173,b@b:9173,c@c:9173
+  VAYLIX_FOLLOWER_MODE: serve
   VAYLIX_PASSWORD: ${VAYLIX_PASSWORD:?give all nodes one password}
 
 services:
@@ -39,6 +44,9 @@ services:
       VAYLIX_NODE_ID: c
     ports: ["127.0.0.1:9175:9173"]
     volumes: ["c:/var/lib/vaylix"]
+
+networks:
+  default: {}
 
 volumes:
   a:

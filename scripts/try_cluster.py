@@ -1,5 +1,7 @@
 """Start a cluster with nox, kill its leader, and go on with the client that the start names.
 
+A client that knows only one follower writes and reads, too, before and after that.
+
     python scripts/try_cluster.py
 
 The cluster gets free ports and a temporary directory; everything else is as printed.
@@ -44,8 +46,12 @@ def main() -> None:
             wait_until_ready(client)
             expect(ask(client, "incr visits"), "1")
             leader = find_leader(client)
+            single = client_of(client, next(name for name in processes if name != leader))
+            wait_until_ready(single)
+            expect(ask(single, "incr visits"), "2")
             os.kill(processes[leader], signal.SIGKILL)
-            expect(ask(client, "incr visits"), "2")
+            expect(ask(client, "incr visits"), "3")
+            expect(ask(single, "incr visits"), "4")
             if find_leader(client) == leader:
                 raise SystemExit(f"{leader} is dead, and still said to lead")
         finally:
@@ -84,6 +90,13 @@ def read_start(session: subprocess.Popen[str]) -> tuple[list[str], dict[str, int
         if len(processes) == 3:
             return client, processes
     raise SystemExit("the cluster did not start")
+
+
+def client_of(client: list[str], name: str) -> list[str]:
+    """Return the command of a client whose URL names only one node."""
+    *command, url = client
+    login, _, addresses = url.rpartition("@")
+    return [*command, f"{login}@{addresses.split(',')[int(name[1:]) - 1]}"]
 
 
 def wait_until_ready(client: list[str]) -> None:

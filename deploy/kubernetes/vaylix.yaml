@@ -1,7 +1,9 @@
 # A cluster of three nodes. First create the password for the nodes and the administrator:
 #   kubectl create secret generic vaylix --from-literal=password=...
 #   kubectl apply -f deploy/kubernetes/vaylix.yaml
-# Only the leader accepts writes. Clients find it if their URL names all nodes:
+# Any node serves any request, so applications need only the Service:
+#   vaylix://vaylix:9173
+# RESTORE and the CLUSTER commands need the leader, which a URL with all nodes finds:
 #   vaylix://vaylix-0.vaylix-nodes:9173,vaylix-1.vaylix-nodes:9173,vaylix-2.vaylix-nodes:9173
 apiVersion: v1
 kind: Service
@@ -22,7 +24,7 @@ metadata:
   name: vaylix
   labels: {app: vaylix}
 spec:
-  # Any node that is ready: for the console, and for reads that may be stale.
+  # Any node that is ready: it leads, or follows a leader and has caught up.
   selector: {app: vaylix}
   ports:
     - {name: vtp, port: 9173}
@@ -85,6 +87,7 @@ spec:
             - name: VAYLIX_CLUSTER_PEERS
               value: >-
                 vaylix-0@vaylix-0.vaylix-nodes:9173,vaylix-1@vaylix-1.vaylix-nodes:9173,vaylix-2@vaylix-2.vaylix-nodes:9173
+            - {name: VAYLIX_FOLLOWER_MODE, value: serve}
             - {name: VAYLIX_PASSWORD_FILE, value: /run/secrets/vaylix/password}
             - {name: VAYLIX_HTTP_BIND, value: "0.0.0.0:9180"}
           # Recovery reads the whole log before the server listens.
@@ -95,10 +98,16 @@ spec:
           livenessProbe:
             httpGet: {path: /livez, port: http}
             timeoutSeconds: 3
+          # No node is ready during an election, so three failures must take longer than one.
           readinessProbe:
             httpGet: {path: /readyz, port: http}
-            periodSeconds: 5
+            periodSeconds: 3
+            failureThreshold: 3
             timeoutSeconds: 3
+          # The Service needs a moment to stop sending new connections to a pod that ends.
+          lifecycle:
+            preStop:
+              exec: {command: [sleep, "5"]}
           resources:
             requests: {cpu: 500m, memory: 512Mi}
             limits: {memory: 2Gi}

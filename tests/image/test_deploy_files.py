@@ -50,6 +50,23 @@ def test_every_node_has_valid_settings_and_is_in_its_peer_list():
             variables["VAYLIX_PASSWORD"] = "of the file"
         settings = settings_from_text({}, variables)
         assert f"{settings.node_id}@" in settings.cluster_peers
+        assert settings.follower_mode == "serve"
+
+
+def test_applications_reach_ready_nodes_and_nodes_reach_all():
+    services = {one["metadata"]["name"]: one["spec"] for one in OBJECTS if one["kind"] == "Service"}
+    assert services["vaylix"]["selector"] == services["vaylix-nodes"]["selector"]
+    assert "publishNotReadyAddresses" not in services["vaylix"]
+    assert services["vaylix-nodes"]["publishNotReadyAddresses"]
+    for service in COMPOSE["services"].values():
+        assert service["networks"]["default"]["aliases"] == ["vaylix"]
+
+
+def test_an_election_takes_no_pod_out_of_the_service():
+    (stateful_set,) = (found for found in OBJECTS if found["kind"] == "StatefulSet")
+    probe = stateful_set["spec"]["template"]["spec"]["containers"][0]["readinessProbe"]
+    tolerated_ms = 1000 * probe["periodSeconds"] * (probe["failureThreshold"] - 1)
+    assert tolerated_ms >= 2 * Settings().replication_election_timeout_max_ms
 
 
 def test_one_service_builds_the_image_and_none_pulls_it():

@@ -232,9 +232,11 @@ def test_the_nodes_of_the_compose_file_form_a_cluster(engine, tmp_path):
             container = stack.enter_context(Container(engine, tmp_path / name, **variables))
             clients.append(stack.enter_context(SocketClient(container.address)))
             clients[-1].login(password="the same")
-        # All but the leader refuse it, and at first there is none.
-        while vtp.Ok() not in [client.ask(vtp.Set(b"k", b"v")) for client in clients]:
-            time.sleep(0.1)
+        for number, client in enumerate(clients):
+            # At first there is no leader.
+            while client.ask(vtp.Set(b"k", b"%d" % number)) != vtp.Ok():
+                time.sleep(0.1)
+        assert [client.ask(vtp.Get(b"k")) for client in clients] == [vtp.Value(b"2")] * 3
 
 
 def test_there_is_no_compiler_in_the_image(engine):

@@ -66,11 +66,13 @@ class Machines:
         return client
 
     def leader(self) -> int:
-        """Return the number of a machine that takes writes."""
+        """Return the number of the machine that leads, once it takes writes."""
         deadline = time.monotonic() + 60
         while time.monotonic() < deadline:
             for number in self.servers:
-                if self.client(number).ask(vtp.Set(b"k", b"v")) == vtp.Ok():
+                client = self.client(number)
+                leads = fields(client)["role"] in {"leader", "standalone"}
+                if leads and client.ask(vtp.Set(b"k", b"v")) == vtp.Ok():
                     return number
             time.sleep(0.1)
         raise TimeoutError([server.lines for server in self.servers.values()])
@@ -106,7 +108,10 @@ def members(client: SocketClient) -> dict[str, str]:
 
 def bootstrap(recipe: Recipe) -> None:
     with ExitStack() as stack:
-        Machines(recipe, stack).bootstrap()
+        machines = Machines(recipe, stack)
+        machines.bootstrap()
+        for number in machines.servers:
+            assert machines.client(number).ask(vtp.Incr(b"visits")) == vtp.Integer(number)
         recipe.take("server")
 
 
@@ -224,6 +229,7 @@ def add_read_replica(recipe: Recipe) -> None:
         reader = machines.client(9)
         until(lambda: reader.ask(vtp.Get(b"k")) == vtp.Value(b"v"))
         assert members(reader)["r"] == "false"
+        assert reader.ask(vtp.Set(b"k", b"forwarded")) == vtp.Ok()
 
 
 CLUSTER_SCENARIOS: Mapping[str, Callable[[Recipe], None]] = {
