@@ -259,11 +259,10 @@ class Node:
     async def take_snapshot(self) -> None:
         """Take one of the present state, as a server does now and then."""
         driver = self.driver
-        snapshot = StateSnapshot(self.machine, created_at_ms=self.wall_ms())
         current = self.storage.snapshots.current
-        if snapshot.meta.index <= (0 if current is None else current.index):
-            snapshot.close()
+        if self.machine.last_applied <= (0 if current is None else current.index):
             return
+        snapshot = StateSnapshot(self.machine, created_at_ms=self.wall_ms())
         with closing(snapshot):
             sink = self.storage.snapshots.create(snapshot.meta)
             name = None
