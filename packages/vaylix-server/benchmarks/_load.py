@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import os
 import shutil
 import socket
 import statistics
@@ -38,6 +39,29 @@ class Target(NamedTuple):
     port: str
     user: str
     password: str
+
+
+class Group(NamedTuple):
+    """The ports and process ids of nodes, the leader first."""
+
+    protocol: str
+    nodes: list[tuple[int, int]]
+
+    def target(self, count: int) -> Target:
+        """Return the first nodes as a target."""
+        ports = ",".join(str(port) for port, _ in self.nodes[:count])
+        return Target(self.protocol, "127.0.0.1", ports, "", "")
+
+    def cpu_seconds(self) -> tuple[float, float]:
+        """Return the CPU time of the leader, and of both followers together."""
+        leader, *followers = (cpu_seconds_of(pid) for _, pid in self.nodes)
+        return leader, sum(followers)
+
+
+def cpu_seconds_of(pid: int) -> float:
+    """Return the user and system time of a process."""
+    fields = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8").rpartition(")")[2].split()
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
 def build_load_generator(directory: Path) -> Path:
@@ -76,11 +100,16 @@ def put_load(
     )
 
 
-def read_options(description: str | None, seconds: float = 1, **flags: str) -> argparse.Namespace:
-    """Read `--rounds`, `--seconds`, and further flags, each given with its help."""
+def read_options(
+    description: str | None, seconds: float = 1, **flags: str | int
+) -> argparse.Namespace:
+    """Read `--rounds`, `--seconds` and `flags`: the help of a switch, the default of a number."""
     parser = argparse.ArgumentParser(description=description)
-    for flag, text in flags.items():
-        parser.add_argument(f"--{flag}", action="store_true", help=text)
+    for flag, given in flags.items():
+        if isinstance(given, int):
+            parser.add_argument(f"--{flag}", type=int, default=given)
+        else:
+            parser.add_argument(f"--{flag}", action="store_true", help=given)
     # Many short rounds: the speed of a shared machine changes within seconds.
     parser.add_argument("--rounds", type=int, default=9)
     parser.add_argument("--seconds", type=float, default=seconds)

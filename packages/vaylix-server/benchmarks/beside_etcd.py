@@ -8,99 +8,23 @@ nodes share machine and disk, and every client has a connection of its own.
 from __future__ import annotations
 
 import itertools
-import json
-import os
 import shutil
 import statistics
-import subprocess
 import tempfile
-import time
 from collections import Counter
-from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
-from urllib.request import Request, urlopen
+from typing import TYPE_CHECKING
 
-from _load import KEYS, Target, build_load_generator, compare, put_load, read_options
+from _etcd import start_etcd
+from _load import KEYS, Group, build_load_generator, compare, put_load, read_options
 
-from vaylix_server.testing import ClusterProcesses, free_ports
+from vaylix_server.testing import ClusterProcesses
 
 if TYPE_CHECKING:
     import argparse
-    from collections.abc import Iterator
 
 SHAPES = ((1, 1), (64, 1), (1000, 1))
 SPREAD_SHAPE = (64, 1)
-TIMEOUT_SECONDS = 60
-
-
-class Group(NamedTuple):
-    """The ports and process ids of three nodes, the leader first."""
-
-    protocol: str
-    nodes: list[tuple[int, int]]
-
-    def target(self, count: int) -> Target:
-        """Return the first nodes as a target."""
-        ports = ",".join(str(port) for port, _ in self.nodes[:count])
-        return Target(self.protocol, "127.0.0.1", ports, "", "")
-
-    def cpu_seconds(self) -> tuple[float, float]:
-        """Return the CPU time of the leader, and of both followers together."""
-        leader, *followers = (cpu_seconds_of(pid) for _, pid in self.nodes)
-        return leader, sum(followers)
-
-
-def cpu_seconds_of(pid: int) -> float:
-    """Return the user and system time of a process."""
-    fields = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8").rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
-
-
-@contextmanager
-def start_etcd(directory: Path) -> Iterator[Group]:
-    """Run an etcd of three nodes with its defaults."""
-    ports = free_ports(6)
-    clients = [f"http://127.0.0.1:{port}" for port in ports[:3]]
-    peers = [f"http://127.0.0.1:{port}" for port in ports[3:]]
-    everybody = ",".join(f"e{number}={url}" for number, url in enumerate(peers))
-    nodes = []
-    with ExitStack() as ends:
-        for number, (client, peer) in enumerate(zip(clients, peers, strict=True)):
-            flags = {
-                "name": f"e{number}",
-                "data-dir": directory / f"e{number}",
-                "listen-client-urls": client,
-                "advertise-client-urls": client,
-                "listen-peer-urls": peer,
-                "initial-advertise-peer-urls": peer,
-                "initial-cluster": everybody,
-            }
-            command = ["etcd", *(f"--{flag}={value}" for flag, value in flags.items())]
-            output = ends.enter_context((directory / f"e{number}.log").open("wb"))
-            process = subprocess.Popen(command, stdout=output, stderr=output)
-            ends.callback(process.wait)
-            ends.callback(process.terminate)
-            nodes.append((ports[number], process.pid))
-        leader = find_leader(ports[:3])
-        yield Group("etcd", sorted(nodes, key=lambda node: node[0] != leader))
-
-
-def find_leader(ports: list[int]) -> int:
-    """Return the port of the leader; raises TimeoutError."""
-    end = time.monotonic() + TIMEOUT_SECONDS
-    while time.monotonic() < end:
-        for port in ports:
-            question = Request(f"http://127.0.0.1:{port}/v3/maintenance/status", data=b"{}")
-            try:
-                with urlopen(question, timeout=2) as answer:
-                    status = json.load(answer)
-            except OSError:
-                continue
-            if status.get("leader") == status["header"]["member_id"]:
-                return port
-        time.sleep(0.1)
-    raise TimeoutError(f"etcd has no leader within {TIMEOUT_SECONDS} s")
 
 
 def compare_spread(binary: Path, groups: dict[str, Group], options: argparse.Namespace) -> None:
@@ -144,7 +68,7 @@ def main() -> None:
         directory = Path(name)
         binary = build_load_generator(directory)
         flags = ("--max-connections=1100", "--disable-auth", "--follower-mode=serve")
-        with start_etcd(directory) as rival, ClusterProcesses(directory, *flags) as cluster:
+        with start_etcd(directory, 3) as rival, ClusterProcesses(directory, *flags) as cluster:
             leader = cluster.nodes[cluster.wait_for_leader()]
             nodes = sorted(cluster.nodes.values(), key=lambda node: node is not leader)
             vaylix = Group("vtp2", [(node.address[1], node.pid) for node in nodes])

@@ -1,0 +1,163 @@
+"""An etcd, and as much of a client of its gRPC as the benchmarks of this folder need."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import struct
+import subprocess
+import time
+from contextlib import ExitStack, contextmanager
+from typing import TYPE_CHECKING, cast
+from urllib.request import Request, urlopen
+
+from _load import Group
+
+from vaylix_server.testing import free_ports
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+    from pathlib import Path
+
+TIMEOUT_SECONDS = 60
+# Of HTTP/2.
+_DATA, _HEADERS, _RESET, _SETTINGS, _PING, _WINDOW = 0, 1, 3, 4, 6, 8
+_END_STREAM, _ACK, _END_HEADERS = 1, 1, 4
+_FRAME_HEADER = struct.Struct(">BHBBI")
+_GRPC_HEADER = struct.Struct(">BI")
+
+
+@contextmanager
+def start_etcd(directory: Path, count: int) -> Iterator[Group]:
+    """Run an etcd of `count` nodes with its defaults."""
+    ports = free_ports(2 * count)
+    clients = [f"http://127.0.0.1:{port}" for port in ports[:count]]
+    peers = [f"http://127.0.0.1:{port}" for port in ports[count:]]
+    everybody = ",".join(f"e{number}={url}" for number, url in enumerate(peers))
+    nodes = []
+    with ExitStack() as ends:
+        for number, (client, peer) in enumerate(zip(clients, peers, strict=True)):
+            flags = {
+                "name": f"e{number}",
+                "data-dir": directory / f"e{number}",
+                "listen-client-urls": client,
+                "advertise-client-urls": client,
+                "listen-peer-urls": peer,
+                "initial-advertise-peer-urls": peer,
+                "initial-cluster": everybody,
+            }
+            command = ["etcd", *(f"--{flag}={value}" for flag, value in flags.items())]
+            output = ends.enter_context((directory / f"e{number}.log").open("wb"))
+            process = subprocess.Popen(command, stdout=output, stderr=output)
+            ends.callback(process.wait)
+            ends.callback(process.terminate)
+            nodes.append((ports[number], process.pid))
+        leader = find_leader(ports[:count])
+        yield Group("etcd", sorted(nodes, key=lambda node: node[0] != leader))
+
+
+def find_leader(ports: list[int]) -> int:
+    """Return the port of the leader; raises TimeoutError."""
+    end = time.monotonic() + TIMEOUT_SECONDS
+    while time.monotonic() < end:
+        for port in ports:
+            question = Request(f"http://127.0.0.1:{port}/v3/maintenance/status", data=b"{}")
+            try:
+                with urlopen(question, timeout=2) as answer:
+                    status = json.load(answer)
+            except OSError:
+                continue
+            if status.get("leader") == status["header"]["member_id"]:
+                return port
+        time.sleep(0.1)
+    raise TimeoutError(f"etcd has no leader within {TIMEOUT_SECONDS} s")
+
+
+def field(number: int, value: int | bytes) -> bytes:
+    """Encode one field of a protocol buffer."""
+    if isinstance(value, int):
+        return _varint(number << 3) + _varint(value)
+    return _varint(number << 3 | 2) + _varint(len(value)) + value
+
+
+def _varint(number: int) -> bytes:
+    digits = bytearray()
+    while number >> 7:
+        digits.append(number & 0x7F | 0x80)
+        number >>= 7
+    return bytes((*digits, number))
+
+
+def _frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
+    return _FRAME_HEADER.pack(0, len(payload), kind, flags, stream) + payload
+
+
+def _text(text: str) -> bytes:
+    return bytes((len(text),)) + text.encode()
+
+
+class GrpcClient(asyncio.Protocol):
+    """One connection with one call at a time. Messages fit into a frame; replies stay encoded."""
+
+    def __init__(self) -> None:
+        self._input = bytearray()
+        self._messages: asyncio.Queue[bytes | None] = asyncio.Queue()
+        self._stream = -1
+        self._has_message = False
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self.transport = cast("asyncio.Transport", transport)
+        # As large as it can be: replies are never held back.
+        window = _frame(_WINDOW, 0, 0, (2**31 - 2**16).to_bytes(4))
+        preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
+        self.transport.write(preface + _frame(_SETTINGS, 0, 0, b"") + window)
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        del exc
+        self._messages.put_nowait(None)
+
+    def data_received(self, data: bytes) -> None:
+        self._input += data
+        while len(self._input) >= _FRAME_HEADER.size:
+            _, length, kind, flags, stream = _FRAME_HEADER.unpack_from(self._input)
+            end = _FRAME_HEADER.size + length
+            if len(self._input) < end:
+                return
+            payload = bytes(self._input[_FRAME_HEADER.size : end])
+            del self._input[:end]
+            is_end = kind == _RESET or flags & _END_STREAM
+            if kind in (_SETTINGS, _PING) and not flags & _ACK:
+                self.transport.write(_frame(kind, _ACK, 0, payload if kind == _PING else b""))
+            elif stream == self._stream and kind == _DATA:
+                self._has_message = True
+                self._messages.put_nowait(payload[_GRPC_HEADER.size :])
+            elif stream == self._stream and is_end and not self._has_message:
+                # A call that fails ends without a message.
+                self._messages.put_nowait(None)
+
+    def send(self, method: str, message: bytes, *, is_stream: bool = False) -> None:
+        """Begin a call, such as `KV/Put`."""
+        self._stream, self._has_message = self._stream + 2, False
+        headers = b"\x83\x86\x01%b\x04%b\x0f\x10%b\x00%b%b" % tuple(
+            map(_text, ("etcd", f"/etcdserverpb.{method}", "application/grpc", "te", "trailers"))
+        )
+        data = _GRPC_HEADER.pack(0, len(message)) + message
+        self.transport.write(
+            _frame(_HEADERS, _END_HEADERS, self._stream, headers)
+            + _frame(_DATA, 0 if is_stream else _END_STREAM, self._stream, data)
+        )
+
+    async def receive(self) -> bytes:
+        """Return the next message of the call; raises ConnectionError if it has failed."""
+        if (message := await self._messages.get()) is None:
+            raise ConnectionError("etcd has refused a call")
+        return message
+
+    async def ask(self, method: str, message: bytes) -> bytes:
+        self.send(method, message)
+        return await self.receive()
+
+    def cancel(self) -> None:
+        """End a streaming call."""
+        self.transport.write(_frame(_RESET, 0, self._stream, (8).to_bytes(4)))
+        self._has_message = True
