@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+from types import SimpleNamespace
 
 import pytest
+import uvloop
 
 import vaylix_protocol as vtp
 from support.local_cluster import LocalCluster, lose_messages, until
@@ -13,6 +15,7 @@ from vaylix_replication.messages import Append, AppendReply, ReadIndex, ReadInde
 from vaylix_server.testing import WireClient
 from vaylix_server.write import read_confirmer
 from vaylix_server.write.read_confirmer import ReadConfirmer
+from vaylix_server.write.read_gate import ReadGate
 from vaylix_storage import commands as log
 
 READ = vtp.Read((b"k",))
@@ -228,3 +231,12 @@ def test_a_leader_that_is_cut_off_confirms_nothing() -> None:
         assert (await confirm(confirmer_of(leader))).code == "SRV-037"
 
     simulate(scenario)
+
+
+def test_a_deadline_that_is_less_than_a_millisecond_away_refuses_the_read_on_uvloop() -> None:
+    async def scenario():
+        path = SimpleNamespace(read_gate=ReadGate())
+        confirmer = ReadConfirmer(path, lambda _done: True, timeout_seconds=0.0001)
+        return await asyncio.wait_for(confirm(confirmer), 10)
+
+    assert uvloop.run(scenario()).code == "SRV-037"

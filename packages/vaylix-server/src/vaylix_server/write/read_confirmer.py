@@ -64,7 +64,8 @@ class ReadConfirmer:
         self._last = self._requested = 0
         self._request_count = 0
         self._is_scheduled = False
-        self._timer: asyncio.TimerHandle | None = None
+        # Not a TimerHandle: uvloop returns a plain handle for a time less than a millisecond away.
+        self._timer: asyncio.Handle | None = None
 
     def confirm(self, done: Callable[[Confirmation], None]) -> None:
         """Call `done` once, later, and within the timeout.
@@ -76,7 +77,7 @@ class ReadConfirmer:
         self._waiters.append(_Waiter(self._last, deadline, done))
         self._schedule()
         if self._timer is None and self._request_index is not None:
-            self._timer = self._loop.call_at(deadline, self._time_out)
+            self._timer = self._loop.call_at(deadline, self._time_out, deadline)
 
     def read_time_ms(self, confirmed_ms: int) -> int:
         """Return the time of reads after a confirmation: it advances only with the log."""
@@ -107,13 +108,13 @@ class ReadConfirmer:
         self._loop.call_soon(self._release, last, time_ms)
         self._schedule()
 
-    def _time_out(self) -> None:
-        assert self._timer is not None
-        due, self._timer = max(self._timer.when(), self._loop.time()), None
+    def _time_out(self, deadline: float) -> None:
+        # A timer may run a little early.
+        due, self._timer = max(deadline, self._loop.time()), None
         last = max((each.number for each in self._waiters if each.deadline <= due), default=0)
         later = next((each for each in self._waiters if each.number > last), None)
         if later is not None:
-            self._timer = self._loop.call_at(later.deadline, self._time_out)
+            self._timer = self._loop.call_at(later.deadline, self._time_out, later.deadline)
         self._release(last, None)
 
     def _release(self, last: int, time_ms: int | None) -> None:
