@@ -12,6 +12,7 @@ from vaylix_server.settings import Settings
 from vaylix_server.testing import MemoryEngine, serve_in_memory
 from vaylix_server.waits import index_builder
 from vaylix_server.waits.prefix_reads import ROUND_KEYS
+from vaylix_storage import make_entry
 
 OPEN = Settings(disable_auth=True)
 PASSWORD = "a long password 1"
@@ -75,6 +76,30 @@ async def test_others_are_served_while_the_index_is_built(tmp_path, monkeypatch)
         assert keys_of(await reader.receive()) == [b"p/a"]
         assert await reader.receive() == vtp.Value(b"PONG")
         assert services.index.is_ready
+
+
+@pytest.mark.parametrize(
+    "command",
+    [vtp.ReadPrefix(b"dead/"), vtp.Wait(0, (vtp.Selector(b"dead/", vtp.Tag(0, 0), True),))],
+    ids=["READ PREFIX", "WAIT"],
+)
+async def test_after_a_mass_expiry_only_its_prefix_waits_until_the_keys_are_freed(
+    tmp_path, monkeypatch, command
+) -> None:
+    monkeypatch.setattr(index_builder, "SLICE_SECONDS", 0)
+    settings = Settings(disable_auth=True, expiration_sweep_interval_seconds=3600)
+    async with serve_in_memory(tmp_path, settings) as server:
+        reader, other = await server.handshake(), await server.handshake()
+        await other.ask(vtp.ReadPrefix(b"small/"))
+        table, count = server.server.services.keyspace.table, 2 * index_builder.DEAD_KEYS_MAX
+        for number in range(count):
+            table.put(b"dead/%d" % number, make_entry(b"", 1, 1, 2))
+        reader.send(command)
+        assert (await other.ask(vtp.ReadPrefix(b"small/"))).items == ()
+        assert table.entry_count > index_builder.DEAD_KEYS_MAX
+        reply = await reader.receive()
+        assert reply == vtp.Changed(()) or (reply.items, reply.tag) == ((), vtp.Tag(0, 0))
+        assert table.entry_count <= index_builder.DEAD_KEYS_MAX
 
 
 async def test_readers_of_a_large_prefix_take_turns_with_other_clients(tmp_path) -> None:

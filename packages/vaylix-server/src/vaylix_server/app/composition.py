@@ -275,7 +275,7 @@ class Foundation:
             if cluster is None
             else cluster.confirmer
         )
-        index = IndexBuilder(machine.keyspace, memory)
+        index = IndexBuilder(machine.keyspace, memory, write_path.sweep_time_ms)
         tags = KeyspaceTags(machine, confirmer, index) if engine is None else EngineTags(engine)
         return Services(
             loop=loop,

@@ -633,7 +633,7 @@ class Session:
             if self.replies.waiting:
                 self._hold(Hold.IN_FLIGHT)
         elif isinstance(command, vtp.ReadPrefix) and may_read(self._caller, command.prefix):
-            if not services.index.is_ready:
+            if not services.index.is_ready_for(command.prefix):
                 self._hold(Hold.PREFIX)
                 services.index.when_ready(partial(self._release, Hold.PREFIX))
             elif self._has_prefix_turn:

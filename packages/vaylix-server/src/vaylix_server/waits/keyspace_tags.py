@@ -171,10 +171,11 @@ class KeyspaceTags:
                 self._schedule()
 
     def _has_prefix_work(self) -> bool:
-        """Return whether the tag of a prefix can be computed; ask for the index if it lacks."""
-        if not self._watches.stale_prefixes:
+        """Return whether the next tag of a prefix can be computed; if not, prepare the index."""
+        oldest = next(iter(self._watches.stale_prefixes), None)
+        if oldest is None:
             return False
-        if not self._index.is_ready and not self._awaits_index:
+        if not self._awaits_index and not self._index.is_ready_for(oldest.name):
             self._awaits_index = True
             self._index.when_ready(self._on_index)
         return not self._awaits_index
