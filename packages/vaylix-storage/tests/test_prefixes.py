@@ -107,6 +107,30 @@ def test_only_live_keys_count_for_the_largest_prefix_with_a_tag() -> None:
     assert keyspace.tag(b"p/", 6, is_prefix=True)[0].count == PREFIX_KEYS_MAX
 
 
+def test_live_keys_behind_many_dead_ones_count() -> None:
+    keyspace = filled([b"p/z"])
+    dead = c.SetOptions(ttl_ms=5)
+    apply(keyspace, *(c.Set(b"p/%d" % each, b"", dead) for each in range(3 * PREFIX_KEYS_MAX)))
+    build(keyspace)
+    assert keyspace.tag(b"p/", 6, is_prefix=True)[0].count == 1
+
+
+def test_a_page_of_a_prefix_without_a_tag_looks_up_few_keys() -> None:
+    keyspace = filled([b"p/%d" % number for number in range(PREFIX_KEYS_MAX + 1)])
+    build(keyspace)
+    looked_up = []
+
+    class CountingShard(dict):
+        def get(self, key):
+            looked_up.append(key)
+            return super().get(key)
+
+    keyspace.table.shards = [CountingShard(shard) for shard in keyspace.table.shards]
+    page = apply(keyspace, c.ReadPrefix(b"p/", None, 1))
+    assert (len(page.items), page.tag) == (1, None)
+    assert len(looked_up) < PREFIX_KEYS_MAX // 10
+
+
 def test_a_page_ends_at_its_size_but_has_one_item() -> None:
     keyspace = filled([b"a", b"b", b"c"])
     two = reply_bytes(apply(keyspace, c.ReadPrefix(b"", None, 2)))

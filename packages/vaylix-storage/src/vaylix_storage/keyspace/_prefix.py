@@ -7,6 +7,7 @@ pass over all keys. The answers are the same.
 from __future__ import annotations
 
 from bisect import bisect_left
+from itertools import chain
 from typing import TYPE_CHECKING, Final
 
 from vaylix_storage.keyspace._packing import HEADER_BYTES, revision_of
@@ -38,7 +39,18 @@ def key_tag(table: Table, key: bytes, now_ms: int) -> tuple[Tag | None, int]:
 
 def prefix_tag(table: Table, prefix: bytes, now_ms: int) -> tuple[Tag | None, int]:
     """Return the tag of a prefix, None if it has too many keys, and when the first one expires."""
-    return _tag_of(table, _blocks(table, prefix, prefix), now_ms)
+    # Counted first, so that the pages of a large prefix look up no keys for a tag that it lacks.
+    blocks = _blocks(table, prefix, prefix)
+    counted: list[list[bytes]] = []
+    count = 0
+    for keys in blocks:
+        counted.append(keys)
+        count += len(keys)
+        if count > 2 * PREFIX_KEYS_MAX:
+            break
+    if count > PREFIX_KEYS_MAX and count - table.expiry.due_count(now_ms) > PREFIX_KEYS_MAX:
+        return _NO_TAG
+    return _tag_of(table, chain(counted, blocks), now_ms)
 
 
 def indexed_count(table: Table, prefix: bytes, count_max: int) -> int:
