@@ -17,6 +17,7 @@ from vaylix_server.access import AccessState
 from vaylix_server.settings import Settings
 from vaylix_server.telemetry.histograms import Histograms
 from vaylix_server.testing import serve_in_memory
+from vaylix_server.waits import registry
 from vaylix_server.waits.watches import OUTDATED_MAX, Watches
 from vaylix_storage import Keyspace
 from vaylix_storage import commands as log
@@ -210,6 +211,23 @@ async def test_bad_input_gets_its_limit_and_a_remedy(tmp_path) -> None:
             assert reply.code == "SRV-013"
             assert text in reply.message
         assert (await client.ask_all([vtp.Multi(), wait(key(b"k"))]))[1].code == "SRV-016"
+
+
+async def test_all_together_are_bounded_but_a_small_one_is_accepted(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(registry, "BYTES_MAX", 200_000)
+    async with serve_in_memory(tmp_path, OPEN) as server:
+        first, second = await server.handshake(), await server.handshake()
+        selectors = (key(b"k"),) * vtp.SELECTORS_MAX
+        first.send(wait(*selectors))
+        await until_waiting(server)
+        refusal = await second.ask(vtp.Wait(0, selectors))
+        assert refusal.code == "SRV-013"
+        assert "a prefix instead" in refusal.message
+        first.send(vtp.Ping())
+        assert await answer(first) == NONE
+        assert await second.ask(vtp.Wait(0, selectors)) == NONE
+        monkeypatch.setattr(registry, "BYTES_MAX", 0)
+        assert await second.ask(vtp.Wait(0, selectors[:4])) == NONE
 
 
 async def test_a_prefix_that_is_or_becomes_too_large_is_refused(tmp_path) -> None:

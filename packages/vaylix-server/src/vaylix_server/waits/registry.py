@@ -19,6 +19,13 @@ if TYPE_CHECKING:
 
 __all__ = ["TagSource", "Wait", "WaitRegistry", "too_many_keys"]
 
+# Of all open WAITs. Not Final: tests lower it.
+BYTES_MAX = 128 * 1024 * 1024
+# What a selector takes beside its name.
+_SELECTOR_BYTES: Final = 512
+# Accepted beyond the bound, so that large watchers cannot keep others from waiting for a lock.
+_FEW_SELECTORS: Final = 4
+
 # The code on which clients fail over.
 _STOPPING: Final = ErrorReply(
     ErrorCode.NOT_LEADER.code,
@@ -97,8 +104,22 @@ class WaitRegistry:
         self.source = source
         self._access = access
         self._metrics = metrics
-        self._waits: set[Wait] = set()
+        # With the memory that each takes.
+        self._waits: dict[Wait, int] = {}
+        self._bytes = 0
         self._access_revision = access.revision
+
+    def refusal(self, command: vtp.Wait) -> ErrorReply | None:
+        """Return why there is no memory for this WAIT, None if there is."""
+        selectors = command.selectors
+        if len(selectors) <= _FEW_SELECTORS or self._bytes + _bytes_of(selectors) <= BYTES_MAX:
+            return None
+        code = ErrorCode.QUOTA_EXCEEDED
+        why = (
+            f"the open WAITs of this server would take more than {BYTES_MAX >> 20} MiB; wait for "
+            f"at most {_FEW_SELECTORS} keys, for a prefix instead of its keys, or on another node"
+        )
+        return ErrorReply(code.code, code.title, why)
 
     def start(
         self,
@@ -108,7 +129,8 @@ class WaitRegistry:
     ) -> Wait:
         """Open a WAIT. `find_refusal` checks the present rights; `answer` is called later."""
         wait = Wait(self, command, find_refusal, answer)
-        self._waits.add(wait)
+        self._waits[wait] = _bytes_of(command.selectors)
+        self._bytes += self._waits[wait]
         self._metrics.connections_waiting = len(self._waits)
         self.source.add(wait)
         if not command.timeout_ms:
@@ -117,7 +139,7 @@ class WaitRegistry:
 
     def remove(self, wait: Wait) -> None:
         """Forget a WAIT; called by itself."""
-        self._waits.remove(wait)
+        self._bytes -= self._waits.pop(wait)
         self._metrics.connections_waiting = len(self._waits)
         self.source.remove(wait)
 
@@ -129,6 +151,10 @@ class WaitRegistry:
                 if (refusal := wait.find_refusal()) is not None:
                     wait.finish(refusal)
         self.source.poll()
+
+
+def _bytes_of(selectors: tuple[vtp.Selector, ...]) -> int:
+    return sum([_SELECTOR_BYTES + len(selector.name) for selector in selectors])
 
 
 def too_many_keys(prefix: bytes) -> ErrorReply:

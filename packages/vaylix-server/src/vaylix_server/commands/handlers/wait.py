@@ -27,6 +27,7 @@ def _wait(caller: Caller, request: vtp.Request) -> Action:
     if refusal is None and any(selector.is_prefix for selector in command.selectors):
         has_engine = services.engine is not None
         refusal = engine.refuse_prefix(caller) if has_engine else services.index.refusal()
+    refusal = refusal or services.waits.refusal(command)
     return refusal or Poll(partial(services.waits.start, command, find_refusal))
 
 
