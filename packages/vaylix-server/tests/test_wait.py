@@ -261,6 +261,24 @@ async def test_watchers_share_a_tag_and_a_renewal_computes_none(tmp_path, monkey
         assert len(calls) == 2
 
 
+def test_ever_shorter_prefixes_cost_no_pass_over_the_others() -> None:
+    sliced = []
+
+    class Name(bytes):
+        def __getitem__(self, index):
+            sliced.append(index)
+            return super().__getitem__(index)
+
+    keyspace = Keyspace()
+    watches = Watches(keyspace)
+    for length in range(256, 0, -1):
+        watches.refresh(watches.add(prefix(Name(b"p" * length)), object()), 0)
+    keyspace.set_all([b"pp"], [b""], 0)
+    assert watches.note_batch(lambda: 0)
+    assert {watch.name for watch in watches.stale_prefixes} == {b"p", b"pp"}
+    assert len(sliced) <= 2 * 256
+
+
 def test_outdated_wake_ups_are_bounded() -> None:
     keyspace = Keyspace()
     watches = Watches(keyspace)

@@ -46,7 +46,8 @@ class _Prefixes:
         self.by_name: dict[bytes, Watch] = {}
         self._lengths: Counter[int] = Counter()
         # The first bytes of each prefix, and of some removed ones: as many as the shortest has.
-        self._heads: set[bytes] = set()
+        # None until the next batch needs them, so that a WAIT costs no pass over all prefixes.
+        self._heads: set[bytes] | None = None
         self._head_bytes = 0
         self._head_of: Callable[[bytes], bytes] = bytes
         self._removed_count = 0
@@ -56,8 +57,8 @@ class _Prefixes:
         self.by_name[name] = watch
         self._lengths[len(name)] += 1
         if len(self.by_name) == 1 or len(name) < self._head_bytes:
-            self._collect_heads()
-        else:
+            self._heads = None
+        elif self._heads is not None:
             self._heads.add(self._head_of(name))
 
     def remove(self, watch: Watch) -> None:
@@ -68,11 +69,12 @@ class _Prefixes:
             del self._lengths[length]
         self._removed_count += 1
         if self._removed_count > len(self.by_name) + OUTDATED_MAX:
-            self._collect_heads()
+            self._heads = None
 
     def matches(self, keys: list[bytes]) -> Iterator[tuple[bytes, Watch]]:
         """Yield each of the keys with each prefix that it has."""
-        heads, head_of = self._heads, self._head_of
+        heads = self._collect_heads() if self._heads is None else self._heads
+        head_of = self._head_of
         if heads.isdisjoint(map(head_of, keys)):
             return
         for key in set(keys):
@@ -81,11 +83,12 @@ class _Prefixes:
                     if length <= len(key) and (watch := self.by_name.get(key[:length])):
                         yield key, watch
 
-    def _collect_heads(self) -> None:
+    def _collect_heads(self) -> set[bytes]:
         self._head_bytes = min(self._lengths, default=0)
         self._head_of = itemgetter(slice(self._head_bytes))
         self._heads = set(map(self._head_of, self.by_name))
         self._removed_count = 0
+        return self._heads
 
 
 class Watches:
