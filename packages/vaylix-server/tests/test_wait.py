@@ -261,6 +261,23 @@ async def test_watchers_share_a_tag_and_a_renewal_computes_none(tmp_path, monkey
         assert len(calls) == 2
 
 
+async def test_a_repeated_wait_reuses_the_tag_of_a_large_prefix(tmp_path, monkeypatch) -> None:
+    async with serve_in_memory(tmp_path, OPEN) as server:
+        client, services = await server.handshake(), server.server.services
+        await client.ask_all([vtp.Set(b"p/%d" % each, b"") for each in range(100)])
+        command = vtp.Wait(0, ((await present(client))[1],))
+        refresh, calls = Watches.refresh, []
+        monkeypatch.setattr(Watches, "refresh", lambda *given: calls.append(1) or refresh(*given))
+        with monkeypatch.context() as no_ticks:
+            no_ticks.setattr(services.waits, "poll", lambda: None)
+            assert await client.ask_all([command] * 5) == [NONE] * 5
+            assert len(calls) == 1
+            await client.ask(vtp.Del((b"p/1",)))
+            assert await client.ask(command) == Changed((0,))
+        services.waits.poll()
+        assert services.keyspace.table.changed is None, "writes cost what they did before"
+
+
 def test_ever_shorter_prefixes_cost_no_pass_over_the_others() -> None:
     sliced = []
 

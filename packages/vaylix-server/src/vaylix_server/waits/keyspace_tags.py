@@ -93,13 +93,14 @@ class KeyspaceTags:
         self._due.pop(wait, None)
         for watch in set(self._waits.pop(wait).watches):
             self._watches.remove(watch, wait)
-        if not self._watches:
-            self._machine.on_applied = None
-            self._set_timer(None)
 
     def poll(self) -> None:
         """See `TagSource`."""
-        if self._watches and self._loop.time() >= self._confirmed_at + _CONFIRM_SECONDS:
+        self._watches.drop_unused()
+        if not self._watches:
+            self._machine.on_applied = None
+            self._set_timer(None)
+        elif self._loop.time() >= self._confirmed_at + _CONFIRM_SECONDS:
             self._confirm_all()
 
     def _now_ms(self) -> int:

@@ -2,6 +2,9 @@
 
 All WAITs for one key or prefix share a `Watch`. A batch of writes to other keys costs one lookup
 for each key, and one more if prefixes are watched. No clock and no event loop.
+
+The watch of a large prefix outlives its last WAIT until `drop_unused`: a client repeats its WAIT
+whenever any of its selectors has changed, and each would compute that tag again.
 """
 
 from __future__ import annotations
@@ -22,6 +25,8 @@ __all__ = ["OUTDATED_MAX", "Watch", "Watches"]
 
 # Outdated wake-ups and heads that are kept, beyond one for each watch.
 OUTDATED_MAX: Final = 64
+# The tag of so many keys is not worth keeping.
+_SMALL_KEYS_MAX: Final = 64
 
 
 class Watch:
@@ -105,6 +110,7 @@ class Watches:
         # Oldest first. Apart, since the tag of a prefix may take milliseconds.
         self.stale_keys: OrderedDict[Watch, None] = OrderedDict()
         self.stale_prefixes: OrderedDict[Watch, None] = OrderedDict()
+        self._unused: set[Watch] = set()
 
     def __len__(self) -> int:
         """Return how many keys and prefixes are watched."""
@@ -128,14 +134,26 @@ class Watches:
             else:
                 self._keys[watch.name] = watch
             self._mark_stale(watch)
+        self._unused.discard(watch)
         watch.waits[wait] = None
         return watch
 
     def remove(self, watch: Watch, wait: Wait) -> None:
-        """Forget a watch with its last WAIT."""
+        """Forget a WAIT, and with the last one its watch unless that is of a large prefix."""
         del watch.waits[wait]
         if watch.waits:
             return
+        if watch.tag is not None and watch.tag.count > _SMALL_KEYS_MAX:
+            self._unused.add(watch)
+        else:
+            self._drop(watch)
+
+    def drop_unused(self) -> None:
+        """Forget the watches that have no WAIT."""
+        while self._unused:
+            self._drop(self._unused.pop())
+
+    def _drop(self, watch: Watch) -> None:
         self._queue_of(watch).pop(watch, None)
         if watch.is_prefix:
             self._prefixes.remove(watch)
@@ -182,7 +200,11 @@ class Watches:
         return None
 
     def refresh(self, watch: Watch, now_ms: int) -> bool:
-        """Compute the tag of a stale watch; return whether it has changed."""
+        """Compute the tag of a stale watch, or drop an unused one; return whether it changed."""
+        if watch in self._unused:
+            self._unused.remove(watch)
+            self._drop(watch)
+            return False
         del self._queue_of(watch)[watch]
         before, watch.is_stale = watch.tag, False
         watch.tag, expires_at_ms = self._keyspace.tag(watch.name, now_ms, is_prefix=watch.is_prefix)

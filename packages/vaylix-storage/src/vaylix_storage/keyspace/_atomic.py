@@ -1,7 +1,7 @@
 """ATOMIC: guards, commands that run together or not at all, and ONCE.
 
 With ONCE the outcome is recorded in the same step. A failed guard is recorded too, so that a
-delayed duplicate cannot run after its client has been told that nothing ran. A failed command is an
+delayed duplicate cannot run after its client has learned that nothing ran. A failed command is an
 error that changes nothing, and so leaves no record.
 """
 
