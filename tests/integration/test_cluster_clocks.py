@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 import vaylix_protocol as vtp
+from support.faults import Clocks
 from support.processes import eventually
 from vaylix_server.testing import ClusterProcesses
 
@@ -19,12 +20,6 @@ TIMES = (
     "--replication-election-timeout-max-ms=1000",
 )
 STEP_MS = 55_000
-# The clock of a process is ahead as long as a file has its id as a name.
-SITECUSTOMIZE = f"""
-import os, time
-real, mark = time.time_ns, os.path.join(os.path.dirname(__file__), str(os.getpid()))
-time.time_ns = lambda: real() + {STEP_MS} * 10**6 * os.path.exists(mark)
-"""
 
 
 def offset_ms(cluster: ClusterProcesses, name: str) -> int:
@@ -43,8 +38,8 @@ def ask_leader(cluster: ClusterProcesses, command: vtp.Command, but: str | None 
 def test_time_slews_towards_clocks_that_were_set_and_goes_on_without_a_leader(
     tmp_path: Path,
 ) -> None:
-    (tmp_path / "sitecustomize.py").write_text(SITECUSTOMIZE)
-    with ClusterProcesses(tmp_path, *TIMES, wrapper=("env", f"PYTHONPATH={tmp_path}")) as cluster:
+    clocks = Clocks(tmp_path)
+    with ClusterProcesses(tmp_path, *TIMES, wrapper=clocks.wrapper) as cluster:
         first = cluster.wait_for_leader()
         others = [name for name in cluster.nodes if name != first]
         for name in others:
@@ -52,7 +47,7 @@ def test_time_slews_towards_clocks_that_were_set_and_goes_on_without_a_leader(
         lifetime = vtp.Expiration(vtp.TimeUnit.MILLISECONDS, STEP_MS - 1000)
         ask_leader(cluster, vtp.Set(b"lock", b"one", expiration=lifetime))
         for name in others:
-            (tmp_path / str(cluster.nodes[name].pid)).touch()
+            clocks.set_offset(cluster.nodes[name].pid, STEP_MS)
         # The leader has not set its own clock: it learns of the step from the others.
         eventually(lambda: 0 < offset_ms(cluster, others[0]) < STEP_MS - 10)
 

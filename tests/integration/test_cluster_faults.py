@@ -9,10 +9,8 @@ from __future__ import annotations
 import itertools
 import os
 import random
-import re
 import shutil
 import signal
-import socket
 import subprocess
 import threading
 import time
@@ -24,6 +22,7 @@ from types import SimpleNamespace
 import pytest
 
 import vaylix_protocol as vtp
+from support.faults import Links
 from vaylix_protocol import ErrorReply, Ok, Value
 from vaylix_replication.testing.simulation.linearizability import Interval, is_linearizable
 from vaylix_server.testing import ClusterProcesses, SocketClient, free_ports
@@ -50,73 +49,6 @@ DISK_BYTES = 32 * 1024 * 1024
 # What becomes of a write: it never happened, or nobody knows.
 NEVER = {"SRV-037"}
 IN_DOUBT = {"SRV-035", "SRV-036", "ENG-002"}
-
-
-class Links:
-    """Stands between the nodes, and holds back what one of them sends, or is sent.
-
-    A node is known by its name in the handshake, which is in clear. What is held back arrives late.
-    """
-
-    def __init__(self, ports: dict[str, int]) -> None:
-        self.addresses = {}
-        # The node whose messages are held back, and in which direction.
-        self._cut: set[tuple[str, str]] = set()
-        self._changed = threading.Condition()
-        self._sockets: list[socket.socket] = []
-        for name, port in ports.items():
-            listener = socket.create_server(("127.0.0.1", 0))
-            self._sockets.append(listener)
-            self.addresses[name] = f"127.0.0.1:{listener.getsockname()[1]}"
-            threading.Thread(target=self._accept, args=(listener, name, port), daemon=True).start()
-
-    def cut(self, *ways: tuple[str, str]) -> None:
-        with self._changed:
-            self._cut = set(ways)
-            self._changed.notify_all()
-
-    def close(self) -> None:
-        self.cut()
-        for each in self._sockets:
-            with suppress(OSError):
-                each.shutdown(socket.SHUT_RDWR)
-            each.close()
-
-    def _accept(self, listener: socket.socket, target: str, port: int) -> None:
-        with suppress(OSError):
-            while True:
-                source = listener.accept()[0]
-                self._sockets.append(source)
-                try:
-                    destination = socket.create_connection(("127.0.0.1", port))
-                except OSError:
-                    source.close()
-                    continue
-                self._sockets.append(destination)
-                ways = {"in": target, "out": ""}
-                for ends in ((source, destination, ways), (destination, source, None)):
-                    threading.Thread(target=self._forward, args=ends, daemon=True).start()
-
-    def _forward(self, source: socket.socket, destination: socket.socket, ways) -> None:
-        handshake = b""
-        with suppress(OSError):
-            while data := source.recv(65_536):
-                if ways is not None:
-                    if not ways["out"]:
-                        handshake += data
-                        found = re.search(rb"\xa2(n\d)", handshake)
-                        ways["out"] = found[1].decode() if found else ""
-                    with self._changed:
-                        self._changed.wait_for(lambda: not self._cut & set(map(flip, ways.items())))
-                destination.sendall(data)
-        for end in (source, destination):
-            with suppress(OSError):
-                end.shutdown(socket.SHUT_RDWR)
-
-
-def flip(way: tuple[str, str]) -> tuple[str, str]:
-    """Return (name, direction)."""
-    return way[1], way[0]
 
 
 class Caller(threading.Thread):
