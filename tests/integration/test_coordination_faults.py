@@ -144,9 +144,7 @@ class Trial:
         ends.callback(self._show_logs)
         if self.cluster.wait_for_leader() != SERVING:
             self.cluster.wait_until_current(SERVING)
-        login = f"vaylix://vaylix:{self.cluster.password}@"
-        self.url = login + ",".join(f"127.0.0.1:{port}" for port in ports.values())
-        urls = [self.url] * (len(KINDS) - 1) + [f"{login}127.0.0.1:{ports[SERVING]}"]
+        urls = [self.url(*NAMES)] * (len(KINDS) - 1) + [self.url(SERVING)]
         self.contenders = [
             ends.enter_context(closing(Contender(*pair))) for pair in zip(KINDS, urls, strict=True)
         ]
@@ -155,6 +153,10 @@ class Trial:
 
     def start(self, name: str):
         return self.cluster.start(name, *["--follower-mode=serve"] * (name == SERVING))
+
+    def url(self, *names: str) -> str:
+        hosts = ("{}:{}".format(*self.cluster.nodes[name].address) for name in names)
+        return f"vaylix://vaylix:{self.cluster.password}@{','.join(hosts)}"
 
     def events(self, *kinds: str) -> list[SimpleNamespace]:
         return [event for each in self.contenders for kind in kinds for event in each.events[kind]]
@@ -323,10 +325,13 @@ def finish(trial: Trial):
     trial.wait_for(lambda: len(trial.events("finished")) == len(WRITES) * len(KINDS))
 
     def is_final(each: Contender) -> bool:
-        states = [each.events[kind][-1].state for kind in ("key", "prefix")]
+        states = [event.state for kind in ("key", "prefix") for event in each.events[kind][-1:]]
         return states == [[last.revision, 0], [last.revision, 0, totals["updated"]]]
 
-    with trial.inject("leader stops") as stopped, blocking.connect(trial.url) as client:
+    with (
+        trial.inject("leader stops") as stopped,
+        blocking.connect(trial.url(*set(NAMES) - {stopped}), connect_timeout_seconds=60) as client,
+    ):
         totals = {kind: int(client.read(f"n/{kind}").value) for kind in ("added", "updated")}
         journal = read_journal(client)
         with client.transaction(once="once/last") as last:

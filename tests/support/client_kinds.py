@@ -10,13 +10,13 @@ import pytest
 
 from vaylix_client import Pool, blocking, connect
 
-_MAKERS = {
+MAKERS = {
     "asyncio": connect,
     "asyncio pool": Pool,
     "blocking": blocking.connect,
     "blocking pool": blocking.Pool,
 }
-KINDS = tuple(_MAKERS)
+KINDS = tuple(MAKERS)
 kinds = pytest.mark.parametrize("kind", KINDS)
 
 
@@ -28,7 +28,7 @@ async def call(function, *arguments, **options):
 
 @asynccontextmanager
 async def opened(kind, url, **options):
-    client = await call(_MAKERS[kind], url, **options)
+    client = await call(MAKERS[kind], url, **options)
     try:
         yield client
     finally:

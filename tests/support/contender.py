@@ -17,7 +17,7 @@ import traceback
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
 
-from support.client_kinds import call, commit, following, opened
+from support.client_kinds import MAKERS, call, commit, following
 from vaylix_client import errors
 
 TTL_SECONDS = 1.5
@@ -54,6 +54,19 @@ async def held(lock):
     yield lock
     with suppress(errors.LockLostError):
         await call(lock.__aexit__ if is_async else lock.__exit__, None, None, None)
+
+
+async def states(begin, name):
+    """Iterate over either kind of watch. Only before its first state may it fail to connect."""
+
+    async def first():
+        watch = begin(name)
+        return watch, await following(watch)
+
+    watch, state = await repeated(first)
+    while True:
+        yield state
+        state = await following(watch)
 
 
 class Contender:
@@ -116,28 +129,24 @@ class Contender:
         report("lost" if lock.lost.is_set() else "held", token=lock.token, at=now)
 
     async def _watch_key(self):
-        watch = self._client.watch("n/added")
-        while True:
-            item = await following(watch)
+        async for item in states(self._client.watch, "n/added"):
             report("key", state=[item.revision, int(item.value or 0)])
 
     async def _watch_prefix(self):
-        watch = self._client.watch_prefix("n/")
-        while True:
-            items = await following(watch)
+        async for items in states(self._client.watch_prefix, "n/"):
             revision = max((item.revision for item in items), default=0)
             report("prefix", state=[revision, *(int(item.value) for item in items)])
 
 
 async def main(kind, url):
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(16))
-    async with opened(kind, url, connect_timeout_seconds=60) as client:
-        try:
-            await Contender(client).run()
-        except Exception:  # noqa: BLE001 - the test shows it.
-            traceback.print_exc()
-            # An orderly exit would wait for the threads of blocking calls.
-            os._exit(1)
+    try:
+        # A node that is stopped or cut off costs a third of this timeout.
+        await Contender(await repeated(MAKERS[kind], url, connect_timeout_seconds=6)).run()
+    except Exception:  # noqa: BLE001 - the test shows it.
+        traceback.print_exc()
+        # An orderly exit would wait for the threads of blocking calls.
+        os._exit(1)
 
 
 if __name__ == "__main__":
