@@ -88,13 +88,13 @@ class Server(ToyServer):
 class Driver:
     """One of the four, behind the interface of asyncio."""
 
-    def __init__(self, kind, url):
+    def __init__(self, kind, url, **options):
         self.is_blocking = kind.startswith("blocking")
         module = blocking if self.is_blocking else vaylix_client
         if kind.endswith("pool"):
-            self.client = module.Pool(url, size_max=1)
+            self.client = module.Pool(url, size_max=1, **options)
         else:
-            self.client = module.Client(vaylix_client._settings.resolve(url, {}))
+            self.client = module.Client(vaylix_client._settings.resolve(url, options))
 
     async def call(self, function, *arguments):
         if self.is_blocking:
@@ -238,6 +238,66 @@ async def test_renewals_follow_the_leader(kind, clock):
             assert new.sent(ExpireMs)
         assert not new.store.values
         await driver.call(driver.client.close)
+
+
+async def test_a_silent_leader_gets_only_a_part_of_what_is_left_of_a_lock(kind, clock):
+    async with Server() as old, Server() as new:
+        new.store = old.store
+        # Without the limit, the old leader would be waited for beyond the timeout of the test.
+        driver = Driver(kind, f"{old.url},127.0.0.1:{new.port}", connect_timeout_seconds=10_000)
+        async with driver.lock(ttl=1.5) as lock:
+            old.faults[Auth] = Fault.HOLD
+            clock.seconds += 0.5
+            await until(lambda: new.sent(ExpireMs))
+            assert not lock.lost.is_set()
+        await driver.call(driver.client.close)
+
+
+async def test_a_long_lock_whose_renewal_hangs_holds_up_no_short_one(kind, clock, monkeypatch):
+    monkeypatch.setattr(_lease, "_REPLY_SECONDS_MAX", 10_000)
+    async with running(kind) as (server, driver), driver.lock(ttl=30_000):
+        clock.seconds += 9_999.9
+        async with driver.block(driver.client.lock("short", ttl=1)):
+            server.fail_once(ExpireMs, Fault.HOLD)
+            clock.seconds += 0.2
+            await until(lambda: server.sent(ExpireMs))
+            clock.seconds += 0.2
+            await until(lambda: b"short" in {e.guards[0].key for e in server.sent(ExpireMs)})
+
+
+async def test_a_lock_that_is_lost_while_connecting_is_not_prolonged(kind, clock):
+    async with running(kind) as (server, driver):
+        with pytest.raises(errors.LockLostError):  # noqa: PT012
+            async with driver.lock(), driver.block(driver.client.lock("long", ttl=45)) as long:
+                server.faults[Auth] = Fault.HOLD
+                clock.seconds += 5
+                await until(lambda: isinstance(server.received[-1], Auth))
+                clock.seconds += 10
+                server.faults.clear()
+                server.release()
+                await renewed(long, clock, 0)
+        assert {each.guards[0].key for each in server.sent(ExpireMs)} == {b"long"}
+
+
+@pytest.mark.parametrize("kind", ["client", "pool"])
+@pytest.mark.parametrize("turns", range(1, 6))
+async def test_a_close_that_is_cancelled_still_ends_watches_and_calls(kind, clock, turns):
+    async with running(kind) as (server, driver):
+        async with driver.lock() as lock:
+            await renewed(lock, clock)
+        server.put(OTHER)
+        states = driver.client.watch("job")
+        await anext(states)
+        waiter = asyncio.create_task(anext(states))
+        await until(lambda: server.has_waiter)
+        closing = asyncio.create_task(driver.client.close())
+        for _ in range(turns):
+            await asyncio.sleep(0)
+        closing.cancel()
+        await asyncio.wait({closing})
+        for attempt in (waiter, driver.client.ping()):
+            with pytest.raises(errors.NotSentError, match="closed"):
+                await attempt
 
 
 @pytest.mark.parametrize("successor", [None, OTHER])

@@ -12,7 +12,16 @@ from types import SimpleNamespace
 import pytest
 
 from support.client_kinds import call, commit, following, kinds, opened
-from vaylix_client import Client, InvalidCallError, Item, OutcomeUnknownError, Sum, connect, errors
+from vaylix_client import (
+    Client,
+    InvalidCallError,
+    Item,
+    OutcomeUnknownError,
+    Sum,
+    _lock_clock,
+    connect,
+    errors,
+)
 from vaylix_client.contexts import reads_only
 from vaylix_client.testing import Fault, ToyServer
 from vaylix_protocol import (
@@ -127,6 +136,26 @@ def test_a_lifetime_that_is_none_is_refused(lifetime):
     ):
         with pytest.raises(InvalidCallError, match="CMD-004"):
             build()
+
+
+@pytest.mark.parametrize(
+    ("build", "text"),
+    [
+        (lambda: Client.add("k", 1.5), "an int for delta, got float"),
+        (lambda: Client.add("k", "1"), "an int for delta, got str"),
+        (lambda: Client.read_prefix_page("k", count=1.5), "an int for count, got float"),
+        (lambda: Client.set("k", "v", ex="5"), "a timedelta for seconds, got str"),
+        (lambda: Client.add("k", once="o", once_ttl=None), "for once_ttl, got NoneType"),
+    ],
+)
+def test_an_argument_of_the_wrong_type_is_named(build, text):
+    with pytest.raises(TypeError, match=text):
+        build()
+
+
+def test_an_empty_once_key_is_refused():
+    with pytest.raises(InvalidCallError, match="once key is empty"):
+        Client.add("k", once="")
 
 
 @kinds
@@ -296,10 +325,8 @@ async def test_a_call_with_a_once_key_outlasts_a_restart(kind):
 @kinds
 async def test_retries_stop_at_half_of_the_lifetime_of_the_once_key(kind, monkeypatch):
     async with ToyServer() as server, opened(kind, server.url) as client:
-        # Each attempt takes 1000 s.
-        clock = SimpleNamespace(monotonic=lambda: time.monotonic() + 1000 * len(sent(server)))
-        monkeypatch.setattr("vaylix_client._operations.time", clock)
-        monkeypatch.setattr("vaylix_client.blocking._operations.time", clock)
+        # The machine is suspended for 1000 s in each attempt.
+        monkeypatch.setattr(_lock_clock, "now", lambda: 1000.0 * len(sent(server)))
         server.faults[Atomic] = Fault.SWALLOW
         with pytest.raises(OutcomeUnknownError):
             await call(client.add, "n", once="o")
@@ -377,8 +404,10 @@ async def test_a_change_that_fails_or_returns_nothing_writes_nothing(kind):
     async with ToyServer() as server, opened(kind, server.url) as client:
         with pytest.raises(ZeroDivisionError):
             await call(client.update, "k", lambda _: 1 / 0)
-        with pytest.raises(TypeError, match="NoneType"):
+        with pytest.raises(TypeError, match="must return str or bytes, not NoneType"):
             await call(client.update, "k", lambda _: None)
+        with pytest.raises(TypeError, match="not async"):
+            await call(client.update, "k", lambda old: asyncio.sleep(0, old))
         assert not sent(server)
 
 
@@ -400,6 +429,36 @@ async def test_an_update_counts_once_after_a_lost_answer_or_says_that_it_cannot_
         with pytest.raises(OutcomeUnknownError):
             await call(client.update, "new", increment)
         assert await call(client.mget, "k", "new") == [b"3", None]
+
+
+@kinds
+async def test_an_update_is_finished_if_only_the_expiry_has_changed_since_its_loss(kind):
+    async with ToyServer() as server, opened(kind, server.url) as client:
+        await call(client.set, "k", "0")
+        server.faults = Faults(
+            server, Fault.DROP, afterwards=lambda: server.store.apply(Expire(b"k", 60))
+        )
+        item = await call(client.update, "k", increment)
+        assert (item, item.value, item.ttl) == (await call(client.read, "k"), b"1", 60)
+
+
+@kinds
+async def test_an_update_whose_lost_answer_took_all_its_time_is_finished(kind, monkeypatch):
+    async with ToyServer() as server, opened(kind, server.url) as client:
+        await call(client.set, "k", "0")
+        # Only the first attempt is slow, and deadlines stay ahead of the real clock.
+        clock = SimpleNamespace(monotonic=lambda: time.monotonic() + 100 * bool(sent(server)))
+        monkeypatch.setattr("vaylix_client._operations.time", clock)
+        monkeypatch.setattr("vaylix_client.blocking._operations.time", clock)
+        server.faults = Faults(server, Fault.DROP)
+        assert (await call(client.update, "k", increment)).value == b"1"
+
+
+async def test_an_update_that_keeps_the_value_has_no_unknown_outcome():
+    async with ToyServer() as server, await connect(server.url) as client:
+        await client.set("k", "7")
+        server.faults = Faults(server, Fault.SWALLOW)
+        assert (await client.update("k", lambda old: old)).value == b"7"
 
 
 async def test_a_lost_read_of_an_update_is_repeated():

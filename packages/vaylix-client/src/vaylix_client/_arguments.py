@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import math
+import operator
 from datetime import timedelta
-from typing import Final, TypeAlias
+from numbers import Real
+from typing import Final, SupportsIndex, TypeAlias
 
 from vaylix_client.errors import InvalidCallError, option_conflict, unsendable
 from vaylix_protocol import ErrorCode, Expiration, LocalProtocolError, TimeUnit
@@ -19,6 +21,7 @@ __all__ = [
     "lifetime_ms",
     "positive_lifetime_ms",
     "to_bytes",
+    "whole_number",
 ]
 
 Key: TypeAlias = str | bytes
@@ -27,6 +30,7 @@ Lifetime: TypeAlias = float | timedelta
 """Seconds, whole or not, or a `timedelta`. It is rounded up to a millisecond."""
 
 _U64_MAX: Final = 2**64 - 1
+_LIFETIME_TYPES: Final = (float, int, timedelta, Real)
 _MILLISECOND: Final = timedelta(milliseconds=1)
 
 
@@ -50,11 +54,22 @@ def in_range(field: str, number: int, maximum: int = _U64_MAX, minimum: int = 0)
     return number
 
 
+def whole_number(field: str, number: int) -> int:
+    """Return `number`; raise `TypeError` for a float, text and the like."""
+    if not isinstance(number, SupportsIndex):
+        raise TypeError(f"expected an int for {field}, got {type(number).__name__}")
+    return operator.index(number)
+
+
 def lifetime_ms(lifetime: Lifetime, field: str = "seconds", unit_ms: int = 1000) -> int:
     """Return whole milliseconds. Raise `InvalidCallError` if it is negative, NaN or too long.
 
     Rounded up, since 0 would delete the key.
     """
+    if not isinstance(lifetime, _LIFETIME_TYPES):
+        raise TypeError(
+            f"expected a number or a timedelta for {field}, got {type(lifetime).__name__}"
+        )
     ms = lifetime / _MILLISECOND if isinstance(lifetime, timedelta) else lifetime * unit_ms
     if not 0 <= ms <= _U64_MAX:
         raise _invalid(field, lifetime)

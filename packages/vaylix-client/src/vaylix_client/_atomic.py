@@ -53,7 +53,13 @@ class ExpireCall(Call[bool]):
 
 def once_of(key: Key | None, lifetime: Lifetime) -> Once | None:
     """Return the option for the arguments `once` and `once_ttl`."""
-    return None if key is None else Once(to_bytes(key), positive_lifetime_ms(lifetime, "once_ttl"))
+    if key is None:
+        return None
+    name = to_bytes(key)
+    if not name:
+        # Most likely a missing request id: all such requests would count as one.
+        raise invalid_atomic("the once key is empty; give each request a key of its own")
+    return Once(name, positive_lifetime_ms(lifetime, "once_ttl"))
 
 
 def atomic_call(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, Generic, Protocol, TypeVar
 
 from vaylix_client._route import Route
 from vaylix_client._session import Cause
@@ -10,7 +10,9 @@ from vaylix_client._session import Cause
 if TYPE_CHECKING:
     from vaylix_client._settings import Settings
 
-__all__ = ["ClientState"]
+__all__ = ["CLOSED", "ClientState"]
+
+CLOSED: Final = Cause.io_error("this client is closed")
 
 
 class _AnyLink(Protocol):
@@ -51,4 +53,4 @@ class ClientState(Generic[LinkT]):
 
     def _check_open(self) -> None:
         if self._is_closed:
-            raise Cause.io_error("this client is closed").not_sent()
+            raise CLOSED.not_sent()

@@ -18,6 +18,7 @@ from vaylix_client._arguments import (
     in_range,
     lifetime_ms,
     to_bytes,
+    whole_number,
 )
 from vaylix_client._atomic import ONCE_SECONDS, ExpireCall, once_call, once_of
 from vaylix_client._call import Call, Missing, Page, call_of
@@ -284,7 +285,8 @@ class DataCommands:
         ttl_ms = None if expiration is None else expiration.amount
         if expiration is not None and expiration.unit is TimeUnit.SECONDS:
             ttl_ms = lifetime_ms(expiration.amount)
-        request = Add(to_bytes(key), in_range("delta", delta, 2**63 - 1, -(2**63)), ttl_ms)
+        amount = in_range("delta", whole_number("delta", delta), 2**63 - 1, -(2**63))
+        request = Add(to_bytes(key), amount, ttl_ms)
         record = once_of(once, once_ttl)
         if record is None:
             return call_of(request, reply.total)

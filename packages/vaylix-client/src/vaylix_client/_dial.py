@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from math import inf
 from typing import TYPE_CHECKING, Final
 
 from vaylix_client._leader_watch import LeaderWatch
@@ -24,6 +25,7 @@ from vaylix_protocol import Auth, Health
 
 if TYPE_CHECKING:
     import ssl
+    from collections.abc import Callable
 
     from vaylix_client._session import Outcome
     from vaylix_client._settings import Settings
@@ -52,11 +54,15 @@ async def dial(settings: Settings, login: tuple[str, str] | None) -> Link:
 
 
 async def dial_leader(
-    route: Route, login: tuple[str, str] | None, left_address: str | None
+    route: Route,
+    login: tuple[str, str] | None,
+    left_address: str | None,
+    node_seconds: Callable[[], float] = lambda: inf,
 ) -> Link:
     """Return a connection to the one server of a route, or to the node that leads the cluster.
 
-    `left_address` is that of the connection that it replaces. Raise the same as `dial`.
+    `left_address` is that of the connection that it replaces. `node_seconds` says how long the
+    caller can wait for the next node of a cluster. Raise the same as `dial`.
     """
     if route.is_single:
         return await dial(route.only, login)
@@ -68,7 +74,8 @@ async def dial_leader(
             if (left := deadline - loop.time()) <= 0:
                 break
             try:
-                link, health = await _dial_for_health(route.limited(node, left), login)
+                limited = route.limited(node, left, node_seconds())
+                link, health = await _dial_for_health(limited, login)
             except ClientError as error:
                 if not concerns_one_node(error):
                     raise

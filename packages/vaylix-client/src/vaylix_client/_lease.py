@@ -31,16 +31,17 @@ from vaylix_protocol import (
 )
 
 if TYPE_CHECKING:
+    from collections.abc import Iterable
+
     from vaylix_client._call import Call
     from vaylix_client._session import Outcome
     from vaylix_protocol import AtomicResult
 
-__all__ = ["Lease"]
+__all__ = ["Lease", "reply_seconds"]
 
 _VALID_SHARE: Final = 0.9
 _RENEWALS_PER_TTL: Final = 3
 _RETRY_SHARE_MAX: Final = 0.05
-# How long a renewal waits for its reply before it is repeated on a new connection.
 _REPLY_SECONDS_MIN: Final = 0.25
 _REPLY_SECONDS_MAX: Final = 10.0
 
@@ -92,10 +93,6 @@ class Lease:
     def is_due(self, now: float) -> bool:
         """Whether a renewal is to be sent."""
         return now >= self.renew_at and not self.is_ended and not self.is_lost(now)
-
-    def reply_seconds(self, now: float) -> float:
-        """Return how long a renewal may wait for its reply, so that time for another remains."""
-        return min(max((self.valid_until - now) / 2, _REPLY_SECONDS_MIN), _REPLY_SECONDS_MAX)
 
     def on_renewal(self, outcome: Outcome, sent_at: float, now: float) -> ClientError | None:
         """Handle the outcome of a renewal. Return its error if that calls for a new connection."""
@@ -149,3 +146,12 @@ class Lease:
         pause = min(backoff_seconds(self._failures), _RETRY_SHARE_MAX * self.ttl_seconds)
         # Repeating a refused login would lock the user out.
         self.renew_at = inf if isinstance(error, AuthenticationError) else now + pause
+
+
+def reply_seconds(leases: Iterable[Lease], now: float) -> float:
+    """Return how long to wait for a node, so that each of these leases has time for another one.
+
+    It covers those that are not due, too: they share the connection, and wait behind the others.
+    """
+    left = min((lease.valid_until - now for lease in leases if not lease.is_lost(now)), default=inf)
+    return min(max(left / 2, _REPLY_SECONDS_MIN), _REPLY_SECONDS_MAX)

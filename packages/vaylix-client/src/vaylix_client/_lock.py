@@ -69,7 +69,7 @@ class Lock(LockBase):
     async def __aenter__(self) -> Self:
         lease = self._new_lease()
         try:
-            steps = acquire(self._runtime, clock.now, lease, self._wait_seconds)
+            steps = acquire(self._runtime, lease, self._wait_seconds)
             await self._run_or_abandon(lease, steps)
         except BaseException:
             self._is_in_use = False
@@ -90,7 +90,7 @@ class Lock(LockBase):
             return
         self._keeper.remove(lease)
         try:
-            await self._run_or_abandon(lease, release(self._runtime, clock.now, lease))
+            await self._run_or_abandon(lease, release(self._runtime, lease))
         finally:
             self._is_in_use = False
             if lease.loss() is not None:

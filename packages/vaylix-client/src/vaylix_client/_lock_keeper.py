@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 from vaylix_client import _lock_clock as clock
 from vaylix_client._dial import dial_leader
 from vaylix_client._forks import watch_forks
+from vaylix_client._lease import reply_seconds
 from vaylix_client._lock_base import CLOSED
 from vaylix_client._lock_steps import ABANDON_SECONDS
 from vaylix_client._session import Cause
@@ -89,16 +90,18 @@ class LockKeeper:
             self._tick(lease)
         loop = asyncio.get_running_loop()
         tasks = {task for task in self._cleanups if task.get_loop() is loop}
-        if tasks:
-            await asyncio.wait(tasks, timeout=ABANDON_SECONDS)
-        if self._renewing is not None and not self._renewing.done():
-            tasks.add(self._renewing)
-        for task in tasks:
-            task.cancel()
-        if tasks:
-            await asyncio.wait(tasks)
-        if self._link is not None and self._link.is_of_this_loop:
-            await self._link.close()
+        try:
+            if tasks:
+                await asyncio.wait(tasks, timeout=ABANDON_SECONDS)
+        finally:
+            if self._renewing is not None and not self._renewing.done():
+                tasks.add(self._renewing)
+            for task in tasks:
+                task.cancel()
+            if self._link is not None and self._link.is_of_this_loop:
+                await self._link.close()
+            if tasks:
+                await asyncio.wait(tasks)
 
     def _tick(self, lease: Lease) -> None:
         if lease in self._held:
@@ -110,14 +113,16 @@ class LockKeeper:
         now = clock.now()
         return [lease for lease in self._held if lease.is_due(now)]
 
+    def _reply_seconds(self) -> float:
+        return reply_seconds(self._held, clock.now())
+
     async def _renew(self) -> None:
-        while due := self._due():
+        while self._due():
             link = self._usable_link() or await self._connect()
-            if link is None:
-                continue
-            sent_at = clock.now()
-            seconds = min(lease.reply_seconds(sent_at) for lease in due)
-            await asyncio.gather(*(self._renew_one(link, lease, seconds) for lease in due))
+            if link is not None:
+                # Asked again: a lease that was lost while connecting must not be prolonged.
+                due, seconds = self._due(), self._reply_seconds()
+                await asyncio.gather(*(self._renew_one(link, lease, seconds) for lease in due))
 
     async def _renew_one(self, link: Link, lease: Lease, seconds: float) -> None:
         sent_at = clock.now()
@@ -140,8 +145,9 @@ class LockKeeper:
         old, login = self._link, self.login
         if old is not None and old.is_of_this_loop:
             old.abort(Cause.io_error("it was replaced"))
+        left_address = None if old is None else old.address
         try:
-            self._link = await dial_leader(self._route, login, None if old is None else old.address)
+            self._link = await dial_leader(self._route, login, left_address, self._reply_seconds)
         except ClientError as error:
             for lease in self._due():
                 self._settle(lease, error, clock.now())

@@ -8,7 +8,7 @@
    acquire outlasts a failover or a restart.
 4. A release that fails is no error: the lock expires.
 
-`clock` is the clock of locks, in which a lease counts; deadlines are in that of the runtime.
+A lease counts in `boot_time` of the runtime, a deadline in its `now`.
 """
 
 from __future__ import annotations
@@ -29,8 +29,6 @@ from vaylix_client.errors import (
 from vaylix_protocol import WAIT_MS_MAX, ErrorCode, Selector
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
-
     from vaylix_client._lease import Lease
     from vaylix_client._steps import Runtime, Steps
     from vaylix_protocol import AtomicResult
@@ -43,16 +41,14 @@ ABANDON_SECONDS: Final = 2.0
 _TOO_SLOW: Final = "the server takes longer to answer than the lock lives; raise its ttl"
 
 
-def acquire(
-    runtime: Runtime, clock: Callable[[], float], lease: Lease, wait_seconds: float
-) -> Steps[None]:
+def acquire(runtime: Runtime, lease: Lease, wait_seconds: float) -> Steps[None]:
     """End when the lease is held. Raise `LockTimeoutError`, `NotALockError`, or a call's error."""
-    return _Acquisition(runtime, clock, lease, wait_seconds).run()
+    return _Acquisition(runtime, lease, wait_seconds).run()
 
 
-def release(runtime: Runtime, clock: Callable[[], float], lease: Lease) -> Steps[None]:
+def release(runtime: Runtime, lease: Lease) -> Steps[None]:
     """Delete the lock if it is ours, and record in the lease if it had been lost before."""
-    if lease.is_lost(clock()):
+    if lease.is_lost(runtime.boot_time()):
         yield from abandon(runtime, lease)
         return
     deadline = runtime.now() + _RELEASE_SECONDS
@@ -63,7 +59,7 @@ def release(runtime: Runtime, clock: Callable[[], float], lease: Lease) -> Steps
         if is_transient(error):
             yield from _delete(runtime, lease, deadline)
         return
-    if result.succeeded or clock() >= lease.valid_until:
+    if result.succeeded or runtime.boot_time() >= lease.valid_until:
         lease.may_be_stored = False
     else:
         lease.on_failed_guard(result)
@@ -91,11 +87,8 @@ def _delete(runtime: Runtime, lease: Lease, deadline: float) -> Steps[None]:
 
 
 class _Acquisition:
-    def __init__(
-        self, runtime: Runtime, clock: Callable[[], float], lease: Lease, wait_seconds: float
-    ) -> None:
+    def __init__(self, runtime: Runtime, lease: Lease, wait_seconds: float) -> None:
         self._runtime = runtime
-        self._clock = clock
         self._lease = lease
         self._wait_seconds = wait_seconds
         self._deadline = runtime.now() + wait_seconds
@@ -114,7 +107,7 @@ class _Acquisition:
             lease.token = lease.token or result.revision
             lease.confirm(sent_at)
             # The caller gets a lock with time left: after a slow reply it is renewed first.
-            if self._clock() < (lease.valid_until if is_renewal else lease.renew_at):
+            if self._runtime.boot_time() < (lease.valid_until if is_renewal else lease.renew_at):
                 return
             if is_renewal:
                 self._check_deadline(_TOO_SLOW)
@@ -123,7 +116,7 @@ class _Acquisition:
         """Acquire, or renew what is ours, until there is a result; also return when it was sent."""
         lease = self._lease
         while True:
-            lease.may_be_stored, sent_at = True, self._clock()
+            lease.may_be_stored, sent_at = True, self._runtime.boot_time()
             try:
                 result = yield from send(lease.renewal() if lease.token else lease.acquisition())
             except ClientError as error:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from vaylix_client import _call as reply
-from vaylix_client._arguments import Key, in_range, to_bytes
+from vaylix_client._arguments import Key, in_range, to_bytes, whole_number
 from vaylix_client._call import Call, call_of
 from vaylix_client._command import command
 from vaylix_protocol import PREFIX_KEYS_MAX, Read, ReadPrefix
@@ -43,6 +43,6 @@ class ReadCommands:
         The page begins behind the key `after`.
         """
         if count is not None:
-            in_range("count", count, PREFIX_KEYS_MAX, minimum=1)
+            count = in_range("count", whole_number("count", count), PREFIX_KEYS_MAX, minimum=1)
         start = None if after is None else to_bytes(after)
         return call_of(ReadPrefix(to_bytes(prefix), start, count), reply.item_page)

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass, replace
+from math import inf
 from typing import TYPE_CHECKING, Final
 
 from vaylix_client.errors import ConnectError, NotLeaderError, NotSentError, OutcomeUnknownError
@@ -102,9 +103,10 @@ class Route:
         if leader is not None and leader not in self.nodes:
             yield leader
 
-    def limited(self, node: Settings, seconds: float) -> Settings:
+    def limited(self, node: Settings, seconds: float, share_max: float = inf) -> Settings:
         """Give a node its share of the time that is left, so that it cannot hold up the others."""
-        share = min(seconds, max(_SHARE_SECONDS_MIN, self.connect_seconds / len(self.nodes)))
+        share = min(self.connect_seconds / len(self.nodes), share_max)
+        share = min(seconds, max(_SHARE_SECONDS_MIN, share))
         return replace(node, connect_timeout_seconds=max(0.001, share), reads_at_leader=True)
 
     def is_time_enough(self, seconds: float) -> bool:

@@ -74,9 +74,14 @@ Steps: TypeAlias = Generator[Step, Any, T]
 
 @dataclass(frozen=True, slots=True)
 class Runtime:
-    """What an operation needs of its client. `now` is monotonic, `random` from 0 to 1."""
+    """What an operation needs of its client.
+
+    `now` is the monotonic clock of deadlines. `boot_time` runs on during a suspend, as what expires
+    on the server does. `random` is from 0 to 1.
+    """
 
     now: Callable[[], float]
+    boot_time: Callable[[], float]
     random: Callable[[], float]
     is_closed: Callable[[], bool]
     timeout_seconds: float | None

@@ -15,8 +15,9 @@ import asyncio
 from copy import copy
 from typing import TYPE_CHECKING, Final, Protocol, Self, TypeAlias, TypeVar
 
+from vaylix_client._client_state import CLOSED
 from vaylix_client._steps import Send, is_transient
-from vaylix_client._watches import CLOSED, wait_call
+from vaylix_client._watches import wait_call
 from vaylix_client.errors import AuthenticationError, ClientError, ConnectError
 from vaylix_protocol import SELECTORS_MAX
 

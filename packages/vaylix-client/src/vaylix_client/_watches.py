@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
 from vaylix_client._arguments import to_bytes
 from vaylix_client._call import call_of, positions
+from vaylix_client._client_state import CLOSED
 from vaylix_client._read_commands import ReadCommands
 from vaylix_client._retry import backoff_seconds
-from vaylix_client._session import Cause
 from vaylix_client._steps import Pause, Poll, is_transient, send
 from vaylix_client.errors import (
     CallTimeoutError,
@@ -36,7 +36,6 @@ if TYPE_CHECKING:
     from vaylix_protocol import Tag
 
 __all__ = [
-    "CLOSED",
     "Watch",
     "key_watch",
     "poll_seconds",
@@ -55,8 +54,6 @@ _POLL_SECONDS_IN_CLUSTER: Final = 1.5
 _POLL_SECONDS: Final = 5.0
 # How much later than that an answer may come, before the connection is given up.
 GRACE_SECONDS = 5.0
-
-CLOSED: Final = Cause.io_error("this client is closed")
 
 
 def poll_seconds(settings: Settings) -> float:

@@ -6,6 +6,8 @@ attempts, the caller gets `OutcomeUnknownError`: the first one may have been app
 
 from __future__ import annotations
 
+from collections.abc import Coroutine
+from math import inf
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from vaylix_client._arguments import to_bytes
@@ -34,16 +36,17 @@ T = TypeVar("T")
 _UNSENT_RETRIES_MAX: Final = 3
 _CONFLICT_PAUSE_SECONDS_MIN: Final = 0.002
 _CONFLICT_DOUBLINGS_MAX: Final = 8
+_USE_ONCE: Final = "with a `once` key the outcome is certain"
 
 
 def exactly_once(runtime: Runtime, call: OnceCall[T]) -> Steps[T]:
     """Send a call with a once key until its outcome is known, or its time for retries is over."""
-    deadline = runtime.now() + call.retry_seconds
+    ends_at = runtime.boot_time() + call.retry_seconds
     attempt = Call(call.command, call.decode)
     try:
         return (yield from _send_again_if_unsent(runtime, attempt))
     except OutcomeUnknownError as unknown:
-        return (yield from _repeat(runtime, attempt, unknown, deadline))
+        return (yield from _repeat(runtime, attempt, unknown, ends_at))
 
 
 def checked(call: Call[AtomicResult]) -> Steps[AtomicResult]:
@@ -69,7 +72,7 @@ def update(
     name, deadline, conflicts = to_bytes(key), runtime.deadline(), 0
     while True:
         item = yield from _read(runtime, name, deadline)
-        value = to_bytes(change(item.value))
+        value = _new_value(change(item.value))
         # A once key answers a request that has failed with that failure, even if the key is as
         # expected again. Naming the guard twice makes the next request a different one.
         copies = 1 if once is None else 1 + conflicts % 2
@@ -78,21 +81,63 @@ def update(
         try:
             result = yield from _send_again_if_unsent(runtime, call)
         except OutcomeUnknownError as unknown:
-            # An absent key can have been written and deleted since, so its guard may hold twice.
-            if once is not None or item.value is None:
+            if once is not None:
                 raise
-            result = yield from _repeat(runtime, call, unknown, deadline)
-            if not result.succeeded:
-                why = "the key has changed, perhaps by this update; `once` makes that certain"
-                raise _still_unknown(unknown, why) from None
+            return (yield from _settle_update(runtime, item, value, unknown))
         if result.succeeded:
-            written = WireItem(name, value, result.revision, item.expires_at_ms)
-            return Item.of(written, result.now_ms)
+            return _written(item, value, result)
         if runtime.now() >= deadline:
             raise conflict(result)
         longest = _CONFLICT_PAUSE_SECONDS_MIN * 2 ** min(conflicts, _CONFLICT_DOUBLINGS_MAX)
         conflicts += 1
         yield Pause(runtime.random() * longest)
+
+
+def _new_value(returned: object) -> bytes:
+    if isinstance(returned, str | bytes):
+        return to_bytes(returned)
+    if isinstance(returned, Coroutine):
+        returned.close()
+        raise TypeError("the change of update() must be a plain function, not async")
+    raise TypeError(
+        f"the change of update() must return str or bytes, not {type(returned).__name__}"
+    )
+
+
+def _settle_update(
+    runtime: Runtime, item: Item, value: bytes, unknown: OutcomeUnknownError
+) -> Steps[Item]:
+    """Finish an update whose answer was lost, or raise if nothing can show whether it was applied.
+
+    All attempts write the same value under the guard of one revision, which never comes back. So at
+    most one of them is applied, however late it arrives.
+    """
+    if item.value is None:
+        # A key can be created and deleted again, so this guard may hold twice.
+        raise _still_unknown(unknown, f"the key was absent; {_USE_ONCE}") from None
+    # A time of its own: waiting for the answer may have taken all that the update had.
+    ends_at = runtime.boot_time() + (runtime.timeout_seconds or inf)
+    name = item.guard.key
+    while True:
+        guard = RevisionGuard(name, item.revision, item.expires_at_ms)
+        call = atomic_call([guard], [Set(name, value, keep_ttl=True)])
+        result = yield from _repeat(runtime, call, unknown, ends_at)
+        if result.succeeded:
+            return _written(item, value, result)
+        if result.items[0].revision != item.revision:
+            break
+        # Only the expiry has changed.
+        item = Item.of(result.items[0], result.now_ms)
+    if value == item.value:
+        # Applied or not, an update that keeps the value holds as of its read.
+        return item
+    why = f"the key has changed, perhaps by this update; {_USE_ONCE}"
+    raise _still_unknown(unknown, why) from None
+
+
+def _written(old: Item, value: bytes, result: AtomicResult) -> Item:
+    new = WireItem(old.guard.key, value, result.revision, old.expires_at_ms)
+    return Item.of(new, result.now_ms)
 
 
 def _send_again_if_unsent(runtime: Runtime, call: Call[T]) -> Steps[T]:
@@ -120,17 +165,18 @@ def _read(runtime: Runtime, key: bytes, deadline: float) -> Steps[Item]:
 
 
 def _repeat(
-    runtime: Runtime, call: Call[T], unknown: OutcomeUnknownError, deadline: float
+    runtime: Runtime, call: Call[T], unknown: OutcomeUnknownError, ends_at: float
 ) -> Steps[T]:
+    """Send a call again until `ends_at`, a boot time: a once key expires during a suspend, too."""
     last: ClientError = unknown
     attempts = 0
     while is_transient(last) and not runtime.is_closed():
         attempts += 1
-        yield Pause(max(0.0, min(backoff_seconds(attempts), deadline - runtime.now())))
-        if runtime.now() >= deadline:
+        yield Pause(max(0.0, min(backoff_seconds(attempts), ends_at - runtime.boot_time())))
+        if (seconds := ends_at - runtime.boot_time()) <= 0:
             break
         try:
-            return (yield from send(call, deadline))
+            return (yield from send(call, runtime.now() + seconds))
         except ClientError as error:
             last = error
     if last is unknown:

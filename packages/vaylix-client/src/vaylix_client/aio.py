@@ -240,10 +240,17 @@ class Client(ClientState[Link], AsyncCommands):
 
     async def close(self) -> None:
         """Close the connection. Calls without an answer end as interrupted; later ones too."""
-        await self._lock_keeper.close()
-        self._is_closed = True
-        if self._is_inherited:
-            return
+        try:
+            await self._lock_keeper.close()
+        finally:
+            self._is_closed = True
+            if not self._is_inherited:
+                try:
+                    await self._close_link()
+                finally:
+                    await self._watch_connections.close()
+
+    async def _close_link(self) -> None:
         # One that has ended is not waited for: a cancellation in that turn of the loop would leave
         # its connection open.
         if self._dialling is not None and not self._dialling.task.done():
@@ -251,7 +258,6 @@ class Client(ClientState[Link], AsyncCommands):
             await asyncio.wait({self._dialling.task})
         if self._link is not None and self._link.is_of_this_loop:
             await self._link.close()
-        await self._watch_connections.close()
 
     def after_fork(self) -> None:
         """Leave the connection to the parent. Called in a child process.

@@ -88,14 +88,17 @@ class Pool(AsyncCommands):
 
     async def close(self) -> None:
         """Close all connections, the ones that are lent too, and refuse all calls."""
-        await self._lock_keeper.close()
-        self._is_closed = True
-        clients = [client for client, _ in self._idle] + list(self._lent)
-        self._idle.clear()
-        # Each may have to wait a second for a peer that does not answer.
-        await asyncio.gather(
-            *(client.close() for client in clients), self._watch_connections.close()
-        )
+        try:
+            await self._lock_keeper.close()
+        finally:
+            self._is_closed = True
+            clients = [client for client, _ in self._idle] + list(self._lent)
+            self._idle.clear()
+            try:
+                # Each may have to wait a second for a peer that does not answer.
+                await asyncio.gather(*(client.close() for client in clients))
+            finally:
+                await self._watch_connections.close()
 
     def after_fork(self) -> None:
         """Leave all connections to the parent. Called in a child process."""

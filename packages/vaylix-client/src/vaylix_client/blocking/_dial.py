@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import socket
 import time
+from math import inf
 from typing import TYPE_CHECKING, Final
 
 from vaylix_client._leader_watch import LeaderWatch
@@ -24,6 +25,8 @@ from vaylix_client.errors import CallTimeoutError, ClientError, ConnectError, No
 from vaylix_protocol import Auth, Health
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from vaylix_client._session import Outcome
     from vaylix_client._settings import Settings
     from vaylix_protocol import Reply
@@ -67,11 +70,15 @@ def dial(settings: Settings, login: tuple[str, str] | None) -> SocketLink:
 
 
 def dial_leader(
-    route: Route, login: tuple[str, str] | None, left_address: str | None
+    route: Route,
+    login: tuple[str, str] | None,
+    left_address: str | None,
+    node_seconds: Callable[[], float] = lambda: inf,
 ) -> SocketLink:
     """Return a connection to the one server of a route, or to the node that leads the cluster.
 
-    `left_address` is that of the connection that it replaces. Raise the same as `dial`.
+    `left_address` is that of the connection that it replaces. `node_seconds` says how long the
+    caller can wait for the next node of a cluster. Raise the same as `dial`.
     """
     if route.is_single:
         return dial(route.only, login)
@@ -82,7 +89,8 @@ def dial_leader(
             if (left := deadline - time.monotonic()) <= 0:
                 break
             try:
-                link, health = _dial_for_health(route.limited(node, left), login)
+                limited = route.limited(node, left, node_seconds())
+                link, health = _dial_for_health(limited, login)
             except ClientError as error:
                 if not concerns_one_node(error):
                     raise

@@ -81,7 +81,7 @@ class Lock(LockBase):
     def __enter__(self) -> Self:
         lease = self._new_lease()
         try:
-            self._run(acquire(self._runtime, clock.now, lease, self._wait_seconds))
+            self._run(acquire(self._runtime, lease, self._wait_seconds))
             self._lease, self._lost = lease, _LostEvent(lease)
             self._keeper.add(lease, self._lost.set)
         except BaseException:
@@ -102,7 +102,7 @@ class Lock(LockBase):
             return
         try:
             self._keeper.remove(lease)
-            self._run(release(self._runtime, clock.now, lease))
+            self._run(release(self._runtime, lease))
         except BaseException:
             self._run(abandon(self._runtime, lease))
             raise

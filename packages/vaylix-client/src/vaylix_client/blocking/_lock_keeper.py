@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_client import _lock_clock as clock
 from vaylix_client._forks import watch_forks
+from vaylix_client._lease import reply_seconds
 from vaylix_client._lock_base import CLOSED
 from vaylix_client._session import Cause
 from vaylix_client.blocking._dial import dial_leader
@@ -144,7 +145,7 @@ class LockKeeper:
         else:
             sent_at = clock.now()
             due = [lease for lease in due if lease.is_due(sent_at)]
-            seconds = min((lease.reply_seconds(sent_at) for lease in due), default=0.0)
+            seconds = self._reply_seconds()
             calls = [lease.renewal() for lease in due]
             # The connection would name the call timeout of the application.
             late = Cause.timeout(round(seconds, 2)).outcome_unknown(reads_only=False)
@@ -158,6 +159,9 @@ class LockKeeper:
                 self._route.note_refusal(fault)
                 self._drop_link()
 
+    def _reply_seconds(self) -> float:
+        return reply_seconds(self._held.copy(), clock.now())
+
     def _connected(self) -> SocketLink:
         old, login = self._link, self.login
         if old is not None:
@@ -165,7 +169,8 @@ class LockKeeper:
             if old.is_usable and login == self._link_login:
                 return old
         self._drop_link()
-        self._link = dial_leader(self._route, login, None if old is None else old.address)
+        left_address = None if old is None else old.address
+        self._link = dial_leader(self._route, login, left_address, self._reply_seconds)
         self._link_login = login
         return self._link
 

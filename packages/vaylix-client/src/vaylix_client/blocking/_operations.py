@@ -6,6 +6,7 @@ import random
 import time
 from typing import TYPE_CHECKING, TypeVar
 
+from vaylix_client import _lock_clock as clock
 from vaylix_client import _watches, _writes
 from vaylix_client._atomic import ONCE_SECONDS, once_of
 from vaylix_client._command import BlockingExecutor
@@ -53,8 +54,9 @@ class BlockingOperations(BlockingExecutor):
         """Write `change(old value or None)`, keep the expiry, and return the new item.
 
         After a conflict `change` is called again, until the call timeout ends with `ConflictError`.
-        It is applied at most once; `OutcomeUnknownError` says that a lost answer has left open
-        whether it was. A `once` key, as for `add`, settles that.
+        It is applied at most once, and sent again after a lost answer. If the key has been written
+        by then, or was absent, that ends with `OutcomeUnknownError`, unless `once` is given as for
+        `add`.
         """
         steps = _writes.update(self._runtime(), key, change, once_of(once, once_ttl))
         return self._run(steps)
@@ -110,7 +112,7 @@ class BlockingOperations(BlockingExecutor):
 
     def _runtime(self) -> Runtime:
         seconds = self._settings.call_timeout_seconds
-        return Runtime(time.monotonic, random.random, lambda: self._is_closed, seconds)
+        return Runtime(time.monotonic, clock.now, random.random, lambda: self._is_closed, seconds)
 
     def _run(self, steps: Steps[T]) -> T:
         return run_steps(steps, self._perform)
