@@ -135,6 +135,26 @@ def test_a_leader_that_stops_or_loses_its_lock_is_replaced(url, recipes):
     play(url, scenario)
 
 
+def test_a_leader_whose_work_ends_or_is_fenced_off_campaigns_again(url, recipes):
+    async def scenario(client):
+        tokens = []
+
+        async def lead(lock):
+            tokens.append(lock.token)
+            if len(tokens) == 2:
+                await client.delete("leader")
+                async with client.transaction() as tx:
+                    tx.check(lock)
+            elif len(tokens) == 3:
+                campaign.cancel()
+
+        campaign = asyncio.create_task(recipes.campaign(client, "a:1", lead))
+        await asyncio.wait({campaign})
+        assert (campaign.cancelled(), len(set(tokens))) == (True, 3)
+
+    play(url, scenario)
+
+
 def test_each_configuration_is_of_one_moment(url, recipes):
     async def scenario(client):
         states = asyncio.Queue()
