@@ -33,6 +33,8 @@ __all__ = ["PAUSE_SECONDS", "NodeStatus", "Route", "concerns_one_node", "named_l
 PAUSE_SECONDS: Final = 0.05
 _SHARE_SECONDS_MIN: Final = 0.5
 _LEADER: Final = re.compile(r"the leader is .+ at (\S+:\d+)")
+# From a follower that would forward the request, and cannot.
+_CUT_OFF: Final = re.compile(r"the request was not executed: .*use another node")
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,6 +137,10 @@ class Route:
             return None
         self.note_refusal(error)
         return PAUSE_SECONDS
+
+    def is_cut_off(self, error: NotLeaderError) -> bool:
+        """Return whether the only address should be dialed again: it may lead to other nodes."""
+        return self.is_single and _CUT_OFF.search(error.message) is not None
 
     def note_refusal(self, error: ClientError) -> None:
         """Record the leader that an error names, if it names one."""

@@ -325,7 +325,8 @@ class Client(ClientState[Link], AsyncCommands):
         Other calls may still get their answers from the old one.
         """
         pause = self._route.pause_seconds(error, waited_seconds)
-        if pause is not None and link is not None and self._link is link:
+        is_leaving = pause is not None or self._route.is_cut_off(error)
+        if is_leaving and link is not None and self._link is link:
             self._link = None
             cause = Cause.io_error("its node does not lead the cluster any more")
             asyncio.get_running_loop().call_later(_LEAVE_SECONDS, link.abort, cause)

@@ -308,7 +308,7 @@ class Client(ClientState[SocketLink], BlockingCommands):
     def _leave(self, error: NotLeaderError, waited_seconds: float = 0.0) -> float | None:
         """Redirect to the leader of a cluster; return the pause before a call is repeated there."""
         pause = self._route.pause_seconds(error, waited_seconds)
-        if pause is not None:
+        if pause is not None or self._route.is_cut_off(error):
             self._exclusively(lambda _: self._drop("its node does not lead the cluster any more"))
         return pause
 
