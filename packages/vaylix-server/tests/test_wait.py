@@ -214,7 +214,7 @@ async def test_bad_input_gets_its_limit_and_a_remedy(tmp_path) -> None:
 
 
 async def test_all_together_are_bounded_but_a_small_one_is_accepted(tmp_path, monkeypatch) -> None:
-    monkeypatch.setattr(registry, "BYTES_MAX", 200_000)
+    monkeypatch.setattr(registry, "BYTES_MAX", 400_000)
     async with serve_in_memory(tmp_path, OPEN) as server:
         first, second = await server.handshake(), await server.handshake()
         selectors = (key(b"k"),) * vtp.SELECTORS_MAX

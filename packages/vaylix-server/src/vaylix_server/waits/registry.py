@@ -20,9 +20,9 @@ if TYPE_CHECKING:
 __all__ = ["TagSource", "Wait", "WaitRegistry", "too_many_keys"]
 
 # Of all open WAITs. Not Final: tests lower it.
-BYTES_MAX = 128 * 1024 * 1024
-# What a selector takes beside its name.
-_SELECTOR_BYTES: Final = 512
+BYTES_MAX = 256 * 1024 * 1024
+# What a selector takes beside its name, if no other WAIT shares it.
+_SELECTOR_BYTES: Final = 1024
 # Accepted beyond the bound, so that large watchers cannot keep others from waiting for a lock.
 _FEW_SELECTORS: Final = 4
 
