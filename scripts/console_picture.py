@@ -22,7 +22,7 @@ _FONTS = re.compile(r"@font-face \{.*?\}\s*", re.DOTALL)
 
 
 def report(toys: ToyCluster, name: str, requests: int, **others: Any) -> None:  # noqa: ANN401
-    """Let a node report so many requests since its start, with their latencies."""
+    """Let a node report so many requests since its start, with their latencies and clients."""
     toys.say(name, requests=requests, **others)
     replies = toys.nodes[name].replies
     info = replies[vtp.Info]
@@ -30,6 +30,10 @@ def report(toys: ToyCluster, name: str, requests: int, **others: Any) -> None:  
     scale = 10 if name == "node-1" else 1
     latency = f"{100 * scale}:{requests * 9 // 10},{500 * scale}:{requests // 10},inf:0"
     replies[vtp.Info] = vtp.Entries((*info.pairs, (b"usage.latency_us", latency.encode())))
+    metrics = replies[vtp.Metrics]
+    assert isinstance(metrics, vtp.Entries)
+    clients = (b"vaylix.server.connection.active", b"%d" % (7 * scale + 2))
+    replies[vtp.Metrics] = vtp.Entries((*metrics.pairs, clients))
 
 
 async def draw() -> str:
@@ -41,7 +45,7 @@ async def draw() -> str:
             user="ada",
             password="ada",  # noqa: S106
         )
-        async with open_console(settings, size=(112, 33)) as driver:
+        async with open_console(settings, size=(114, 33)) as driver:
             await driver.see("All 3 nodes are healthy")
             fleet = driver.console.fleet
             now = fleet.journal.lines[0].time
