@@ -143,6 +143,26 @@ def test_values_are_shown_by_their_kind():
     assert shown_value(b"ab", as_hex=True)[1][0].endswith("61 62" + " " * 44 + "ab")
 
 
+def test_json_is_indented_and_otherwise_shown_as_it_is_stored():
+    # Decoded, the lone surrogate could not be written to a terminal.
+    value = rb'{"a":1.10, "a":[1e400,"\ud800,:\"",{ }]}'
+    assert shown_value(value)[1] == [
+        "{",
+        '  "a": 1.10,',
+        '  "a": [',
+        "    1e400,",
+        r'    "\ud800,:\"",',
+        "    { }",
+        "  ]",
+        "}",
+    ]
+
+
+def test_a_text_that_is_cut_within_a_character_is_not_binary():
+    assert shown_value("xéé".encode(), bytes_max=4) == ("text", ["xé"])
+    assert shown_value("xéé".encode()[:4])[0] == "binary"
+
+
 @given(text=st.text() | st.just("[]") | st.just('{"details": 3}'))
 def test_any_record_of_the_audit_log_can_be_shown(text):
     assert audit_line("7", text).number == 7

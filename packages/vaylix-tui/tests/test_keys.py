@@ -75,6 +75,26 @@ async def test_a_save_is_guarded_by_the_revision_and_keeps_the_expiry(tmp_path):
         await driver.see("This value is binary")
 
 
+async def test_the_editor_keeps_every_byte_that_was_not_edited_or_refuses_the_value(tmp_path):
+    kept = "\ufeff\te\u0301 \u00a0\u202e😀  \n\n\tend \n\n".encode()
+    values = {"a": kept, "b": "one\r\ntwo\n", "c": "x" + "é" * 2**15}
+    async with keys_of(tmp_path, values) as (driver, client):
+        await driver.see(f"a · {len(kept)} bytes")
+        await driver.press("e")
+        await driver.see("Saved only if")
+        await driver.press("x", "ctrl+s")
+        await driver.see("edit a: done")
+        assert await client.get("a") == b"x" + kept
+        await driver.press("down")
+        await driver.see("b · 9 bytes")
+        await driver.press("e")
+        await driver.see("has control characters")
+        await driver.press("down")
+        await driver.see("KiB · text")
+        await driver.press("e")
+        await driver.see("The editor holds at most")
+
+
 async def test_a_new_key_overwrites_none_and_a_lifetime_has_units(tmp_path):
     async with keys_of(tmp_path, {"a": "old"}) as (driver, client):
         await driver.press("n")
@@ -94,18 +114,55 @@ async def test_a_new_key_overwrites_none_and_a_lifetime_has_units(tmp_path):
         assert 0 < await client.ttl("a") <= 600
 
 
-async def test_without_revisions_keys_are_shown_and_editing_is_said_to_be_unavailable():
+@asynccontextmanager
+async def toy_keys(count):
+    """Yield the console on its keys screen, and a leader that has so many keys."""
     async with ToyCluster() as toys:
         leader = toys.nodes["node-1"]
-        leader.store.apply(vtp.Set(b"k", b"old"))
+        for number in range(count):
+            leader.store.apply(vtp.Set(b"k%d" % number, b"old"))
         addresses = tuple(toys.addresses.values())
         settings = ConsoleSettings(name="here", addresses=addresses, user="ada", password="ada")
         async with open_console(settings) as driver:
             await driver.see("All 3 nodes")
             await driver.press("2")
-            await driver.see("1 found at node-1. No revisions here: no editing, no live view.")
-            leader.store.apply(vtp.Set(b"k", b"newer"))
-            await driver.see("k · 5 bytes")
-            await driver.press("e")
-            await driver.see("Editing needs a revision")
+            await driver.see("found at node-1")
+            yield driver, leader
+
+
+async def test_a_refused_scan_is_not_shown_as_an_empty_store_and_is_polled_again():
+    async with toy_keys(1) as (driver, leader):
+        driver.console.fleet.interval_seconds = 0.2
+        leader.replies[vtp.Scan] = vtp.ErrorReply("SRV-037", "Not Leader", "no majority")
+        await driver.see("no majority")
+        assert driver.console.screen.rows.passing == ["k0"]
+        del leader.replies[vtp.Scan]
+        await driver.see("1 found at")
+        leader.replies[vtp.Scan] = vtp.ErrorReply("SRV-037", "Not Leader", "no majority")
+        await driver.press("slash", "x", "enter")
+        await driver.see("The keys cannot be listed")
+
+
+async def test_a_long_scan_is_not_repeated_when_a_dialog_closes():
+    async with toy_keys(3001) as (driver, leader):
+        await driver.see("k0 · 3 bytes")
+        await driver.press("enter")
+        await driver.see("esc Back")
+        leader.received.clear()
+        leader.store.apply(vtp.Set(b"k0", b"newer"))
+        await driver.press("escape")
+        await driver.see("k0 · 5 bytes")
+        assert not [each for each in leader.received if isinstance(each, vtp.Scan)]
+        leader.store.apply(vtp.Set(b"a", b""))
+        await driver.press("1", "2")
+        await driver.see("3 002 found at")
+
+
+async def test_without_revisions_keys_are_shown_and_editing_is_said_to_be_unavailable():
+    async with toy_keys(1) as (driver, leader):
+        await driver.see("1 found at node-1. No revisions here: no editing, no live view.")
+        leader.store.apply(vtp.Set(b"k0", b"newer"))
+        await driver.see("k0 · 5 bytes")
+        await driver.press("e")
+        await driver.see("Editing needs a revision")
         assert not [each for each in leader.received if isinstance(each, vtp.Read | vtp.Wait)]

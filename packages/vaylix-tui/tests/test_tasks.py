@@ -78,7 +78,7 @@ async def test_a_scan_stops_at_the_result_limit():
         for number in range(5001):
             toys.nodes["node-1"].store.apply(vtp.Set(b"user:%d" % number, b"v"))
         await driver.press("2", "slash", "u", "*", "enter")
-        await driver.see("5 000 found at node-1, and there are more")
+        await driver.see("5 000 found at node-1, an arbitrary part of more")
         await driver.press("G")
         await driver.see(" · 1 byte · text · never expires")
 

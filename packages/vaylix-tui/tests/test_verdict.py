@@ -42,7 +42,7 @@ SITUATIONS = {
     "quorum lost": (
         cluster(electing("node-1"), silent("node-2"), silent("node-3")),
         "× QUORUM LOST: 1 of 3 nodes answer, 2 are needed",
-        "No writes. Reads may be stale. Recover node-2 or node-3: enter shows how.",
+        "No writes, no current reads. Recover node-2 or node-3: enter shows how.",
     ),
     "election": (
         cluster(electing("node-1"), electing("node-2"), electing("node-3")),

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import codecs
 import json
+import re
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
@@ -11,7 +14,18 @@ from vaylix_tui.facts.node import as_number
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-__all__ = ["AuditLine", "audit_line", "compare", "fields_of", "shown_key", "shown_value"]
+__all__ = [
+    "AuditLine",
+    "audit_line",
+    "compare",
+    "fields_of",
+    "shown_key",
+    "shown_value",
+    "text_start",
+]
+
+# A string, an empty object or array, punctuation, or another literal.
+_JSON_TOKEN: Final = re.compile(r'"(?:[^"\\]|\\.)*+"|\{\s*\}|\[\s*\]|[][{},:]|[^][{},:\s]+')
 
 # Details that have columns of their own.
 _IN_COLUMNS: Final = frozenset(("username", "opcode", "result"))
@@ -90,21 +104,44 @@ def shown_key(key: bytes) -> str:
         return f"0x{key.hex()}"
 
 
-def shown_value(value: bytes, *, as_hex: bool = False) -> tuple[str, list[str]]:
-    """Return the kind of a value, and its lines."""
-    if not as_hex:
-        try:
-            text = value.decode()
-        except UnicodeDecodeError:
-            return "binary", _dump(value)
-        try:
-            found = json.loads(text)
-        except (ValueError, RecursionError):
-            return "text", text.split("\n")
-        if isinstance(found, dict | list):
-            return "JSON", json.dumps(found, indent=2, ensure_ascii=False).split("\n")
-        return "text", text.split("\n")
-    return "hex", _dump(value)
+def text_start(value: bytes, bytes_max: int | None = None) -> str | None:
+    """Return the text of the first `bytes_max` bytes; `None` if they are not UTF-8.
+
+    A character that the limit cuts in two is left out.
+    """
+    start = value[:bytes_max]
+    try:
+        return codecs.getincrementaldecoder("utf-8")().decode(start, len(start) == len(value))
+    except UnicodeDecodeError:
+        return None
+
+
+def shown_value(
+    value: bytes, *, as_hex: bool = False, bytes_max: int | None = None
+) -> tuple[str, list[str]]:
+    """Return the kind of a value, and the lines of its first `bytes_max` bytes."""
+    text = None if as_hex else text_start(value, bytes_max)
+    if text is None:
+        return "hex" if as_hex else "binary", _dump(value[:bytes_max])
+    with suppress(ValueError, RecursionError):
+        if isinstance(json.loads(text), dict | list):
+            return "JSON", _indented(text)
+    return "text", text.split("\n")
+
+
+def _indented(text: str) -> list[str]:
+    """Return the lines of valid JSON. Numbers, escapes and repeated names stay as written."""
+    lines, depth = [""], 0
+    for part in _JSON_TOKEN.findall(text):
+        if part in {"}", "]"}:
+            depth -= 1
+            lines.append("  " * depth)
+        # An empty object or array may have line breaks inside.
+        lines[-1] += ": " if part == ":" else part.replace("\n", "")
+        if part in {"{", "[", ","}:
+            depth += part != ","
+            lines.append("  " * depth)
+    return lines
 
 
 def _dump(value: bytes) -> list[str]:

@@ -126,7 +126,7 @@ def _quorum_lost(cluster: ClusterFacts) -> Verdict | None:
         Grade.BAD,
         f"QUORUM LOST: {len(reachable)} of {len(cluster.voters)} nodes answer,"
         f" {cluster.quorum} are needed",
-        f"No writes. Reads may be stale. Recover {unavailable}: enter shows how.",
+        f"No writes, no current reads. Recover {unavailable}: enter shows how.",
     )
 
 

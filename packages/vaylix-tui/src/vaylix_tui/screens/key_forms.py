@@ -76,7 +76,10 @@ def edit_form(console: ScreenContext, state: KeyState) -> Form:
         console.operations.report_done(title)
         return True
 
-    hint = f"Saved only if nobody has changed it since revision {revision}. The expiry stays."
+    hint = (
+        f"Saved only if nobody has changed it since revision {revision}."
+        " The expiry stays; t in the list sets it."
+    )
     field = Field("Value", _editable(state.value or b""), hint, is_multiline=True)
     return Form(title, (field,), submit)
 

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import codecs
 import time
 from contextlib import aclosing, suppress
 from typing import TYPE_CHECKING, ClassVar, Final
 
 import vaylix_protocol as vtp
 from vaylix_client.errors import ClientError
-from vaylix_tui.facts.listings import shown_key, shown_value
+from vaylix_tui.facts.listings import shown_key, shown_value, text_start
 from vaylix_tui.facts.node import as_number
 from vaylix_tui.facts.text import Grade, duration, number, size
 from vaylix_tui.facts.user_input import InputError, parse_lifetime
@@ -22,6 +21,7 @@ from vaylix_tui.widgets.lines import KEY, line, wrapped
 from vaylix_tui.widgets.rows import Column, Row
 
 if TYPE_CHECKING:
+    from textual import events
     from textual.worker import Worker
 
     from vaylix_tui.facts.cluster import ClusterFacts
@@ -72,6 +72,8 @@ class KeysScreen(TableScreen):
         self._as_hex = False
         self._is_short_scan = False
         self._shows_progress = False
+        # Whether a long scan has ended, whose result is kept while dialogs open and close.
+        self._keeps_list = False
         self._polled_at = 0.0
         self._reader: Worker[None] | None = None
         self._follower: Worker[None] | None = None
@@ -89,6 +91,7 @@ class KeysScreen(TableScreen):
     def do_now(self) -> None:
         """List the keys, and read the visible ones again."""
         self._stop()
+        self._keeps_list = False
         super().do_now()
 
     def _stop(self) -> None:
@@ -102,6 +105,15 @@ class KeysScreen(TableScreen):
     def on_screen_suspend(self) -> None:
         """Send nothing while another screen or a dialog is shown."""
         self._stop()
+        self._keeps_list &= self in self.app.screen_stack
+
+    def on_screen_resume(self, event: events.ScreenResume | None = None) -> None:
+        """List the keys again, but repeat no long scan only because a dialog was closed."""
+        if self._keeps_list and event is not None:
+            # Textual would also call the handlers of the base classes.
+            event.prevent_default()
+            self.refresh_all()
+            self._read_visible(bytes_max=None)
 
     async def load(self) -> None:
         """List the keys that match the filter."""
@@ -134,14 +146,17 @@ class KeysScreen(TableScreen):
                     if pages > _POLLED_PAGES_MAX:
                         self._show_progress(node, found, pages)
         except ClientError as error:
-            self._shows_progress = False
-            self._show_keys(found)
+            self._is_short_scan, self._shows_progress = is_poll, False
+            # The last list stays: an empty one would look like a loss of data.
+            self._show_keys(found | set(self._found.values()))
+            self.rows.empty_text = "The keys cannot be listed; r tries again."
             self.caption(self._title, f"{node.name}: {error.message} ({error.code})")
             return
-        self._is_short_scan, self._shows_progress = not self._shows_progress, False
+        self._keeps_list, self._shows_progress = self._shows_progress, False
+        self._is_short_scan = not self._keeps_list
         self.read_at = time.time()
         self._show_keys(found, reads_again=not is_poll)
-        more = ", and there are more: / filters" if len(found) > _FOUND_MAX else ""
+        more = ", an arbitrary part of more: / filters" if len(found) > _FOUND_MAX else ""
         count = number(len(self._found))
         self.caption(self._title, f"{count} found at {node.name}{more}{self._limits(node)}")
 
@@ -201,6 +216,7 @@ class KeysScreen(TableScreen):
         """Stop a long scan, clear the filter, or go back."""
         if self._shows_progress:
             self._stop()
+            self._keeps_list = True
             self.caption(self._title, f"{number(len(self._found))} found, stopped")
         elif self._filter:
             self._find("")
@@ -322,7 +338,7 @@ class KeysScreen(TableScreen):
         state, (width, height) = self._selected, self.app.size
         lines = []
         if state is not None and state.value is not None:
-            kind, texts = shown_value(state.value[:_SHOWN_BYTES_MAX], as_hex=self._as_hex)
+            kind, texts = shown_value(state.value, as_hex=self._as_hex, bytes_max=_SHOWN_BYTES_MAX)
             ttl = state.ttl_seconds
             parts = [shown_key(state.key), size(len(state.value)), kind]
             parts.append("never expires" if ttl is None else f"expires in {duration(ttl)}")
@@ -384,8 +400,5 @@ class KeysScreen(TableScreen):
 
 
 def _preview(value: bytes) -> str:
-    """Return the start of a value; a character that is cut in two does not make it binary."""
-    try:
-        return codecs.getincrementaldecoder("utf-8")().decode(value[:400])
-    except UnicodeDecodeError:
-        return f"0x{value[:200].hex()}"
+    text = text_start(value, 400)
+    return f"0x{value[:200].hex()}" if text is None else text

@@ -60,7 +60,7 @@ class Rows(Lines):
         self._cursor = 0
         self._top = 0
         self._is_chosen = False
-        self.empty_text = ""
+        self._empty_text = ""
         self.has_cursor = True
 
     @property
@@ -72,6 +72,17 @@ class Rows(Lines):
     def columns(self, columns: Sequence[Column]) -> None:
         if tuple(columns) != self._columns:
             self._columns = tuple(columns)
+            self.refresh()
+
+    @property
+    def empty_text(self) -> str:
+        """What is shown in place of rows; setting another text redraws the table."""
+        return self._empty_text
+
+    @empty_text.setter
+    def empty_text(self, text: str) -> None:
+        if text != self._empty_text:
+            self._empty_text = text
             self.refresh()
 
     @property
