@@ -19,6 +19,7 @@ from vaylix_server.limits.maintenance import Maintenance
 from vaylix_server.limits.memory import MemoryLimit
 from vaylix_server.settings import Settings
 from vaylix_server.telemetry.metrics import Metrics
+from vaylix_server.write.not_executed import OUT_OF_ORDER
 from vaylix_server.write.read_confirmer import ReadConfirmer
 from vaylix_server.write.run import Run
 from vaylix_storage import commands as log
@@ -54,7 +55,10 @@ class Connection:
             future.set_result(list(results))
 
     def fail(self, run, reply) -> None:
-        self.settle(run, [reply] * run.count)
+        if run.logged_count:
+            for waiting, _ in self._waiting:
+                waiting.is_behind_gap = True
+        self.settle(run, [reply if is_write(each) else OUT_OF_ORDER for each in run.commands])
 
     def flush(self) -> None:
         """Nothing is buffered."""

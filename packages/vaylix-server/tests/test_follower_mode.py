@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 from dataclasses import replace
+from uuid import uuid4
 
 import msgspec
 import pytest
@@ -16,6 +17,8 @@ from vaylix_protocol import Entries, ErrorReply, Get, Incr, Integer, NotFound, O
 from vaylix_replication.messages import Append, ReadIndexReply
 from vaylix_server.cluster.forwarding import forwarder
 from vaylix_server.cluster.members.handshake import Handshake
+from vaylix_server.cluster.raft.driver import Driver
+from vaylix_server.connections.flow_control import SESSION_WEIGHT_MAX
 from vaylix_server.testing import WireClient
 
 PASSWORD = "a long password 1"
@@ -42,6 +45,11 @@ async def add_user(node, name: str, *permissions: str) -> None:
     commands = [vtp.CreateUser(name, PASSWORD), vtp.CreateRole(name), vtp.GrantRole(name, name)]
     commands += [vtp.GrantPermission(permission, "*", name) for permission in permissions]
     assert await node.client.ask_all(commands) == [Ok()] * len(commands)
+
+
+def send_at_once(client: WireClient, commands) -> None:
+    frames = [client.connection.send_request(uuid4().bytes, command) for command in commands]
+    client.send_bytes(b"".join(frames))
 
 
 def code(reply) -> str | None:
@@ -246,6 +254,109 @@ async def test_a_login_that_could_not_be_confirmed_gets_no_data_by_an_old_passwo
         assert await admin.ask(vtp.ResumeReplication()) == Ok()
         assert code(await ann.ask(Set(b"k", b"1"))) == vtp.ErrorCode.AUTH_REQUIRED.code
         assert await admin.ask(Get(b"k")) == NotFound()
+
+
+async def test_a_login_that_could_not_be_confirmed_changes_nothing_once_its_node_leads(
+    tmp_path,
+) -> None:
+    async with serving(tmp_path, **WITH_USERS) as cluster:
+        leader, follower, _ = await cluster.roles()
+        await add_user(follower, "ann", "admin", "read")
+        assert await follower.ask(vtp.PauseReplication()) == Ok()
+        assert await leader.ask(vtp.AlterUserPassword("ann", OTHER_PASSWORD)) == Ok()
+        ann = await connect(follower, "ann", PASSWORD)
+        assert await follower.ask(vtp.ResumeReplication()) == Ok()
+        assert await follower.ask(Get(b"k")) == NotFound()
+        await follower.ask(vtp.PromoteFollower())
+        await follower.wait_for(role="leader", ready="true")
+        refusal = await ann.ask(vtp.ClusterMaintenanceOn("why"))
+        assert code(refusal) == vtp.ErrorCode.AUTH_REQUIRED.code
+
+
+@pytest.mark.parametrize("password", [PASSWORD, OTHER_PASSWORD])
+async def test_the_configured_password_of_a_new_node_writes_only_if_it_is_that_of_the_cluster(
+    tmp_path, monkeypatch, password
+) -> None:
+    async with serving(tmp_path, 1, **WITH_USERS) as cluster:
+        (leader,) = await cluster.roles()
+        assert await leader.ask(Set(b"k", b"1")) == Ok()
+        with monkeypatch.context() as patch:
+            receive = Driver.receive
+            leading = leader.server.services.cluster.driver
+            patch.setattr(Driver, "receive", lambda to, each: to is leading and receive(to, each))
+            replica = await cluster.add(
+                "replica",
+                replication_upstream=f"127.0.0.1:{leader.settings.port}",
+                replication_user=leader.settings.user,
+                replication_password=PASSWORD,
+                password=password,
+            )
+            assert replica.server.services.access.is_empty
+        await until(lambda: asyncio.sleep(0, replica.server.services.run_path.read_gate.is_open))
+        reply = await replica.ask(Set(b"k", b"2"))
+        assert code(reply) == (None if password == PASSWORD else vtp.ErrorCode.AUTH_REQUIRED.code)
+
+
+async def test_a_listing_behind_a_write_names_no_key_whose_right_was_revoked(
+    tmp_path, monkeypatch
+) -> None:
+    async with serving(tmp_path, **WITH_USERS) as cluster:
+        leader, follower, _ = await cluster.roles()
+        await add_user(follower, "ann", "write")
+        # In a grant `?` is a plain character, so SCAN finds more than it may show.
+        for pattern in ("?/*", "s/*"):
+            assert await follower.ask(vtp.GrantPermission("read", pattern, "ann")) == Ok()
+        ann = await connect(follower, "ann", PASSWORD)
+        lag = Lag(monkeypatch, follower)
+        lag.is_on = True
+        changes = [vtp.RevokePermission("read", "s/*", "ann"), Set(b"s/a", b"1")]
+        assert await leader.client.ask_all(changes) == [Ok(), Ok()]
+        send_at_once(ann, [Set(b"?/a", b"1"), vtp.Scan(0, "?/*")])
+        await until(lambda: asyncio.sleep(0, metrics(follower).forward_queue))
+        lag.is_on = False
+        assert await ann.receive() == Ok()
+        page = await ann.receive()
+        assert list(page.keys) == [b"?/a"]
+
+
+async def test_no_write_of_a_long_pipeline_is_applied_behind_an_unknown_one(
+    tmp_path, monkeypatch
+) -> None:
+    async with serving(tmp_path, 2, **WITH_USERS) as cluster:
+        leader, follower = await cluster.roles()
+        relay = follower.server.services.cluster.forwarding.forwarder
+        receive, lost = relay.receive, []
+
+        def lose_the_first_results(sender, reply) -> None:
+            if reply.results and not lost:
+                lost.append(reply)
+            else:
+                receive(sender, reply)
+
+        monkeypatch.setattr(relay, "receive", lose_the_first_results)
+        # More than a session submits at a time, so the rest is still its input at the error.
+        first = [Set(b"first", b"1"), *[Get(b"k")] * SESSION_WEIGHT_MAX]
+        rest = [Set(b"k", bytes(40))] * 500
+        rest += [vtp.CreateRole("r"), Incr(b"k"), vtp.Multi(), Incr(b"k"), vtp.Exec()]
+        client = follower.client
+        send_at_once(client, first + rest)
+        replies = [code(await client.receive()) for _ in first + rest]
+        assert replies[0] == "SRV-035"
+        assert replies[len(first) :] == ["SRV-037"] * 502 + [None, None, "SRV-035"]
+        assert await leader.ask(Get(b"k")) == NotFound()
+        assert await client.ask(Incr(b"k")) == Integer(1)
+
+
+async def test_a_wait_that_arrives_without_a_leader_waits_for_the_next_one(tmp_path) -> None:
+    async with serving(tmp_path, 2, replication_ack_timeout_ms=60_000) as cluster:
+        leader, follower = await cluster.roles()
+        services = follower.server.services
+        await stop_all([leader])
+        await until(lambda: asyncio.sleep(0, services.cluster.driver.leader_id is None))
+        follower.client.send(vtp.Wait(0, (vtp.Selector(b"k", vtp.Tag(0, 0)),)))
+        await (await follower.connect()).ask(vtp.Ping())
+        await leader.start()
+        assert isinstance(await follower.client.receive(), vtp.Changed)
 
 
 async def test_the_leader_checks_its_own_maintenance_quotas_and_memory(

@@ -21,6 +21,7 @@ from vaylix_server.cluster.network.wire import (
     ForwardReply,
     encode_frame,
 )
+from vaylix_server.write import gather
 from vaylix_storage import Answer, FailureCode
 from vaylix_storage.commands import Get, GetDel, Incr, MGet, Set
 
@@ -219,6 +220,42 @@ def test_after_a_crash_of_the_leader_unsent_requests_wait_unless_they_follow_a_g
     served(scenario, ack_timeout_seconds=60)
 
 
+def test_a_write_is_not_sent_behind_a_gap_that_its_session_does_not_know_yet() -> None:
+    async def scenario(world, serving, leader, follower, _third):
+        # The first write cannot be answered, and so neither can the second.
+        world.drops = lambda name, message: name == follower.name and isinstance(message, Append)
+        connection = Connection(follower)
+        answers = [connection.ask(Incr(b"first"))]
+        await asyncio.sleep(0.3)
+        serving.drops, _ = first_of(lambda each: isinstance(each, ForwardReply) and each.results)
+        answers.append(connection.ask(Incr(b"unknown")))
+        await asyncio.sleep(1)
+        answers.append(connection.ask(Incr(b"behind")))
+        await asyncio.sleep(0.3)
+        world.drops = lambda _name, _message: False
+        assert codes(*await asyncio.gather(*answers)) == [1, "SRV-035", "SRV-037"]
+        assert await leader.ask(Get(b"behind")) == [Answer.NOT_FOUND]
+
+    served(scenario)
+
+
+def test_forwarded_writes_do_not_stop_the_sessions_of_the_leader(monkeypatch) -> None:
+    async def scenario(_world, serving, leader, follower, _third):
+        serving.drops, lost = first_of(has_runs)
+        writes = [Connection(follower).ask(Incr(b"k")) for _ in range(5)]
+        await asyncio.sleep(0.001)
+        leader.forwarding.receiver.receive(follower.name, lost[0])
+        own = Connection(leader)
+        writes.append(own.ask(Incr(b"k")))
+        assert (leader.path.gathered_count, leader.path.is_full) == (6, False)
+        writes.append(own.ask(Incr(b"k")))
+        assert leader.path.is_full
+        assert codes(*await asyncio.gather(*writes)) == list(range(1, 8))
+
+    monkeypatch.setattr(gather, "GATHERED_COMMANDS_MAX", 2)
+    served(scenario)
+
+
 def test_a_deposed_leader_passes_on_what_it_has_not_committed() -> None:
     async def scenario(world, _serving, leader, follower, third):
         world.cut = {
@@ -236,6 +273,26 @@ def test_a_deposed_leader_passes_on_what_it_has_not_committed() -> None:
         assert codes(*await asyncio.gather(*answers)) == [11, b"11", 12, b"12"]
 
     served(scenario, ack_timeout_seconds=60)
+
+
+def test_a_deposed_leader_passes_on_no_write_behind_one_that_has_timed_out() -> None:
+    async def scenario(world, _serving, leader, follower, third):
+        world.drops = lambda _, message: isinstance(message, Append)
+        connection = Connection(leader)
+        first = connection.ask(Incr(b"first"))
+        await asyncio.sleep(29)
+        behind = connection.ask(Incr(b"behind"))
+        assert codes(await first) == ["SRV-035"]
+        world.cut = {(leader.name, node.name) for node in (follower, third)}
+        await asyncio.sleep(1)
+        world.drops = lambda _name, _message: False
+        await asyncio.sleep(10)
+        assert await Connection(follower).ask(Get(b"first")) == [Answer.NOT_FOUND]
+        world.cut = set()
+        assert codes(await behind) == ["SRV-037"]
+        assert await connection.ask(Get(b"behind")) == [Answer.NOT_FOUND]
+
+    served(scenario, ack_timeout_seconds=30)
 
 
 @pytest.mark.parametrize("seed", range(2))

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import ErrorCode, ErrorReply
 from vaylix_server.access import Permission, Rights
 from vaylix_server.access.authenticator import Presence
+from vaylix_server.access.passwords import verify_password
 from vaylix_server.telemetry.event_log import trace_of
 
 if TYPE_CHECKING:
@@ -21,6 +23,8 @@ __all__ = ["Caller"]
 
 # Length fields and all options of a SET, rounded up.
 _SET_OVERHEAD_BYTES_MAX: Final = 32
+# Takes 30 ms on the loop, once, for all who logged in before this node had any users.
+_is_configured_password: Final = lru_cache(maxsize=1)(verify_password)
 
 
 class Caller:
@@ -56,6 +60,8 @@ class Caller:
         self.is_served = False
         self.run_path: RunPath = services.run_path
         self.set_served(is_served=services.settings.follower_mode == "serve")
+        # Whether its writes are refused, since an earlier one is missing.
+        self.is_behind_gap = False
         # How often requests have arrived.
         self.received_count = 0
         # The password hash of a login that was checked against users which may be outdated.
@@ -106,6 +112,16 @@ class Caller:
         if is_served and cluster is not None:
             self.is_served, self.run_path = True, cluster.forwarding.forwarder.path
 
+    def set_behind_gap(self, *, is_behind: bool) -> None:
+        """Begin or end the refusal of writes."""
+        self.is_behind_gap = is_behind
+        self._choose_path()
+
+    def readable_by(self, principal: Principal) -> KeyCover | None:
+        """Return the keys that listings may name to the user of a run by now."""
+        rights = self._access.rights_now(principal)
+        return None if isinstance(rights, ErrorReply) else rights.cover(Permission.READ)
+
     def note_login(self, *, is_confirmed: bool) -> None:
         """Record whether the login of just now was checked against the current users."""
         user = None if is_confirmed else self._access.user(self.username or "")
@@ -117,10 +133,21 @@ class Caller:
         if self.unconfirmed_hash is None:
             return
         user = self._access.user(self.username or "")
-        if user is None or user.password_hash != self.unconfirmed_hash:
+        if user is None or not self._has_logged_in_with(user.password_hash):
             self.username = self.rights = None
         self.unconfirmed_hash = None
         self._choose_path()
+
+    def _has_logged_in_with(self, password_hash: str) -> bool:
+        if password_hash == self.unconfirmed_hash:
+            return True
+        # The configured administrator has a hash with another salt on each node.
+        interim = self._access.interim_admin
+        return (
+            interim is not None
+            and interim[1].password_hash == self.unconfirmed_hash
+            and _is_configured_password(self.services.settings.password, password_hash)
+        )
 
     def authenticate_local(self, username: str, rights: Rights) -> None:
         """Give a client of the local socket rights that depend on no user or role."""
@@ -165,6 +192,7 @@ class Caller:
         has_fast_path = (
             self.transaction is None
             and self.unconfirmed_hash is None
+            and not self.is_behind_gap
             and settings.requests_per_second is None
             and not settings.log_requests
             # A request within its quotas is then within the payload limit, too.

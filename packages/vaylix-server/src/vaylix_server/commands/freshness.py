@@ -5,11 +5,14 @@ wait here: it is checked again when it is applied. The others are decided after 
 
 | request | without a read index |
 | --- | --- |
-| a data command that was refused; changes and listings of users; BACKUP | SRV-037 |
+| a data command that was refused; changes and listings of users; BACKUP; WAIT | SRV-037 |
 | AUTH; commands about this node, but for its status; any other refusal | by the state here |
 
 So an operator can log in to a node without a majority, and work on it. Such a login gives access to
-no data until a read index has shown that its password is still the current one.
+no data, and changes nothing in the cluster, until a read index has shown that its password is still
+the current one.
+
+Behind a gap in the writes of the connection, all further ones are refused; see `Session`.
 """
 
 from __future__ import annotations
@@ -18,9 +21,10 @@ from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply, Reply, Request
-from vaylix_server.commands.actions import Action, Retry, Start
+from vaylix_server.commands.actions import Action, Retry, Start, Submit
 from vaylix_server.commands.spec import DataCommand, ServerCommand
 from vaylix_server.commands.table import COMMANDS
+from vaylix_server.write.not_executed import OUT_OF_ORDER
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -46,7 +50,18 @@ def _about_node() -> frozenset[type[object]]:
     return frozenset(found)
 
 
-_NEEDS_READ_INDEX: Final = _about_users() | {vtp.ShowGrants, vtp.Backup}
+def _changes_of_all_nodes() -> frozenset[type[object]]:
+    found: list[type[object]] = []
+    for kind in COMMANDS:
+        change = kind.spec.change
+        is_shared = change is not None and change.target in {vtp.Target.DATA, vtp.Target.CLUSTER}
+        if is_shared and isinstance(COMMANDS[kind], ServerCommand):
+            found.append(kind)
+    return frozenset(found)
+
+
+_NEEDS_READ_INDEX: Final = _about_users() | {vtp.ShowGrants, vtp.Backup, vtp.Wait}
+_CHANGES: Final = _changes_of_all_nodes() - {vtp.Exec}
 # Monitors poll these, and need them most when this node lags.
 _STATUS: Final = frozenset(
     (vtp.Info, vtp.Metrics, vtp.MetricsProm, vtp.ShowCluster, vtp.ShowReplication)
@@ -57,6 +72,10 @@ _ASKS_FIRST: Final = _NEEDS_READ_INDEX | _TRIES_READ_INDEX
 _DENIED: Final = ErrorCode.PERMISSION_DENIED.code
 _MAINTENANCE: Final = ErrorCode.MAINTENANCE_MODE.code
 _INACTIVE: Final = ErrorCode.UNSUPPORTED_COMMAND.code
+# SRV-037 would say that the transaction is still open.
+_EXEC_OUT_OF_ORDER: Final = ErrorReply(
+    ErrorCode.ACK_TIMEOUT.code, ErrorCode.ACK_TIMEOUT.title, OUT_OF_ORDER.message
+)
 
 
 class Freshness:
@@ -76,9 +95,9 @@ class Freshness:
         caller, kind = self._caller, type(request.command)
         if kind in _ASKS_FIRST and (caller.is_authenticated or kind is vtp.Auth):
             return self._retry(request, needs_index=kind in _NEEDS_READ_INDEX)
-        if caller.unconfirmed_hash is not None and _is_data(request):
+        if caller.unconfirmed_hash is not None and (kind in _CHANGES or _is_data(request)):
             return self._repeated_failure() or self._retry(request, needs_index=True)
-        action = check(request)
+        action = self._check_in_order(request, check)
         if not isinstance(action, ErrorReply) or not self._may_be_obsolete(request, action):
             return action
         if self._received_count == caller.received_count:
@@ -91,9 +110,20 @@ class Freshness:
         failure = self._failure
         if failure is not None and self._needs_index:
             return failure
-        action = check(request)
+        action = self._check_in_order(request, check)
         if isinstance(request.command, vtp.Auth) and isinstance(action, Start):
             return self._watch_login(action, is_confirmed=failure is None)
+        return action
+
+    def _check_in_order(self, request: Request, check: Callable[[Request], Action]) -> Action:
+        if not self._caller.is_behind_gap:
+            return check(request)
+        kind = type(request.command)
+        if kind in _CHANGES:
+            return OUT_OF_ORDER
+        action = check(request)
+        if isinstance(action, Submit):
+            return _EXEC_OUT_OF_ORDER if kind is vtp.Exec else OUT_OF_ORDER
         return action
 
     def _repeated_failure(self) -> ErrorReply | None:
@@ -128,14 +158,14 @@ class Freshness:
 
     def _watch_login(self, login: Start, *, is_confirmed: bool) -> Start:
         caller = self._caller
-        # Until the log holds users, only the configured administrator exists.
-        is_final = is_confirmed or caller.services.access.is_empty
+        # A wrong password for a cluster that is just forming should not be tried again and again.
+        is_in_doubt = not is_confirmed and not caller.services.access.is_empty
 
         def begin(answer: Callable[[Reply | Exception], None]) -> None:
             def finish(reply: Reply | Exception) -> None:
                 if isinstance(reply, vtp.Ok):
-                    caller.note_login(is_confirmed=is_final)
-                elif not is_final and isinstance(reply, ErrorReply):
+                    caller.note_login(is_confirmed=is_confirmed)
+                elif is_in_doubt and isinstance(reply, ErrorReply):
                     reply = _in_doubt(reply)
                 answer(reply)
 
@@ -148,7 +178,7 @@ def _is_data(request: Request) -> bool:
     command = request.command
     if isinstance(command, (vtp.InvalidPayload, vtp.Ping)):
         return False
-    return isinstance(command, vtp.Wait) or isinstance(COMMANDS[type(command)], DataCommand)
+    return isinstance(COMMANDS[type(command)], DataCommand)
 
 
 def _in_doubt(refusal: ErrorReply) -> ErrorReply:

@@ -32,6 +32,7 @@ __all__ = [
     "Hold",
     "command_weight",
     "frame_weight",
+    "has_input",
     "peer_of",
     "presence_of",
     "tune",
@@ -103,6 +104,16 @@ def presence_of(transport: asyncio.Transport) -> Presence:
         return Presence.CONNECTED
     is_gone = events[0][1] & (select.POLLHUP | select.POLLERR)
     return Presence.GONE if is_gone else Presence.FINISHED_SENDING
+
+
+def has_input(transport: asyncio.Transport) -> bool:
+    """Return whether the kernel holds input that has not been read."""
+    sock = None if transport.is_closing() else transport.get_extra_info("socket")
+    if sock is None:
+        return False
+    poll = select.poll()
+    poll.register(sock.fileno(), select.POLLIN)
+    return bool(poll.poll(0))
 
 
 def tune(transport: asyncio.Transport) -> None:

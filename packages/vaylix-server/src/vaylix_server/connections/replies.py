@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Final, cast
 from vaylix_protocol import ErrorCode, ErrorReply, LocalProtocolError, error_reply
 from vaylix_server.commands.translate import readable_part, send_result, value_bytes_max_of
 from vaylix_server.connections.flow_control import frame_weight
+from vaylix_server.write.not_executed import OUT_OF_ORDER
 from vaylix_storage import Answer
 from vaylix_storage.commands import Atomic, Exec, Get, Read, ReadPrefix
 from vaylix_storage.operations import is_write
@@ -146,6 +147,14 @@ class ReplyQueue:
             self.is_muted = True
             raise
 
+    def note_gap(self) -> None:
+        """Mark the runs that wait: the first of them has failed."""
+        for waiting in reversed(self.waiting):
+            if not isinstance(waiting, bytes):
+                if waiting.is_behind_gap:
+                    return
+                waiting.is_behind_gap = True
+
     def outcomes_of_failure(self, run: Run, reply: ErrorReply, now_ms: int) -> list[Outcome]:
         """Return the same error for every write of a run, and the results of the reads in between.
 
@@ -159,6 +168,9 @@ class ReplyQueue:
                 outcomes.append(_IN_DOUBT)
             elif is_write(command) or reply.code == _NOT_LEADING.code or self.is_muted:
                 outcomes.append(reply)
+            elif run.is_served:
+                # Nothing has confirmed the state in memory.
+                outcomes.append(OUT_OF_ORDER)
             elif reply.code == _IN_DOUBT.code:
                 outcomes.append(_NOT_LEADING)
             elif isinstance(command, (Read, ReadPrefix, Atomic)):

@@ -9,6 +9,13 @@ most. Thus a client that does not read, sends half a request or sends nothing ta
 of memory and delays no other client. A client that asks for much work at once does not either: the
 loop serves others between its commands.
 
+Gaps
+----
+
+When a write of a served connection fails or has an unknown outcome, the rest of its pipeline must
+not be applied without it. So writes are refused until the session has no input left, also not in
+its socket: only what arrives after that can be a reaction to the error.
+
 Unauthenticated clients
 -----------------------
 
@@ -42,6 +49,7 @@ from vaylix_server.connections.fast_path import GETS_PER_STEP_MAX, OUT_BYTES_MAX
 from vaylix_server.connections.flow_control import (
     SESSION_WEIGHT_MAX,
     Hold,
+    has_input,
     peer_of,
     presence_of,
     tune,
@@ -71,6 +79,7 @@ LINGER_SECONDS = 10.0
 TURN_SECONDS = 0.005
 # A constant, since a union would be created for each request.
 _RUNS: Final = (GetRun, SetRun)
+_IN_DOUBT: Final = vtp.ErrorCode.ACK_TIMEOUT.code
 
 
 class Session:
@@ -364,6 +373,8 @@ class Session:
         if self._wait is not None:
             self._read_during(self._wait)
         self._close_run()
+        if self._caller.is_behind_gap and not self._holds & Hold.BARRIER:
+            self._end_gap_if_drained()
         self.write_out()
         self._count_slow(started, self._metrics.requests - self._submitted - requests)
 
@@ -620,11 +631,23 @@ class Session:
         """Send the reply for which further requests waited, and process them."""
         reply = self._caller.report(outcome) if isinstance(outcome, Exception) else outcome
         self._reply(request_id, reply)
+        if self._caller.is_served and isinstance(reply, ErrorReply) and reply.code == _IN_DOUBT:
+            self._caller.set_behind_gap(is_behind=True)
+        if self._caller.is_behind_gap:
+            self._end_gap_if_drained()
         self.write_out()
         self._count_slow(started, 1)
         if self._connection.one_at_a_time:
             self._after_login()
         self._release(Hold.BARRIER)
+
+    def _end_gap_if_drained(self) -> None:
+        """Accept writes again if no input is left; called before replies leave."""
+        connection, transport = self._connection, self._transport
+        if self._stalled or connection.has_more or connection.buffered_bytes:
+            return
+        if transport is not None and not has_input(transport):
+            self._caller.set_behind_gap(is_behind=False)
 
     def _postpones(self, request: Request) -> bool:
         """Hold a WAIT behind earlier writes, and READ PREFIX until it has its index and turn."""
@@ -718,6 +741,9 @@ class Session:
     def settle(self, run: Run, results: Sequence[Outcome]) -> None:
         """Encode the replies of the oldest run."""
         self._count_slow(run.started, run.count, run)
+        if run.is_served and run.access_revision != self._services.access.revision:
+            # It may have been admitted under rights that were outdated even then.
+            run.readable = self._caller.readable_by(run.principal)
         if self._data_path.audit is not None:
             self._data_path.audit.settled(run, results)
         try:
@@ -727,11 +753,16 @@ class Session:
 
     def fail(self, run: Run, reply: ErrorReply) -> None:
         """Answer every write of the oldest run with an error."""
+        if run.is_served and run.logged_count:
+            self._caller.set_behind_gap(is_behind=True)
+            self.replies.note_gap()
         now_ms = self._write_path.read_time_ms()
         self.settle(run, self.replies.outcomes_of_failure(run, reply, now_ms))
 
     def flush(self) -> None:
         """Send the encoded replies, and process requests that waited for them."""
+        if self._caller.is_behind_gap and not self._holds & Hold.BARRIER:
+            self._end_gap_if_drained()
         self.write_out()
         if not self.replies.waiting:
             self._timer.last_active = self._loop_time()

@@ -71,14 +71,23 @@ class Gatherer:
         self.command_count = 0
         self._payload_bytes = 0
         self._access_revision = 0
+        # The runs of `add_admitted`, with their bytes and commands.
+        self._admitted: set[Run] = set()
+        self._admitted_bytes = 0
+        self._admitted_count = 0
         # When gathering began, in seconds of `time.perf_counter`.
         self.since = 0.0
 
     @property
     def has_too_much(self) -> bool:
-        """Whether sessions should stop submitting."""
+        """Whether sessions should stop submitting.
+
+        Forwarded runs have bounds of their own. They do not wait for capacity, so they could keep
+        sessions waiting for ever if they counted.
+        """
         return (
-            self._payload_bytes >= GATHERED_BYTES_MAX or self.command_count >= GATHERED_COMMANDS_MAX
+            self._payload_bytes - self._admitted_bytes >= GATHERED_BYTES_MAX
+            or self.command_count - self._admitted_count >= GATHERED_COMMANDS_MAX
         )
 
     def add(self, run: Run) -> None:
@@ -95,6 +104,9 @@ class Gatherer:
         """Add a run that was admitted earlier, or by another node."""
         self.add(run)
         self._access_revision = min(self._access_revision, run.access_revision)
+        self._admitted.add(run)
+        self._admitted_bytes += run.payload_bytes
+        self._admitted_count += run.count or 1
 
     def propose(self, position: Position) -> Proposal:
         """Return a batch of the oldest runs for `position`: what fits, at least one run."""
@@ -129,6 +141,8 @@ class Gatherer:
         """Return every run, for a log that takes none any more."""
         runs, self.runs = self.runs, []
         self._payload_bytes = self.command_count = 0
+        self._admitted.clear()
+        self._admitted_bytes = self._admitted_count = 0
         return runs
 
     def _pop_runs(self) -> list[Run]:
@@ -146,6 +160,11 @@ class Gatherer:
         runs, self.runs = gathered[:taken], gathered[taken:]
         self._payload_bytes -= size
         self.command_count -= commands
+        if self._admitted:
+            for run in self._admitted.intersection(runs):
+                self._admitted.remove(run)
+                self._admitted_bytes -= run.payload_bytes
+                self._admitted_count -= run.count or 1
         return runs
 
     def _encode(self, runs: list[Run]) -> tuple[int, bytes]:

@@ -54,6 +54,7 @@ class Run:
         "access_revision",
         "change",
         "commands",
+        "is_behind_gap",
         "is_served",
         "logged",
         "native",
@@ -94,6 +95,8 @@ class Run:
         # refusal by a deposed leader is not its answer.
         self.access_revision = 0
         self.is_served = False
+        # An earlier write of its connection has failed, so it must not go to another leader.
+        self.is_behind_gap = False
 
     @property
     def count(self) -> int:

@@ -21,9 +21,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, Protocol
 
 from vaylix_protocol import ErrorCode, ErrorReply, error_reply
-from vaylix_server.access import Permission
 from vaylix_server.cluster.forwarding.confirmations import Confirmations
-from vaylix_server.cluster.forwarding.queues import ConnectionQueue, Pending, State, not_executed
+from vaylix_server.cluster.forwarding.queues import ConnectionQueue, Pending, State
+from vaylix_server.write.not_executed import not_executed
 from vaylix_server.write.serve_path import ServePath
 
 if TYPE_CHECKING:
@@ -229,7 +229,7 @@ class Forwarder:
         if queue is None:
             queue = self._queues[run.owner] = ConnectionQueue(run.owner, self._on_change)
         pending = Pending(queue, run, self._loop.time() + (self._timeout_seconds - waited_seconds))
-        queue.runs.append(pending)
+        queue.append(pending)
         if pending.is_read:
             self._confirmations.add(pending.deadline, partial(self._on_confirmed, pending))
         self._count(pending, 1)
@@ -366,9 +366,6 @@ class Forwarder:
             return machine.apply_commands(run.commands, time_ms)
         if access.is_recreated(run.principal, since=run.access_revision):
             return [error_reply(ErrorCode.AUTH_REQUIRED)] * run.count
-        rights = access.rights_now(run.principal)
-        if not isinstance(rights, ErrorReply):
-            run.readable = rights.cover(Permission.READ)
         return machine.apply_checked(run.commands, [(run.principal, run.count)], time_ms)
 
     def _on_confirmed(self, pending: Pending, time_ms: int | None) -> None:

@@ -5,7 +5,8 @@
   It waits for earlier reads, which must not see it.
 * A run that the leader has refused has certainly not happened. It is sent again, unless a later run
   of the connection has happened meanwhile.
-* When a write fails or its outcome is unknown, the writes that wait behind it are not sent.
+* When a write fails or its outcome is unknown, the writes that wait behind it are not sent. From
+  its answer on, the session refuses them.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import ErrorCode, ErrorReply
-from vaylix_storage.operations import is_write
+from vaylix_server.write.not_executed import OUT_OF_ORDER, not_executed
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -23,18 +24,8 @@ if TYPE_CHECKING:
     from vaylix_server.state.machine import Outcome
     from vaylix_server.write.run import Run, RunOwner
 
-__all__ = ["ConnectionQueue", "Pending", "State", "not_executed"]
+__all__ = ["ConnectionQueue", "Pending", "State"]
 
-
-def not_executed(why: str) -> ErrorReply:
-    """Return the error for a request that has certainly not happened, and may be repeated."""
-    code = ErrorCode.NOT_LEADER
-    return ErrorReply(code.code, code.title, f"the request was not executed: {why}")
-
-
-_OUT_OF_ORDER: Final = not_executed(
-    "an earlier write of this connection has failed, or its outcome is unknown; send it again"
-)
 _OVERTAKEN: Final = not_executed("the leader has changed; send it again")
 
 
@@ -100,7 +91,7 @@ class ConnectionQueue:
     It is also the `RunOwner` of runs that were in the write path when this node stopped leading.
     """
 
-    __slots__ = ("_has_returned", "_on_change", "answered_index", "owner", "runs")
+    __slots__ = ("_gap", "_has_returned", "_on_change", "answered_index", "owner", "runs")
 
     def __init__(self, owner: RunOwner, on_change: Callable[[ConnectionQueue], None]) -> None:
         self.owner = owner
@@ -110,6 +101,14 @@ class ConnectionQueue:
         self._on_change = on_change
         # Whether a run was ever refused; until then no waiting run stands before a sent one.
         self._has_returned = False
+        # A write that has failed, until its owner knows that.
+        self._gap: Pending | None = None
+
+    def append(self, pending: Pending) -> None:
+        """Add the newest run."""
+        if (self._gap is not None or pending.run.is_behind_gap) and not pending.is_read:
+            pending.refusal = OUT_OF_ORDER
+        self.runs.append(pending)
 
     def finish(self, pending: Pending, outcome: Sequence[Outcome] | ErrorReply, index: int) -> None:
         """Record the outcome of a run, or take a run back that was refused with SRV-037."""
@@ -134,8 +133,10 @@ class ConnectionQueue:
         self._on_change(self)
         # Not once more for those behind a gap: a busy connection would never get past it.
         leaves_gap = (
-            isinstance(outcome, ErrorReply) and not pending.is_read and outcome is not _OUT_OF_ORDER
+            isinstance(outcome, ErrorReply) and not pending.is_read and outcome is not OUT_OF_ORDER
         )
+        if leaves_gap:
+            self._gap = pending
         if not (leaves_gap or (was_sent and self._has_returned)):
             return
         is_later = False
@@ -146,7 +147,7 @@ class ConnectionQueue:
                 if was_sent and other.state is not State.DONE:
                     other.refusal = other.refusal or _OVERTAKEN
             elif leaves_gap and not other.is_read:
-                other.refusal = other.refusal or _OUT_OF_ORDER
+                other.refusal = other.refusal or OUT_OF_ORDER
 
     def is_unsettled_behind(self, first: Pending) -> bool:
         """Return whether a run behind the first is sent, and so may still overtake it."""
@@ -174,15 +175,12 @@ class ConnectionQueue:
         pending = self.runs.popleft()
         run, outcome = pending.run, pending.outcome
         self.answered_index = max(self.answered_index, pending.index)
-        if not isinstance(outcome, ErrorReply):
-            self.owner.settle(run, outcome)
-        elif run.change is not None or outcome.code == ErrorCode.NOT_LEADER.code:
+        if pending is self._gap:
+            self._gap = None
+        if isinstance(outcome, ErrorReply):
             self.owner.fail(run, outcome)
         else:
-            # A session would answer the reads in between from memory, which may be stale.
-            run.spell_out()
-            results = [outcome if is_write(each) else _OUT_OF_ORDER for each in run.commands]
-            self.owner.settle(run, results)
+            self.owner.settle(run, outcome)
 
     # The `RunOwner`
 

@@ -1,0 +1,20 @@
+"""Errors for requests of served connections that have certainly not happened."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from vaylix_protocol import ErrorCode, ErrorReply
+
+__all__ = ["OUT_OF_ORDER", "not_executed"]
+
+
+def not_executed(why: str) -> ErrorReply:
+    """Return the error for a request that may be repeated."""
+    code = ErrorCode.NOT_LEADER
+    return ErrorReply(code.code, code.title, f"the request was not executed: {why}")
+
+
+OUT_OF_ORDER: Final = not_executed(
+    "an earlier write of this connection has failed, or its outcome is unknown; send it again"
+)
