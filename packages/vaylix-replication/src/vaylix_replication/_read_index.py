@@ -131,11 +131,15 @@ def begin_round(state: NodeState, leading: LeaderState) -> None:
     broadcast_heartbeats(state, leading)
     reads = leading.reads_waiting
     leading.reads_waiting = []
-    time_ms = state.time_ms
-    if state.commit < state.log.last_index:
-        time_ms = min(time_ms, state.log.time_ms_at(state.commit + 1))
-    leading.rounds.append(ReadRound(leading.round, state.commit, time_ms, reads))
+    leading.rounds.append(ReadRound(leading.round, state.commit, _read_time_ms(state), reads))
     confirm_rounds(state, leading)
+
+
+def _read_time_ms(state: NodeState) -> int:
+    """Return the latest time that no batch which is still to be committed precedes."""
+    if state.commit == state.log.last_index:
+        return state.time_ms
+    return min(state.time_ms, state.log.time_ms_at(state.commit + 1))
 
 
 def confirm_rounds(state: NodeState, leading: LeaderState) -> None:
@@ -159,7 +163,7 @@ def confirm_rounds(state: NodeState, leading: LeaderState) -> None:
 def offer_lease(state: NodeState, leading: LeaderState, deadline: int) -> None:
     """Record the lease that becomes valid when a majority acknowledges the current round."""
     if not leading.lease_forfeited:
-        leading.lease_offers.append(LeaseOffer(leading.round, deadline, state.time_ms))
+        leading.lease_offers.append(LeaseOffer(leading.round, deadline, _read_time_ms(state)))
 
 
 def lease_index(state: NodeState, now: int) -> int | None:
