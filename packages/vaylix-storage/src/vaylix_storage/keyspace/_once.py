@@ -54,9 +54,11 @@ class Record(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
         results: list[SimpleResult] = []
         for command, result in zip(commands, self.results, strict=False):
             is_count = OPERATIONS[type(command)].returns.is_count
+            if isinstance(result, _RecordedSum) != isinstance(command, c.Add):
+                return None
             if isinstance(result, _RecordedSum):
                 results.append(Sum(result.value, result.ttl_ms))
-            elif isinstance(command, c.Add) or (is_count and type(result) is int and result < 0):
+            elif is_count and type(result) is int and result < 0:
                 return None
             else:
                 results.append(result)
