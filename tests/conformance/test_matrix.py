@@ -93,6 +93,12 @@ MATRIX: list[Row] = [
     *rows(P.WRITE, S.KEYS, M.REFUSED, Q.TAKES, vtp.SetNx(K, b"1"), vtp.Del((K, L))),
     *rows(P.WRITE, S.KEYS, M.REFUSED, Q.TAKES, vtp.MSet(((K, b"1"), (L, b"2")))),
     *rows(P.WRITE, S.KEYS, M.REFUSED, Q.TAKES, vtp.Rename(K, L), vtp.RenameNx(K, L)),
+    *rows(P.WRITE, S.KEYS, M.REFUSED, Q.TAKES, vtp.Add(K, 1)),
+    *rows(P.READ, S.KEYS, M.PASSES, Q.REFUSES, vtp.Read((K, L))),
+    *rows(P.READ, S.PATTERN, M.PASSES, Q.REFUSES, vtp.ReadPrefix(b"app:x")),
+    *rows(P.READ, S.KEYS, M.PASSES, Q.REFUSES, vtp.Wait(0, (vtp.Selector(K, vtp.Tag(0, 0)),))),
+    *rows(P.READ, S.KEYS, M.PASSES, Q.REFUSES, vtp.Atomic((vtp.RevisionGuard(K, 0),), ())),
+    *rows(P.WRITE, S.KEYS, M.REFUSED, Q.REFUSES, vtp.Atomic((), (vtp.Del((K, L)),))),
     *rows(P.CLEAR, S.GLOBAL, M.REFUSED, Q.TAKES, vtp.Clear()),
     *rows(P.METRICS, S.GLOBAL, M.PASSES, Q.REFUSES, vtp.Info(), vtp.Metrics(), vtp.MetricsProm()),
     *rows(P.SNAPSHOT, S.GLOBAL, M.PASSES, Q.REFUSES, vtp.Save(), vtp.Snapshot()),
@@ -172,6 +178,10 @@ def grant(admin, user):
 
 
 def keys_in(command: vtp.Command) -> list[bytes]:
+    if isinstance(command, vtp.Wait):
+        return [selector.name for selector in command.selectors]
+    if isinstance(command, vtp.Atomic):
+        return [key for part in (*command.guards, *command.commands) for key in keys_in(part)]
     single = [getattr(command, name, None) for name in ("key", "source", "destination")]
     pairs = [key for key, _ in getattr(command, "pairs", ())]
     return [key for key in single if key is not None] + pairs + list(getattr(command, "keys", ()))
@@ -183,7 +193,9 @@ def sufficient(row: Row) -> list[Grant]:
         return []
     if row.scope is Scope.KEYS:
         return [Grant(row.permission, key.decode()) for key in keys_in(row.command)]
-    narrow = isinstance(row.command, vtp.Scan) and row.command.pattern is not None
+    narrow = isinstance(row.command, vtp.ReadPrefix) or (
+        isinstance(row.command, vtp.Scan) and row.command.pattern is not None
+    )
     return [Grant(row.permission, "app:*" if narrow else "*")]
 
 

@@ -35,9 +35,10 @@ SHORT_BYTES_MAX = 65_535
 Kinds = tuple[type[vtp.Command], ...]
 GROUPS: list[tuple[dict[str, Quota], Kinds]] = [
     ({"key": Q.KEY}, (vtp.Get, vtp.Exists, vtp.Ttl, vtp.GetEx, vtp.GetDel)),
-    ({"key": Q.KEY}, (vtp.Incr, vtp.Decr, vtp.Expire, vtp.Persist)),
+    ({"key": Q.KEY}, (vtp.Incr, vtp.Decr, vtp.Expire, vtp.Persist, vtp.Add)),
     ({"key": Q.KEY, "value": Q.VALUE}, (vtp.Set, vtp.SetNx)),
-    ({"keys": Q.KEYS}, (vtp.MGet, vtp.Del)),
+    ({"keys": Q.KEYS}, (vtp.MGet, vtp.Del, vtp.Read)),
+    ({"prefix": Q.KEY}, (vtp.ReadPrefix,)),
     ({"pairs": Q.PAIRS}, (vtp.MSet,)),
     ({"source": Q.KEY, "destination": Q.KEY}, (vtp.Rename, vtp.RenameNx)),
     ({"pattern": Q.KEY}, (vtp.Scan,)),
@@ -65,7 +66,7 @@ GROUPS: list[tuple[dict[str, Quota], Kinds]] = [
 ]
 FIELDS = {kind: fields for fields, kinds in GROUPS for kind in kinds}
 # Numbers and switches; nothing to measure.
-NEEDED: dict[str, object] = {"seconds": 1, "cursor": 0, "number": 0}
+NEEDED: dict[str, object] = {"seconds": 1, "cursor": 0, "number": 0, "delta": 1}
 OPTIONS = frozenset(
     [
         "after",
@@ -76,15 +77,18 @@ OPTIONS = frozenset(
         "keep_ttl",
         "persist",
         "return_previous",
+        "ttl_ms",
     ]
 )
+# Their operands are nested; see test_atomic.py and test_wait.py of the server.
+NESTED = {vtp.Atomic, vtp.Wait}
 REFUSAL = ErrorReply("SRV-013", "Quota Exceeded", "request exceeds configured quotas")
 USUAL = Settings(max_key_bytes=1024, max_value_bytes=262_144, max_keys_per_batch=256)
 SMALL = Settings(max_key_bytes=20, max_value_bytes=50, max_keys_per_batch=3)
 
 
 def test_every_field_of_every_command_is_listed() -> None:
-    for kind in get_args(vtp.Command):
+    for kind in set(get_args(vtp.Command)) - NESTED:
         measured = set(kind.__struct_fields__) - set(NEEDED) - OPTIONS
         assert measured == set(FIELDS.get(kind, {})), kind
 
