@@ -52,7 +52,7 @@ def test_a_data_command_on_all_keys_does_not_reach_a_data_engine_unawares():
     """The engine fetches only the keys that a command names."""
     no_keys = OPERATIONS[log.Ping].operands.keys
     for kind, record in DATA.items():
-        if record.operands.keys is no_keys and kind is not vtp.Ping:
+        if OPERATIONS[record.logged_as].operands.keys is no_keys and kind is not vtp.Ping:
             assert record.handle_with_engine is not record.handle, kind
 
 

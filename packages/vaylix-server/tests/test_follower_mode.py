@@ -381,6 +381,7 @@ async def test_the_leader_checks_its_own_maintenance_quotas_and_memory(
         )
         assert [code(reply) for reply in replies] == [None, quota, None, None, None, quota]
         assert replies[2] == Value(b"1")
+        assert code(await follower.client.ask(vtp.Atomic((), (Set(b"k", large),)))) == quota
 
         assert await leader.ask(vtp.MaintenanceOnFor("disks")) == Ok()
         first, read, change = await follower.client.ask_all(
@@ -394,6 +395,10 @@ async def test_the_leader_checks_its_own_maintenance_quotas_and_memory(
         memory.is_full = True
         refusal, removed = await follower.client.ask_all([Set(b"new", b"1"), vtp.GetDel(b"k")])
         assert ("memory limit" in refusal.message, removed) == (True, Value(b"1"))
+        renewal = vtp.Atomic((), (vtp.ExpireMs(b"lock", 1000),))
+        acquisition = vtp.Atomic((), (Set(b"lock", b"1"),))
+        renewed, refusal = await follower.client.ask_all([renewal, acquisition])
+        assert (renewed.succeeded, "memory limit" in refusal.message) == (True, True)
 
 
 @pytest.mark.long

@@ -20,6 +20,7 @@ from vaylix_server.commands.freshness import Freshness
 from vaylix_server.commands.handlers import prefixes, transactions
 from vaylix_server.commands.spec import DataCommand, ServerCommand
 from vaylix_server.commands.table import COMMANDS
+from vaylix_server.limits.memory import may_grow
 from vaylix_server.limits.rate_limit import TokenBucket
 from vaylix_server.state.machine import BASELINE_VERSION
 from vaylix_storage.commands import Ping, ReadPrefix
@@ -94,9 +95,9 @@ class Dispatcher:
         """Check the log command that the request stands for, as it is checked again at apply."""
         services, caller = self._services, self._caller
         command = record.translate(request.command)
-        if not record.fits(command, services.limits):
-            return record.refuse_size(command, services.limits)
-        refusal = self._refuse_session(needs_login=not isinstance(command, Ping))
+        refusal = services.limits.refuse(command) or self._refuse_session(
+            needs_login=not isinstance(command, Ping)
+        )
         if refusal is not None:
             return refusal
         if services.maintenance.is_on and is_write(command):
@@ -108,7 +109,7 @@ class Dispatcher:
             return _refuse_queueing(transaction, request)
         if record.since > BASELINE_VERSION and not self._is_active(record.since):
             return self._refuse_version(request, record.since)
-        if services.memory.is_full and record.may_grow(command):
+        if services.memory.is_full and may_grow(command):
             return services.memory.refuse()
         rights = caller.rights
         if rights is not None and not rights.is_admin and not may_apply(command, rights):

@@ -18,7 +18,6 @@ from vaylix_storage import commands as log
 
 if TYPE_CHECKING:
     from vaylix_server.limits.quotas import Limits
-    from vaylix_storage.operations import Operands
 
 __all__ = [
     "DataCommand",
@@ -47,33 +46,8 @@ class DataCommand:
     # What answers it where a data engine keeps the keys.
     handle_with_engine: DataHandler
     # Copied from the operation, so that admission needs no second lookup.
-    operands: Operands
-    grows: bool
     since: int
     is_queueable: bool
-
-    def fits(self, command: log.Command, limits: Limits) -> bool:
-        """Return whether the translated command is within all quotas."""
-        operands = self.operands
-        keys = operands.keys(command)
-        if operands.is_batch and len(keys) > limits.batch_keys_max:
-            return False
-        if operands.pattern is not None:
-            keys = (*keys, operands.pattern(command))
-        return (
-            max(map(len, keys), default=0) <= limits.key_bytes_max
-            and max(map(len, operands.values(command)), default=0) <= limits.value_bytes_max
-        )
-
-    def refuse_size(self, command: log.Command, limits: Limits) -> vtp.ErrorReply:
-        """Return the reply to a command that does not fit."""
-        del command, limits
-        return vtp.error_reply(vtp.ErrorCode.QUOTA_EXCEEDED)
-
-    def may_grow(self, command: log.Command) -> bool:
-        """Return whether the memory limit refuses this command."""
-        del command
-        return self.grows
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -14,6 +14,8 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import ErrorCode, ErrorReply
 from vaylix_storage import INDEX_BYTES_PER_KEY
+from vaylix_storage import commands as log
+from vaylix_storage.operations import OPERATIONS
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -21,7 +23,7 @@ if TYPE_CHECKING:
     from vaylix_server.telemetry.problems import Problems
     from vaylix_storage import Keyspace
 
-__all__ = ["MemoryLimit", "container_limit", "held_bytes"]
+__all__ = ["MemoryLimit", "container_limit", "held_bytes", "may_grow"]
 
 # The rest of a container's memory is for what comes between two polls.
 _CONTAINER_SHARE: Final = 0.9
@@ -31,6 +33,13 @@ _RECOVERED_SHARE: Final = 0.85
 _ENTRY_BYTES: Final = 150
 _PROBLEM: Final = "memory_low"
 _PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
+
+
+def may_grow(command: log.Command) -> bool:
+    """Return whether the limit refuses a command. It lets a lock be renewed and released."""
+    if isinstance(command, log.Atomic):
+        return command.once is not None or any(map(may_grow, command.commands))
+    return OPERATIONS[type(command)].grows
 
 
 class MemoryLimit:

@@ -8,16 +8,16 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from vaylix_protocol import ErrorCode, ErrorReply, error_reply
+from vaylix_server.limits.memory import MemoryLimit, may_grow
 from vaylix_server.limits.quotas import Limits
 from vaylix_storage.commands import Bounded, Exec
-from vaylix_storage.operations import OPERATIONS, is_write
+from vaylix_storage.operations import is_write
 
 if TYPE_CHECKING:
     from vaylix_server.access import AccessState
     from vaylix_server.cluster.forwarding.codec import ForwardedRun
     from vaylix_server.cluster.network.wire import Quotas
     from vaylix_server.limits.maintenance import Maintenance
-    from vaylix_server.limits.memory import MemoryLimit
     from vaylix_server.settings import Settings
     from vaylix_server.write.write_path import WritePath
     from vaylix_storage.commands import Command
@@ -76,22 +76,15 @@ class LeaderAdmission:
         """Return the refusal of one command, if there is one."""
         inner = command.command if isinstance(command, Bounded) else command
         parts = inner.commands if isinstance(inner, Exec) else (inner,)
-        is_too_long = isinstance(inner, Exec) and len(parts) >= self._queue_max
-        if is_too_long or not all(map(self._fits, parts)):
+        if isinstance(inner, Exec) and len(parts) >= self._queue_max:
             return error_reply(ErrorCode.QUOTA_EXCEEDED)
+        for part in parts:
+            if (refusal := self._limits.refuse(part)) is not None:
+                return refusal
         if not is_write(command):
             return None
         if self._maintenance.is_on:
             return self._maintenance.refuse()
-        if self._memory.is_full and any(OPERATIONS[type(part)].grows for part in parts):
+        if self._memory.is_full and any(map(may_grow, parts)):
             return self._memory.refuse()
         return self._write_path.data_refusal
-
-    def _fits(self, command: Command) -> bool:
-        operands, limits = OPERATIONS[type(command)].operands, self._limits
-        keys = operands.keys(command)
-        return (
-            not (operands.is_batch and len(keys) > limits.batch_keys_max)
-            and max(map(len, keys), default=0) <= limits.key_bytes_max
-            and max(map(len, operands.values(command)), default=0) <= limits.value_bytes_max
-        )

@@ -99,15 +99,12 @@ def data(
 
     A data engine fetches the keys that a command names, so one on all keys needs `with_engine`.
     """
-    operation = OPERATIONS[logged_as]
     return DataCommand(
         logged_as=logged_as,
         translate=translate,
         handle=handle,
         handle_with_engine=with_engine or handle,
-        operands=operation.operands,
-        grows=operation.grows,
-        since=operation.since,
+        since=OPERATIONS[logged_as].since,
         is_queueable=logged_as in get_args(log.SimpleCommand),
     )
 
