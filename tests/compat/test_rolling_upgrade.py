@@ -89,6 +89,14 @@ def wait_until(condition: Callable[[], object]) -> None:
         time.sleep(0.02)
 
 
+def read_items(client: SocketClient, read: vtp.Read) -> tuple[vtp.Item, ...]:
+    """Repeat a refused READ: links are reconnected when the upgraded cluster changes its secret."""
+    end = time.monotonic() + WAIT_SECONDS_MAX
+    while isinstance(reply := client.ask(read), vtp.ErrorReply):
+        assert (reply.code, time.monotonic() < end) == ("SRV-037", True), reply
+    return reply.items
+
+
 def shorten_log(client: SocketClient) -> None:
     """Return when the leader has lost its first entries, so that a new node needs a snapshot."""
 
@@ -165,7 +173,7 @@ def test_no_acknowledged_write_is_lost(release: Path, tmp_path: Path) -> None:
             assert client.ask(vtp.Set(b"last", b"write")) == vtp.Ok()
             sample = writer.acknowledged[:: len(writer.acknowledged) // SAMPLED_KEYS + 1]
             read = vtp.Read((*sample, b"last"))
-            items = client.ask(read).items
+            items = read_items(client, read)
         revisions = [item.revision for item in items]
         later = revisions[revisions.count(1) :]
         assert revisions[0] == 1 < later[0]
@@ -175,6 +183,6 @@ def test_no_acknowledged_write_is_lost(release: Path, tmp_path: Path) -> None:
                 # A node that has applied the last write has applied all.
                 while client.ask(vtp.Get(b"last")) != vtp.Value(b"write"):
                     new.wait_until_current(name)
-                assert client.ask(read).items == items
+                assert read_items(client, read) == items
                 values = dict(client.ask(vtp.List()).pairs)
             assert [key for key in writer.acknowledged if values.get(key) != key] == []
