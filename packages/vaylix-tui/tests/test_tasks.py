@@ -174,12 +174,14 @@ async def test_a_backup_is_written_and_verified():
         assert [each.path for each in verified] == [written.path]
 
 
-async def test_a_text_for_another_window_confirms_nothing():
+async def test_a_text_for_another_window_confirms_nothing(monkeypatch):
+    # However slowly the keys arrive on a busy machine, they count as one text.
+    monkeypatch.setattr("vaylix_tui.screens.dialogs._PAUSE_SECONDS", 3600)
     async with ToyCluster() as toys, console_on(toys) as driver:
         toys.nodes["node-1"].replies[vtp.BackupTo] = vtp.Ok()
         for text in ("by", "body"):
             await driver.write(text)
-            await driver.see("y  confirm")
+            await driver.see("esc  cancel")
             await driver.press("escape")
         assert asked(toys, "node-1") == []
 
