@@ -17,6 +17,7 @@ from vaylix_protocol import Entries, ErrorReply, Get, Incr, Integer, NotFound, O
 from vaylix_replication.messages import Append, ReadIndexReply
 from vaylix_server.cluster.forwarding import forwarder
 from vaylix_server.cluster.members.handshake import Handshake
+from vaylix_server.cluster.network.wire import ForwardReply
 from vaylix_server.cluster.raft.driver import Driver
 from vaylix_server.connections.flow_control import SESSION_WEIGHT_MAX
 from vaylix_server.testing import WireClient
@@ -324,16 +325,17 @@ async def test_no_write_of_a_long_pipeline_is_applied_behind_an_unknown_one(
 ) -> None:
     async with serving(tmp_path, 2, **WITH_USERS) as cluster:
         leader, follower = await cluster.roles()
-        relay = follower.server.services.cluster.forwarding.forwarder
-        receive, lost = relay.receive, []
+        node, lost = follower.server.services.cluster, []
+        handle = node._handle_request
 
-        def lose_the_first_results(sender, reply) -> None:
-            if reply.results and not lost:
-                lost.append(reply)
+        def lose_the_first_results(sender, request) -> None:
+            if isinstance(request, ForwardReply) and request.results and not lost:
+                lost.append(request)
             else:
-                receive(sender, reply)
+                handle(sender, request)
 
-        monkeypatch.setattr(relay, "receive", lose_the_first_results)
+        # Not in the forwarder: the methods of a compiled class cannot be replaced.
+        monkeypatch.setattr(node, "_handle_request", lose_the_first_results)
         # More than a session submits at a time, so the rest is still its input at the error.
         first = [Set(b"first", b"1"), *[Get(b"k")] * SESSION_WEIGHT_MAX]
         rest = [Set(b"k", bytes(40))] * 500
