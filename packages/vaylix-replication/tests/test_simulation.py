@@ -49,6 +49,11 @@ def test_no_promise_is_broken(seed: int) -> None:
     assert report_of(seed).answered_count > 0
 
 
+def test_disks_are_not_rolled_back_until_a_majority_has_lost_an_entry() -> None:
+    """With this seed both followers are due within 7 ms, before the leader notices the first."""
+    assert report_of(664129652879).happenings[EventKind.ROLLBACK] > 0
+
+
 def test_99_of_100_seeds_have_a_leader_within_two_timeouts_of_the_healing() -> None:
     slow = [seed for seed in FIXED_SEEDS if not report_of(seed).is_quick]
     assert len(slow) <= 1, slow

@@ -68,9 +68,12 @@ class DiskFaults:
             return False
         status = leader.raft.status()
         others = [peer for peer in status.peers if peer.node_id != process.node_id]
+        last_entry = (own.last_index, process.raft.term_at(own.last_index) or 0)
         return (
             (then.term, then.vote) == (own.term, own.vote)
             and status.term == own.term
             and status.configuration_index == members_index
             and min([status.durable_index, *(peer.match for peer in others)]) >= own.last_index
+            # The match index of a member that was just rolled back itself is too high.
+            and all(self._processes[peer.node_id].disk.holds(*last_entry) for peer in others)
         )
