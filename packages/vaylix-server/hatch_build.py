@@ -10,7 +10,7 @@ from typing import Any
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
-MODULES = ("vaylix_server.plain_requests._native", "vaylix_server.audit._native")
+SUFFIXES = (".pyx", ".pxi", ".pxd", ".h")
 
 
 class NativeModules(BuildHookInterface):
@@ -19,12 +19,13 @@ class NativeModules(BuildHookInterface):
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
         """Build the modules, or warn that the server will run without them."""
         sources = Path(self.root, "src")
+        names = [_name(path, sources) for path in sorted(sources.rglob("*.pyx"))]
         self._work = work = Path(tempfile.mkdtemp())
         try:
             if version == "editable":
-                _build_in_place(sources, work)
+                _build_in_place(names, sources, work)
                 return
-            modules = [_build(name, sources, work) for name in MODULES]
+            modules = [_build(name, sources, work) for name in names]
         except Exception as error:  # noqa: BLE001 - whatever it is, the server works without.
             self.app.display_warning(f"without the native modules, which are optional: {error}")
             return
@@ -38,12 +39,16 @@ class NativeModules(BuildHookInterface):
         shutil.rmtree(self._work)
 
 
-def _build_in_place(sources: Path, work: Path) -> None:
+def _name(source: Path, sources: Path) -> str:
+    return ".".join(source.relative_to(sources).with_suffix("").parts)
+
+
+def _build_in_place(names: list[str], sources: Path, work: Path) -> None:
     """Compile the modules that are older than their sources. No outdated one is left."""
     suffix = sysconfig.get_config_var("EXT_SUFFIX")
-    targets = {name: sources / (name.replace(".", "/") + suffix) for name in MODULES}
+    targets = {name: sources / (name.replace(".", "/") + suffix) for name in names}
     for target in filter(Path.exists, targets.values()):
-        inputs = [Path(__file__), *target.parent.glob("*.pyx"), *target.parent.glob("*.pxi")]
+        inputs = [Path(__file__), *(p for p in target.parent.iterdir() if p.suffix in SUFFIXES)]
         if any(path.stat().st_mtime > target.stat().st_mtime for path in inputs):
             # Removed, not overwritten: a running server may have the old file mapped.
             target.unlink()
@@ -59,7 +64,10 @@ def _build(name: str, sources: Path, work: Path) -> Path:
 
     source = sources / (name.replace(".", "/") + ".pyx")
     extension = Extension(name, [str(source)], extra_compile_args=["-O3"])
-    (extension,) = cythonize([extension], build_dir=str(work), quiet=True)
+    extension.include_dirs.append(str(source.parent))
+    (extension,) = cythonize(
+        [extension], build_dir=str(work), include_path=[str(sources)], quiet=True
+    )
     command = Distribution({"ext_modules": [extension]}).get_command_obj("build_ext")
     command.build_lib, command.build_temp = str(work), str(work / "objects")
     command.ensure_finalized()

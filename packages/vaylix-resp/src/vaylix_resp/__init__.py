@@ -1,0 +1,1 @@
+"""The Redis protocol for a Vaylix server."""

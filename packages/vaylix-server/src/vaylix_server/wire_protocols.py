@@ -1,0 +1,208 @@
+"""What a plugin gives to the server to speak another wire protocol, and what it gets from it.
+
+A codec turns bytes into requests of `vaylix_protocol`, and replies into bytes. The server keeps all
+else: TLS, logins, permissions, limits, backpressure, the audit log, metrics and the cluster.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Protocol, TypeAlias
+
+import msgspec
+
+from vaylix_protocol import ConnectionBroken, ConnectionClosed, Request
+
+if TYPE_CHECKING:
+    from vaylix_protocol import Atomic, Command, ErrorReply, Read, Reply
+    from vaylix_server.settings import Settings
+
+__all__ = [
+    "Answer",
+    "Client",
+    "Codec",
+    "CodecEvent",
+    "Pause",
+    "RequestRun",
+    "RunSource",
+    "Service",
+    "ServiceContext",
+    "WireProtocol",
+    "WireSetting",
+]
+
+
+class RunSource(Protocol):
+    """The requests behind the commands of a `RequestRun`, by the index of each command.
+
+    A command stands for one request, or for several: MULTI to EXEC is one `Exec`. The server
+    answers each index once, in one of the three ways, in ascending order.
+    """
+
+    def send_results(self, first: int, results: bytes) -> bytes:
+        """Return the replies for results in the format of `vaylix_storage.encoded`."""
+
+    def send_reply(self, index: int, reply: Reply) -> bytes:
+        """Return the replies for one command that was admitted; `reply` may be an error."""
+
+    def requests(self, index: int) -> Sequence[Request]:
+        """Return one command as ordinary requests, which `Codec.send_reply` will answer."""
+
+    def request_ids(self, first: int, count: int) -> Sequence[tuple[bytes, str]]:
+        """Return id and command name of requests for the audit log; never asked for an `Exec`."""
+
+
+class RequestRun(msgspec.Struct, frozen=True, gc=False):
+    """Consecutive data commands that need no object each: the native path.
+
+    `commands` holds `count` commands of `vaylix_storage.commands` in MessagePack, one behind the
+    other. A write that returns stored data is wrapped in `Bounded`. The server takes what passes
+    all checks, and asks for the `requests` of any other command.
+    """
+
+    commands: bytes
+    count: int
+    source: RunSource
+    # For the server, when it has taken a part: index and offset of the next command.
+    first: int = 0
+    offset: int = 0
+
+
+class Answer(msgspec.Struct, frozen=True, gc=False):
+    """The codec's own reply, which is sent behind those of all earlier requests."""
+
+    data: bytes
+
+
+class Pause(msgspec.Struct, frozen=True):
+    """The server calls `begin` once the codec has encoded the replies to all earlier requests.
+
+    It reads and processes nothing until the codec calls the function that `begin` got, at once or
+    later, with the events that come next. A codec that stops decoding at a `Pause` sets `has_more`
+    before that call.
+    """
+
+    begin: Callable[[Callable[[Sequence[CodecEvent]], None]], None]
+
+
+CodecEvent: TypeAlias = Request | RequestRun | Answer | Pause | ConnectionBroken | ConnectionClosed
+
+
+class Codec(Protocol):
+    """One connection without I/O. It never raises for what a client has sent.
+
+    Replies are sent in the order of the requests, but may be encoded in another. Request ids have
+    16 bytes. `ConnectionBroken` and `ConnectionClosed` close the connection behind all replies.
+    """
+
+    # Set by the server until the login: a call returns the events of one message at most.
+    one_at_a_time: bool
+
+    @property
+    def has_more(self) -> bool:
+        """Whether `receive_data(b"")` may return further events without further input."""
+
+    @property
+    def buffered_bytes(self) -> int:
+        """How much input waits for the rest of its message, or for the next call."""
+
+    def limit_input(self, frame_bytes_max: int) -> None:
+        """Accept no larger message than this from now on."""
+
+    def receive_data(self, data: bytes) -> Sequence[CodecEvent]:
+        """Return the events that `data` completes, in order."""
+
+    def receive_eof(self) -> Sequence[CodecEvent]:
+        """Return what follows from the end of the input; with `has_more`, nothing does yet."""
+
+    def send_reply(self, request_id: bytes, reply: Reply) -> bytes:
+        """Return the bytes of a reply, which may be none."""
+
+    def reject(self, refusal: ErrorReply) -> bytes:
+        """Return what a client gets for which the server has no connection left."""
+
+
+class Client(Protocol):
+    """The client of a codec, as the server knows it. All methods run on the event loop."""
+
+    @property
+    def number(self) -> int:
+        """The number of the connection, as in SHOW CLIENTS."""
+
+    @property
+    def username(self) -> str | None:
+        """Who has logged in."""
+
+    @property
+    def is_authenticated(self) -> bool:
+        """Whether the client has logged in, or need not."""
+
+    @property
+    def is_connected(self) -> bool:
+        """Whether the connection is still open."""
+
+    @property
+    def accepts_runs(self) -> bool:
+        """Whether a `RequestRun` would be quicker than its requests. It is correct either way."""
+
+    def has_user(self, username: str) -> bool:
+        """Return whether this node knows a user."""
+
+    def log_out(self) -> None:
+        """Forget the login. Call it during a `Pause`."""
+
+    def refusal(self, command: Command) -> ErrorReply | None:
+        """Return why a data command would be refused: login, quota, maintenance, memory, rights."""
+
+    def submit(self, command: Read | Atomic, done: Callable[[Reply], None]) -> None:
+        """Carry out a command as this user, linearizably; `done` is called later.
+
+        Permissions are not checked, and nothing is audited: the service does both for the commands
+        that the client has sent, with `refusal` and `record`.
+        """
+
+    def record(self, name: str, refusal: ErrorReply | None = None) -> None:
+        """Count and audit a command that the codec or its service has answered."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WireSetting:
+    """A setting of a protocol: `--PROTOCOL-NAME` as a flag, `VAYLIX_PROTOCOL_NAME` as a variable."""
+
+    name: str
+    choices: tuple[str, ...]
+    default: str
+    help: str
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServiceContext:
+    """What a service gets: the server's settings, those of its protocol by name, and the log."""
+
+    settings: Settings
+    options: Mapping[str, str]
+    warn: Callable[[str], None]
+
+
+class Service(Protocol):
+    """What all codecs of a protocol share. It runs on the event loop, and never blocks it."""
+
+    async def start(self) -> None:
+        """Prepare; called before the first client is accepted."""
+
+    async def stop(self) -> None:
+        """End all work; called when the last connection has closed."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WireProtocol:
+    """A protocol that `--listen NAME=HOST:PORT` serves beside VTP2, linearizably on every node.
+
+    `new_codec` is called for each connection, with what `new_service` has returned, or None.
+    """
+
+    name: str
+    new_codec: Callable[[Client, Service | None], Codec]
+    settings: tuple[WireSetting, ...] = ()
+    new_service: Callable[[ServiceContext], Service] | None = None
