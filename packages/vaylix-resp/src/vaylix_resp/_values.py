@@ -1,0 +1,113 @@
+"""Replies as Python values, and their encoding in RESP2 and RESP3.
+
+`bytes` is a bulk string, `None` the null, `list` an array and `dict` a map.
+"""
+
+from __future__ import annotations
+
+import enum
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+if TYPE_CHECKING:
+    from vaylix_protocol import ErrorReply
+
+
+@dataclass(frozen=True, slots=True)
+class Status:
+    """A simple string, such as `OK`."""
+
+    text: str
+
+
+@dataclass(frozen=True, slots=True)
+class Text:
+    """Text for people: a verbatim string in RESP3, and a bulk string in RESP2."""
+
+    text: str
+
+
+class Error(Exception):
+    """An error reply, raised or returned. `text` begins with Redis's word, such as `ERR`."""
+
+    def __init__(self, text: str) -> None:
+        super().__init__(text)
+        self.text = text
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Error) and other.text == self.text
+
+    def __hash__(self) -> int:
+        return hash(self.text)
+
+
+class NullArray(enum.Enum):
+    """The reply of an EXEC whose watched key has changed; RESP2 has a null of its own for it."""
+
+    NULL_ARRAY = enum.auto()
+
+
+Value: TypeAlias = (
+    "int | bytes | Status | Text | Error | NullArray | list[Value] | dict[bytes, Value] | None"
+)
+
+NULL_ARRAY: Final = NullArray.NULL_ARRAY
+OK: Final = Status("OK")
+QUEUED: Final = Status("QUEUED")
+
+# By code, so that the process that runs scripts need not import the catalogue of errors.
+_REDIS_PREFIXES: Final = {
+    "SRV-007": "NOAUTH Authentication required.",
+    "SRV-008": "WRONGPASS invalid username-password pair or user is disabled.",
+    "SRV-017": "NOPERM",
+    "SRV-031": "WRONGPASS",
+    "SRV-033": "READONLY",
+    "ENG-015": "ERR value is not an integer or out of range",
+    "ENG-016": "ERR increment or decrement would overflow",
+}
+# Redis's sentence says all that there is to say about these.
+_WITHOUT_MESSAGE: Final = frozenset({"SRV-007", "SRV-008", "ENG-015", "ENG-016"})
+# The server reports these with the code of all quotas.
+_MEMORY_LIMIT: Final = "memory limit"
+
+
+def error_of(reply: ErrorReply) -> Error:
+    """Return an error of the server with Redis's word in front and Vaylix's code behind."""
+    code = str(reply.code)
+    prefix = _REDIS_PREFIXES.get(code, "ERR")
+    if code == "SRV-013" and _MEMORY_LIMIT in reply.message:
+        prefix = "OOM"
+    if code in _WITHOUT_MESSAGE:
+        return Error(f"{prefix} [{code}]")
+    return Error(f"{prefix} {reply.message} [{code}]")
+
+
+def encode(value: Value, version: int) -> bytes:
+    """Return a reply in RESP2 or RESP3."""
+    if isinstance(value, bytes):
+        return b"$%d\r\n%b\r\n" % (len(value), value)
+    if value is None:
+        return b"_\r\n" if version == 3 else b"$-1\r\n"
+    if isinstance(value, int):
+        return b":%d\r\n" % value
+    if isinstance(value, Status):
+        return b"+%b\r\n" % _line(value.text)
+    if isinstance(value, list):
+        return b"".join([b"*%d\r\n" % len(value), *[encode(item, version) for item in value]])
+    if isinstance(value, Error):
+        return b"-%b\r\n" % _line(value.text)
+    if isinstance(value, dict):
+        head = b"%%%d\r\n" % len(value) if version == 3 else b"*%d\r\n" % (2 * len(value))
+        pairs = [encode(key, version) + encode(item, version) for key, item in value.items()]
+        return b"".join([head, *pairs])
+    if isinstance(value, Text):
+        data = value.text.encode(errors="replace")
+        if version == 3:
+            return b"=%d\r\ntxt:%b\r\n" % (len(data) + 4, data)
+        return encode(data, version)
+    return b"_\r\n" if version == 3 else b"*-1\r\n"
+
+
+def _line(text: str) -> bytes:
+    """Return text that may quote a client's bytes, without what would end the reply early."""
+    return text.encode(errors="replace").replace(b"\r", b" ").replace(b"\n", b" ")
