@@ -1,0 +1,71 @@
+# The C interface of the native table; `table.h` implements it. All calls need the GIL.
+#
+# The calls that change the table keep totals, deadlines, the undo journal, an open iteration, the
+# orders of keys and the list of changed keys right. One that raises MemoryError has changed
+# nothing. A pointer to an entry is valid until that key changes or `vx_roll_back` is called.
+
+from cpython.object cimport PyObject
+from libc.stdint cimport uint32_t, uint64_t
+
+
+cdef extern from "table.h":
+    ctypedef struct vx_entry:
+        uint64_t version
+        uint64_t revision
+        # 0 for never.
+        uint64_t expires_at_ms
+        uint32_t key_bytes
+        uint32_t value_bytes
+
+    # A key with its hashes. It borrows the bytes.
+    ctypedef struct vx_key:
+        const char *bytes
+        uint32_t size
+        uint32_t shard
+
+    ctypedef struct vx_table:
+        uint64_t revision
+        bint has_revisions
+        bint is_journaling
+
+    void vx_key_init(vx_key *key, const char *bytes, uint32_t size) noexcept
+    const char *vx_key_of(const vx_entry *entry) noexcept
+    const char *vx_value_of(const vx_entry *entry) noexcept
+    bint vx_is_dead(const vx_entry *entry, uint64_t now_ms) noexcept
+
+    # Hints for many keys: first the slots of all, then the entries of all.
+    void vx_prefetch_slot(const vx_table *table, const vx_key *key) noexcept
+    void vx_prefetch_entry(const vx_table *table, const vx_key *key) noexcept
+
+    # NULL if there is none. `vx_find` also returns dead entries.
+    vx_entry *vx_find(const vx_table *table, const vx_key *key) noexcept
+    vx_entry *vx_find_live(const vx_table *table, const vx_key *key, uint64_t now_ms) noexcept
+
+    # `value` may point into any entry that is in the table, also the one that it replaces.
+    int vx_put(
+        vx_table *table,
+        const vx_key *key,
+        const char *value,
+        uint32_t value_bytes,
+        uint64_t version,
+        uint64_t expires_at_ms,
+        uint64_t revision,
+    ) except -1
+    # These two do nothing if the key has no entry.
+    int vx_set_expiry(vx_table *table, const vx_key *key, uint64_t expires_at_ms) except -1
+    int vx_drop(vx_table *table, const vx_key *key) except -1
+
+    # Transactions do not nest. A rollback leaves `revision` as it is.
+    void vx_begin(vx_table *table) noexcept
+    void vx_commit(vx_table *table) noexcept
+    void vx_roll_back(vx_table *table) noexcept
+
+    uint64_t vx_next_revision(vx_table *table, uint64_t now_ms) noexcept
+    # The exact number of keys that are alive.
+    uint64_t vx_live_count(const vx_table *table, uint64_t now_ms) noexcept
+
+    # Every allocation of the module goes through these, so that tests can make one fail.
+    # NULL comes with a MemoryError; a failed `vx_reallocate` leaves the block as it was.
+    void *vx_allocate(size_t size) except NULL
+    void *vx_reallocate(void *block, size_t size) except NULL
+    void vx_free(void *block) noexcept
