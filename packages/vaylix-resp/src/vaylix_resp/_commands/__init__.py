@@ -1,0 +1,7 @@
+"""The string and key commands with Redis's meaning. Pure: the script worker imports it, too."""
+
+from vaylix_resp._commands._excerpt import Excerpt
+from vaylix_resp._commands._numbers import parse_integer
+from vaylix_resp._commands._table import COMMANDS, DataCommand, check_keys, find_command
+
+__all__ = ["COMMANDS", "DataCommand", "Excerpt", "check_keys", "find_command", "parse_integer"]

@@ -1,0 +1,129 @@
+"""Commands on a copy of a few keys, and the ATOMIC that makes their effects real."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import vaylix_protocol as vtp
+from vaylix_resp._commands._entries import Entries, Entry
+from vaylix_resp._commands._table import find_command
+from vaylix_resp._values import Error
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+
+    from vaylix_resp._values import Value
+
+_QUOTED_BYTES_MAX: Final = 128
+
+
+class Savepoint(NamedTuple):
+    """What `Excerpt.roll_back` restores."""
+
+    current: dict[bytes, Entry | None]
+    replaced: set[bytes]
+    changed: set[bytes]
+
+
+class Excerpt:
+    """The items of a READ, on which commands run in turn while the time stands at `now_ms`."""
+
+    def __init__(
+        self, items: Iterable[vtp.Item], now_ms: int, value_bytes_max: int = vtp.VALUE_BYTES_MAX
+    ) -> None:
+        self.now_ms = now_ms
+        self.value_bytes_max = value_bytes_max
+        self._stored = {item.key: item for item in items}
+        current = {
+            key: None if item.value is None else Entry(item.value, item.expires_at_ms)
+            for key, item in self._stored.items()
+        }
+        self._entries = Entries(current, now_ms, value_bytes_max)
+
+    def call(self, arguments: Sequence[bytes]) -> Value:
+        """Return the reply to a command, name first. One that is an `Error` changed nothing."""
+        try:
+            command = find_command(arguments)
+            if command is None:
+                return Error(f"ERR unknown command '{_quoted(arguments[0])}'")
+            for key in command.keys(arguments):
+                if key not in self._stored:
+                    return Error(f"ERR key '{_quoted(key)}' was not declared; pass it in KEYS")
+            return command.evaluate(self._entries, arguments)
+        except Error as error:
+            return error.with_traceback(None)
+
+    def items(self, keys: Iterable[bytes] | None = None) -> list[vtp.Item]:
+        """Return some or all keys as the commands have left them, for another `Excerpt`.
+
+        This counts as no read, and the revisions are the stored ones.
+        """
+        items = []
+        for key in self._stored if keys is None else keys:
+            value, expires_at_ms = self._entries.current[key] or (None, 0)
+            items.append(vtp.Item(key, value, self._stored[key].revision, expires_at_ms))
+        return items
+
+    def observe(self, keys: Iterable[bytes]) -> None:
+        """Guard keys on which a result depends although no `call` of this excerpt has read them."""
+        for key in keys:
+            self._entries.get(key)
+
+    def holds(self, guard: vtp.RevisionGuard) -> bool:
+        """Return whether a watched key is unchanged, in the store and by the commands so far."""
+        self.observe((guard.key,))
+        item = self._stored[guard.key]
+        return (
+            guard.key not in self._entries.changed
+            and item.revision == guard.revision
+            and item.expires_at_ms == guard.expires_at_ms
+        )
+
+    def savepoint(self) -> Savepoint:
+        """Return the present state, for one `roll_back`."""
+        entries = self._entries
+        return Savepoint(entries.current.copy(), entries.replaced.copy(), entries.changed.copy())
+
+    def roll_back(self, savepoint: Savepoint) -> None:
+        """Undo the writes since a savepoint. What was read stays guarded."""
+        entries = self._entries
+        entries.current, entries.replaced, entries.changed = savepoint
+
+    def guards(self) -> tuple[vtp.RevisionGuard, ...]:
+        """Return a guard on revision and expiry of each stored entry that a command has read."""
+        return tuple(
+            vtp.RevisionGuard(key, item.revision, item.expires_at_ms)
+            for key, item in self._stored.items()
+            if key in self._entries.observed
+        )
+
+    def writes(self, keys_max: int) -> tuple[vtp.AtomicPart, ...]:
+        """Return the changes: DELs and MSETs of up to `keys_max` keys, and a command per expiry.
+
+        A key whose expiry is all that changed is not written, and so keeps revision and version.
+        """
+        entries = self._entries
+        deleted: list[bytes] = []
+        pairs: list[tuple[bytes, bytes]] = []
+        parts: list[vtp.AtomicPart] = []
+        for key in sorted(entries.changed):
+            entry = entries.current[key]
+            if entry is None:
+                if self._stored[key].value is not None or key not in entries.observed:
+                    deleted.append(key)
+                continue
+            if key in entries.replaced:
+                pairs.append((key, entry.value))
+            if entry.expires_at_ms:
+                parts.append(vtp.ExpireMs(key, entry.expires_at_ms, is_absolute=True))
+            elif key not in entries.replaced:
+                parts.append(vtp.Persist(key))
+        return (
+            *[vtp.Del(tuple(deleted[i : i + keys_max])) for i in range(0, len(deleted), keys_max)],
+            *[vtp.MSet(tuple(pairs[i : i + keys_max])) for i in range(0, len(pairs), keys_max)],
+            *parts,
+        )
+
+
+def _quoted(name: bytes) -> str:
+    return name[:_QUOTED_BYTES_MAX].decode(errors="replace")

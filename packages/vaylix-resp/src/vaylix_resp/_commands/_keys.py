@@ -1,0 +1,132 @@
+"""The key commands. Each gets its arguments with the name first, and in a valid number."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from vaylix_resp._commands._numbers import I64_MAX, I64_MIN, parse_integer
+from vaylix_resp._commands._strings import invalid_expire_time
+from vaylix_resp._values import OK, Error, Status
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from vaylix_resp._commands._entries import Entries
+    from vaylix_resp._values import Value
+
+_QUOTED_BYTES_MAX: Final = 128
+
+
+def delete(entries: Entries, arguments: Sequence[bytes]) -> Value:
+    """DEL and UNLINK key [key ...]."""
+    return sum(map(entries.delete, arguments[1:]))
+
+
+def count_existing(entries: Entries, arguments: Sequence[bytes]) -> Value:
+    """EXISTS and TOUCH key [key ...]: a key that is named twice counts twice."""
+    return sum(entries.get(key) is not None for key in arguments[1:])
+
+
+def type_of(entries: Entries, arguments: Sequence[bytes]) -> Value:
+    """TYPE key."""
+    return Status("none" if entries.get(arguments[1]) is None else "string")
+
+
+def rename(entries: Entries, arguments: Sequence[bytes]) -> Value:
+    """RENAME source destination."""
+    _, source, destination = arguments
+    entry = entries.get(source)
+    if entry is None:
+        raise Error("ERR no such key")
+    if source != destination:
+        entries.put(destination, *entry)
+        entries.delete(source)
+    return OK
+
+
+def rename_unless_exists(entries: Entries, arguments: Sequence[bytes]) -> Value:
+    """RENAMENX source destination."""
+    _, source, destination = arguments
+    if entries.get(source) is not None and entries.get(destination) is not None:
+        return 0
+    rename(entries, arguments)
+    return 1
+
+
+def copy(entries: Entries, arguments: Sequence[bytes]) -> Value:
+    """COPY source destination [DB 0] [REPLACE]."""
+    _, source, destination, *words = arguments
+    replaces = False
+    rest = iter(words)
+    for word in rest:
+        if word.upper() == b"REPLACE":
+            replaces = True
+        elif word.upper() != b"DB" or (database := next(rest, None)) is None:
+            raise Error("ERR syntax error")
+        elif parse_integer(database) != 0:
+            raise Error("ERR DB index is out of range: Vaylix has one database, number 0")
+    if source == destination:
+        raise Error("ERR source and destination objects are the same")
+    entry = entries.get(source)
+    if entry is None or (not replaces and entries.get(destination) is not None):
+        return 0
+    entries.put(destination, *entry)
+    return 1
+
+
+def expire(
+    entries: Entries, arguments: Sequence[bytes], *, unit_ms: int, is_relative: bool
+) -> Value:
+    """EXPIRE, PEXPIRE, EXPIREAT and PEXPIREAT key time [NX | XX | GT | LT]."""
+    name, key, time, *words = arguments
+    conditions = _conditions(words)
+    time_ms = parse_integer(time) * unit_ms
+    expires_at_ms = time_ms + (entries.now_ms if is_relative else 0)
+    if time_ms < I64_MIN or expires_at_ms > I64_MAX:
+        raise invalid_expire_time(name)
+    entry = entries.get(key)
+    if entry is None:
+        return 0
+    # A key without an expiry lives longer than any with one.
+    if not entry.expires_at_ms:
+        failing = {b"XX", b"GT"}
+    elif expires_at_ms == entry.expires_at_ms:
+        failing = {b"NX", b"GT", b"LT"}
+    else:
+        failing = {b"NX", b"GT" if expires_at_ms < entry.expires_at_ms else b"LT"}
+    if conditions & failing:
+        return 0
+    entries.expire(key, expires_at_ms)
+    return 1
+
+
+def _conditions(words: Sequence[bytes]) -> set[bytes]:
+    for word in words:
+        if word.upper() not in (b"NX", b"XX", b"GT", b"LT"):
+            shown = word[:_QUOTED_BYTES_MAX].decode(errors="replace")
+            raise Error(f"ERR Unsupported option {shown}")
+    conditions = {word.upper() for word in words}
+    if b"NX" in conditions and len(conditions) > 1:
+        raise Error("ERR NX and XX, GT or LT options at the same time are not compatible")
+    if conditions >= {b"GT", b"LT"}:
+        raise Error("ERR GT and LT options at the same time are not compatible")
+    return conditions
+
+
+def expiry(
+    entries: Entries, arguments: Sequence[bytes], *, unit_ms: int, is_relative: bool
+) -> Value:
+    """TTL, PTTL, EXPIRETIME and PEXPIRETIME key: rounded to the nearest."""
+    entry = entries.get(arguments[1])
+    if entry is None:
+        return -2
+    if not entry.expires_at_ms:
+        return -1
+    # Over VTP2 a key can get an expiry that no Redis client could parse.
+    time_ms = min(entry.expires_at_ms, I64_MAX) - (entries.now_ms if is_relative else 0)
+    return (time_ms + unit_ms // 2) // unit_ms
+
+
+def persist(entries: Entries, arguments: Sequence[bytes]) -> Value:
+    """PERSIST key."""
+    return int(entries.persist(arguments[1]))
