@@ -7,6 +7,10 @@ sessions.
 Clients give up while they wait, and try again: after a restart most of the queue can belong to
 clients that have gone. Their checks are dropped. A client that has closed its sending side may have
 gone or may still read, which only an answer would show: its check comes last.
+
+A password that was verified before is accepted without a thread. The absence of that quick answer
+reveals that a guess is wrong. So a password is looked up only when its turn has come and a thread
+is free: a wrong one is then always verified and counted, and guesses are no quicker than Argon2.
 """
 
 from __future__ import annotations
@@ -19,6 +23,7 @@ from typing import TYPE_CHECKING, NamedTuple, Protocol
 
 from vaylix_protocol import ErrorCode, ErrorReply, error_reply
 from vaylix_server.access.passwords import DUMMY_HASH, verify_password
+from vaylix_server.access.verified_passwords import VerifiedPasswords
 
 if TYPE_CHECKING:
     import asyncio
@@ -33,6 +38,8 @@ if TYPE_CHECKING:
 __all__ = ["Authenticator", "Presence"]
 
 CONCURRENT_VERIFICATIONS_MAX = 2
+# Logins with a remembered password in one turn of the loop, so that requests go on between them.
+REMEMBERED_PER_TURN_MAX = 32
 
 
 class Presence(enum.Enum):
@@ -84,6 +91,9 @@ class Authenticator:
         # Those whose client had finished sending when their turn came.
         self._waiting_last: deque[_Check] = deque()
         self._running = 0
+        self._verified = VerifiedPasswords()
+        # Logins with a remembered password that the next turn of the loop answers.
+        self._scheduled = 0
         self._threads = ThreadPoolExecutor(
             CONCURRENT_VERIFICATIONS_MAX, thread_name_prefix="vaylix-auth"
         )
@@ -133,11 +143,13 @@ class Authenticator:
         self._threads.shutdown(wait=True, cancel_futures=True)
 
     def _start_checks(self) -> None:
-        while self._running < CONCURRENT_VERIFICATIONS_MAX:
+        while (
+            self._running < CONCURRENT_VERIFICATIONS_MAX
+            and self._scheduled < REMEMBERED_PER_TURN_MAX
+        ):
             check = self._next_check()
             if check is None:
                 return
-            self._running += 1
             self._start(check)
 
     def _next_check(self) -> _Check | None:
@@ -157,32 +169,48 @@ class Authenticator:
     def _start(self, check: _Check) -> None:
         user = self._access.user(check.username)
         phc = user.password_hash if user is not None else DUMMY_HASH
-
+        if (
+            self._verified.matches(check.username, check.password, phc)
+            # A quick refusal would reveal that the password is right.
+            and user is not None
+            and not user.disabled
+            and not self._lockouts.is_locked(check.username, check.client.address, self._now_ms())
+        ):
+            self._scheduled += 1
+            self._loop.call_soon(self._finish_remembered, check, phc)
+            return
+        self._running += 1
         # The future is an argument, not captured: that would be a reference cycle, which keeps the
         # session alive until a full garbage collection, and those are rare.
-        def finish(future: Future[bool]) -> None:
-            self._running -= 1
-            if future.cancelled():
-                return
-            matches = future.exception() is None and future.result()
-            # The user may have been dropped by now.
-            user = self._access.user(check.username)
-            if user is not None and user.password_hash != phc:
-                # Only the present password counts; a new cluster logs its first one meanwhile.
-                self._waiting.appendleft(check)
-                self._start_checks()
-                return
-            known = user is not None and not user.disabled
-            check.done(
-                self._record_attempt(
-                    check.username, check.client.address, accepted=known and matches
-                )
-            )
-            self._start_checks()
-
         self._threads.submit(verify_password, check.password, phc).add_done_callback(
-            lambda future: self._loop.call_soon_threadsafe(finish, future)
+            lambda future: self._loop.call_soon_threadsafe(self._finish_thread, check, phc, future)
         )
+
+    def _finish_remembered(self, check: _Check, phc: str) -> None:
+        self._scheduled -= 1
+        self._finish(check, phc, matches=True)
+
+    def _finish_thread(self, check: _Check, phc: str, future: Future[bool]) -> None:
+        self._running -= 1
+        if future.cancelled():
+            return
+        matches = future.exception() is None and future.result()
+        if matches:
+            self._verified.remember(check.username, check.password, phc)
+        self._finish(check, phc, matches=matches)
+
+    def _finish(self, check: _Check, phc: str, *, matches: bool) -> None:
+        # The user may have been dropped by now.
+        user = self._access.user(check.username)
+        if user is not None and user.password_hash != phc:
+            # Only the present password counts; a new cluster logs its first one meanwhile.
+            self._waiting.appendleft(check)
+        else:
+            accepted = matches and user is not None and not user.disabled
+            check.done(
+                self._record_attempt(check.username, check.client.address, accepted=accepted)
+            )
+        self._start_checks()
 
     def _record_attempt(self, username: str, address: str, *, accepted: bool) -> ErrorReply | None:
         if self._lockouts.is_locked(username, address, self._now_ms()):
