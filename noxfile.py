@@ -11,17 +11,13 @@ import argparse
 import fcntl
 import hashlib
 import os
-import re
 import shutil
 import subprocess
 import sys
 import sysconfig
-import tempfile
 import threading
 import tomllib
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
-from graphlib import TopologicalSorter
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -63,14 +59,18 @@ import uv  # noqa: E402
 # For sessions without an environment, and for what they start.
 os.environ["PATH"] += f"{os.pathsep}{Path(uv.find_uv_bin()).parent}"
 
-# Each behind those that it needs: mypyc looks at their types, so they are installed first.
-_NEEDS = {
-    path.parent.name: re.findall(r'"(vaylix-\w+)>=', path.read_text(encoding="utf-8"))
-    for path in sorted(ROOT.glob("packages/*/pyproject.toml"))
-}
-PACKAGES = tuple(TopologicalSorter(_NEEDS).static_order())
-# Those with hot modules, which run quicker when mypyc has compiled them.
+# All sessions, and the installers that they start, share what hatch_build.py has compiled.
+os.environ.setdefault("VAYLIX_BUILD_CACHE", str(ROOT / ".nox" / ".cache" / "compiled"))
+
+PACKAGES = tuple(sorted(path.parent.name for path in ROOT.glob("packages/*/pyproject.toml")))
+# Those that mypyc compiles a part of.
 COMPILED = ("vaylix-protocol", "vaylix-storage", "vaylix-server")
+_NATIVE_SOURCES = sorted(ROOT.glob("packages/*/src/**/*.pyx"))
+# Packages and names of the native modules.
+NATIVE = tuple(sorted({path.relative_to(ROOT).parts[1] for path in _NATIVE_SOURCES}))
+NATIVE_MODULES = tuple(
+    ".".join(path.relative_to(ROOT).with_suffix("").parts[3:]) for path in _NATIVE_SOURCES
+)
 # Tests that run nothing compiled, or only on their way to something else.
 NEVER_COMPILED = (
     "vaylix-replication or vaylix-audit or vaylix-tui or "
@@ -90,9 +90,11 @@ NATIVE_TESTS = (
     "tests/conformance/test_quotas.py",
 )
 _HAS_NATIVE = (
-    "import vaylix_server.audit._native; "
-    "from vaylix_server.plain_requests import take_plain; assert take_plain"
+    f"import {', '.join(NATIVE_MODULES)}; "
+    "from vaylix_server.status.native import IS_NATIVE; assert IS_NATIVE"
 )
+# With this a compilation that fails ends the installation, and shows why.
+_MUST_COMPILE = {"HATCH_BUILD_HOOK_ENABLE_MYPYC": "1"}
 SOURCES = ("conftest.py", "noxfile.py", "examples", "packages", "scripts", "tests")
 
 nox.needs_version = ">=2026.10"
@@ -107,6 +109,7 @@ def _sync(
     home: str = "",
     python: str = sys.executable,
     options: tuple[str, ...] = (),
+    variables: dict[str, str] | None = None,
     log: bool = True,
 ) -> None:
     """Install all packages and the given groups, exactly as locked, into the session or `home`."""
@@ -116,6 +119,7 @@ def _sync(
         env={
             "UV_PROJECT_ENVIRONMENT": home or session.virtualenv.location,
             "UV_PYTHON": python,
+            **(variables or {}),
         },
         external=True,
         log=log,
@@ -128,18 +132,19 @@ def _can_compile() -> bool:
     return headers.exists() and any(map(shutil.which, ("cc", "gcc", "clang")))
 
 
-def _digest(*packages: str, lock: bytes = b"") -> str:
-    """Name what these packages are made of; `lock` where the versions of others count, too."""
-    digest = hashlib.sha256(sys.version.encode() + lock)
-    for package in packages:
-        home = ROOT / "packages" / package
-        sources = (
-            path
-            for kind in ("*.py", "src/**/*.py", "src/**/*.pyx", "src/**/*.pxi")
-            for path in home.glob(kind)
-        )
-        for path in (home / "pyproject.toml", *sorted(sources)):
-            digest.update(bytes(path.relative_to(ROOT)) + path.read_bytes())
+def _anew(*packages: str) -> tuple[str, ...]:
+    """Return the options with which uv builds these again, whatever it has in its cache."""
+    return tuple(f"--reinstall-package={name}" for name in packages)
+
+
+def _digest() -> str:
+    """Name what an installation of this checkout is made of."""
+    choices = f"{sys.version} {os.environ.get('VAYLIX_BUILD')}"
+    digest = hashlib.sha256(choices.encode() + (ROOT / "uv.lock").read_bytes())
+    for kind in ("pyproject.toml", "*.py", "src/**/*"):
+        for path in sorted(ROOT.glob(f"packages/*/{kind}")):
+            if path.is_file() and path.suffix not in (".pyc", ".so"):
+                digest.update(bytes(path.relative_to(ROOT)) + path.read_bytes())
     return digest.hexdigest()[:16]
 
 
@@ -163,67 +168,6 @@ def _progress(text: str) -> Iterator[None]:
         print(flush=True)
 
 
-def _compile(session: nox.Session, python: str) -> None:
-    """Put compiled wheels in the place of the packages with hot modules.
-
-    Each wheel is kept until a source changes that it is made of, beside the environments, which
-    nox makes anew each time.
-    """
-    cache = session.cache_dir / "compiled"
-    homes = {
-        package: cache / f"{package}-{_digest(package, *_NEEDS[package])}" for package in PACKAGES
-    }
-    if not all(home.exists() for home in homes.values()):
-        order = TopologicalSorter(_NEEDS)
-        order.prepare()
-        with ThreadPoolExecutor() as pool, _progress("compiling, once: a minute or two"):
-            while order.is_active():
-                ready = order.get_ready()
-                list(pool.map(lambda package: _build_compiled(session, package, homes), ready))
-                order.done(*ready)
-    session.run_install(
-        *("uv", "pip", "install", "--quiet", "--no-deps", "--reinstall", f"--python={python}"),
-        *(str(wheel) for home in homes.values() for wheel in home.glob("*.whl")),
-        external=True,
-        log=False,
-    )
-
-
-def _build_compiled(session: nox.Session, package: str, homes: dict[str, Path]) -> None:
-    """Build a wheel from a copy of its package, since the build moves files about."""
-    home = homes[package]
-    if home.exists():
-        return
-    home.parent.mkdir(exist_ok=True)
-    # Elsewhere at first: an interrupted build, or that of another session, is not to be used.
-    with tempfile.TemporaryDirectory(dir=session.cache_dir) as work:
-        source, wheels = Path(work, package).resolve(), Path(work, "wheels")
-        unwanted = shutil.ignore_patterns("tests", "__pycache__", "*.so")
-        shutil.copytree(ROOT / "packages" / package, source, ignore=unwanted)
-        session.run_install(
-            *("uv", "build", "--wheel", "--no-sources", f"--out-dir={wheels}", str(source)),
-            *(f"--find-links={homes[needed]}" for needed in _NEEDS[package]),
-            f"--python={sys.executable}",
-            env={"HATCH_BUILD_HOOK_ENABLE_MYPYC": "1"},
-            external=True,
-            log=False,
-            silent=True,  # What it prints is shown when it fails.
-        )
-        for old in home.parent.glob(f"{package}-*"):
-            shutil.rmtree(old, ignore_errors=True)
-        wheels.rename(home)
-
-
-def _compile_if_possible(session: nox.Session, python: str) -> None:
-    if not _can_compile():
-        print("There is no C compiler, or no header of this Python: all modules run as written.")
-        return
-    try:
-        _compile(session, python)
-    except (nox.command.CommandFailed, OSError):
-        session.warn("the hot modules could not be compiled and run as they are written")
-
-
 @contextmanager
 def _installation(session: nox.Session) -> Iterator[Path]:
     """Install this checkout beside earlier installations, which running servers may still use.
@@ -234,7 +178,7 @@ def _installation(session: nox.Session) -> Iterator[Path]:
     homes = ROOT / ".nox" / "served"
     homes.mkdir(parents=True, exist_ok=True)
     kind = "compiled" if _can_compile() else "plain"
-    home = homes / f"{kind}-{_digest(*PACKAGES, lock=(ROOT / 'uv.lock').read_bytes())}"
+    home = homes / f"{kind}-{_digest()}"
     ready = home / "ready"
     with (homes / "lock").open("w") as lock:
         try:
@@ -243,11 +187,10 @@ def _installation(session: nox.Session) -> Iterator[Path]:
             with _progress("waiting for another session that installs"):
                 fcntl.flock(lock, fcntl.LOCK_EX)
         if not ready.exists():
-            names = [f"--reinstall-package={name}" for name in ("vaylix", *PACKAGES)]
-            with _progress("installing, once"):
-                options = ("--quiet", "--no-editable", *names)
+            options = ("--quiet", "--no-editable", "--compile-bytecode")
+            options += _anew("vaylix", *PACKAGES)
+            with _progress("installing, once: a few minutes with a C compiler"):
                 _sync(session, home=str(home), options=options, log=False)
-            _compile_if_possible(session, f"{home}/bin/python")
             ready.touch()
         in_use = ready.open()
         fcntl.flock(in_use, fcntl.LOCK_SH)
@@ -330,17 +273,22 @@ def _test(session: nox.Session, *selection: str, pure: bool = False) -> None:
 
 
 def _sync_native(session: nox.Session, python: str = sys.executable) -> None:
-    """Install for tests, with the native modules where there is a compiler: what pip installs."""
-    # Its build hook compiles the modules beside their sources, unless they are up to date.
-    _sync(session, "test", python=python, options=("--reinstall-package=vaylix-server",))
-    if _can_compile():
-        session.run("python", "-c", _HAS_NATIVE, env={"VAYLIX_PURE": None})
+    """Install for tests: editable, with the native modules where there is a compiler."""
+    if not _can_compile():
+        _sync(session, "test", python=python)
+        return
+    # The build hook compiles the modules beside their sources, unless they are up to date.
+    _sync(session, "test", python=python, options=_anew(*NATIVE), variables=_MUST_COMPILE)
+    session.run("python", "-c", _HAS_NATIVE, env={"VAYLIX_PURE": None})
 
 
 def _sync_compiled(session: nox.Session) -> None:
-    """Install for tests, with the hot modules compiled, too: what `serve` and the image run."""
-    _sync(session, "test")
-    _compile(session, f"{session.bin}/python")
+    """Install for tests what users get: wheels, compiled where there is a compiler."""
+    if not _can_compile():
+        _sync(session, "test")
+        return
+    options = ("--no-editable", *_anew(*PACKAGES))
+    _sync(session, "test", options=options, variables=_MUST_COMPILE)
     modules = [package.replace("-", "_") for package in COMPILED]
     checks = [f"import {module}; assert {module}.IS_COMPILED" for module in modules]
     session.run("python", "-c", "; ".join([*checks, _HAS_NATIVE]), env={"VAYLIX_PURE": None})
@@ -367,10 +315,7 @@ def tests(session: nox.Session) -> None:
 @nox.session(default=False)
 def long(session: nox.Session) -> None:
     """Run the long tests, on the compiled build where there is a compiler."""
-    if _can_compile():
-        _sync_compiled(session)
-    else:
-        _sync(session, "test")
+    _sync_compiled(session)
     _test(session, "-m", "long")
 
 
@@ -395,7 +340,7 @@ def newest(session: nox.Session) -> None:
     python = next(filter(None, map(_find_python, NEWER_PYTHONS)), None)
     if python is None:
         session.error(f"install one of these versions of Python: {', '.join(NEWER_PYTHONS)}")
-    _sync(session, "test", python=python)
+    _sync(session, "test", python=python, variables={"VAYLIX_BUILD": "python"})
     session.run("python", "--version")
     _test(session, "-m", "not long", *LIBRARY_TESTS, "packages/vaylix-server/tests", pure=True)
 
@@ -413,20 +358,20 @@ def pythons(session: nox.Session, version: str) -> None:
 
 @nox.session(default=False)
 def sanitized(session: nox.Session) -> None:
-    """Run tests with the native module of the server under sanitizers of memory and arithmetic."""
+    """Run tests with all native modules under sanitizers of memory and arithmetic."""
     _require_compiler(session)
     _sync(session, "test")
-    flags = "-fsanitize=address,undefined -fno-sanitize-recover -fno-omit-frame-pointer -g"
+    flags = "-fsanitize=address,undefined -fno-sanitize-recover -fno-omit-frame-pointer -g1 -O1"
     wheels = Path(session.create_tmp())
-    session.run_install(
-        *("uv", "build", "--quiet", "--wheel", "--package=vaylix-server", f"--out-dir={wheels}"),
-        env={"CFLAGS": flags},
-        external=True,
-    )
-    (wheel,) = wheels.glob("*.whl")
+    for package in NATIVE:
+        session.run_install(
+            *("uv", "build", "--quiet", "--wheel", f"--package={package}", f"--out-dir={wheels}"),
+            env={"CFLAGS": flags, "VAYLIX_BUILD": "native", **_MUST_COMPILE},
+            external=True,
+        )
     session.run_install(
         *("uv", "pip", "install", "--quiet", "--no-deps", "--reinstall"),
-        *(f"--python={session.bin}/python", str(wheel)),
+        *(f"--python={session.bin}/python", *map(str, wheels.glob("*.whl"))),
         external=True,
     )
     libraries = [
@@ -473,8 +418,7 @@ def imports(session: nox.Session) -> None:
 def bench(session: nox.Session) -> None:
     """Run the benchmarks of all packages, or those whose path holds a given word."""
     # Some use the pairs and disks that packages offer for tests.
-    _sync(session, "test")
-    _compile_if_possible(session, f"{session.bin}/python")
+    _sync_compiled(session)
     for script in sorted(ROOT.glob("packages/*/benchmarks/[a-z]*.py")):
         if not session.posargs or any(word in str(script) for word in session.posargs):
             session.run("python", str(script.relative_to(ROOT)))

@@ -3,8 +3,8 @@
     python scripts/try_installs.py [DIST]
 
 Without DIST it tries `pip install git+URL` only. DIST holds a wheel and an sdist of each package,
-for all other ways. All environments are temporary, lie outside the checkout, and are spread over
-the versions of Python that are found.
+for all other ways. All environments are temporary, lie outside the checkout, and have this
+Python or the newest that is found.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ PACKAGES = sorted(path.parent.name for path in ROOT.glob("packages/*/pyproject.t
 COMMANDS = ["vaylix", "vaylix-bench", "vaylix-client", "vaylix-tui"]
 # The last pip of Debian 12 and the first that a new environment of Python 3.11 had.
 OLD_PIP = "pip==22.3.1"
+WITHOUT_COMPILER = "pip install, from sdists and without a compiler"
 
 
 def run(*command: object, **variables: str) -> str:
@@ -62,6 +63,24 @@ def do_main_job(home: Path, readme: Path, server: Path | None = None) -> None:
     run(home / "bin" / "python", ROOT / "scripts" / "run_readme.py", readme, command)
 
 
+def check_compiled(home: Path) -> None:
+    """Fail unless an installation has the native modules and those of mypyc."""
+    version = run(home / "bin" / "vaylix", "--version")
+    assert "native module: on" in version, version
+    code = "from vaylix_server.app.build_info import ALL_IS_COMPILED; assert ALL_IS_COMPILED"
+    run(home / "bin" / "python", "-c", code)
+
+
+def check_whole(home: Path) -> None:
+    """Fail unless an installation of everything is compiled, and has the Redis protocol."""
+    check_compiled(home)
+    for source in ROOT.glob("packages/*/src/**/*.pyx"):
+        name = ".".join(source.relative_to(ROOT).with_suffix("").parts[3:])
+        run(home / "bin" / "python", "-c", f"import {name}")
+    listed = run(home / "bin" / "vaylix", "plugins", "list")
+    assert "vaylix-resp" in listed, listed
+
+
 def try_packages(work: Path, dist: Path) -> None:
     """Install each wheel alone with pip, which brings what it depends on."""
     # The server comes first: the example of the client talks to it.
@@ -74,13 +93,15 @@ def try_packages(work: Path, dist: Path) -> None:
             # A plugin, whose main job needs a database.
             listed = run(home / "bin" / "vaylix", "plugins", "list")
             assert "--data-engine: postgres" in listed, listed
+        elif package == "vaylix-resp":
+            # Its example needs a Redis client.
+            check_whole(home)
         elif "```python" in readme.read_text(encoding="utf-8"):
             do_main_job(home, readme, work / "vaylix-server" / "bin" / "vaylix")
         else:
             run(home / "bin" / package, "--help")
         if package == "vaylix-server":
-            version = run(home / "bin" / "vaylix", "--version")
-            assert "native module: on" in version, version
+            check_compiled(home)
             run(home / "bin" / "vaylix-client", "--help")  # The server tells people to type that.
         print(f"{package} works alone", flush=True)
 
@@ -98,7 +119,9 @@ def try_oldest(work: Path, dist: Path) -> None:
             *("--resolution=lowest-direct", f"--requirements={folder / 'pyproject.toml'}", package),
         )
         run(home / "bin" / "python", "-c", f"import {package.replace('-', '_')}")
-        if "```python" in (folder / "README.md").read_text(encoding="utf-8"):
+        if package == "vaylix-resp":
+            check_whole(home)
+        elif "```python" in (folder / "README.md").read_text(encoding="utf-8"):
             do_main_job(home, folder / "README.md", work / "oldest-vaylix-server/bin/vaylix")
         elif package in COMMANDS:
             run(home / "bin" / package, "--help")
@@ -110,8 +133,7 @@ def try_git(work: Path) -> None:
     home = work / "git"
     run(sys.executable, "-m", "venv", home)
     run(home / "bin" / "pip", "install", f"git+{ROOT.as_uri()}")
-    version = run(home / "bin" / "vaylix", "--version")
-    assert "native module: on" in version, version
+    check_whole(home)
     do_main_job(home, ROOT / "README.md")
     print("pip install git+URL works", flush=True)
 
@@ -120,25 +142,29 @@ def try_everything(work: Path, dist: Path) -> None:
     """Install everything at once: from sdists, and from the repository."""
     url = f"git+{ROOT.as_uri()}"
     no_binary = f"--no-binary={','.join(PACKAGES)}"
+    from_sdists = [f"--find-links={dist}", no_binary, "--no-cache-dir", *PACKAGES]
+    newest = pythons()[-1]
+    # Each further version of Python means minutes of compiling. An old pip knows no new one.
     ways = {
-        "pip install, from sdists": ["pip", f"--find-links={dist}", no_binary, *PACKAGES],
-        "pip install git+URL": ["pip", url],
-        f"{OLD_PIP}, install git+URL": [OLD_PIP, url],
-        "uv pip install git+URL": ["uv", url],
+        WITHOUT_COMPILER: [newest, "pip", *from_sdists],
+        "pip install, from sdists": [sys.executable, "pip", *from_sdists],
+        f"{OLD_PIP}, install git+URL": [sys.executable, OLD_PIP, url],
+        "uv pip install git+URL": [newest, "uv", url],
     }
-    interpreters = pythons()
-    for number, (way, (installer, *what)) in enumerate(ways.items()):
-        # An old pip knows no new Python.
-        index = 0 if installer == OLD_PIP else number % len(interpreters)
-        python = interpreters[index]
+    for number, (way, (python, installer, *what)) in enumerate(ways.items()):
         home = work / f"way-{number}"
         run(python, "-m", "venv", home)
         if installer == "uv":
             run("uv", "pip", "install", f"--python={home / 'bin' / 'python'}", *what)
         else:
             run(home / "bin" / "pip", "install", "--upgrade", installer)
-            # Also without a compiler.
-            run(home / "bin" / "pip", "install", *what, CC="false" if number == 0 else "cc")
+            variables = {"CC": "false"} if way == WITHOUT_COMPILER else {}
+            run(home / "bin" / "pip", "install", *what, **variables)
+        if way == WITHOUT_COMPILER:
+            version = run(home / "bin" / "vaylix", "--version")
+            assert "slower" in version, version
+        else:
+            check_whole(home)
         do_main_job(home, ROOT / "README.md")
         print(f"{way} works with {python}", flush=True)
 

@@ -14,8 +14,8 @@ from click.testing import CliRunner, Result
 
 from vaylix_server import __version__
 from vaylix_server.cli.command import root_command
-from vaylix_server.plain_requests import take_plain
 from vaylix_server.settings import Settings, read_configuration
+from vaylix_server.status.native import IS_NATIVE
 
 
 def run(*words: str, **variables: str) -> Result:
@@ -24,9 +24,10 @@ def run(*words: str, **variables: str) -> Result:
 
 def test_it_prints_its_version() -> None:
     result = run("--version")
-    native = "off" if take_plain is None else "on"
+    native = "on" if IS_NATIVE else "off"
     expected = f"vaylix {__version__} (native module: {native})\n"
-    assert (result.exit_code, result.output) == (0, expected)
+    assert (result.exit_code, result.stdout) == (0, expected)
+    assert ("several times slower" in result.stderr) is not IS_NATIVE
 
 
 def test_help_has_a_section_for_each_kind_of_settings() -> None:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from vaylix_server.app.build_info import ALL_IS_COMPILED
 from vaylix_server.commands.handlers.engine import REFUSED_NAMES
 from vaylix_server.status.info import SERVER_VERSION
+from vaylix_server.status.native import IS_NATIVE, explain_slowness
 from vaylix_server.system.clock import JUMP_MS_MAX
 
 if TYPE_CHECKING:
@@ -35,6 +36,8 @@ def announce(
     for note in composition.storage.notes:
         log.info("server.startup", note)
     _warn_of_risks(composition, listeners)
+    if not IS_NATIVE:
+        log.info("server.startup", explain_slowness())
     if services.engine is not None:
         _log_engine(services, services.engine)
     build = " (compiled)" if ALL_IS_COMPILED else ""

@@ -10,7 +10,6 @@ import click
 from click.shell_completion import CompletionItem
 
 from vaylix_server.errors import ServerError, SettingsError
-from vaylix_server.plain_requests import take_plain
 from vaylix_server.settings import (
     Choice,
     Number,
@@ -23,6 +22,7 @@ from vaylix_server.settings import (
 from vaylix_server.settings.kinds import switch_value
 from vaylix_server.settings.units import unit_of
 from vaylix_server.status.info import SERVER_VERSION
+from vaylix_server.status.native import IS_NATIVE, explain_slowness
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -214,6 +214,9 @@ def _complete(
 
 def _show_version(ctx: click.Context, _param: click.Parameter, is_given: bool) -> None:  # noqa: FBT001
     if is_given and not ctx.resilient_parsing:
-        native = "off" if take_plain is None else "on"
+        native = "on" if IS_NATIVE else "off"
         click.echo(f"vaylix {SERVER_VERSION} (native module: {native})")
+        if not IS_NATIVE:
+            # Scripts read the standard output.
+            click.echo(explain_slowness(), err=True)
         ctx.exit()

@@ -12,8 +12,10 @@ if TYPE_CHECKING:
 __all__ = ["is_kubernetes_port", "nearest_name", "unknown_variables"]
 
 _PREFIX: Final = "VAYLIX_"
-# Read by the server beside its settings, by the other commands, or by the image.
+# Read by the server beside its settings, by the other commands, the build or the image.
 _OTHER_NAMES: Final = (
+    "build",
+    "build_cache",
     "config",
     "git_sha",
     "lock_token",

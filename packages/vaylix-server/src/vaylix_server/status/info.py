@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from vaylix_protocol import FRAME_BYTES_MAX, ConnectionSettings, Entries, Opcode, Value
 from vaylix_server.cluster.report import ClusterReport
-from vaylix_server.plain_requests import take_plain
+from vaylix_server.status.native import IS_NATIVE
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -188,7 +188,7 @@ class Diagnostics:
         return {
             "server.version": SERVER_VERSION,
             "server.git_sha": "unknown",
-            "server.native_module": "off" if take_plain is None else "on",
+            "server.native_module": "on" if IS_NATIVE else "off",
             "server.mode": "single-node" if self._cluster is None else "primary-replica",
             "health.status": self._status,
         }
