@@ -1,0 +1,184 @@
+"""MULTI, EXEC, DISCARD, WATCH and UNWATCH: their state for one connection.
+
+A command that is refused while it is queued makes EXEC answer EXECABORT. One that fails within
+EXEC has its error in the reply, and the others take effect.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import vaylix_protocol as vtp
+from vaylix_protocol import ErrorReply
+from vaylix_resp._batch import audited, over_quota
+from vaylix_resp._commands import check_keys, find_command
+from vaylix_resp._jobs import Call, Exec, Fixed, refusal_of, size_of
+from vaylix_resp._values import OK, QUEUED, Error, error_of
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from vaylix_resp._jobs import Step
+    from vaylix_resp._service import JobService
+    from vaylix_resp._values import Value
+    from vaylix_server.wire_protocols import Client
+
+# Redis's arity of each command.
+TRANSACTION_COMMANDS: Final = {b"MULTI": 1, b"EXEC": 1, b"DISCARD": 1, b"WATCH": -2, b"UNWATCH": 1}
+# Not Final: a test lowers it.
+QUEUED_BYTES_MAX = 15 * 1024 * 1024
+
+# These act at once, also within MULTI.
+_NEVER_QUEUED: Final = frozenset((b"QUIT", b"RESET"))
+_ON_ALL_KEYS: Final = frozenset((b"KEYS", b"SCAN", b"DBSIZE", b"FLUSHDB", b"FLUSHALL"))
+
+
+class Transaction:
+    """The queue and the watched keys of a client that has logged in.
+
+    `step_of` returns the step for a command that is neither on named keys nor one of these, such
+    as PING or EVAL; it raises `Error` for one that cannot be queued.
+    """
+
+    def __init__(
+        self, client: Client, service: JobService, step_of: Callable[[list[bytes]], Step]
+    ) -> None:
+        self._client = client
+        self._service = service
+        self._step_of = step_of
+        # Whether MULTI has begun a transaction.
+        self.is_open = False
+        self._steps: list[Step] = []
+        self._queued_bytes = 0
+        self._is_aborted = False
+        self._watched: dict[bytes, vtp.RevisionGuard] = {}
+        self._has_watch_failed = False
+
+    def takes(self, name: bytes) -> bool:
+        """Return whether a command, by its name in upper case, is one for `handle` now."""
+        return name in TRANSACTION_COMMANDS or (self.is_open and name not in _NEVER_QUEUED)
+
+    def handle(self, arguments: list[bytes]) -> Value | Callable[[Callable[[Value], None]], None]:
+        """Return the reply, or a function that passes it on later.
+
+        Call that function during a `Pause`: it must see the effects of all earlier requests.
+        """
+        name = arguments[0].upper()
+        try:
+            return self._handle(name, arguments)
+        except Error as error:
+            self._is_aborted = self.is_open
+            if name in TRANSACTION_COMMANDS:
+                self._client.record(name.decode(), audited(error))
+            return error.with_traceback(None)
+
+    def reset(self) -> None:
+        """Discard the transaction, and watch nothing."""
+        self.is_open = self._is_aborted = self._has_watch_failed = False
+        self._steps, self._queued_bytes, self._watched = [], 0, {}
+
+    def _handle(
+        self, name: bytes, arguments: list[bytes]
+    ) -> Value | Callable[[Callable[[Value], None]], None]:
+        arity = TRANSACTION_COMMANDS.get(name)
+        if arity is None:
+            return self._queue(self._step(name, arguments))
+        shown = name.decode().lower()
+        if len(arguments) != arity and not 0 < -arity <= len(arguments):
+            why = f"wrong number of arguments for '{shown}' command"
+            if name == b"EXEC":
+                self.reset()
+                raise Error(f"EXECABORT Transaction discarded because of: {why}")
+            raise Error(f"ERR {why}")
+        if name in (b"EXEC", b"DISCARD") and not self.is_open:
+            raise Error(f"ERR {name.decode()} without MULTI")
+        if name in (b"MULTI", b"WATCH") and self.is_open:
+            raise Error(f"ERR Command '{shown}' not allowed inside a transaction")
+        if name == b"EXEC":
+            return self._exec()
+        if name == b"WATCH":
+            return partial(self._watch, arguments[1:])
+        if name == b"UNWATCH" and self.is_open:
+            return self._queue(Fixed("UNWATCH", OK))
+        if name == b"MULTI":
+            self.is_open = True
+        else:
+            self.reset()
+        self._client.record(name.decode())
+        return OK
+
+    def _step(self, name: bytes, arguments: list[bytes]) -> Step:
+        if name in _ON_ALL_KEYS:
+            raise Error(
+                f"ERR Command '{name.decode().lower()}' not allowed inside a transaction, which "
+                "works on named keys; send it outside of MULTI [ENG-017]"
+            )
+        command = find_command(arguments)
+        return self._step_of(arguments) if command is None else Call(command, arguments)
+
+    def _queue(self, step: Step) -> Value:
+        size = size_of(step)
+        refusal = refusal_of(self._client, step) or self._excess(size)
+        if refusal is not None:
+            self._client.record(step.name, refusal)
+            raise error_of(refusal)
+        # Nothing of an aborted transaction will run.
+        if not self._is_aborted:
+            self._steps.append(step)
+            self._queued_bytes += size
+        return QUEUED
+
+    def _excess(self, size: int) -> ErrorReply | None:
+        # The setting counts MULTI, too.
+        steps_max = self._service.limits.commands_max - 1
+        if len(self._steps) >= steps_max:
+            return over_quota(
+                f"a transaction may have {steps_max} commands; send less, use a pipeline without "
+                "MULTI, or raise --max-transaction-queue-len"
+            )
+        if self._queued_bytes + size > QUEUED_BYTES_MAX:
+            return over_quota(f"a transaction may have {QUEUED_BYTES_MAX} bytes; send less")
+        return None
+
+    def _exec(self) -> Callable[[Callable[[Value], None]], None]:
+        job = Exec(self._steps, tuple(self._watched.values()))
+        is_aborted, has_watch_failed = self._is_aborted, self._has_watch_failed
+        self.reset()
+        if is_aborted:
+            raise Error("EXECABORT Transaction discarded because of previous errors.")
+        if has_watch_failed:
+            raise Error("EXECABORT Transaction discarded because of: a WATCH has failed")
+        return partial(self._service.submit, self._client, job)
+
+    def _watch(self, keys: Sequence[bytes], done: Callable[[Value], None]) -> None:
+        def answer(reply: vtp.Reply) -> None:
+            if isinstance(reply, ErrorReply):
+                self._client.record("WATCH", reply)
+                done(error_of(reply))
+                return
+            assert isinstance(reply, vtp.Items)
+            for item in reply.items:
+                guard = vtp.RevisionGuard(item.key, item.revision, item.expires_at_ms)
+                self._watched.setdefault(item.key, guard)
+            self._has_watch_failed = had_failed
+            self._client.record("WATCH")
+            done(OK)
+
+        # A client that sends EXEC without waiting for this reply must not write unguarded.
+        had_failed, self._has_watch_failed = self._has_watch_failed, True
+        try:
+            check_keys(keys)
+        except Error as error:
+            self._client.record("WATCH", audited(error))
+            done(error)
+            return
+        read = vtp.Read(tuple(dict.fromkeys(keys)))
+        keys_max = min(self._service.limits.keys_max, vtp.GUARDS_MAX)
+        if len(self._watched.keys() | read.keys) > keys_max:
+            remedy = "" if keys_max == vtp.GUARDS_MAX else ", or raise --max-keys-per-batch"
+            answer(over_quota(f"a connection may watch {keys_max} keys; watch fewer{remedy}"))
+        elif (refusal := self._client.refusal(read)) is not None:
+            answer(refusal)
+        else:
+            self._client.submit(read, answer)
