@@ -67,6 +67,7 @@ __all__ = [
     "Ttl",
     "ValueGuard",
     "decode_commands",
+    "decode_concatenated",
     "encode_commands",
     "milliseconds",
 ]
@@ -397,3 +398,9 @@ def decode_commands(payload: bytes, count: int) -> list[Command]:
     if len(commands) != count:
         raise CommandEncodingError(f"payload holds {len(commands)} commands, not {count}")
     return commands
+
+
+def decode_concatenated(commands: bytes, offset: int, count: int) -> list[Command]:
+    """Do the same for `count` commands that stand one behind the other, from `offset` on."""
+    array_header = b"\xdd" + count.to_bytes(4, "big")
+    return decode_commands(array_header + memoryview(commands)[offset:], count)

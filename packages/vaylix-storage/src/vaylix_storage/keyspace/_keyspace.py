@@ -116,6 +116,13 @@ class Keyspace(KeyspaceState):
                 results.append(result)
         return results
 
+    def apply_encoded(self, commands: bytes, offset: int, count: int, now_ms: int) -> None:
+        """Carry out the `count` encoded commands from `offset` to the end, without results.
+
+        Raises CommandEncodingError, and changes nothing, if the bytes are anything else.
+        """
+        self.apply(c.decode_concatenated(commands, offset, count), now_ms, want_results=False)
+
     def set_all(self, keys: list[bytes], values: list[bytes], now_ms: int) -> None:
         """Carry out as many SETs without options, as `apply` would; columns are quicker."""
         assert len(keys) == len(values)

@@ -161,7 +161,7 @@ _LISTING: Final = Returns(data=True, values_max=None, is_count=False)
 _ECHO: Final = Returns(data=True, values_max=0, is_count=False)
 _PREVIOUS_VALUE: Final = Returns(
     data=lambda command: command.options is not None and command.options.return_previous,
-    values_max=lambda command: 0 if command.options is None else 1,
+    values_max=lambda command: len(_key_if_returned(command)),
     is_count=False,
 )
 _RESULTS: Final = Returns(
