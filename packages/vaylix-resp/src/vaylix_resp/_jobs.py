@@ -5,6 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol, TypeAlias
 
+from vaylix_resp._values import Encoded
+
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
@@ -105,6 +107,8 @@ def reply_bytes(value: Value) -> int:
         return len(value)
     if isinstance(value, list):
         return sum(map(reply_bytes, value)) + 8 * len(value)
+    if isinstance(value, Encoded):
+        return len(value.resp3)
     if isinstance(value, dict):
         return reply_bytes([*value, *value.values()])
     return 0

@@ -27,6 +27,14 @@ class Text:
     text: str
 
 
+@dataclass(frozen=True, slots=True)
+class Encoded:
+    """A reply in both versions already: that of a script, which may use any type of RESP3."""
+
+    resp2: bytes
+    resp3: bytes
+
+
 class Error(Exception):
     """An error reply, raised or returned. `text` begins with Redis's word, such as `ERR`."""
 
@@ -48,7 +56,8 @@ class NullArray(enum.Enum):
 
 
 Value: TypeAlias = (
-    "int | bytes | Status | Text | Error | NullArray | list[Value] | dict[bytes, Value] | None"
+    "int | bytes | Status | Text | Encoded | Error | NullArray | list[Value] | dict[bytes, Value] "
+    "| None"
 )
 
 NULL_ARRAY: Final = NullArray.NULL_ARRAY
@@ -82,7 +91,7 @@ def error_of(reply: ErrorReply) -> Error:
     return Error(f"{prefix} {reply.message} [{code}]")
 
 
-def encode(value: Value, version: int) -> bytes:
+def encode(value: Value, version: int) -> bytes:  # noqa: C901 - one branch for each type
     """Return a reply in RESP2 or RESP3."""
     if isinstance(value, bytes):
         return b"$%d\r\n%b\r\n" % (len(value), value)
@@ -100,6 +109,8 @@ def encode(value: Value, version: int) -> bytes:
         head = b"%%%d\r\n" % len(value) if version == 3 else b"*%d\r\n" % (2 * len(value))
         pairs = [encode(key, version) + encode(item, version) for key, item in value.items()]
         return b"".join([head, *pairs])
+    if isinstance(value, Encoded):
+        return value.resp3 if version == 3 else value.resp2
     if isinstance(value, Text):
         data = value.text.encode(errors="replace")
         if version == 3:

@@ -1,0 +1,124 @@
+"""Lua 5.1 with the sandbox of `sandbox.lua`. It runs only in the worker."""
+
+from __future__ import annotations
+
+import os
+from importlib.resources import files
+from typing import TYPE_CHECKING, Any, Final, NoReturn
+
+from lupa import lua51  # type: ignore[import-untyped]
+
+from vaylix_resp._scripts.cache import digest_of
+from vaylix_resp._scripts.messages import MEMORY_BYTES_MAX, REPLY_BYTES_MAX, TOKENS_MAX, Token
+from vaylix_resp._values import Error, Status, Value
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+# Lua 5.1 does not collect garbage when memory runs out, so a script must not inherit much.
+_INHERITED_BYTES_MAX: Final = 8 * 1024**2
+_INTEGER_MIN: Final = -(2**63)
+
+
+class LimitError(Exception):
+    """A script has tried what the sandbox forbids, or passed a limit. Its writes do not count."""
+
+
+def _no_attributes(*_: object) -> NoReturn:
+    raise AttributeError
+
+
+class Interpreter:
+    """Runs scripts in turn; `call` carries out a command for the current one."""
+
+    def __init__(self, call: Callable[[list[bytes]], Value]) -> None:
+        self._call = call
+        # Lua's objects have no types.
+        self._lua: Any = lua51.LuaRuntime(
+            encoding=None,
+            register_eval=False,
+            register_builtins=False,
+            unpack_returned_tuples=True,
+            attribute_filter=_no_attributes,
+            max_memory=MEMORY_BYTES_MAX,
+        )
+        home = files(__package__)
+        self._compile, self._run = self._lua.execute(
+            (home / "sandbox.lua").read_bytes(),
+            self._host_call,
+            digest_of,
+            lambda: int.from_bytes(os.urandom(4)) >> 1,
+            self._lua.execute((home / "cjson.lua").read_bytes(), name="@cjson"),
+            TOKENS_MAX,
+            name="@sandbox",
+        )
+        self._functions: dict[bytes, object] = {}
+
+    def compile(self, source: bytes) -> object:
+        """Return the function of a script; raises `Error` for its syntax, and MemoryError."""
+        # This also bounds the table of functions.
+        if self._lua.get_memory_used() > _INHERITED_BYTES_MAX:
+            self._functions.clear()
+            self._lua.gccollect()
+        function = self._functions.get(source)
+        if function is None:
+            function = self._compile(source)
+            if isinstance(function, tuple):
+                reason = function[1].decode(errors="replace")
+                raise Error(f"ERR Error compiling script (new function): {reason}")
+            self._functions[source] = function
+        return function
+
+    def run(self, function: object, keys: list[bytes], arguments: list[bytes]) -> list[Token]:
+        """Return a script's reply; raises the `Error` that ended it, LimitError or MemoryError."""
+        table = self._lua.table_from
+        kind, result = self._run(function, table(keys), table(arguments))
+        if kind == b"reply":
+            return _tokens(result)
+        if kind == b"memory":
+            raise MemoryError
+        text = result[:4096].decode(errors="replace")
+        raise Error(text) if kind == b"error" else LimitError(text)
+
+    def _host_call(self, *arguments: bytes | float) -> tuple[bytes, object]:
+        try:
+            value = self._call([_argument(each) for each in arguments])
+        except LimitError as error:
+            return b"violation", str(error).encode()
+        except MemoryError:
+            return b"violation", b"ERR not enough memory"
+        if value is None:
+            return b"null", None
+        if isinstance(value, bytes | int):
+            return b"plain", value
+        if isinstance(value, Status):
+            return b"ok", value.text.encode()
+        if isinstance(value, Error):
+            return b"err", value.text.encode(errors="replace")
+        # No command for scripts has a deeper reply.
+        assert isinstance(value, list)
+        return b"array", self._lua.table_from(value, {b"n": len(value)})
+
+
+def _argument(value: bytes | float) -> bytes:
+    if isinstance(value, bytes):
+        return value
+    return b"%d" % value if abs(value) <= 2**62 and value % 1 == 0 else repr(float(value)).encode()
+
+
+def _tokens(table: Any) -> list[Token]:  # noqa: ANN401
+    tokens: list[Token] = []
+    size = 0
+    for index in range(1, len(table), 2):
+        kind, content = table[index], table[index + 1]
+        if isinstance(content, bytes):
+            size += len(content)
+            if size > REPLY_BYTES_MAX:
+                raise LimitError(f"ERR the reply is larger than {REPLY_BYTES_MAX} bytes")
+        elif kind == b",":
+            content = _argument(content)
+        else:
+            # What Redis's cast gives on x86-64, also for NaN.
+            content = int(content) if abs(content) < 2**63 else _INTEGER_MIN
+        tokens.append((kind, content))
+    return tokens

@@ -1,0 +1,132 @@
+"""The worker as the server sees it: a child process that takes messages and may die at any time."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import socket
+import subprocess
+import sys
+from contextlib import suppress
+from typing import Final
+
+from vaylix_resp._scripts.messages import HEADER, OUTCOME_BYTES_MAX, SECONDS_MAX, frame
+
+_START_SECONDS_MAX: Final = 30.0
+# The worker's own timer ends a script. This ends a worker whose timer has not.
+_IDLE_SECONDS_MAX: Final = 2 * SECONDS_MAX
+_CHUNK_BYTES: Final = 256 * 1024
+# The isolated interpreter reads no variables, so it gets this one's path as arguments.
+_MAIN: Final = (
+    "import sys; sys.path[:] = sys.argv[1:]; from vaylix_resp._scripts.worker import main; main()"
+)
+# Some builds of Python do not start without it.
+_KEPT_VARIABLES: Final = ("LD_LIBRARY_PATH",)
+_TOO_SLOW: Final = f"the script ran for more than {SECONDS_MAX:g} s"
+_CRASHED: Final = "the process for scripts ended, probably for lack of memory or stack"
+
+
+class WorkerError(Exception):
+    """The worker has ended, or has broken the rules; the text says how."""
+
+
+class WorkerProcess:
+    """One worker. Its standard input is a socket, and it has no other link to the server.
+
+    After a `WorkerError` or a cancellation it can only be closed.
+    """
+
+    def __init__(self) -> None:
+        self._socket, other_end = socket.socketpair()
+        self._socket.setblocking(False)  # noqa: FBT003
+        self._received = bytearray()
+        self._loop = asyncio.get_running_loop()
+        try:
+            # Not the loop's subprocess: uvloop would fork, and copy the page tables of all data.
+            self._process = subprocess.Popen(  # noqa: S603 - our own interpreter and module
+                [sys.executable, "-I", "-c", _MAIN, *map(os.path.abspath, sys.path)],
+                stdin=other_end.fileno(),
+                stdout=subprocess.DEVNULL,
+                stderr=subprocess.DEVNULL,
+                cwd="/",
+                env={name: os.environ[name] for name in _KEPT_VARIABLES if name in os.environ},
+                start_new_session=True,
+            )
+        except OSError:
+            self._socket.close()
+            raise
+        finally:
+            other_end.close()
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the process has not ended."""
+        return self._process.poll() is None
+
+    async def wait_until_ready(self) -> bool:
+        """Return whether the worker has filtered its system calls."""
+        return await self._receive(_START_SECONDS_MAX) == b"\x01"
+
+    async def send(self, message: bytes) -> None:
+        """Send a batch."""
+        try:
+            async with asyncio.timeout(_IDLE_SECONDS_MAX):
+                await self._loop.sock_sendall(self._socket, frame(message))
+        except OSError:
+            raise WorkerError("the process for scripts takes no input") from None
+
+    async def receive(self) -> bytes:
+        """Return the outcome of the next script."""
+        return await self._receive(_IDLE_SECONDS_MAX)
+
+    async def close(self) -> None:
+        """Kill the process and wait for its end."""
+        # Root may lack the capability to signal another user. The worker then ends by itself.
+        with suppress(PermissionError):
+            self._process.kill()
+        self._socket.close()
+        await asyncio.to_thread(self._process.wait)
+
+    async def _receive(self, seconds_max: float) -> bytes:
+        deadline = self._loop.time() + seconds_max
+        while len(self._received) < HEADER.size:
+            await self._read(deadline)
+        (size,) = HEADER.unpack_from(self._received)
+        if size > OUTCOME_BYTES_MAX:
+            raise WorkerError("the process for scripts sent too much")
+        end = HEADER.size + size
+        while len(self._received) < end:
+            await self._read(deadline)
+        message = bytes(self._received[HEADER.size : end])
+        del self._received[:end]
+        return message
+
+    async def _read(self, deadline: float) -> None:
+        while True:
+            try:
+                data = self._socket.recv(_CHUNK_BYTES)
+            except BlockingIOError:
+                # Only after a read: it may have been this process that was slow.
+                if self._loop.time() >= deadline:
+                    raise WorkerError(_TOO_SLOW) from None
+                await self._wait_for_input(deadline)
+                continue
+            except OSError:
+                data = b""
+            if not data:
+                await self.close()
+                is_timeout = self._process.returncode == -signal.SIGALRM
+                raise WorkerError(_TOO_SLOW if is_timeout else _CRASHED)
+            self._received += data
+            return
+
+    async def _wait_for_input(self, deadline: float) -> None:
+        event = asyncio.Event()
+        timer = self._loop.call_at(deadline, event.set)
+        self._loop.add_reader(self._socket.fileno(), event.set)
+        try:
+            await event.wait()
+        finally:
+            timer.cancel()
+            self._loop.remove_reader(self._socket.fileno())

@@ -1,0 +1,269 @@
+-- What a script can see, and the conversions between Lua values and replies.
+--
+-- Each run has its own globals and its own read-only views of the libraries, so that even rawset
+-- leaves nothing behind. Functions of the host stay in upvalues, which no script can reach.
+
+local host_call, host_sha1, host_seed, cjson, MAX_TOKENS = ...
+
+local error, type, rawget, select, pcall, next = error, type, rawget, select, pcall, next
+local setmetatable, tostring = setmetatable, tostring
+
+-- The state of the current run.
+local version, is_seeded, is_violated
+
+string.dump = nil
+getmetatable("").__metatable = false
+
+local function violation(message)
+  is_violated = true
+  error(message, 3)
+end
+
+local function refuse_change()
+  violation("Attempt to modify a readonly table")
+end
+
+-- redis.call and redis.pcall
+
+local function to_lua(kind, value)
+  if kind == "plain" then
+    return value
+  elseif kind == "null" then
+    if version == 3 then return nil end
+    return false
+  elseif kind == "array" then
+    for index = 1, value.n do
+      if value[index] == nil and version == 2 then value[index] = false end
+    end
+    value.n = nil
+    return value
+  elseif kind == "violation" then
+    is_violated = true
+    return { err = value }
+  end
+  return { [kind] = value }
+end
+
+local function protected_call(...)
+  local arguments, count = { ... }, select("#", ...)
+  if count == 0 then
+    return { err = "ERR Please specify at least one argument for this call" }
+  end
+  for index = 1, count do
+    local kind = type(arguments[index])
+    if kind ~= "string" and kind ~= "number" then
+      return { err = "ERR Command arguments must be strings or integers" }
+    end
+  end
+  return to_lua(host_call(...))
+end
+
+local function error_text(value)
+  local text = type(value) == "table" and rawget(value, "err")
+  return type(text) == "string" and text
+end
+
+local redis = {
+  pcall = protected_call,
+  LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
+  REPL_NONE = 0, REPL_AOF = 1, REPL_SLAVE = 2, REPL_REPLICA = 2, REPL_ALL = 3,
+}
+
+function redis.call(...)
+  local reply = protected_call(...)
+  if error_text(reply) then error(reply) end
+  return reply
+end
+
+function redis.error_reply(...)
+  local text = ...
+  if select("#", ...) ~= 1 or type(text) ~= "string" then
+    return { err = "ERR wrong number or type of arguments" }
+  end
+  text = text:gsub("^%-", "")
+  return { err = text:find(" ", 1, true) and text or "ERR " .. text }
+end
+
+function redis.status_reply(...)
+  local text = ...
+  if select("#", ...) ~= 1 or type(text) ~= "string" then
+    return { err = "ERR wrong number or type of arguments" }
+  end
+  return { ok = text }
+end
+
+function redis.sha1hex(...)
+  if select("#", ...) ~= 1 then error({ err = "ERR wrong number of arguments" }) end
+  local text = ...
+  return host_sha1((type(text) == "string" or type(text) == "number") and tostring(text) or "")
+end
+
+function redis.setresp(wanted)
+  wanted = tonumber(wanted)
+  if wanted ~= 2 and wanted ~= 3 then error({ err = "ERR RESP version must be 2 or 3." }) end
+  version = wanted
+end
+
+-- The text is dropped: a script may run several times, and must not copy values into a plain log.
+function redis.log(level, ...)
+  if select("#", ...) == 0 then error({ err = "ERR log() requires two arguments or more." }) end
+  level = tonumber(level)
+  if not level or level < 0 or level > 3 then error({ err = "ERR Invalid log level." }) end
+end
+
+-- Only the effects of a script are ever replicated.
+function redis.replicate_commands()
+  return true
+end
+
+-- The generator belongs to the process, so each run that uses it seeds it first.
+
+local random, randomseed = math.random, math.randomseed
+
+function math.randomseed(seed)
+  randomseed(seed)
+  is_seeded = true
+end
+
+function math.random(...)
+  if not is_seeded then math.randomseed(host_seed()) end
+  return random(...)
+end
+
+-- The globals
+
+local function with_plain_error(succeeded, ...)
+  if succeeded then return true, ... end
+  return false, error_text((...)) or (...)
+end
+
+local functions = {
+  _VERSION = _VERSION, assert = assert, error = error, getmetatable = getmetatable,
+  ipairs = ipairs, next = next, pairs = pairs, rawequal = rawequal, rawget = rawget,
+  rawset = rawset, select = select, setmetatable = setmetatable, tonumber = tonumber,
+  tostring = tostring, type = type, unpack = unpack, xpcall = xpcall,
+  pcall = function(...) return with_plain_error(pcall(...)) end,
+}
+
+local views = {}
+local libraries = {
+  redis = redis, server = redis, cjson = cjson, math = math, string = string, table = table,
+}
+for name, library in next, libraries do
+  views[name] = { __index = library, __newindex = refuse_change, __metatable = false }
+end
+
+local globals_metatable = { __newindex = refuse_change, __metatable = false }
+
+function globals_metatable.__index(globals, name)
+  local value = functions[name] or views[name] and setmetatable({}, views[name])
+  if name == "_G" then value = globals end
+  if not value then
+    violation("Script attempted to access nonexistent global variable '" .. tostring(name) .. "'")
+  end
+  rawset(globals, name, value)
+  return value
+end
+
+-- A result as tokens: the first byte of each line of RESP3, and its content.
+
+local MAX_DEPTH = 100
+
+local function flatten(result)
+  local tokens, size = {}, 0
+
+  local function add(kind, content)
+    if size >= 2 * MAX_TOKENS then
+      violation("the reply has more than " .. MAX_TOKENS .. " elements")
+    end
+    tokens[size + 1], tokens[size + 2], size = kind, content, size + 2
+    return size
+  end
+
+  local function field(value, name, kind)
+    local content = rawget(value, name)
+    return type(content) == kind and content
+  end
+
+  local visit
+
+  local function visit_pairs(kind, entries, depth)
+    local slot = add(kind, 0)
+    for key, item in next, entries do
+      visit(key, depth)
+      if kind == "%" then visit(item, depth) end
+      tokens[slot] = tokens[slot] + 1
+    end
+  end
+
+  local function visit_table(value, depth)
+    if depth > MAX_DEPTH then violation("the reply is nested too deeply") end
+    if field(value, "err", "string") then return add("-", value.err) end
+    if field(value, "ok", "string") then return add("+", value.ok) end
+    if field(value, "double", "number") then return add(",", value.double) end
+    if field(value, "big_number", "string") then return add("(", value.big_number) end
+    local text = field(value, "verbatim_string", "table")
+    if text and field(text, "format", "string") and field(text, "string", "string") then
+      return add("=", (text.format .. "   "):sub(1, 3) .. ":" .. text.string)
+    end
+    if field(value, "map", "table") then return visit_pairs("%", value.map, depth) end
+    if field(value, "set", "table") then return visit_pairs("~", value.set, depth) end
+    local slot, count = add("*", 0), 0
+    while rawget(value, count + 1) ~= nil do
+      count = count + 1
+      visit(value[count], depth)
+    end
+    tokens[slot] = count
+  end
+
+  function visit(value, depth)
+    local kind = type(value)
+    if kind == "string" then
+      add("$", value)
+    elseif kind == "number" then
+      add(":", value)
+    elseif kind == "table" then
+      visit_table(value, depth + 1)
+    elseif kind == "boolean" and version == 3 then
+      add("#", value and 1 or 0)
+    elseif value == true then
+      add(":", 1)
+    else
+      add("_", 0)
+    end
+  end
+
+  visit(result, 0)
+  return tokens
+end
+
+-- Returns a function, or nil and the reason.
+local function compile(source)
+  if source:byte(1) == 27 then return nil, "user_script: bytecode is not accepted" end
+  return loadstring(source, "@user_script")
+end
+
+local function evaluate(script)
+  return flatten((script()))
+end
+
+local NO_GLOBALS = {}
+
+-- Returns "reply" and tokens, or "error", "violation" or "memory" and a message.
+local function run(script, keys, arguments)
+  version, is_seeded, is_violated = 2, false, false
+  setfenv(script, setmetatable({ KEYS = keys, ARGV = arguments }, globals_metatable))
+  local succeeded, result = pcall(evaluate, script)
+  setfenv(script, NO_GLOBALS)
+  if succeeded then return "reply", result end
+  if result == "not enough memory" then return "memory", result end
+  local message = error_text(result)
+  if not message then
+    local is_text = type(result) == "string" or type(result) == "number"
+    message = "ERR " .. (is_text and result or "unknown error")
+  end
+  if is_violated or message:find("stack overflow", 1, true) then return "violation", message end
+  return "error", message
+end
+
+return compile, run

@@ -1,0 +1,264 @@
+"""Scripts on an excerpt, with a real worker: its limits, its confinement and what is checked."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import signal
+import subprocess
+import sys
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import msgspec
+import pytest
+
+import vaylix_protocol as vtp
+from vaylix_resp._commands import Excerpt
+from vaylix_resp._scripts import cache, runner
+from vaylix_resp._scripts.messages import TOKENS_MAX, Outcome
+from vaylix_resp._scripts.requests import script_step
+from vaylix_resp._scripts.runner import Scripts
+from vaylix_resp._values import Error, encode
+
+INCR = "return redis.call('incr', KEYS[1])"
+WRITE = "redis.call('set', KEYS[1], 'changed') "
+DENIED = vtp.ErrorReply("SRV-017", "Permission Denied", "denied")
+
+
+class User:
+    def __init__(self, *refused: type) -> None:
+        self._refused = refused
+
+    def refusal(self, command):
+        return DENIED if isinstance(command, self._refused) else None
+
+
+class Trial:
+    """Scripts that declare the key `k`, beside which there is a key `other`."""
+
+    def __init__(self) -> None:
+        self.scripts = Scripts(lambda _: None)
+        items = [vtp.Item(b"k", b"0", 1, 0), vtp.Item(b"other", b"secret", 2, 0)]
+        self.excerpt = Excerpt(items, 1_700_000_000_123)
+
+    async def run(self, *sources, users=None, name=b"EVAL"):
+        steps = [script_step(self.scripts, [name, s.encode(), b"1", b"k"]) for s in sources]
+        pairs = list(zip(users or [User()] * len(steps), steps, strict=True))
+        return await self.scripts.run(self.excerpt, pairs)
+
+    @property
+    def values(self):
+        return [item.value for item in self.excerpt.items()]
+
+    async def pid(self):
+        await self.run("return 1")
+        return self.scripts._worker._process.pid
+
+
+@asynccontextmanager
+async def new_trial():
+    trial = Trial()
+    try:
+        yield trial
+    finally:
+        await trial.scripts.stop()
+
+
+async def check_changes_nothing(cases):
+    async with new_trial() as trial:
+        for count, (source, reason) in enumerate(cases):
+            before, error, after = await trial.run(INCR, WRITE + source, INCR)
+            assert isinstance(error, Error), source
+            assert reason in error.text, source
+            assert (before, after) == (2 * count + 1, 2 * count + 2), source
+        assert trial.values[1] == b"secret"
+
+
+async def test_a_script_that_leaves_the_sandbox_changes_nothing_and_its_batch_goes_on():
+    hidden = (
+        "os io debug package require python load loadstring loadfile dofile getfenv setfenv "
+        "collectgarbage newproxy coroutine module print"
+    )
+    await check_changes_nothing(
+        [
+            *((f"return {name}", f"global variable '{name}'") for name in hidden.split()),
+            ("x = 1", "readonly table"),
+            ("redis.call = nil", "readonly table"),
+            ("string.rep = nil", "readonly table"),
+            ("return redis.call('get', 'other')", "pass it in KEYS"),
+            ("return redis.call('del', KEYS[1], 'other')", "pass it in KEYS"),
+            ("local function f() return 1 + f() end return f()", "stack overflow"),
+            ("local t = {} t[1] = t return t", "nested too deeply"),
+            (f"local t = {{}} for i = 1, {TOKENS_MAX} do t[i] = i end return t", "elements"),
+            (
+                "local s = ('x'):rep(2^20) local t = {} for i = 1, 17 do t[i] = s end return t",
+                "larger",
+            ),
+            (
+                "local t = {} for i = 1, 200 do t[i] = KEYS[1] redis.call('mget', unpack(t)) end",
+                "too many different commands",
+            ),
+        ]
+    )
+
+
+@pytest.mark.long
+async def test_an_endless_or_huge_script_changes_nothing_and_its_batch_goes_on():
+    await check_changes_nothing(
+        [
+            ("while true do pcall(function() while true do end end) end", "more than 1 s"),
+            ("return ('a'):rep(5000):find(('a*'):rep(30) .. 'b')", "more than 1 s"),
+            ("local s = ('x'):rep(2^20) while true do s = s .. s end", "MiB of memory"),
+        ]
+    )
+
+
+async def test_a_script_leaves_nothing_behind():
+    attempts = (
+        "rawset(_G, 'left', 1) rawset(redis, 'call', 1) rawset(cjson, 'encode', 1)",
+        "table.insert(math, 1) rawset(string, 'upper', 1) KEYS[2] = 'other'",
+        "getmetatable('').__index.upper = 1",
+        "getmetatable(redis).__index.call = 1",
+        "setmetatable(_G, {})",
+        "redis.setresp(3) math.randomseed(1) return math.random(2^30)",
+    )
+    probe = """return {
+        type(redis.call), type(cjson.encode), type(rawget(_G, 'left')), type(math[1]),
+        ('a'):upper(), string.upper('b'), #KEYS, type(('').dump), type(redis.call('mget', 'k')),
+    }"""
+    async with new_trial() as trial:
+        (expected,) = await trial.run(probe)
+        *_, seeded, first, second, found = await trial.run(
+            *attempts, *["return math.random(2^30)"] * 2, probe
+        )
+        assert found == expected
+        assert encode(found, 2).count(b"nil") == 3
+        assert len({seeded, first, second}) == 3
+
+
+async def test_bytecode_is_refused_and_is_not_cached():
+    async with new_trial() as trial:
+        (error,) = await trial.run("\x1bLuaQ")
+        assert "bytecode" in error.text
+        assert trial.scripts.cache.get(cache.digest_of(b"\x1bLuaQ")) is None
+
+
+async def test_a_refused_command_undoes_its_script_and_later_ones_never_see_its_writes():
+    async with new_trial() as trial:
+        users = [User(), User(vtp.Add), User()]
+        hidden = "redis.pcall('incrby', KEYS[1], 100) return 'hidden'"
+        first, refused, last = await trial.run(INCR, hidden, INCR, users=users)
+        assert (first, refused.text.split()[0], last) == (1, "NOPERM", 2)
+
+
+async def test_a_script_does_not_run_on_a_key_that_its_user_may_not_touch():
+    async with new_trial() as trial:
+        (error,) = await trial.run("return 1", users=[User(vtp.Get, vtp.Del)])
+        assert error.text.startswith("NOPERM")
+        assert trial.scripts._worker is None
+
+
+@pytest.mark.parametrize(
+    ("name", "user", "outcome"),
+    [
+        (b"EVAL", User(), Outcome([(b":", 1)], writes=((b"SET", b"other", b"x"),))),
+        (b"EVAL", User(), Outcome([(b":", 1)], writes=((b"COPY", b"other", b"k"),))),
+        (b"EVAL", User(), Outcome([(b":", 1)], writes=((b"DEL", b"k"), (b"PEXPIREAT", b"k", b"")))),
+        (b"EVAL", User(), Outcome([(b":", 1)], commands=((b"GET",),))),
+        (b"EVAL", User(vtp.Set), Outcome([(b":", 1)], writes=((b"SET", b"k", b"x"),))),
+        (b"EVAL_RO", User(), Outcome([(b":", 1)], writes=((b"SET", b"k", b"x"),))),
+        (b"EVAL", User(), Outcome([(b":", 1), (b":", 2)])),
+        (b"EVAL", User(), Outcome([(b"*", 2), (b":", 2)])),
+        (b"EVAL", User(), Outcome([(b"*", -1)])),
+        (b"EVAL", User(), Outcome([])),
+        (b"EVAL", User(), "no outcome"),
+    ],
+)
+async def test_the_server_does_not_trust_the_worker(monkeypatch, name, user, outcome):
+    class FalseWorker:
+        is_running = True
+
+        async def receive(self):
+            return msgspec.msgpack.encode(outcome)
+
+        async def send(self, *_):
+            return True
+
+        wait_until_ready = close = send
+
+    monkeypatch.setattr(runner, "WorkerProcess", FalseWorker)
+    async with new_trial() as trial:
+        (reply,) = await trial.run("return 1", users=[user], name=name)
+        assert isinstance(reply, Error)
+        assert trial.values == [b"0", b"secret"]
+
+
+async def test_the_worker_has_no_variables_or_descriptors_of_the_server(monkeypatch, tmp_path):
+    monkeypatch.setenv("VAYLIX_PASSWORD", "hunter2")
+    with (tmp_path / "file").open("w") as file:
+        os.set_inheritable(file.fileno(), True)
+        async with new_trial() as trial:
+            home = Path("/proc", str(await trial.pid()))
+            assert "Seccomp:\t2" in (home / "status").read_text()
+            assert "Uid:\t0\t" not in (home / "status").read_text()
+            # Once it is confined, only a privileged user can look into it.
+            fresh = runner.WorkerProcess()
+            fresh._process.send_signal(signal.SIGSTOP)
+            try:
+                home = Path("/proc", str(fresh._process.pid))
+                assert b"hunter2" not in (home / "environ").read_bytes()
+                assert file.name not in {str(each.readlink()) for each in (home / "fd").iterdir()}
+            finally:
+                await fresh.close()
+
+
+def test_a_confined_process_reaches_no_file_socket_or_process(tmp_path):
+    (tmp_path / "file").touch()
+    program = """if True:
+        import os, socket, sys
+        from vaylix_resp._scripts.confinement import confine
+        assert confine()
+        path = sys.argv[1]
+        for function, *arguments in (
+            (open, path), (os.unlink, path), (socket.socket,), (os.fork,), (os.getcwd,),
+            (os.kill, os.getpid(), 0), (bytearray, 2**31),
+        ):
+            try:
+                function(*arguments)
+            except (PermissionError, MemoryError):
+                continue
+            os._exit(1)
+        os._exit(0)
+    """
+    subprocess.run([sys.executable, "-c", program, tmp_path / "file"], check=True)
+
+
+@pytest.mark.long
+async def test_a_worker_that_dies_or_hangs_is_replaced_and_one_without_a_server_ends():
+    async with new_trial() as trial:
+        os.kill(await trial.pid(), signal.SIGKILL)
+        await asyncio.to_thread(trial.scripts._worker._process.wait)
+        os.kill(await trial.pid(), signal.SIGSTOP)
+        error, count = await trial.run(INCR, INCR)
+        assert ("more than 1 s" in error.text, count) == (True, 1)
+        worker = trial.scripts._worker
+        worker._socket.close()
+        await asyncio.to_thread(worker._process.wait)
+
+
+async def test_a_worker_that_cannot_start_gives_an_error(monkeypatch, tmp_path):
+    monkeypatch.setattr(sys, "executable", str(tmp_path / "missing"))
+    async with new_trial() as trial:
+        (error,) = await trial.run(INCR)
+        assert "did not start" in error.text
+
+
+def test_the_cache_drops_what_was_used_least_recently():
+    sources = cache.ScriptCache()
+    for number in range(cache.SCRIPTS_MAX + 1):
+        sources.add(b"%d" % number, b"return")
+        sources.get(b"0")
+    assert [sources.get(name) for name in (b"0", b"1", b"2")] == [b"return", None, b"return"]
+    sources.add(b"large", bytes(cache.BYTES_MAX - 6))
+    assert [sources.get(name) for name in (b"0", b"2")] == [None, b"return"]
