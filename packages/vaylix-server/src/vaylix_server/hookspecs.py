@@ -20,6 +20,7 @@ if TYPE_CHECKING:
         StorageBackend,
         Transport,
     )
+    from vaylix_server.wire_protocols import WireProtocol
 
 __all__ = ["PROJECT_NAME", "hookimpl", "hookspec"]
 
@@ -86,4 +87,16 @@ def vaylix_data_engines() -> list[DataEngine]:  # type: ignore[empty-body]
         @hookimpl
         def vaylix_data_engines():
             return [DataEngine(name="postgres", open=PostgresStore, ...)]
+    """
+
+
+@hookspec
+def vaylix_wire_protocols() -> list[WireProtocol]:  # type: ignore[empty-body]
+    """Return protocols for clients; `--listen NAME=HOST:PORT` serves one beside VTP2.
+
+    Since 0.10. Example:
+
+        @hookimpl
+        def vaylix_wire_protocols():
+            return [WireProtocol(name="lines", new_codec=LineCodec)]
     """

@@ -23,6 +23,7 @@ __all__ = [
     "Client",
     "Codec",
     "CodecEvent",
+    "NamedRequest",
     "Pause",
     "RequestRun",
     "RunSource",
@@ -67,6 +68,12 @@ class RequestRun(msgspec.Struct, frozen=True, gc=False):
     # For the server, when it has taken a part: index and offset of the next command.
     first: int = 0
     offset: int = 0
+
+
+class NamedRequest(Request, frozen=True, gc=False):
+    """A request that the audit log and SHOW CLIENTS show under the name that the client sent."""
+
+    name: str
 
 
 class Answer(msgspec.Struct, frozen=True, gc=False):
@@ -153,22 +160,26 @@ class Client(Protocol):
         """Forget the login. Call it during a `Pause`."""
 
     def refusal(self, command: Command) -> ErrorReply | None:
-        """Return why a data command would be refused: login, quota, maintenance, memory, rights."""
+        """Return why a data command would be refused: login, quota, maintenance, memory, rights.
+
+        The rate limit and a failing audit log count, too. Call it during a `Pause`.
+        """
 
     def submit(self, command: Read | Atomic, done: Callable[[Reply], None]) -> None:
         """Carry out a command as this user, linearizably; `done` is called later.
 
-        Permissions are not checked, and nothing is audited: the service does both for the commands
-        that the client has sent, with `refusal` and `record`.
+        Reads and guards need no grant, and nothing is audited: the service asks `refusal` and calls
+        `record` for the commands that the client has sent. After the error SRV-035 the outcome is
+        unknown. It works after the connection has closed, too.
         """
 
     def record(self, name: str, refusal: ErrorReply | None = None) -> None:
-        """Count and audit a command that the codec or its service has answered."""
+        """Count, audit and charge to the rate limit a command that the plugin has answered."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WireSetting:
-    """A setting of a protocol: `--PROTOCOL-NAME` as a flag, `VAYLIX_PROTOCOL_NAME` as a variable."""
+    """A setting of a protocol, with the flag `--PROTOCOL-NAME` and `VAYLIX_PROTOCOL_NAME`."""
 
     name: str
     choices: tuple[str, ...]

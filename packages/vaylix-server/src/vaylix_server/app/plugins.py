@@ -7,7 +7,7 @@ uses pluggy.
 from __future__ import annotations
 
 import inspect
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from importlib.metadata import EntryPoint, entry_points
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
@@ -18,11 +18,15 @@ from vaylix_server.builtin import BUILTIN_PLUGINS
 from vaylix_server.builtin.ack_modes import replaceable_ack_modes
 from vaylix_server.errors import EXIT_INTERRUPTED, PluginError, SettingsError
 from vaylix_server.interfaces import AckMode, DataEngine, KeySource, StorageBackend, Transport
+from vaylix_server.settings import Choice
+from vaylix_server.settings.listen import parse_options
+from vaylix_server.wire_protocols import WireProtocol
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 
     from vaylix_server.settings import Settings
+    from vaylix_server.wire_protocols import WireSetting
 
 
 __all__ = ["ENTRY_POINT_GROUP", "PluginInfo", "Plugins", "load_plugins"]
@@ -60,6 +64,7 @@ class Plugins:
     key_sources: dict[str, KeySource]
     data_engines: dict[str, DataEngine]
     found: tuple[PluginInfo, ...]
+    wire_protocols: dict[str, WireProtocol] = field(default_factory=dict)
 
     def with_registered_names(self, settings: Settings) -> Settings:
         """Return the settings with each choice of a plugin spelled as it is registered."""
@@ -71,9 +76,9 @@ class Plugins:
             "data_engine": self.data_engines,
         }
         respelled = {
-            field: registered
-            for field, names in tables.items()
-            if (name := getattr(settings, field)) is not None
+            setting: registered
+            for setting, names in tables.items()
+            if (name := getattr(settings, setting)) is not None
             and (registered := _registered(name, names)) != name
         }
         return replace(settings, **respelled) if respelled else settings  # type: ignore[arg-type]
@@ -97,6 +102,38 @@ class Plugins:
     def data_engine(self, name: str) -> DataEngine:
         """Return the data engine of that name; raises `SettingsError` likewise."""
         return _choose("--data-engine", name, self.data_engines)
+
+    def wire_protocol(self, name: str) -> WireProtocol:
+        """Return the wire protocol of that name; raises `SettingsError` likewise."""
+        return _choose("--listen", name, self.wire_protocols)
+
+    @property
+    def wire_settings(self) -> dict[str, WireSetting]:
+        """The settings of all wire protocols, named like their flags without the leading `--`."""
+        return {
+            _option_name(protocol, setting): setting
+            for protocol in self.wire_protocols.values()
+            for setting in protocol.settings
+        }
+
+    def wire_options(self, settings: Settings) -> dict[str, dict[str, str]]:
+        """Return the value of each setting by protocol and name; raises `SettingsError`."""
+        declared = self.wire_settings
+        values = {name: setting.default for name, setting in declared.items()}
+        for name, text in parse_options(settings.protocol_options).items():
+            choice = Choice(_choose("--protocol-options", name, declared).choices)
+            try:
+                values[_registered(name, declared)] = str(choice.parse(text))
+            except ValueError as error:
+                raise SettingsError(f"invalid value {text!r} for --{name}: {error}") from None
+        return {
+            name: {each.name: values[_option_name(protocol, each)] for each in protocol.settings}
+            for name, protocol in self.wire_protocols.items()
+        }
+
+
+def _option_name(protocol: WireProtocol, setting: WireSetting) -> str:
+    return f"{protocol.name}-{setting.name}".lower().replace("_", "-")
 
 
 def load_plugins(
@@ -139,6 +176,7 @@ def load_plugins(
         ack_modes=dict(sorted((replaceable_ack_modes() | ack_modes).items())),
         key_sources=collect("vaylix_key_providers", KeySource),
         data_engines=collect("vaylix_data_engines", DataEngine),
+        wire_protocols=collect("vaylix_wire_protocols", WireProtocol),
         found=tuple(replace(info, problem=problems.get(info.name, info.problem)) for info in found),
     )
 

@@ -15,6 +15,7 @@ from vaylix_server.app.composition import ENGINE_IN_CLUSTER, Composition, Founda
 from vaylix_server.app.housekeeping import Housekeeping
 from vaylix_server.app.plugins import Plugins, load_plugins
 from vaylix_server.app.startup_log import announce
+from vaylix_server.app.wire_listeners import WireListeners
 from vaylix_server.builtin.storage_wal import check_key_variable
 from vaylix_server.cluster.members.bootstrap import unfit_backend
 from vaylix_server.commands.caller import Caller
@@ -40,6 +41,7 @@ if TYPE_CHECKING:
     from vaylix_server.commands.services import Services
     from vaylix_server.interfaces import DataEngine, Listener
     from vaylix_server.settings import Settings
+    from vaylix_server.wire_protocols import WireProtocol
     from vaylix_storage.backend import Storage
 
 __all__ = ["Server", "compose"]
@@ -65,6 +67,7 @@ class Server:
         self.log = self._log = log
         self._transport = plugins.transport(settings.transport)
         self._backend = plugins.storage_backend(settings.storage_backend)
+        self._wire = WireListeners(settings, plugins, log)
         metrics = Metrics()
         if settings.http_bind is not None:
             metrics.histograms = Histograms()
@@ -108,6 +111,13 @@ class Server:
         """Where clients reach the server: the first of its addresses."""
         return self.listener.address
 
+    def listener_of(self, protocol: str) -> Listener:
+        """Return the first listener of a protocol in `--listen`; its `address` has the port."""
+        for name, listener in self._wire.bound:
+            if name == protocol:
+                return listener
+        raise LookupError(f"the server does not listen for {protocol}")
+
     @property
     def services(self) -> Services:
         """What sessions share, between start and stop."""
@@ -147,6 +157,7 @@ class Server:
         self._certificates.load()
         if self._transport.name == "tcp":
             await self._look_up_bind_hosts()
+            await self._wire.look_up_hosts()
         if self._backend.name == "memory" and self._settings.forms_cluster:
             raise unfit_backend(self._settings)
         if self._backend.name == "wal":
@@ -165,6 +176,7 @@ class Server:
             listener = await self._listen()
             opened.push_async_callback(listener.wait_closed)
             opened.callback(listener.stop_accepting)
+            await self._wire.bind(self._transport, listener, self._make_wire_session)
             self._composition = self._foundation.open(opened)
             services = self._composition.services
             opened.push_async_callback(services.snapshotter.close)
@@ -181,6 +193,11 @@ class Server:
                 await self.http.start(self._settings.http_bind)
                 self._log.info("server.startup", f"metrics at http://{self.http.address}/metrics")
                 opened.push_async_callback(self.http.stop)
+            opened.push_async_callback(self._wire.stop)
+            await self._wire.start()
+            services.diagnostics.listening = [
+                f"{name}={each.address}" for name, each in self._wire.bound
+            ]
             try:
                 await listener.start_accepting()
             except OSError as error:
@@ -196,7 +213,7 @@ class Server:
             listener.add(local)
         self._housekeeping = Housekeeping(services, self._certificates)
         self._housekeeping.start()
-        announce(self._composition, listener, self._plugins, self._backend)
+        announce(self._composition, listener, self._plugins, self._backend, self._wire.bound)
 
     async def stop(self) -> None:
         """Stop accepting, answer what is in flight, sync, and mark the log as cleanly closed.
@@ -222,6 +239,7 @@ class Server:
             services.cluster.forwarding.receiver.begin_stop()
         await services.run_path.drain()
         await self.registry.wait_until_empty(timeout_seconds=seconds_left(CLIENTS_SHARE))
+        await self._wire.stop(seconds_left(WORK_SHARE))
         await services.tasks.close(timeout_seconds=seconds_left(WORK_SHARE))
         await services.run_path.drain()
         if services.engine is not None:
@@ -289,7 +307,13 @@ class Server:
         )
 
     def _make_session(self) -> asyncio.Protocol:
-        session = Session(Caller(self.services), self.registry)
+        return self._with_tls(Session(Caller(self.services), self.registry))
+
+    def _make_wire_session(self, protocol: WireProtocol) -> asyncio.Protocol:
+        session = self._wire.new_session(protocol, self.services, self.registry)
+        return _Refusal() if session is None else self._with_tls(session)
+
+    def _with_tls(self, session: Session) -> asyncio.Protocol:
         context = self._certificates.context
         protocol = session if context is None else TlsStream(context, session, self._tls_inbox)
         # Both have the interface, but not the base class.
@@ -350,6 +374,13 @@ class Server:
         if self._backend.is_durable:
             return "everything acknowledged is on disk"
         return f"--storage-backend {self._backend.name} keeps nothing"
+
+
+class _Refusal(asyncio.Protocol):
+    """Closes a connection for which there is no session."""
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        transport.close()
 
 
 def _choose_engine(settings: Settings, plugins: Plugins) -> DataEngine | None:

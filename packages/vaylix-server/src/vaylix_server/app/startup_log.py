@@ -12,11 +12,13 @@ from vaylix_server.status.native import IS_NATIVE, explain_slowness
 from vaylix_server.system.clock import JUMP_MS_MAX
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from vaylix_server.app.composition import Composition
     from vaylix_server.app.plugins import Plugins
     from vaylix_server.commands.services import Services
     from vaylix_server.connections.listeners import Listeners
-    from vaylix_server.interfaces import StorageBackend
+    from vaylix_server.interfaces import Listener, StorageBackend
     from vaylix_server.settings import Settings
     from vaylix_server.telemetry.event_log import EventLog
     from vaylix_server.write.engine import Engine
@@ -25,7 +27,11 @@ __all__ = ["announce"]
 
 
 def announce(
-    composition: Composition, listeners: Listeners, plugins: Plugins, backend: StorageBackend
+    composition: Composition,
+    listeners: Listeners,
+    plugins: Plugins,
+    backend: StorageBackend,
+    further: Sequence[tuple[str, Listener]] = (),
 ) -> None:
     """Log all lines; the one with the address comes when the server can be used."""
     services = composition.services
@@ -35,7 +41,11 @@ def announce(
     _warn_of_plugins(log, settings, plugins)
     for note in composition.storage.notes:
         log.info("server.startup", note)
-    _warn_of_risks(composition, listeners)
+    _warn_of_risks(
+        composition, ", ".join([listeners.address, *(each.address for _, each in further)])
+    )
+    for name, listener in further:
+        log.info("server.startup", f"serving {name} at {listener.address}")
     if not IS_NATIVE:
         log.info("server.startup", explain_slowness())
     if services.engine is not None:
@@ -120,11 +130,11 @@ def _warn_of_clock(composition: Composition) -> None:
     )
 
 
-def _warn_of_risks(composition: Composition, listeners: Listeners) -> None:
+def _warn_of_risks(composition: Composition, addresses: str) -> None:
     log, settings = composition.services.log, composition.services.settings
-    is_exposed = any(map(_is_exposed, listeners.address.split(", ")))
+    is_exposed = any(map(_is_exposed, addresses.split(", ")))
     warn = log.error if is_exposed else log.warning
-    who = f"every host that reaches {listeners.address}" if is_exposed else "every local process"
+    who = f"every host that reaches {addresses}" if is_exposed else "every local process"
     if settings.disable_auth:
         warn("server.security", f"authentication is disabled: {who} can do everything")
     elif not composition.is_password_current:

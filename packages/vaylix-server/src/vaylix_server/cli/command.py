@@ -24,6 +24,7 @@ from vaylix_server.cli.options import (
     ServerCommand,
     server_options,
 )
+from vaylix_server.cli.protocol_flags import declared_choices
 from vaylix_server.cli.tools import (
     OutputError,
     audit,
@@ -68,9 +69,9 @@ def _serve(
                 raise click.UsageError("server flags cannot be used with this command")
             read_configuration(flags, {})
         signal.pthread_sigmask(signal.SIG_UNBLOCK, DEFERRED_SIGNALS)
-        ctx.obj = partial(read_configuration, flags, os.environ, config)
+        ctx.obj = partial(read_configuration, flags, os.environ, config, declared=declared_choices)
         return
-    configuration = read_configuration(flags, os.environ, config)
+    configuration = read_configuration(flags, os.environ, config, declared=declared_choices)
     try:
         sys.exit(run_server(configuration.settings, notes=configuration.notes))
     except OSError as error:

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import dataclasses
+import os
 import sys
+from itertools import pairwise
 from typing import TYPE_CHECKING, Any
 
 import click
 from click.shell_completion import CompletionItem
 
+from vaylix_server.cli.protocol_flags import protocol_options
 from vaylix_server.errors import ServerError, SettingsError
 from vaylix_server.settings import (
     Choice,
@@ -69,6 +72,7 @@ class ServerCommand(click.Group):
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         """Reject repeated flags, then parse."""
+        self._add_protocol_options(args)
         options = {
             name: param
             for param in self.params
@@ -91,6 +95,18 @@ class ServerCommand(click.Group):
                 position += not option.is_flag and not equals
             position += 1
         return super().parse_args(ctx, args)
+
+    def _add_protocol_options(self, args: list[str]) -> None:
+        """Add the flags of plugins if one may be needed: for `--help`, or for an unknown flag."""
+        known = {name for param in self.params for name in param.opts}
+        words = [part for arg in args for part in arg.split("=", 1)]
+        if args[:1] and args[0] in self.commands:
+            return
+        if all(word in known for word in words if word.startswith("--")):
+            return
+        disabled = [value for flag, value in pairwise(words) if flag == "--disable-plugins"]
+        text = ",".join(disabled) or os.environ.get("VAYLIX_DISABLE_PLUGINS", "")
+        self.params += [each for each in protocol_options(text) if each.opts[0] not in known]
 
     def invoke(self, ctx: click.Context) -> object:
         """Run the server or a tool; exit with a message on a `ServerError`."""

@@ -31,6 +31,7 @@ from vaylix_protocol.commands import CommandBase
 from vaylix_server.commands.actions import Action, Poll, Read, Start, Submit
 from vaylix_server.plain_requests import PlainRun
 from vaylix_server.system.system_time import wall_ms
+from vaylix_server.wire_protocols import NamedRequest
 from vaylix_storage import Answer, AtomicResult, CommandFailure
 from vaylix_storage.commands import Get, ReadPrefix
 
@@ -81,6 +82,7 @@ _MODES: Final[Mapping[type[object], str]] = MappingProxyType(
     {vtp.MaintenanceOn: "true", vtp.MaintenanceOnFor: "true", vtp.MaintenanceOff: "false"}
 )
 _RECORDED: Final = frozenset((*_NAMED, *_MODES))
+_UNWRITABLE: Final = error_reply(ErrorCode.SERVER_IO_FAILED, err="the audit log cannot be written")
 # Templates of `command` events that a connection keeps. Not Final: a test lowers it.
 TEMPLATES_MAX = 32
 # Constants, since the enum would be searched for each event.
@@ -160,7 +162,7 @@ class RequestAudit:
             if isinstance(request.command, (vtp.Ping, vtp.Health)):
                 # A failed probe would restart the server, and lose the events that wait.
                 return self._probe(request, decide(request))
-            return error_reply(ErrorCode.SERVER_IO_FAILED, err="the audit log cannot be written")
+            return _UNWRITABLE
         action = decide(request)
         if isinstance(action, Start):
             return Start(lambda answer: action.begin(self._recording(request, started, answer)))
@@ -181,6 +183,22 @@ class RequestAudit:
         if isinstance(action, Reply):
             self._record(request, started, self._caller.username, *_status_of_reply(action))
         return action
+
+    def refusal(self) -> ErrorReply | None:
+        """Return why a data command could not be recorded, if it has to be."""
+        return _UNWRITABLE if self._records_all and self._trail.refuses else None
+
+    def note(self, name: str, refusal: ErrorReply | None) -> None:
+        """Record a command that the plugin of a wire protocol has answered."""
+        code = None if refusal is None else refusal.code
+        if refusal is _UNWRITABLE or not (self._records_all or code in _ALWAYS):
+            return
+        opcode = "RATE_LIMIT" if code == ErrorCode.RATE_LIMITED.code else name
+        status = _OK if refusal is None else AuditStatus.ERROR
+        template = self._command(self._caller.username, opcode, status, code)
+        # Others may have been answered without asking `refusal`, and must not fill the queue.
+        is_admitted = self._records_all and not self._trail.refuses
+        self._trail.add((template, wall_ms(), NIL_REQUEST.bytes, 0), is_admitted=is_admitted)
 
     def _probe(self, request: Request, action: Action) -> Action:
         """Record a request that was not admitted, if the queue has capacity for its event."""
@@ -235,6 +253,8 @@ class RequestAudit:
             return
         command = request.command
         opcode = "DECODE" if isinstance(command, InvalidPayload) else command.opcode.name
+        if isinstance(request, NamedRequest):
+            opcode = request.name
         if code == ErrorCode.RATE_LIMITED.code:
             opcode = "RATE_LIMIT"
         latency_ms = round((time.monotonic() - started) * 1000)
@@ -264,7 +284,8 @@ class RequestAudit:
         details = {"result": "succeeded" if result.succeeded else "conflict"}
         if result.is_repeat:
             details["repeat"] = "true"
-        template = self._new_template("command", details, user, "ATOMIC", _OK, None)
+        opcode = request.name if isinstance(request, NamedRequest) else "ATOMIC"
+        template = self._new_template("command", details, user, opcode, _OK, None)
         latency_ms = round((time.monotonic() - started) * 1000)
         self._trail.add((template, wall_ms(), request.request_id, latency_ms), is_admitted=True)
 

@@ -9,6 +9,7 @@ from vaylix_protocol import ErrorCode, ErrorReply
 from vaylix_server.access import Permission, Rights
 from vaylix_server.access.authenticator import Presence
 from vaylix_server.access.passwords import verify_password
+from vaylix_server.limits.rate_limit import TokenBucket
 from vaylix_server.telemetry.event_log import trace_of
 
 if TYPE_CHECKING:
@@ -67,6 +68,12 @@ class Caller:
         # The password hash of a login that was checked against users which may be outdated.
         self.unconfirmed_hash: str | None = None
         self.transaction: Transaction | None = None
+        # The name of its last command, if its protocol has names of its own.
+        self.last_name: str | None = None
+        self.bucket: TokenBucket | None = None
+        if (rate := services.settings.requests_per_second) is not None:
+            now = services.loop.time()
+            self.bucket = TokenBucket(rate=rate, burst=services.settings.burst, now=now)
         # The keys for which runs need no dispatcher; None if there are none.
         self.fast_path_gets: KeyCover | None = None
         self.fast_path_sets: KeyCover | None = None
@@ -164,6 +171,13 @@ class Caller:
         if not self.services.settings.disable_auth:
             self._logged_user = username
             self.rights = self.services.access.rights(username)
+        self._choose_path()
+
+    def log_out(self) -> None:
+        """Be a client without a login again."""
+        self.username = self._logged_user = self.unconfirmed_hash = self.transaction = None
+        if not self.services.settings.disable_auth:
+            self.rights = None
         self._choose_path()
 
     def refresh_rights(self) -> None:

@@ -8,7 +8,7 @@ reply, and later ones are not made.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 from uuid import UUID
 
 import vaylix_protocol as vtp
@@ -21,9 +21,9 @@ from vaylix_server.commands.handlers import prefixes, transactions
 from vaylix_server.commands.spec import DataCommand, ServerCommand
 from vaylix_server.commands.table import COMMANDS
 from vaylix_server.limits.memory import may_grow
-from vaylix_server.limits.rate_limit import TokenBucket
 from vaylix_server.state.machine import BASELINE_VERSION
-from vaylix_storage.commands import Ping, ReadPrefix
+from vaylix_server.write.not_executed import OUT_OF_ORDER
+from vaylix_storage.commands import Atomic, Command, Ping, ReadPrefix
 from vaylix_storage.operations import is_write
 
 if TYPE_CHECKING:
@@ -42,16 +42,10 @@ class Dispatcher:
         self._has_engine = services.engine is not None
         self._payload_bytes_max = services.settings.max_request_payload_bytes
         self._freshness = Freshness(caller)
-        self._bucket: TokenBucket | None = None
+        self._bucket = caller.bucket
         # Set for the readiness probe, whose login may take the only token. Anybody can claim to be
         # the probe, so it holds for one request.
         self.has_free_health_check = False
-        rate = services.settings.requests_per_second
-        if rate is not None:
-            self._bucket = TokenBucket(
-                rate=rate, burst=services.settings.burst, now=services.loop.time()
-            )
-
         self.audit = None if services.audit is None else RequestAudit(services.audit, caller)
 
     def handle(self, request: Request) -> Action:
@@ -64,6 +58,49 @@ class Dispatcher:
         """Count and record a request that is refused without its checks."""
         self._services.metrics.requests += 1
         return reply if self.audit is None else self.audit.watch(request, lambda _: reply)
+
+    # For commands that the plugin of a wire protocol answers itself.
+
+    def refusal(self, request: Request) -> ErrorReply | None:
+        """Return why a data command would be refused; `record` takes its token of the rate."""
+        record = COMMANDS[type(cast("vtp.Command", request.command))]
+        if not isinstance(record, DataCommand):
+            raise TypeError(f"{type(request.command).__name__} is no data command")
+        if self.audit is not None and (refusal := self.audit.refusal()) is not None:
+            return refusal
+        if self._bucket is not None and not self._bucket.has_token(self._services.loop.time()):
+            return error_reply(ErrorCode.RATE_LIMITED)
+        command = record.translate(request.command)
+        refusal = self._refuse_data(record, command, request, None, command)
+        if refusal is None and self._caller.is_behind_gap and is_write(command):
+            return OUT_OF_ORDER
+        return refusal
+
+    def may_be_obsolete(self, request: Request, refusal: ErrorReply) -> bool:
+        """Return whether a node that is current might admit the request."""
+        return self._freshness.may_be_obsolete(request, refusal)
+
+    def decide_internal(self, request: Request, *, reads_freely: bool) -> Action:
+        """Return the action for a READ or ATOMIC of a `Submission`."""
+        record = COMMANDS[type(cast("vtp.Command", request.command))]
+        assert isinstance(record, DataCommand)
+        if self._caller.transaction is not None:
+            return error_reply(ErrorCode.UNSUPPORTED_COMMAND)
+        command = record.translate(request.command)
+        granted = _writes_of(command) if reads_freely else command
+        refusal = self._refuse_data(record, command, request, None, granted)
+        handle = record.handle_with_engine if self._has_engine else record.handle
+        return refusal or handle(self._caller, command, request.payload_bytes)
+
+    def record(self, name: str, refusal: ErrorReply | None) -> None:
+        """Count and audit a command."""
+        metrics = self._services.metrics
+        metrics.requests += 1
+        metrics.error_replies += refusal is not None
+        if self._bucket is not None:
+            self._bucket.take(self._services.loop.time())
+        if self.audit is not None:
+            self.audit.note(name, refusal)
 
     def _decide(self, request: Request) -> Action:
         """Return the refusal of a request, or the decision of its handler."""
@@ -92,9 +129,23 @@ class Dispatcher:
         return self._decide_server(record, command, request)
 
     def _decide_data(self, record: DataCommand, request: Request) -> Action:
-        """Check the log command that the request stands for, as it is checked again at apply."""
-        services, caller = self._services, self._caller
         command = record.translate(request.command)
+        refusal = self._refuse_data(record, command, request, self._caller.transaction, command)
+        if refusal is not None:
+            return refusal
+        handle = record.handle_with_engine if self._has_engine else record.handle
+        return handle(self._caller, command, request.payload_bytes)
+
+    def _refuse_data(
+        self,
+        record: DataCommand,
+        command: Command,
+        request: Request,
+        transaction: Transaction | None,
+        granted: Command,
+    ) -> ErrorReply | None:
+        """Check a log command, as it is checked again at apply; `granted` is what needs rights."""
+        services, caller = self._services, self._caller
         refusal = services.limits.refuse(command) or self._refuse_session(
             needs_login=not isinstance(command, Ping)
         )
@@ -102,7 +153,6 @@ class Dispatcher:
             return refusal
         if services.maintenance.is_on and is_write(command):
             return services.maintenance.refuse()
-        transaction = caller.transaction
         if transaction is not None and not (
             record.is_queueable and transaction.can_queue(request.payload_bytes)
         ):
@@ -112,13 +162,10 @@ class Dispatcher:
         if services.memory.is_full and may_grow(command):
             return services.memory.refuse()
         rights = caller.rights
-        if rights is not None and not rights.is_admin and not may_apply(command, rights):
+        if rights is not None and not rights.is_admin and not may_apply(granted, rights):
             return _refuse_rights(command)
         refusal = services.run_path.data_refusal
-        if refusal is not None and is_write(command):
-            return refusal
-        handle = record.handle_with_engine if self._has_engine else record.handle
-        return handle(caller, command, request.payload_bytes)
+        return refusal if refusal is not None and is_write(command) else None
 
     def _decide_server(
         self, record: ServerCommand, command: vtp.Command, request: Request
@@ -218,6 +265,13 @@ def _refuse_queueing(transaction: Transaction, request: Request) -> ErrorReply:
     """Refuse a request that a transaction has no capacity for, or that is never queued."""
     fits = transaction.can_queue(request.payload_bytes)
     return error_reply(ErrorCode.UNSUPPORTED_COMMAND if fits else ErrorCode.QUOTA_EXCEEDED)
+
+
+def _writes_of(command: Command) -> Command:
+    """Return a READ or ATOMIC without its reads and guards."""
+    if not isinstance(command, Atomic):
+        return Atomic((), (), None)
+    return Atomic((), tuple([part for part in command.commands if is_write(part)]), command.once)
 
 
 def _refuse_rights(command: object) -> ErrorReply:

@@ -98,7 +98,7 @@ class Freshness:
         if caller.unconfirmed_hash is not None and (kind in _CHANGES or _is_data(request)):
             return self._repeated_failure() or self._retry(request, needs_index=True)
         action = self._check_in_order(request, check)
-        if not isinstance(action, ErrorReply) or not self._may_be_obsolete(request, action):
+        if not isinstance(action, ErrorReply) or not self.may_be_obsolete(request, action):
             return action
         if self._received_count == caller.received_count:
             return (self._failure if _is_data(request) else None) or action
@@ -130,7 +130,8 @@ class Freshness:
         is_covered = self._needs_index and self._received_count == self._caller.received_count
         return self._failure if is_covered else None
 
-    def _may_be_obsolete(self, request: Request, refusal: ErrorReply) -> bool:
+    def may_be_obsolete(self, request: Request, refusal: ErrorReply) -> bool:
+        """Return whether an entry that is not applied here yet may have ended the reason."""
         if refusal.code == _MAINTENANCE:
             return self._caller.services.maintenance.node_reason is None
         if refusal.code == _INACTIVE:

@@ -22,6 +22,10 @@ class TokenBucket:
         self._tokens = float(burst)
         self._updated = now
 
+    def has_token(self, now: float) -> bool:
+        """Return whether `take` would succeed at time `now`."""
+        return self._tokens + max(0.0, now - self._updated) * self._rate >= 1.0
+
     def take(self, now: float) -> bool:
         """Take one token at time `now`; return False if there is none."""
         refill = max(0.0, now - self._updated) * self._rate

@@ -8,6 +8,7 @@ from vaylix_server.errors import SettingsError
 from vaylix_server.settings.addresses import is_loopback, is_wildcard
 from vaylix_server.settings.audit import Audit
 from vaylix_server.settings.limits import Limits
+from vaylix_server.settings.listen import parse_options
 from vaylix_server.settings.network import Network
 from vaylix_server.settings.operations import Operations
 from vaylix_server.settings.replication import Replication
@@ -29,13 +30,15 @@ class Settings(Operations, Audit, Replication, Limits, Security, Storage, Tls, N
         Limits.check(self)
         Tls.check(self)
         Operations.check(self)
+        parse_options(self.protocol_options)
+        hosts = (*self.bind_hosts, *(endpoint.host for endpoint in self.endpoints))
         if self.forms_cluster:
             Replication.check_cluster(self)
-            is_private = self.names_only_loopback and all(map(is_loopback, self.bind_hosts))
+            is_private = self.names_only_loopback and all(map(is_loopback, hosts))
             if self.has_default_peer_credentials and not is_private:
                 raise SettingsError(
-                    "a cluster cannot use the default credentials unless --bind and the addresses "
-                    "of all nodes are loopback: set --replication-password, or "
+                    "a cluster cannot use the default credentials unless --bind, --listen and the "
+                    "addresses of all nodes are loopback: set --replication-password, or "
                     "--user and --password-file, to the same values on every node"
                 )
         if not (self.user and self.password and all(self.bind_hosts)):

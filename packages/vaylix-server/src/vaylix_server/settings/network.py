@@ -12,6 +12,7 @@ from vaylix_server.settings.kinds import (
     Text,
     setting,
 )
+from vaylix_server.settings.listen import Endpoint, parse_endpoints
 
 __all__ = ["Network"]
 
@@ -76,6 +77,29 @@ class Network:
         default=False,
         metadata=setting(Switch(), "Never negotiate zstd compression."),
     )
+    listen: str | None = field(
+        default=None,
+        metadata=setting(
+            Text(1),
+            "Further wire protocols to serve, each as NAME=HOST:PORT, comma separated; "
+            "`vaylix plugins list` shows the names.",
+        )
+        | {"repeatable": True},
+    )
+    protocol_options: str | None = field(
+        default=None,
+        metadata=setting(
+            Text(1),
+            "Settings of those protocols, each as PROTOCOL-NAME=VALUE, comma separated. Each has a "
+            "flag of its own, too.",
+        )
+        | {"repeatable": True},
+    )
+
+    @property
+    def endpoints(self) -> tuple[Endpoint, ...]:
+        """The parts of `listen`."""
+        return parse_endpoints(self.listen)
 
     @property
     def bind_hosts(self) -> tuple[str, ...]:

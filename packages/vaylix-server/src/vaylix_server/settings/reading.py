@@ -25,7 +25,7 @@ from vaylix_server.settings.unknown_names import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Mapping
+    from collections.abc import Callable, Iterable, Mapping
 
 __all__ = ["Configuration", "flag_of", "read_configuration", "settings_from_text", "variable_of"]
 
@@ -91,14 +91,21 @@ def settings_from_text(flags: Mapping[str, str], environ: Mapping[str, str]) -> 
 
 
 def read_configuration(
-    flags: Mapping[str, str], environ: Mapping[str, str], config: str | None = None
+    flags: Mapping[str, str],
+    environ: Mapping[str, str],
+    config: str | None = None,
+    *,
+    declared: Callable[[str], Mapping[str, Choice]] | None = None,
 ) -> Configuration:
     """Build the settings from texts: `flags` by field name, `environ` by variable.
 
     `config` is the path of a TOML file, by default that of the variable `VAYLIX_CONFIG`. Raises
     `SettingsError` naming the flag, variable or file, the value, and what would be accepted.
+
+    `declared` gets the value of `--disable-plugins`, and returns the settings of wire protocols,
+    named like fields. It loads plugins, so it is called only if some name is no field.
     """
-    notes = list(unknown_variables(environ, _FIELDS))
+    notes: list[str] = []
     port = environ.get("VAYLIX_PORT", "")
     if is_kubernetes_port(port):
         environ = {name: text for name, text in environ.items() if name != "VAYLIX_PORT"}
@@ -107,20 +114,32 @@ def read_configuration(
         config = _path_text(config, "--config", notes)
     elif CONFIG_VARIABLE in environ:
         config = _path_text(environ[CONFIG_VARIABLE], CONFIG_VARIABLE, notes)
-    file = {} if config is None else _read_file(Path(config))
+    table = {} if config is None else _read_table(Path(config))
+    choices: Mapping[str, Choice] = {}
+    if declared is not None and _has_unknown((*flags, *table), environ):
+        disabled = environ.get("VAYLIX_DISABLE_PLUGINS", table.get("disable-plugins", ""))
+        choices = declared(flags.get("disable_plugins", str(disabled)))
+    kinds = {name: setting.metadata["kind"] for name, setting in _FIELDS.items()} | dict(choices)
+    notes[:0] = unknown_variables(environ, kinds)
+    file = _texts_of(table, kinds, config)
     given: dict[str, _Given] = {}
-    for setting in _FIELDS.values():
-        variable = variable_of(setting.name)
+    for name in kinds:
+        variable = variable_of(name)
         sources = (
-            (file, setting.name, f"{flag_of(setting.name)[2:]} in {config}"),
+            (file, name, f"{flag_of(name)[2:]} in {config}"),
             (environ, variable, variable),
-            (flags, setting.name, flag_of(setting.name)),
+            (flags, name, flag_of(name)),
         )
         for rank, (texts, key, source) in reversed(tuple(enumerate(sources))):
             if key in texts:
-                value = _parse(setting, texts[key], source, notes)
-                given[setting.name] = _Given(value, source, rank)
+                value = (
+                    _choose(choices[name], texts[key], source)
+                    if name in choices
+                    else _parse(_FIELDS[name], texts[key], source, notes)
+                )
+                given[name] = _Given(value, source, rank)
                 break
+    _gather_protocol_options(given, choices)
     _refuse_disk_settings_in_memory(given)
     _read_secret_file(given, notes, "password", "password")
     _read_secret_file(given, notes, "replication_password", "replication password")
@@ -135,6 +154,33 @@ def read_configuration(
         )
     origins = {name: one.source for name, one in given.items()}
     return Configuration(settings=settings, origins=origins, notes=tuple(notes))
+
+
+def _has_unknown(names: Iterable[str], environ: Mapping[str, str]) -> bool:
+    is_known = all(name.replace("-", "_") in _FIELDS for name in names)
+    return not is_known or any(unknown_variables(environ, _FIELDS))
+
+
+def _choose(choice: Choice, text: str, source: str) -> object:
+    try:
+        return choice.parse(unwrapped(text))
+    except ValueError as error:
+        raise SettingsError(f"invalid value {text!r} for {source}: {error}") from None
+
+
+def _gather_protocol_options(given: dict[str, _Given], names: Iterable[str]) -> None:
+    """Move the settings of wire protocols into their common field, where the last one wins."""
+    parts = [given["protocol_options"]] if "protocol_options" in given else []
+    parts += [
+        one._replace(value=f"{flag_of(name)[2:]}={one.value}")
+        for name in names
+        if (one := given.pop(name, None)) is not None
+    ]
+    if parts:
+        parts.sort(key=lambda part: part.rank)
+        text = ",".join(str(part.value) for part in parts)
+        sources = ", ".join(part.source for part in parts)
+        given["protocol_options"] = _Given(text, sources, parts[-1].rank)
 
 
 def _parse(setting: dataclasses.Field[object], text: str, source: str, notes: list[str]) -> object:
@@ -184,26 +230,31 @@ def _read_text(path: Path, what: str) -> str:
         raise SettingsError(str(error)) from None
 
 
-def _read_file(path: Path) -> dict[str, str]:
-    """Return the texts of a TOML file by field name."""
+def _read_table(path: Path) -> dict[str, object]:
     try:
-        table = tomllib.loads(_read_text(path, "the configuration file"))
+        return tomllib.loads(_read_text(path, "the configuration file"))
     except tomllib.TOMLDecodeError as error:
         raise SettingsError(
             f"the configuration file {path} is not TOML: {error}; each line is `name = value`, "
             'with text and units in quotes: `max-memory-bytes = "8Gi"`'
         ) from None
-    names = {flag_of(name)[2:]: name for name in _FIELDS}
+
+
+def _texts_of(
+    table: Mapping[str, object], kinds: Mapping[str, object], path: str | None
+) -> dict[str, str]:
+    """Return the texts of a TOML file by field name."""
+    names = {flag_of(name)[2:]: name for name in kinds}
     texts = {}
     for key, value in table.items():
         if key not in names:
-            nearest = nearest_name(key, _FIELDS)
+            nearest = nearest_name(key, kinds)
             hint = "" if nearest is None else f"; did you mean {flag_of(nearest)[2:]}?"
             raise SettingsError(
                 f"unknown setting {key!r} in {path}; settings are named like their flags, "
                 f"without the leading --{hint}"
             )
-        types, expected = _TOML_TYPES[type(_FIELDS[names[key]].metadata["kind"])]
+        types, expected = _TOML_TYPES[type(kinds[names[key]])]
         # Not isinstance: a bool is an int, too.
         if type(value) not in types:
             raise SettingsError(f"{key} in {path} must be {expected}")

@@ -32,7 +32,7 @@ _OF_KUBERNETES: Final = re.compile(
     r".*_(SERVICE_HOST|SERVICE_PORT(_\w+)?|PORT_[0-9]+_(TCP|UDP|SCTP)(_PROTO|_PORT|_ADDR)?)"
 )
 # Habits from other servers, which no spelling distance finds.
-_SYNONYMS: Final = {"tls": "ssl", "host": "bind", "listen": "bind", "dir": "data_dir"}
+_SYNONYMS: Final = {"tls": "ssl", "host": "bind", "dir": "data_dir"}
 
 
 def is_kubernetes_port(text: str) -> bool:

@@ -61,6 +61,8 @@ class Diagnostics:
         cluster: ClusterNode | None = None,
     ) -> None:
         self.usage = usage
+        # NAME=ADDRESS of each listener of `--listen`.
+        self.listening: list[str] = []
         self._cluster = cluster
         self._settings = settings
         self._storage = storage
@@ -201,6 +203,7 @@ class Diagnostics:
             else ConnectionSettings().compression_threshold_bytes
         )
         return {
+            **({"transport.listen": ",".join(self.listening)} if self.listening else {}),
             "transport.protocol_magic": "VTP2",
             "transport.protocol_version": 2,
             "transport.compression": compression,

@@ -143,6 +143,15 @@ class MemoryServer:
         listener.connect(lambda: client)
         return client
 
+    def open_stream(self, protocol: str) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        """Connect to a protocol in `Settings.listen`, whose host and port are ignored."""
+        listener = self.server.listener_of(protocol)
+        assert isinstance(listener, MemoryListener)
+        reader = asyncio.StreamReader()
+        stream = asyncio.StreamReaderProtocol(reader)
+        transport = listener.connect(lambda: stream)
+        return reader, asyncio.StreamWriter(transport, stream, reader, asyncio.get_running_loop())
+
     async def handshake(self, settings: ConnectionSettings | None = None) -> WireClient:
         """Connect a client and perform the handshake."""
         client = self.connect(settings)

@@ -173,6 +173,7 @@ class ServerProcess:
         )
         self.lines: list[str] = []
         self._address: tuple[str, int] | None = None
+        self._further: dict[str, tuple[str, int]] = {}
         self._listening = threading.Event()
         self._reader = threading.Thread(target=self._follow_output, daemon=True)
         self._reader.start()
@@ -215,6 +216,10 @@ class ServerProcess:
         assert self._address is not None
         return self._address
 
+    def address_of(self, protocol: str) -> tuple[str, int]:
+        """Return host and port of a protocol in `--listen`, which may have asked for port 0."""
+        return self._further[protocol]
+
     def client(self) -> SocketClient:
         """Return a connected client that has not authenticated."""
         return SocketClient(self.address)
@@ -254,6 +259,8 @@ class ServerProcess:
         assert self._process.stdout is not None
         for line in self._process.stdout:
             self.lines.append(line.rstrip("\n"))
+            if further := re.search(r"serving (\S+) at (\S+):(\d+)", line):
+                self._further.setdefault(further[1], (further[2], int(further[3])))
             found = re.search(r"listening on (\S+):(\d+)", line)
             if found:
                 self._address = (found[1], int(found[2]))

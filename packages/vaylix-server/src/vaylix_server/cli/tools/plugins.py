@@ -40,3 +40,6 @@ def list_command(read: Callable[[], Configuration]) -> None:
     emit(f"--write-ack-mode: {', '.join(found.ack_modes)}")
     emit(f"--key-provider: {', '.join(found.key_sources)}")
     emit(f"--data-engine: {', '.join(found.data_engines) or 'none is installed'}")
+    emit(f"--listen: {', '.join(found.wire_protocols) or 'none is installed'}")
+    for name, setting in found.wire_settings.items():
+        emit(f"--{name}: {', '.join(setting.choices)}")

@@ -1,0 +1,131 @@
+"""The ports of `--listen`, and the services of their protocols."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+from functools import partial
+from typing import TYPE_CHECKING
+
+from vaylix_server.commands.caller import Caller
+from vaylix_server.connections.checked_codec import CheckedCodec
+from vaylix_server.connections.codec_client import CodecClient
+from vaylix_server.connections.session import Session
+from vaylix_server.errors import PluginError, ServerError, StartupError
+from vaylix_server.telemetry.event_log import trace_of
+from vaylix_server.wire_protocols import ServiceContext
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from vaylix_server.app.plugins import Plugins
+    from vaylix_server.commands.services import Services
+    from vaylix_server.connections.listeners import Listeners
+    from vaylix_server.connections.registry import SessionRegistry
+    from vaylix_server.interfaces import Listener, Transport
+    from vaylix_server.settings import Settings
+    from vaylix_server.settings.listen import Endpoint
+    from vaylix_server.telemetry.event_log import EventLog
+    from vaylix_server.wire_protocols import Service, WireProtocol
+
+__all__ = ["WireListeners"]
+
+
+class WireListeners:
+    """`bind`, `start`, then `stop`. Raises `SettingsError` for what no plugin provides."""
+
+    def __init__(self, settings: Settings, plugins: Plugins, log: EventLog) -> None:
+        self._settings = settings
+        self._log = log
+        self._endpoints = [(each, plugins.wire_protocol(each.name)) for each in settings.endpoints]
+        self._options = plugins.wire_options(settings)
+        self._running: dict[str, Service] = {}
+        # By protocol and in the order of `--listen`.
+        self.bound: list[tuple[str, Listener]] = []
+
+    async def look_up_hosts(self) -> None:
+        """Raise `StartupError` for a host that does not exist."""
+        for endpoint, _ in self._endpoints:
+            try:
+                await asyncio.get_running_loop().getaddrinfo(endpoint.host, None)
+            except (OSError, UnicodeError) as error:
+                raise _listening_failure(endpoint, error) from error
+
+    async def bind(
+        self,
+        transport: Transport,
+        listeners: Listeners,
+        accept: Callable[[WireProtocol], asyncio.Protocol],
+    ) -> None:
+        """Bind all ports; `listeners` starts and closes them. Raises `StartupError`."""
+        for endpoint, protocol in self._endpoints:
+            factory = partial(accept, protocol)
+            try:
+                listener = await transport.listen(endpoint.host, endpoint.port, factory)
+            except (OSError, UnicodeError) as error:
+                raise _listening_failure(endpoint, error) from error
+            listeners.add(listener)
+            self.bound.append((protocol.name, listener))
+
+    async def start(self) -> None:
+        """Start the service of each protocol that is served. Raises `ServerError`."""
+        for _, protocol in self._endpoints:
+            name = protocol.name
+            if protocol.new_service is None or name in self._running:
+                continue
+            warn = partial(self._log.warning, f"server.{name}")
+            context = ServiceContext(
+                settings=self._settings, options=self._options[name], warn=warn
+            )
+            try:
+                service = protocol.new_service(context)
+                await service.start()
+            except ServerError:
+                raise
+            except Exception as error:
+                raise PluginError(
+                    f"the service for --listen {name} cannot start: {type(error).__name__}: {error}"
+                ) from error
+            self._running[name] = service
+
+    async def stop(self, timeout_seconds: float | None = None) -> None:
+        """Stop the services; one that fails or takes too long is logged."""
+        deadline = None
+        if timeout_seconds is not None:
+            deadline = asyncio.get_running_loop().time() + timeout_seconds
+        while self._running:
+            name, service = self._running.popitem()
+            try:
+                async with asyncio.timeout_at(deadline):
+                    await service.stop()
+            except Exception as error:  # noqa: BLE001 - the log must be closed all the same.
+                self._log.error(
+                    "server.shutdown", f"the service for {name} did not stop: {trace_of(error)}"
+                )
+
+    def new_session(
+        self, protocol: WireProtocol, services: Services, registry: SessionRegistry
+    ) -> Session | None:
+        """Return the session of a new connection; None if the plugin has failed."""
+        caller = Caller(services)
+        # Its clients know nothing of leaders.
+        caller.set_served(is_served=True)
+        client = CodecClient(caller, protocol.name)
+        try:
+            codec = protocol.new_codec(client, self._running.get(protocol.name))
+        except Exception as error:  # noqa: BLE001 - a plugin may fail in any way.
+            client.log_defect(error)
+            return None
+        return Session(caller, registry, CheckedCodec(codec, client, caller))
+
+
+def _listening_failure(endpoint: Endpoint, error: OSError | UnicodeError) -> StartupError:
+    in_use = isinstance(error, OSError) and error.errno == errno.EADDRINUSE
+    return StartupError(
+        "SRV-001",
+        "Listener Bind Failure",
+        f"--listen {endpoint}: {error}",
+        f"free port {endpoint.port} or choose another one with --listen"
+        if in_use
+        else "check the host and the port of --listen",
+    )

@@ -1,0 +1,46 @@
+"""The flags that wire protocols declare. Plugins are loaded for them only on demand."""
+
+from __future__ import annotations
+
+import dataclasses
+from typing import TYPE_CHECKING
+
+import click
+
+from vaylix_server.app.plugins import load_plugins
+from vaylix_server.errors import PluginError
+from vaylix_server.settings import Choice, Settings, flag_of, variable_of
+
+if TYPE_CHECKING:
+    from vaylix_server.wire_protocols import WireSetting
+
+__all__ = ["declared_choices", "protocol_options"]
+
+
+def _declared(disabled: str) -> dict[str, WireSetting]:
+    """Return the settings, named like fields; a field of the server keeps its name."""
+    try:
+        found = load_plugins(disabled=[name.strip() for name in disabled.split(",")])
+    except PluginError:
+        # The start reports it.
+        return {}
+    own = {setting.name for setting in dataclasses.fields(Settings)}
+    named = {name.replace("-", "_"): setting for name, setting in found.wire_settings.items()}
+    return {name: setting for name, setting in named.items() if name not in own}
+
+
+def declared_choices(disabled: str) -> dict[str, Choice]:
+    """Return what `read_configuration` needs; `disabled` is the value of `--disable-plugins`."""
+    return {name: Choice(setting.choices) for name, setting in _declared(disabled).items()}
+
+
+def protocol_options(disabled: str) -> list[click.Option]:
+    """Return an option for each setting."""
+    return [
+        click.Option(
+            [flag_of(name), name],
+            metavar=f"[{'|'.join(setting.choices)}]",
+            help=f"{setting.help} [default: {setting.default}] ({variable_of(name)})",
+        )
+        for name, setting in _declared(disabled).items()
+    ]

@@ -1,0 +1,276 @@
+"""Stands between the codec of a plugin and `Session`, which trusts what it gets.
+
+It adds the handshake that the session expects, checks every event, and contains exceptions. A
+defect is logged and ends its own connection only:
+
+| where | what the client gets |
+| --- | --- |
+| in decoding, or in a `Pause` | the replies to all earlier requests |
+| in encoding | no further reply, since it would be taken for the missing one |
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import vaylix_protocol as vtp
+from vaylix_protocol import ConnectionBroken, ConnectionClosed, LocalProtocolError
+from vaylix_server.connections.checked_requests import (
+    NO_ID,
+    checked_name,
+    checked_request,
+    is_request_id,
+)
+from vaylix_server.wire_protocols import Answer, NamedRequest, Pause, RequestRun
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from vaylix_protocol import ErrorReply, Reply, Request
+    from vaylix_server.commands.caller import Caller
+    from vaylix_server.connections.codec_client import CodecClient
+    from vaylix_server.wire_protocols import Codec, CodecEvent, RunSource
+
+__all__ = ["CheckedCodec"]
+
+_NEGOTIATION: Final = vtp.Negotiation(
+    vtp.Compression.NONE, vtp.Capabilities.NONE, vtp.FRAME_BYTES_MAX
+)
+_HELLO: Final = vtp.ClientHello(
+    vtp.PROTOCOL_VERSION, "", "", 0, vtp.Compression.NONE, vtp.FRAME_BYTES_MAX, auth_intent=False
+)
+
+
+class CheckedCodec:
+    """A codec with the handshake of `vtp.Connection`. It raises only `LocalProtocolError`."""
+
+    def __init__(self, codec: Codec, client: CodecClient, caller: Caller) -> None:
+        self._caller = caller
+        self._codec = codec
+        self._client = client
+        self._one_at_a_time = False
+        self._has_said_hello = False
+        # No further input is decoded; no further reply is encoded.
+        self._has_ended = False
+        self.is_muted = False
+        self.is_rejected = False
+        self.negotiation = _NEGOTIATION
+
+    @property
+    def one_at_a_time(self) -> bool:
+        """See `Codec`."""
+        return self._one_at_a_time
+
+    @one_at_a_time.setter
+    def one_at_a_time(self, is_on: bool) -> None:
+        self._one_at_a_time = is_on
+        try:
+            self._codec.one_at_a_time = is_on
+        except Exception as error:  # noqa: BLE001 - a plugin may fail in any way.
+            self.fail(error)
+
+    @property
+    def has_more(self) -> bool:
+        """See `Codec`."""
+        try:
+            return not self._has_ended and bool(self._codec.has_more)
+        except Exception as error:  # noqa: BLE001 - as above.
+            self.fail(error)
+            return False
+
+    @property
+    def buffered_bytes(self) -> int:
+        """See `Codec`."""
+        try:
+            return 0 if self._has_ended else max(0, int(self._codec.buffered_bytes))
+        except Exception as error:  # noqa: BLE001 - as above.
+            self.fail(error)
+            return 0
+
+    def limit_input(self, frame_bytes_max: int) -> None:
+        """See `Codec`."""
+        try:
+            self._codec.limit_input(frame_bytes_max)
+        except Exception as error:  # noqa: BLE001 - as above.
+            self.fail(error)
+
+    def receive_data(self, data: bytes) -> Sequence[CodecEvent | vtp.ClientHello]:
+        """Return the events that `data` completes; the first input stands for a hello, too."""
+        if self._has_ended:
+            return [ConnectionClosed()]
+        try:
+            events = self._checked(self._codec.receive_data(data))
+        except Exception as error:  # noqa: BLE001 - as above.
+            events = [self._close_after(error)]
+        if self._has_said_hello:
+            return events
+        self._has_said_hello = True
+        return [_HELLO, *events]
+
+    def receive_eof(self) -> Sequence[CodecEvent]:
+        """See `Codec`."""
+        if self._has_ended:
+            return [ConnectionClosed()]
+        try:
+            return self._checked(self._codec.receive_eof())
+        except Exception as error:  # noqa: BLE001 - as above.
+            return [self._close_after(error)]
+
+    def accept(self, _hello: vtp.ClientHello, _server_id: bytes) -> bytes:
+        """Return nothing: a handshake, if the protocol has one, is the codec's."""
+        return b""
+
+    def reject(self, refusal: ErrorReply) -> bytes:
+        """See `Codec`."""
+        self.is_rejected = self._has_ended = True
+        try:
+            return _bytes(self._codec.reject(refusal))
+        except Exception as error:  # noqa: BLE001 - as above.
+            self.fail(error)
+            return b""
+
+    def send_reply(self, request_id: bytes, reply: Reply) -> bytes:
+        """See `Codec`."""
+        if self.is_muted:
+            raise _cannot_reply()
+        try:
+            return _bytes(self._codec.send_reply(request_id, reply))
+        except LocalProtocolError:
+            # The reply is too large for the protocol; the session sends an error instead.
+            raise
+        except Exception as error:  # noqa: BLE001 - as above.
+            raise self.mute(error) from None
+
+    def fail(self, error: Exception) -> None:
+        """Log a defect, and end the connection in a later turn of the loop."""
+        self._has_ended = True
+        self._client.fail(error)
+
+    def mute(self, error: Exception) -> LocalProtocolError:
+        """Do the same for a reply that is missing; return what tells the session so."""
+        self.is_muted = True
+        self.fail(error)
+        return _cannot_reply()
+
+    def _close_after(self, error: Exception) -> ConnectionClosed:
+        """Log a defect, and return the event that ends the connection behind earlier ones."""
+        self._has_ended = True
+        self._client.log_defect(error)
+        return ConnectionClosed()
+
+    def _checked(self, events: Sequence[object]) -> list[CodecEvent]:
+        checked: list[CodecEvent] = []
+        try:
+            for event in events:
+                if type(event) is RequestRun:
+                    checked.append(self._checked_run(event))
+                else:
+                    checked.append(self._checked_event(event))
+        except Exception as error:  # noqa: BLE001 - as above.
+            checked.append(self._close_after(error))
+        return checked
+
+    def _checked_run(self, run: RequestRun) -> RequestRun:
+        commands: object = run.commands
+        count: object = run.count
+        if type(commands) is not bytes or type(count) is not int or not 0 < count <= len(commands):
+            raise TypeError("a RequestRun needs bytes, and the number of the commands in them")
+        self._caller.last_name = None
+        return RequestRun(commands, count, _CheckedSource(run.source, self))
+
+    def _checked_event(self, event: object) -> CodecEvent:
+        if type(event) is Answer:
+            _bytes(event.data)
+            return event
+        if type(event) is Pause:
+            return Pause(partial(self._prepare, event))
+        if type(event) is ConnectionClosed or (
+            type(event) is ConnectionBroken and isinstance(event.error, vtp.RemoteProtocolError)
+        ):
+            return event
+        request = checked_request(event)
+        self._caller.last_name = request.name if isinstance(request, NamedRequest) else None
+        return request
+
+    def _prepare(self, pause: Pause, resume: Callable[[Sequence[CodecEvent]], None]) -> None:
+        self._client.when_current(partial(self._begin, pause, [resume]))
+
+    def _begin(self, pause: Pause, unused: list[Callable[[Sequence[CodecEvent]], None]]) -> None:
+        try:
+            pause.begin(partial(self._resume, unused))
+        except Exception as error:  # noqa: BLE001 - as above.
+            if unused:
+                self._resume(unused, [self._close_after(error)])
+            else:
+                self.fail(error)
+
+    def _resume(
+        self, unused: list[Callable[[Sequence[CodecEvent]], None]], events: Sequence[CodecEvent]
+    ) -> None:
+        if not unused:
+            self.fail(RuntimeError("a Pause was ended twice"))
+            return
+        resume = unused.pop()
+        self._client.end_pause()
+        if self._client.is_connected:
+            resume(self._checked(events))
+
+
+class _CheckedSource:
+    """The same for the source of a `RequestRun`."""
+
+    __slots__ = ("_codec", "_source")
+
+    def __init__(self, source: RunSource, codec: CheckedCodec) -> None:
+        self._source = source
+        self._codec = codec
+
+    def send_results(self, first: int, results: bytes) -> bytes:
+        if self._codec.is_muted:
+            raise _cannot_reply()
+        try:
+            return _bytes(self._source.send_results(first, results))
+        except Exception as error:  # noqa: BLE001 - a plugin may fail in any way.
+            raise self._codec.mute(error) from None
+
+    def send_reply(self, index: int, reply: Reply) -> bytes:
+        if self._codec.is_muted:
+            raise _cannot_reply()
+        try:
+            return _bytes(self._source.send_reply(index, reply))
+        except Exception as error:  # noqa: BLE001 - as above.
+            raise self._codec.mute(error) from None
+
+    def requests(self, index: int) -> Sequence[Request]:
+        try:
+            return [checked_request(request) for request in self._source.requests(index)]
+        except Exception as error:  # noqa: BLE001 - as above.
+            self._codec.fail(error)
+            raise _cannot_reply() from None
+
+    def request_ids(self, first: int, count: int) -> Sequence[tuple[bytes, str]]:
+        """Return one pair for each command in any case: what was carried out is audited."""
+        try:
+            return _checked_ids(self._source.request_ids(first, count), count)
+        except Exception as error:  # noqa: BLE001 - as above.
+            self._codec.fail(error)
+            return [(NO_ID, checked_name(None))] * count
+
+
+def _checked_ids(pairs: Sequence[tuple[bytes, str]], count: int) -> list[tuple[bytes, str]]:
+    checked = [(each, checked_name(name)) for each, name in pairs if is_request_id(each)]
+    if len(checked) != count:
+        raise TypeError("each command needs a request id of 16 bytes")
+    return checked
+
+
+def _bytes(data: object) -> bytes:
+    if type(data) is not bytes:
+        raise TypeError(f"a reply must be bytes, not {type(data).__name__}")
+    return data
+
+
+def _cannot_reply() -> LocalProtocolError:
+    detail = "the codec of this connection has failed"
+    return LocalProtocolError.of(vtp.ErrorCode.PROTOCOL_STATE_VIOLATION, detail=detail)

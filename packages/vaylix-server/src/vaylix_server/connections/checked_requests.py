@@ -1,0 +1,70 @@
+"""Gives the requests of a plugin the guarantees that those of the VTP2 decoder have.
+
+A command passes if VTP2 could carry it. Contents that it could not, such as a key that is not
+UTF-8, may be the client's: that request is refused. A wrong type is a defect of the plugin.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+import msgspec
+
+import vaylix_protocol as vtp
+from vaylix_protocol import InvalidPayload, LocalProtocolError, Request
+from vaylix_server.commands.table import COMMANDS
+from vaylix_server.wire_protocols import NamedRequest
+
+__all__ = ["NO_ID", "checked_command", "checked_name", "checked_request", "is_request_id"]
+
+NO_ID: Final = bytes(16)
+# Names go into the audit log, which is not encrypted, and into the fields of SHOW CLIENTS.
+_NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9_.|-]{0,31}")
+
+
+def is_request_id(request_id: object) -> bool:
+    """Return whether the audit log can hold this id."""
+    return type(request_id) is bytes and len(request_id) == len(NO_ID)
+
+
+def checked_name(name: object) -> str:
+    """Return the name of a command as one short word, whatever the client has sent."""
+    word = name.replace(" ", "_") if type(name) is str else ""
+    return word if _NAME.fullmatch(word) else "UNKNOWN"
+
+
+def checked_command(command: vtp.Command) -> tuple[vtp.Command | InvalidPayload, int]:
+    """Return the command or its fault, and its size in VTP2. Raises TypeError for a defect."""
+    kind = type(command)
+    if kind not in COMMANDS or kind is vtp.OpenPeerStream:
+        raise TypeError(f"{kind.__name__} is no command for clients")
+    payload_bytes = 0
+    try:
+        for field, value in zip(kind.spec.layout, msgspec.structs.astuple(command), strict=True):
+            payload_bytes += len(field.write(value))
+    except LocalProtocolError as error:
+        return InvalidPayload(kind.opcode, error.error_code), 0
+    return command, payload_bytes
+
+
+def checked_request(request: object) -> Request:
+    """Return a request that the dispatcher can rely on. Raises TypeError for a defect."""
+    if not isinstance(request, Request) or type(request) not in {Request, NamedRequest}:
+        raise TypeError(f"{type(request).__name__} is no event of a codec")
+    if not is_request_id(request.request_id) or type(request.metadata) is not vtp.Metadata:
+        raise TypeError("a request needs an id of 16 bytes, and Metadata")
+    command, payload_bytes = request.command, 0
+    if not isinstance(command, InvalidPayload):
+        command, payload_bytes = checked_command(command)
+    elif type(command.opcode) is not vtp.Opcode or command.error_code not in _FAULTS:
+        raise TypeError("an InvalidPayload needs an Opcode, and TRN-007, TRN-008 or TRN-012")
+    if isinstance(request, NamedRequest):
+        name = checked_name(request.name)
+        return NamedRequest(request.request_id, command, request.metadata, payload_bytes, name)
+    return Request(request.request_id, command, request.metadata, payload_bytes)
+
+
+_FAULTS: Final = tuple(
+    code for code in vtp.ErrorCode if code.code in {"TRN-007", "TRN-008", "TRN-012"}
+)

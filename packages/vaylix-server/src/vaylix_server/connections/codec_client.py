@@ -1,0 +1,175 @@
+"""What the codec of a plugin and its service may ask of the server, for one connection.
+
+A follower may not know the latest users or maintenance yet, and `refusal` cannot wait for them. So
+where they could make a difference, a `Pause` begins only after a read index; without one, a refusal
+that may be obsolete becomes SRV-037. See `commands.freshness` for the same rule on requests.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import vaylix_protocol as vtp
+from vaylix_protocol import ErrorReply, InvalidPayload, Request, error_reply
+from vaylix_server.commands.dispatcher import Dispatcher
+from vaylix_server.commands.submission import Submission
+from vaylix_server.connections.checked_requests import NO_ID, checked_command, checked_name
+from vaylix_server.telemetry.event_log import trace_of
+from vaylix_server.write.not_executed import not_executed
+from vaylix_server.write.run import FutureOwner
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from vaylix_protocol import Reply
+    from vaylix_server.access import Rights
+    from vaylix_server.commands.caller import Caller
+
+__all__ = ["CodecClient"]
+
+_UNCONFIRMED: Final = not_executed(
+    "this node cannot confirm that its users are current; try again, or use another node"
+)
+
+
+class CodecClient:
+    """The `Client` of `wire_protocols`. It stays usable when its connection has closed."""
+
+    def __init__(self, caller: Caller, protocol: str) -> None:
+        self._caller = caller
+        self._services = caller.services
+        self._protocol = protocol
+        self._dispatcher = Dispatcher(caller)
+        # The rights under which `refusal` has admitted the commands that are in progress.
+        self._admitted_rights: Rights | None = None
+        # Why this node could not confirm, for the current `Pause`, that it is current.
+        self._doubt: ErrorReply | None = None
+        self._has_failed = False
+
+    @property
+    def number(self) -> int:
+        """See `Client`."""
+        return self._caller.number
+
+    @property
+    def username(self) -> str | None:
+        """See `Client`."""
+        self._caller.refresh_rights()
+        return self._caller.username
+
+    @property
+    def is_authenticated(self) -> bool:
+        """See `Client`."""
+        self._caller.refresh_rights()
+        return self._caller.is_authenticated
+
+    @property
+    def is_connected(self) -> bool:
+        """See `Client`."""
+        return self._caller.number in self._services.clients
+
+    @property
+    def accepts_runs(self) -> bool:
+        """See `Client`."""
+        caller = self._caller
+        has_fast_path = caller.fast_path_gets is not None or caller.fast_path_sets is not None
+        return has_fast_path and self._services.engine is None
+
+    def has_user(self, username: str) -> bool:
+        """See `Client`."""
+        return self._services.access.user(username) is not None
+
+    def log_out(self) -> None:
+        """See `Client`."""
+        self._caller.log_out()
+
+    def refusal(self, command: vtp.Command) -> ErrorReply | None:
+        """See `Client`."""
+        caller, request = self._caller, _request_of(command)
+        if isinstance(request, ErrorReply):
+            return request
+        caller.refresh_rights()
+        if caller.unconfirmed_hash is not None:
+            return _UNCONFIRMED
+        refusal = self._dispatcher.refusal(request)
+        if refusal is None:
+            self._admitted_rights = caller.rights
+        elif self._doubt is not None and self._dispatcher.may_be_obsolete(request, refusal):
+            return self._doubt
+        return refusal
+
+    def submit(self, command: vtp.Read | vtp.Atomic, done: Callable[[Reply], None]) -> None:
+        """See `Client`."""
+        if type(command) not in {vtp.Read, vtp.Atomic}:
+            raise TypeError(f"only Read and Atomic can be submitted, not {type(command).__name__}")
+
+        def answer(reply: Reply) -> None:
+            try:
+                done(reply)
+            except Exception as error:  # noqa: BLE001 - a plugin may fail in any way.
+                self.fail(error)
+
+        request = _UNCONFIRMED if self._caller.unconfirmed_hash else _request_of(command)
+        if isinstance(request, ErrorReply):
+            self._services.loop.call_soon(answer, request)
+        else:
+            rights = self._admitted_rights
+            Submission(self._caller, self._dispatcher, request, rights, answer).start()
+
+    def record(self, name: str, refusal: ErrorReply | None = None) -> None:
+        """See `Client`."""
+        self._caller.last_name = name = checked_name(name)
+        self._dispatcher.record(name, refusal)
+
+    # For the adapter.
+
+    def when_current(self, begin: Callable[[], None]) -> None:
+        """Call `begin`, at once or later, when `refusal` can be believed."""
+        caller, cluster = self._caller, self._services.cluster
+        if cluster is None or caller.rights is None:
+            begin()
+            return
+        forwarder = cluster.forwarding.forwarder
+        may_refuse = not caller.rights.is_admin or self._services.maintenance.is_on
+        if caller.unconfirmed_hash is None and (forwarder.path.is_direct or not may_refuse):
+            begin()
+            return
+
+        def confirmed(failure: ErrorReply | None) -> None:
+            self._doubt = failure
+            if failure is None:
+                caller.confirm_login()
+            begin()
+
+        forwarder.confirm(FutureOwner(), confirmed, is_brief=True)
+
+    def end_pause(self) -> None:
+        """Forget what held for the commands of a `Pause`."""
+        self._doubt = self._admitted_rights = None
+
+    def log_defect(self, error: Exception) -> None:
+        """Log the first defect of the plugin on this connection."""
+        if not self._has_failed:
+            self._has_failed = True
+            self._services.log.error(
+                "server.connection",
+                f"{self._caller.label} closed, since the plugin for {self._protocol} has failed: "
+                f"{trace_of(error)}",
+            )
+
+    def fail(self, error: Exception) -> None:
+        """Log a defect, and end the connection once the session is no longer at work."""
+        self.log_defect(error)
+        self._services.loop.call_soon(self._end)
+
+    def _end(self) -> None:
+        session = self._services.clients.get(self._caller.number)
+        if session is not None:
+            session.end("")
+
+
+def _request_of(command: vtp.Command) -> Request | ErrorReply:
+    checked, payload_bytes = checked_command(command)
+    if isinstance(checked, InvalidPayload):
+        return error_reply(checked.error_code)
+    return Request(NO_ID, checked, vtp.NO_METADATA, payload_bytes)
