@@ -33,7 +33,7 @@ Section = dict[str, str]
 # Programs are public in these modules only. Libraries are in all without a leading underscore.
 PROGRAM_MODULES = {
     "vaylix_bench": (),
-    "vaylix_server": ("hookspecs", "interfaces", "settings", "testing"),
+    "vaylix_server": ("hookspecs", "interfaces", "settings", "testing", "wire_protocols"),
     "vaylix_tui": ("hookspecs", "testing"),
 }
 PARTLY_PUBLIC = {"vaylix_server.settings": ["Settings"]}

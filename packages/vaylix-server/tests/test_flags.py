@@ -97,6 +97,8 @@ GIVEN: dict[str, tuple[str, object]] = {
     "password_file": ("password.txt", Path("password.txt")),
     "disable_auth": ("true", True),
     "disable_compression": ("true", True),
+    "listen": ("a=[::1]:0, b=localhost:7", "a=[::1]:0, b=localhost:7"),
+    "protocol_options": ("a-b=c", "a-b=c"),
     "max_connections": ("65536", 65_536),
     "handshake_timeout_seconds": ("3600", 3600),
     "idle_timeout_seconds": ("1", 1),

@@ -179,7 +179,7 @@ class Client(Protocol):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class WireSetting:
-    """A setting of a protocol, with the flag `--PROTOCOL-NAME` and `VAYLIX_PROTOCOL_NAME`."""
+    """A setting of a protocol, with the flag `--PROTOCOL-NAME` and the variable of that flag."""
 
     name: str
     choices: tuple[str, ...]

@@ -44,6 +44,7 @@ class CodecClient:
         self._admitted_rights: Rights | None = None
         # Why this node could not confirm, for the current `Pause`, that it is current.
         self._doubt: ErrorReply | None = None
+        self._is_confirming = False
         self._has_failed = False
 
     @property
@@ -90,6 +91,7 @@ class CodecClient:
             return request
         caller.refresh_rights()
         if caller.unconfirmed_hash is not None:
+            self._confirm_login_soon()
             return _UNCONFIRMED
         refusal = self._dispatcher.refusal(request)
         if refusal is None:
@@ -120,6 +122,19 @@ class CodecClient:
         """See `Client`."""
         self._caller.last_name = name = checked_name(name)
         self._dispatcher.record(name, refusal)
+
+    def _confirm_login_soon(self) -> None:
+        """Let a later command pass, also if the codec asks outside of a `Pause`."""
+
+        def confirmed(failure: ErrorReply | None) -> None:
+            self._is_confirming = False
+            if failure is None:
+                self._caller.confirm_login()
+
+        cluster = self._services.cluster
+        if cluster is not None and not self._is_confirming:
+            self._is_confirming = True
+            cluster.forwarding.forwarder.confirm(FutureOwner(), confirmed, is_brief=True)
 
     # For the adapter.
 

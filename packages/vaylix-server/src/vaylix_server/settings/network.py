@@ -90,7 +90,7 @@ class Network:
         default=None,
         metadata=setting(
             Text(1),
-            "Settings of those protocols, each as PROTOCOL-NAME=VALUE, comma separated. Each has a "
+            "Settings of those protocols, each as NAME=VALUE, comma separated. Each has a "
             "flag of its own, too.",
         )
         | {"repeatable": True},
