@@ -10,9 +10,14 @@ import socket
 import statistics
 import subprocess
 import sys
+import tempfile
 import time
+from contextlib import contextmanager
 from pathlib import Path
-from typing import NamedTuple
+from typing import TYPE_CHECKING, AnyStr, NamedTuple
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
 
 HERE = Path(__file__).resolve().parent
 KEYS = 10_000
@@ -26,6 +31,12 @@ class Figures(NamedTuple):
     p99_us: float
     max_us: float
     errors: int
+    # Replies that say that there is no such key.
+    misses: int = 0
+    requests: int = 0
+    first_error: str = ""
+    # Of the server for one request, if the target names its process.
+    cpu_us: float = 0
 
 
 class Target(NamedTuple):
@@ -39,6 +50,7 @@ class Target(NamedTuple):
     port: str
     user: str
     password: str
+    pid: int = 0
 
 
 class Group(NamedTuple):
@@ -60,16 +72,40 @@ class Group(NamedTuple):
 
 def cpu_seconds_of(pid: int) -> float:
     """Return the user and system time of a process."""
-    fields = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8").rpartition(")")[2].split()
-    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+    # The clock of clock_getcpuclockid(3): the ticks of /proc are too coarse for short runs.
+    return time.clock_gettime((~pid << 3) | 2)
+
+
+def resident_bytes(pid: int) -> int:
+    """Return the resident memory of a process."""
+    pages = Path(f"/proc/{pid}/statm").read_text(encoding="utf-8").split()[1]
+    return int(pages) * os.sysconf("SC_PAGE_SIZE")
+
+
+@contextmanager
+def workplace() -> Iterator[tuple[Path, Path]]:
+    """Yield a directory and the load generator. Not below /tmp, which may be memory."""
+    with tempfile.TemporaryDirectory(dir=Path.cwd(), prefix=".bench-") as name:
+        yield Path(name), build_load_generator(Path(name))
+
+
+@contextmanager
+def running(started: tuple[subprocess.Popen[AnyStr], Target]) -> Iterator[Target]:
+    """Yield the target with its process id, and kill the server in the end."""
+    process, target = started
+    with process:
+        try:
+            yield target._replace(pid=process.pid)
+        finally:
+            process.kill()
 
 
 def build_load_generator(directory: Path) -> Path:
     """Compile kvload; ends the program when there is no compiler."""
     if shutil.which("gcc") is None:
-        sys.exit("gcc is not installed: apt-get install -y gcc libssl-dev zlib1g-dev")
+        sys.exit("gcc is not installed: apt-get install -y gcc libssl-dev zlib1g-dev libzstd1")
     binary = directory / "kvload"
-    libraries = ("-lz", "-lssl", "-lcrypto")
+    libraries = ("-lz", "-l:libzstd.so.1", "-lssl", "-lcrypto")
     subprocess.run(["gcc", "-O2", "-o", binary, HERE / "kvload.c", *libraries], check=True)
     return binary
 
@@ -83,13 +119,16 @@ def put_load(
     keys: int,
     seconds: float,
     rate: int = 0,
+    value_bytes: int = 64,
+    lifetime_seconds: int = 3600,
 ) -> Figures:
-    """Run a workload in the shape (connections, depth) with 64-byte values, at `rate` if given."""
+    """Run a workload in the shape (connections, depth), at `rate` if given."""
     connections, depth = shape
     whom = [target.protocol, target.host, target.port, target.user, target.password]
-    what = [str(connections), str(depth), str(seconds), workload, "64", str(keys), str(rate)]
-    command = [str(binary), *whom, *what]
-    finished = subprocess.run(command, check=True, capture_output=True, text=True)
+    what = [connections, depth, seconds, workload, value_bytes, keys, rate, lifetime_seconds]
+    command = [str(binary), *whom, *map(str, what)]
+    variables = os.environ | ({"SERVER_PID": str(target.pid)} if target.pid else {})
+    finished = subprocess.run(command, env=variables, check=True, stdout=subprocess.PIPE, text=True)
     measured = json.loads(finished.stdout)
     return Figures(
         measured["operations_per_second"],
@@ -97,6 +136,10 @@ def put_load(
         measured["p99_us"],
         measured["max_us"],
         measured["errors"],
+        measured["misses"],
+        measured["operations"],
+        measured["first_error"],
+        1e6 * measured["server_cpu_seconds"] / max(1, measured["operations"]),
     )
 
 
@@ -158,18 +201,23 @@ def start_server(directory: Path, *flags: str) -> tuple[subprocess.Popen[str], T
     )
     assert process.stdout is not None
     for line in process.stdout:
-        if "listening on" in line:
+        if "listening on" in line and f":{port}" in line:
             return process, Target("vtp2", "127.0.0.1", str(port), "vaylix", "vaylix")
     sys.exit("the server did not start")
 
 
-def start_redis(directory: Path) -> tuple[subprocess.Popen[bytes], Target]:
-    """Start a Redis that syncs every write, in the same directory, so on the same disk."""
-    if shutil.which("redis-server") is None:
-        sys.exit("redis-server is not installed: apt-get install -y redis-server")
+def find_redis() -> str:
+    """Return the name of an installed Valkey or Redis; ends the program when there is none."""
+    found = next(filter(shutil.which, ("valkey-server", "redis-server")), None)
+    return found or sys.exit("neither valkey-server nor redis-server is installed")
+
+
+def start_redis(directory: Path, program: str) -> tuple[subprocess.Popen[bytes], Target]:
+    """Start a Valkey or Redis that syncs every write."""
+    directory.mkdir(parents=True, exist_ok=True)
     port = free_port()
     process = subprocess.Popen(
-        ["redis-server", "--port", str(port), "--bind", "127.0.0.1", "--dir", str(directory),
+        [program, "--port", str(port), "--bind", "127.0.0.1", "--dir", str(directory),
          "--save", "", "--appendonly", "yes", "--appendfsync", "always", "--loglevel", "warning"],
         stdout=subprocess.DEVNULL,
     )  # fmt: skip

@@ -1,4 +1,4 @@
-"""What a million keys change: rates, memory, and the longest wait of any request.
+"""What a million keys change: rates, and the longest wait of any request.
 
 One server holds a thousand keys and another one a million; they are measured in turn.
 """
@@ -14,8 +14,6 @@ from _load import Figures, Target, build_load_generator, put_load, start_server
 KEYS = (1_000, 1_000_000)
 SHAPES = ((50, 1), (50, 16))
 ROUNDS = 7
-# What the load generator stores: `bench:` and eight digits, and 64 bytes.
-PAYLOAD_BYTES = 14 + 64
 
 
 def main() -> None:
@@ -24,11 +22,8 @@ def main() -> None:
         binary = build_load_generator(directory)
         servers = [start_server(directory / str(keys)) for keys in KEYS]
         try:
-            empty_bytes = resident_bytes(servers[-1][0].pid)
             for keys, (_, target) in zip(KEYS, servers, strict=True):
                 put_load(binary, target, (50, 64), "fill", keys=keys, seconds=0)
-            per_key = (resident_bytes(servers[-1][0].pid) - empty_bytes) / KEYS[-1] - PAYLOAD_BYTES
-            print(f"memory above key and value: {per_key:.0f} bytes per key at {KEYS[-1]} keys")
             print("| shape | op | at 1 000 keys | at 1 000 000 | ratio | longest ms, few / many |")
             print("| --- | --- | --- | --- | --- | --- |")
             for shape in SHAPES:
@@ -64,12 +59,6 @@ def measure(
         )
         for mine in runs
     ]
-
-
-def resident_bytes(pid: int) -> int:
-    status = Path(f"/proc/{pid}/status").read_text(encoding="utf-8")
-    (line,) = (line for line in status.splitlines() if line.startswith("VmRSS"))
-    return int(line.split()[1]) * 1024
 
 
 if __name__ == "__main__":

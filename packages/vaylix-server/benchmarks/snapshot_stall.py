@@ -1,8 +1,9 @@
-"""What a snapshot, a backup and a CLEAR of a million keys cost the requests that run meanwhile."""
+"""What a snapshot, a backup, a CLEAR and the expiry of a million keys cost other requests."""
 
 from __future__ import annotations
 
 import argparse
+import math
 import tempfile
 import threading
 import time
@@ -10,7 +11,7 @@ from pathlib import Path
 
 from _load import Figures, Target, build_load_generator, put_load, start_server
 
-from vaylix_protocol import BackupTo, Clear, Command, Ok, Save, Set
+from vaylix_protocol import BackupTo, Clear, Command, CountReply, DbSize, Ok, Save, Set
 from vaylix_server.testing import SocketClient
 
 SHAPE = (50, 1)
@@ -20,7 +21,9 @@ LOAD_SECONDS = 6
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--keys", type=int, default=1_000_000)
-    keys = parser.parse_args().keys
+    parser.add_argument("--gets", action="store_true", help="only GETs; no backup and no restart")
+    options = parser.parse_args()
+    keys = options.keys
     with tempfile.TemporaryDirectory(dir=Path.cwd(), prefix=".bench-") as name:
         directory = Path(name)
         binary = build_load_generator(directory)
@@ -35,10 +38,15 @@ def main() -> None:
                 ("SAVE", Save()),
                 ("BACKUP TO", BackupTo("all.json")),
             ):
-                for workload in ("get", "set"):
+                if options.gets and isinstance(command, BackupTo):
+                    continue
+                for workload in ("get",) if options.gets else ("get", "set"):
                     print(row(what, workload, *measure(binary, target, keys, workload, command)))
             # The first CLEAR meets all keys.
             print(row("CLEAR", "get", *measure(binary, target, keys, "get", Clear())))
+            print(row("all keys expire", "get", measure_expiry(binary, target, keys, filling), []))
+            if options.gets:
+                return
             put_load(binary, target, (50, 64), "fill", keys=keys, seconds=0)
         finally:
             started = time.monotonic()
@@ -75,6 +83,21 @@ def measure(
     stopping.set()
     thread.join()
     return figures, durations
+
+
+def measure_expiry(binary: Path, target: Target, keys: int, filling: Figures) -> Figures:
+    """Put load on the server while all keys expire, as quickly as they were written."""
+    # With a margin, so that no key expires before the last one is there.
+    lifetime = math.ceil(1.5 * keys / filling.rate) + 1
+    started = time.monotonic()
+    put_load(binary, target, (50, 64), "fillex", keys=keys, seconds=0, lifetime_seconds=lifetime)
+    if time.monotonic() - started > lifetime:
+        print("(the first keys have expired before the GETs began)")
+    figures = put_load(binary, target, SHAPE, "get", keys=keys, seconds=lifetime + LOAD_SECONDS)
+    with SocketClient((target.host, int(target.port)), timeout_seconds=120) as client:
+        client.login()
+        assert client.ask(DbSize()) == CountReply(0)
+    return figures
 
 
 def row(what: str, workload: str, figures: Figures, durations: list[float]) -> str:
