@@ -89,7 +89,12 @@ class command(Generic[P, T]):  # noqa: N801 - used like a function, as `property
         def method(*args: P.args, **kwargs: P.kwargs) -> Coroutine[None, None, T] | T | Pending[T]:
             return execute(build(*args, **kwargs))
 
-        return update_wrapper(method, build)
+        # What help() and inspect show; update_wrapper would take a twentieth of a whole call.
+        method.__module__, method.__name__ = build.__module__, build.__name__
+        method.__qualname__, method.__doc__ = build.__qualname__, build.__doc__
+        method.__annotations__ = build.__annotations__
+        method.__dict__["__wrapped__"] = build
+        return method
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Call[T]:
         """Build the call without executing it: `Client.get("k")` for `client.execute(...)`."""

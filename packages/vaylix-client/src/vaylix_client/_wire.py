@@ -6,6 +6,7 @@ import os
 import secrets
 import ssl
 import time
+from functools import cache
 from importlib.metadata import version
 from typing import TYPE_CHECKING
 
@@ -73,6 +74,12 @@ _STRICT_REMEDY = (
 )
 
 
+@cache
+def _client_version() -> str:
+    # Searches the installed distributions, which takes longer than connecting does.
+    return version("vaylix-client")
+
+
 def new_connection(settings: Settings) -> Connection:
     """Return the client's end of a fresh connection."""
     capabilities = Capabilities.ALL
@@ -82,7 +89,7 @@ def new_connection(settings: Settings) -> Connection:
         Role.CLIENT,
         ConnectionSettings(
             client_name=_CLIENT_NAME,
-            client_version=version("vaylix-client"),
+            client_version=_client_version(),
             auth_intent=settings.authenticate,
             capabilities=capabilities,
             compression=Compression.ZSTD if settings.compression else Compression.NONE,

@@ -96,6 +96,8 @@ _CHECKSUM: Final = Struct(">I")
 # Mark and length, checksum, request id, and the zero that says "ok".
 _OK_FRAME: Final = Struct(">10sI16sx")
 
+_ALL_OPCODES: Final[frozenset[int]] = frozenset(Opcode)
+
 
 class _Incoming(enum.Enum):
     HELLO = enum.auto()
@@ -166,7 +168,7 @@ class Connection:
         # request; the handshake does not announce it. Metadata count, too.
         self.request_bytes_max = FRAME_BYTES_MAX
         # The same for opcodes from `EXTENSION_OPCODE_MIN` on: those that the server knows.
-        self.extensions: frozenset[int] = frozenset(Opcode)
+        self.extensions: frozenset[int] = _ALL_OPCODES
         self._uncompressed_bytes_max = -1
         self._uncompressed_value_bytes_max = -1
 

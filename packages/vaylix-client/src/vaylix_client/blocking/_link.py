@@ -67,6 +67,7 @@ class SocketLink:
 
     def __init__(self, sock: socket.socket, settings: Settings) -> None:
         self._socket = sock
+        self._tls = sock if isinstance(sock, ssl.SSLSocket) else None
         self._in_flight_max = settings.in_flight_max
         self._late_seconds = settings.late_reply_seconds
         self._call_seconds = settings.call_timeout_seconds
@@ -74,6 +75,7 @@ class SocketLink:
         self._output = memoryview(self._session.hello())
         self._selector = selectors.DefaultSelector()
         self._selector.register(sock, selectors.EVENT_READ)
+        self._events = selectors.EVENT_READ
         # Stays true when an exception from outside ends an exchange at any point.
         self._is_amid_exchange = False
         self._watch: LeaderWatch | None = None
@@ -248,9 +250,8 @@ class SocketLink:
     def _step(self, deadline: float | None) -> bool:
         """Write what can be written, then wait for input once. Return false at the deadline."""
         self._write()
-        if self._session.lost is not None or (
-            self._session.is_ready and not self._session.unanswered
-        ):
+        session = self._session
+        if session.lost is not None or (session.is_ready and not session.unanswered):
             return True
         watch, due_at = self._watch, None
         if watch is not None:
@@ -280,11 +281,12 @@ class SocketLink:
             self.abort(REPLACED)
 
     def _wait(self, deadline: float | None) -> bool:
-        if isinstance(self._socket, ssl.SSLSocket) and self._socket.pending():
+        if self._tls is not None and self._tls.pending():
             return True
         events = selectors.EVENT_READ | (selectors.EVENT_WRITE if self._output else 0)
-        if self._selector.get_key(self._socket).events != events:
+        if self._events != events:
             self._selector.modify(self._socket, events)
+            self._events = events
         if deadline is None:
             return bool(self._selector.select())
         return bool(self._selector.select(max(0.0, deadline - time.monotonic())))

@@ -49,6 +49,8 @@ class FairSemaphore:
     def acquire(self, waiter: Waiter, seconds: float | None) -> bool:
         """Join the queue; wait for at most `seconds`, and return whether there was a permit."""
         self._queue[waiter] = None
+        if len(self._queue) <= self._count:
+            return True
         deadline = None if seconds is None else time.monotonic() + seconds
         while waiter not in self._holders():
             left = _POLL_SECONDS if deadline is None else deadline - time.monotonic()
@@ -60,9 +62,14 @@ class FairSemaphore:
 
     def wake(self) -> None:
         """Wake the threads that now hold a permit."""
-        for waiter in self._holders():
-            if waiter.wakeup.empty():
-                waiter.wakeup.put(None)
+        holders = 0
+        for waiter in self._queue.copy():
+            if waiter.is_over:
+                self._queue.pop(waiter, None)
+            elif holders < self._count:
+                holders += 1
+                if waiter.wakeup.empty():
+                    waiter.wakeup.put(None)
 
     def after_fork(self) -> None:
         """Forget the threads that exist in the parent only."""

@@ -11,6 +11,7 @@ session of a dropped user has no user any more.
 
 from __future__ import annotations
 
+from collections import deque
 from dataclasses import replace
 from typing import TYPE_CHECKING
 from weakref import WeakValueDictionary
@@ -29,6 +30,7 @@ if TYPE_CHECKING:
 __all__ = ["AccessState"]
 
 _DEFAULT_ADMIN = "vaylix"
+_RECENT_RIGHTS_MAX = 16
 
 
 class AccessState:
@@ -54,6 +56,8 @@ class AccessState:
         # The rights of each set of roles that a session holds. Roles are immutable, so no entry is
         # ever outdated, and a change costs only the sets that it concerns, once each.
         self._rights: WeakValueDictionary[frozenset[Role], Rights] = WeakValueDictionary()
+        # Keeps the newest of them between the sessions of clients that connect for each request.
+        self._recent_rights: deque[Rights] = deque(maxlen=_RECENT_RIGHTS_MAX)
         # Who may do everything while no entry has been applied: the configured administrator of a
         # node whose cluster is still bootstrapping. Belongs to this node, not to the state.
         self.interim_admin: tuple[str, User] | None = None
@@ -108,6 +112,7 @@ class AccessState:
         rights = self._rights.get(roles)
         if rights is None:
             rights = self._rights[roles] = Rights(grant for role in roles for grant in role.grants)
+            self._recent_rights.append(rights)
         return rights
 
     def apply(self, commands: Iterable[AccessCommand]) -> list[ErrorReply | None]:
