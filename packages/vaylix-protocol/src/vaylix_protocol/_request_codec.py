@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol._constants import REQUEST_ID_BYTES, U16_MAX, Opcode
 from vaylix_protocol._events import NO_METADATA, Event, GetRun, Metadata, Request, SetRun
+from vaylix_protocol._fields import EXPIRATION
 from vaylix_protocol._primitives import Reader, write_u64, write_value
 from vaylix_protocol.commands import (
     COMMAND_TYPES,
@@ -173,7 +174,7 @@ def encode_request(request_id: bytes, command: Command, metadata: Metadata) -> b
 
 
 def _encode_fast_path(request_id: bytes, command: Command) -> bytes | None:
-    """Return the body of a GET or a SET without options; None for any other command."""
+    """Return the body of a GET, or a SET with no option but a lifetime; None for any other."""
     if isinstance(command, Get):
         key = command.key
         if type(key) is bytes and len(key) <= U16_MAX and key.isascii():
@@ -182,13 +183,15 @@ def _encode_fast_path(request_id: bytes, command: Command) -> bytes | None:
         command.condition
         or command.keep_ttl
         or command.return_previous
-        or command.expiration is not None
         or command.if_version is not None
     ):
         key, value = command.key, command.value
         if type(key) is bytes and len(key) <= U16_MAX and key.isascii():
             prefix = _BODY_START.pack(0, request_id, _SET, len(key))
-            return prefix + key + write_value(value) + _NO_SET_OPTIONS
+            if command.expiration is None:
+                return prefix + key + write_value(value) + _NO_SET_OPTIONS
+            options = b"\x00" + EXPIRATION.write(command.expiration) + b"\x00\x00\x00"
+            return prefix + key + write_value(value) + options
     return None
 
 
