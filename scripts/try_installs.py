@@ -30,7 +30,8 @@ def run(*command: object, **variables: str) -> str:
     finished = subprocess.run(
         words,
         cwd=tempfile.gettempdir(),
-        env=os.environ | variables,
+        # Bytecode for the tools of each build would take pip longer than all else.
+        env=os.environ | {"PIP_COMPILE": "0"} | variables,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
         text=True,

@@ -19,3 +19,6 @@ def test_a_package_with_compiled_code_has_the_hook_and_all_listed_modules(projec
         assert (home / "hatch_build.py").samefile(home.parent / "vaylix-server/hatch_build.py")
         for target in ("wheel", "sdist"):
             assert "custom" in tool["hatch"]["build"]["targets"][target]["hooks"]
+    if listed:
+        tools = tool["hatch"]["build"]["targets"]["wheel"]["hooks"]["custom"]["dependencies"]
+        assert any(name.startswith("mypy") for name in tools)
