@@ -60,7 +60,7 @@ class Caller(threading.Thread):
         super().__init__()
         self._cluster = cluster
         self._chance = random.Random(seed)
-        # A login is slow on purpose, so a connection to each node is kept.
+        # A connection to each node is kept.
         self._clients: dict[str, SocketClient] = {}
         self._target = "n1"
         self.keys = (b"a0", b"b0")

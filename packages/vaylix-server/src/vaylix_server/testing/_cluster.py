@@ -59,7 +59,7 @@ class ClusterProcesses:
         self._ports = ports or dict(zip(names, free_ports(count), strict=True))
         self._peers = addresses or {name: f"127.0.0.1:{port}" for name, port in self._ports.items()}
         self.nodes: dict[str, ServerProcess] = {}
-        # One client of each node, since a login is slow on purpose.
+        # One client of each node.
         self._watchers: dict[str, SocketClient] = {}
 
     def __enter__(self) -> Self:
