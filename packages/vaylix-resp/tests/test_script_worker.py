@@ -29,6 +29,7 @@ DENIED = vtp.ErrorReply("SRV-017", "Permission Denied", "denied")
 class User:
     def __init__(self, *refused: type) -> None:
         self._refused = refused
+        self.username = str(refused)
 
     def refusal(self, command):
         return DENIED if isinstance(command, self._refused) else None
@@ -165,6 +166,7 @@ async def test_a_script_does_not_run_on_a_key_that_its_user_may_not_touch():
         (b"EVAL", User(), Outcome([(b":", 1)], writes=((b"SET", b"other", b"x"),))),
         (b"EVAL", User(), Outcome([(b":", 1)], writes=((b"COPY", b"other", b"k"),))),
         (b"EVAL", User(), Outcome([(b":", 1)], writes=((b"DEL", b"k"), (b"PEXPIREAT", b"k", b"")))),
+        (b"EVAL", User(), Outcome([(b":", 1)], writes=((b"PEXPIREAT", b"k", b""),))),
         (b"EVAL", User(), Outcome([(b":", 1)], commands=((b"GET",),))),
         (b"EVAL", User(vtp.Set), Outcome([(b":", 1)], writes=((b"SET", b"k", b"x"),))),
         (b"EVAL_RO", User(), Outcome([(b":", 1)], writes=((b"SET", b"k", b"x"),))),

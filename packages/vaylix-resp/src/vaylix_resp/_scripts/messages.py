@@ -53,7 +53,7 @@ class Outcome(msgspec.Struct, array_like=True, gc=False):
     reply: Annotated[list[Token], msgspec.Meta(max_length=TOKENS_MAX)]
     # For authorization: with keys and options, but without values.
     commands: tuple[Arguments, ...] = ()
-    # At most two for each key, of SET, DEL, PEXPIREAT and PERSIST.
+    # At most one for each key, of SET, DEL, PEXPIREAT and PERSIST.
     writes: tuple[Arguments, ...] = ()
     is_compiled: bool = True
     # The worker has run out of memory, and ends.

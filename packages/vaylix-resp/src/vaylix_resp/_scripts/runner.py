@@ -20,15 +20,19 @@ from vaylix_resp._scripts.replies import reply_of
 from vaylix_resp._values import Error, Value, error_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Sequence
+    from collections.abc import Callable, Sequence
 
-    from vaylix_resp._commands import Excerpt
+    from vaylix_resp._commands import DataCommand, Excerpt
     from vaylix_resp._jobs import Script
     from vaylix_server.wire_protocols import Client
 
 # The name of the step of SCRIPT LOAD, which only compiles.
 LOAD: Final = "SCRIPT"
-_WRITES: Final = (b"SET", b"DEL", b"PEXPIREAT", b"PERSIST")
+# Name and number of arguments. Each has one key, its first argument.
+_WRITES: Final = frozenset(
+    ((b"SET", 3), (b"SET", 5), (b"DEL", 2), (b"PEXPIREAT", 3), (b"PERSIST", 2))
+)
+_INVALID: Final = "the process for scripts sent an invalid result"
 _DECODER: Final = msgspec.msgpack.Decoder(Outcome)
 
 
@@ -77,14 +81,18 @@ class Scripts:
     ) -> int:
         """Answer at least one script of a batch; return how many."""
         done = 0
+        # On a hot key, most scripts of a batch call the same commands.
+        allowed: set[object] = set()
         try:
             worker = await self._running_worker()
             await worker.send(_encode(excerpt, [script for _, _, script in batch]))
             for index, client, script in batch:
-                outcome, reply = _decode(await worker.receive(), script)
-                refusal = _refusal(client, (*outcome.commands, *outcome.writes))
+                outcome, reply = _decode(await worker.receive())
+                called = (client.username, outcome.commands)
+                refusal = None if called in allowed else _commands_refusal(client, script, outcome)
                 if refusal is None:
-                    _apply(excerpt, outcome.writes)
+                    allowed.add(called)
+                    refusal = _apply(excerpt, client, script, outcome)
                 if not outcome.is_compiled:
                     self.cache.discard(digest_of(script.source))
                 elif script.name == LOAD and not isinstance(reply, Error):
@@ -164,45 +172,53 @@ def _encode(excerpt: Excerpt, scripts: list[Script]) -> bytes:
     return msgspec.msgpack.encode(batch)
 
 
-def _decode(message: bytes, script: Script) -> tuple[Outcome, Value]:
-    """Return an outcome and its reply; raises WorkerError for one that no script can have."""
+def _decode(message: bytes) -> tuple[Outcome, Value]:
     try:
         outcome = _DECODER.decode(message)
-        if _is_possible(outcome, script):
-            return outcome, reply_of(outcome.reply)
-    except (msgspec.DecodeError, ValueError, Error):
-        pass
-    raise WorkerError("the process for scripts sent an invalid result")
+        return outcome, reply_of(outcome.reply)
+    except (msgspec.DecodeError, ValueError):
+        raise WorkerError(_INVALID) from None
 
 
-def _is_possible(outcome: Outcome, script: Script) -> bool:
+def _commands_refusal(client: Client, script: Script, outcome: Outcome) -> Error | None:
+    """Return why the user may not call a script's commands; raises WorkerError for false ones."""
+    if sum(map(len, outcome.commands)) > COMMAND_WORDS_MAX:
+        raise WorkerError(_INVALID)
     declared = set(script.keys)
-    if (
-        sum(map(len, outcome.commands)) > COMMAND_WORDS_MAX
-        or len(outcome.writes) > (0 if script.is_read_only else 2 * len(declared))
-        or not all(write[0] in _WRITES and len(write) <= 3 for write in outcome.writes)
-    ):
-        return False
-    for arguments in (*outcome.commands, *outcome.writes):
-        command = find_command(arguments)
+    for arguments in outcome.commands:
+        try:
+            command = find_command(arguments)
+        except Error:
+            command = None
         if command is None or not declared.issuperset(command.keys(arguments)):
-            return False
-    return True
-
-
-def _refusal(client: Client, commands: Iterable[Sequence[bytes]]) -> Error | None:
-    for arguments in commands:
-        for needed in COMMANDS[arguments[0].upper()].needs(arguments):
-            if (refusal := client.refusal(needed)) is not None:
-                return error_of(refusal)
+            raise WorkerError(_INVALID)
+        if (refusal := _refusal(client, command, arguments)) is not None:
+            return refusal
     return None
 
 
-def _apply(excerpt: Excerpt, writes: Sequence[Sequence[bytes]]) -> None:
-    """Carry out all writes, or none and raise WorkerError."""
+def _refusal(client: Client, command: DataCommand, arguments: Sequence[bytes]) -> Error | None:
+    for needed in command.needs(arguments):
+        if (refusal := client.refusal(needed)) is not None:
+            return error_of(refusal)
+    return None
+
+
+def _apply(excerpt: Excerpt, client: Client, script: Script, outcome: Outcome) -> Error | None:
+    """Carry out all writes; or none, and return the refusal or raise WorkerError."""
+    writes = outcome.writes
+    if len(writes) > (0 if script.is_read_only else len(script.keys)):
+        raise WorkerError(_INVALID)
+    declared = set(script.keys)
+    for write in writes:
+        if (write[0], len(write)) not in _WRITES or write[1] not in declared:
+            raise WorkerError(_INVALID)
+        if (refusal := _refusal(client, COMMANDS[write[0]], write)) is not None:
+            return refusal
     savepoint = excerpt.savepoint() if len(writes) > 1 else None
     for write in writes:
         if isinstance(excerpt.call(write), Error):
             if savepoint is not None:
                 excerpt.roll_back(savepoint)
-            raise WorkerError("the process for scripts sent an invalid write")
+            raise WorkerError(_INVALID)
+    return None

@@ -80,7 +80,7 @@ class Worker:
         except Error as error:
             # As in Redis, what it has written before its error stays.
             reply = _error(error.text + _origin(source))
-        return Outcome(reply, tuple(self._commands), tuple(self._writes()))
+        return Outcome(reply, tuple(self._commands), self._writes())
 
     def _command(self, arguments: list[bytes]) -> Value:
         try:
@@ -118,18 +118,25 @@ class Worker:
             "scripts have the commands on named keys, TIME, PING and ECHO"
         )
 
-    def _writes(self) -> Iterator[tuple[bytes, ...]]:
+    def _writes(self) -> tuple[tuple[bytes, ...], ...]:
+        writes: dict[bytes, tuple[bytes, ...]] = {}
         for part in self._excerpt.writes(keys_max=1):
-            if isinstance(part, vtp.Del):
-                yield from ((b"DEL", key) for key in part.keys)
-            elif isinstance(part, vtp.MSet):
-                yield from ((b"SET", *pair) for pair in part.pairs)
-            elif isinstance(part, vtp.Persist):
-                yield b"PERSIST", part.key
-            else:
-                assert isinstance(part, vtp.ExpireMs)
-                (item,) = self._excerpt.items((part.key,))
-                yield b"PEXPIREAT", part.key, b"%d" % item.expires_at_ms
+            match part:
+                case vtp.Del(keys=[key]):
+                    writes[key] = (b"DEL", key)
+                case vtp.MSet(pairs=[(key, value)]):
+                    writes[key] = (b"SET", key, value)
+                case vtp.Persist(key=key):
+                    writes[key] = (b"PERSIST", key)
+                case _:
+                    assert isinstance(part, vtp.ExpireMs)
+                    (item,) = self._excerpt.items((part.key,))
+                    key, time = item.key, b"%d" % item.expires_at_ms
+                    written = writes.get(key)
+                    writes[key] = (
+                        (*written, b"PXAT", time) if written else (b"PEXPIREAT", key, time)
+                    )
+        return tuple(writes.values())
 
 
 def _is_option(word: bytes) -> bool:
