@@ -1,0 +1,16 @@
+from vaylix_resp._outstanding import Outstanding
+from vaylix_server.wire_protocols import RequestRun
+
+RUN_COMMANDS_MAX: int
+
+class Decoder:
+    # A larger command is not taken.
+    message_bytes_max: int
+    version: int
+    def __init__(self, outstanding: Outstanding, message_bytes_max: int) -> None: ...
+    @property
+    def end(self) -> int:
+        """The offset behind the last run."""
+
+    def take(self, data: bytes, offset: int) -> RequestRun | None:
+        """Return the complete frequent commands from `offset` on; None if the first is none."""

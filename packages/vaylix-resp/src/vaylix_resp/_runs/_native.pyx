@@ -1,0 +1,144 @@
+# cython: language_level=3, boundscheck=False, wraparound=False, cdivision=True, auto_pickle=False
+"""Frequent Redis commands in, log commands out; results in, Redis's replies out."""
+
+cimport cython
+from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize
+from cpython.mem cimport PyMem_Free, PyMem_Malloc
+from libc.stdint cimport (
+    INT8_MIN,
+    INT16_MIN,
+    INT32_MIN,
+    INT64_MAX,
+    UINT8_MAX,
+    UINT16_MAX,
+    UINT32_MAX,
+    int64_t,
+    uint8_t,
+    uint64_t,
+)
+from libc.string cimport memcpy, strlen
+
+from vaylix_protocol import FRAME_BYTES_MAX
+from vaylix_server import wire_protocols
+
+include "output.pxi"
+include "arguments.pxi"
+include "commands.pxi"
+include "replies.pxi"
+
+cdef enum:
+    COMMANDS_MAX = 1024
+
+RUN_COMMANDS_MAX = COMMANDS_MAX
+cdef object RequestRun = wire_protocols.RequestRun
+
+cdef struct Taken:
+    # The offset behind the command in the input.
+    size_t end
+    uint8_t kind
+
+
+@cython.final
+@cython.no_gc
+cdef class Source:
+    """The `RunSource` of one run. It keeps the input, from which any command can be read again."""
+
+    cdef object outstanding
+    cdef bytes data
+    cdef size_t start
+    cdef Taken* taken
+    cdef size_t count
+    cdef int version
+
+    def __dealloc__(self):
+        PyMem_Free(self.taken)
+
+    def send_results(self, size_t first, bytes results not None):
+        cdef Input source
+        cdef Output out
+        source.at = <const uint8_t*>PyBytes_AS_STRING(results)
+        source.end = source.at + len(results)
+        open_output(&out)
+        try:
+            while source.at != source.end:
+                if first >= self.count:
+                    refuse_results()
+                put_reply(&source, &out, self.taken[first].kind, self.version)
+                first += 1
+            return bytes_of(&out)
+        finally:
+            close_output(&out)
+
+    def send_reply(self, size_t index, reply):
+        return self.outstanding.send_reply_to(self.message(index), reply)
+
+    def requests(self, size_t index):
+        return [self.outstanding.request_of(self.message(index))]
+
+    def request_ids(self, size_t first, size_t count):
+        cdef size_t index
+        if first > self.count or count > self.count - first:
+            raise IndexError("the run has no such command")
+        new_id = self.outstanding.new_id
+        return [(new_id(), NAMES[self.taken[index].kind]) for index in range(first, first + count)]
+
+    cdef bytes message(self, size_t index):
+        if index >= self.count:
+            raise IndexError("the run has no such command")
+        return self.data[self.taken[index - 1].end if index else self.start : self.taken[index].end]
+
+
+@cython.final
+cdef class Decoder:
+    """Makes the runs of one connection."""
+
+    cdef object outstanding
+    cdef public size_t message_bytes_max
+    cdef public int version
+    cdef readonly size_t end
+
+    def __init__(self, outstanding, size_t message_bytes_max):
+        self.outstanding = outstanding
+        self.message_bytes_max = message_bytes_max
+        self.version = 2
+
+    def take(self, bytes data not None, size_t offset):
+        cdef const uint8_t* base = <const uint8_t*>PyBytes_AS_STRING(data)
+        cdef size_t size = len(data), end = offset, count = 0, packed
+        cdef Taken taken[COMMANDS_MAX]
+        cdef Input source
+        cdef Output out
+        cdef int kind
+        open_output(&out)
+        try:
+            while end < size and count < COMMANDS_MAX:
+                source.at = base + end
+                source.end = source.at + min(size - end, self.message_bytes_max)
+                packed = out.size
+                kind = take_command(&source, &out)
+                if kind == NOT_TAKEN:
+                    out.size = packed
+                    break
+                end = source.at - base
+                taken[count] = Taken(end, kind)
+                count += 1
+            if not count:
+                return None
+            run = RequestRun(bytes_of(&out), count, self.source_of(data, offset, taken, count))
+        finally:
+            close_output(&out)
+        self.end = end
+        return run
+
+    cdef Source source_of(self, bytes data, size_t start, Taken* taken, size_t count):
+        cdef Source source = Source.__new__(Source)
+        source.taken = <Taken*>PyMem_Malloc(count * sizeof(Taken))
+        if source.taken == NULL:
+            raise MemoryError()
+        memcpy(source.taken, taken, count * sizeof(Taken))
+        source.count = count
+        source.outstanding = self.outstanding
+        source.data = data
+        source.start = start
+        source.version = self.version
+        return source
