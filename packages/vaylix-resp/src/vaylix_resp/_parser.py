@@ -54,10 +54,13 @@ class Parser:
         """How much input has not been returned as a command."""
         return len(self.data) - self.offset + len(self._later) + self._message_bytes
 
-    @property
-    def is_between_commands(self) -> bool:
-        """Whether a command begins at `offset`."""
-        return not self._missing
+    def is_at_command(self) -> bool:
+        """Return whether a command, complete or not, begins at `data[offset]`."""
+        if self._missing:
+            return False
+        if self.offset == len(self.data):
+            self._join()
+        return self.offset < len(self.data)
 
     def feed(self, data: bytes, offset: int = 0) -> None:
         """Add `data[offset:]` to the input."""
@@ -78,10 +81,8 @@ class Parser:
         Raises MalformedInput.
         """
         if not self._missing:
-            if self.offset == len(self.data):
-                self._join()
-                if not self.data:
-                    return None
+            if not self.is_at_command():
+                return None
             if self.data[self.offset] != _ARRAY:
                 line = self._line("too big inline request")
                 return None if line is None else split_inline(line)

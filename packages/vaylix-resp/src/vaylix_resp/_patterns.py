@@ -33,6 +33,9 @@ class Pattern:
         self._expression = re.compile(b"".join([first, *middle, last]), re.DOTALL)
         # A pattern for Vaylix's SCAN that matches at least the same keys.
         self.widened = re.sub(r"\**[\udc80-\udcff][\udc80-\udcff*]*", "*", _text(widened))
+        # Whether it matches no others.
+        self.is_exact = b"?" not in text and b"\\" not in text and self.widened.encode() == text
+        self.size = len(text)
 
     def matches(self, key: bytes) -> bool:
         """Return whether the whole key matches."""

@@ -71,13 +71,16 @@ _REDIS_PREFIXES: Final = {
     "SRV-017": "NOPERM",
     "SRV-031": "WRONGPASS",
     "SRV-033": "READONLY",
+    "TRN-012": "ERR keys must be UTF-8; encode binary keys, for example in base64",
     "ENG-015": "ERR value is not an integer or out of range",
     "ENG-016": "ERR increment or decrement would overflow",
 }
 # Redis's sentence says all that there is to say about these.
-_WITHOUT_MESSAGE: Final = frozenset({"SRV-007", "SRV-008", "ENG-015", "ENG-016"})
+_WITHOUT_MESSAGE: Final = frozenset({"SRV-007", "SRV-008", "TRN-012", "ENG-015", "ENG-016"})
 # The server reports these with the code of all quotas.
 _MEMORY_LIMIT: Final = "memory limit"
+_SOME_QUOTA: Final = "request exceeds configured quotas"
+_QUOTA_FLAGS: Final = "--max-key-bytes, --max-value-bytes or --max-keys-per-batch"
 
 
 def error_of(reply: ErrorReply) -> Error:
@@ -86,6 +89,8 @@ def error_of(reply: ErrorReply) -> Error:
     prefix = _REDIS_PREFIXES.get(code, "ERR")
     if code == "SRV-013" and _MEMORY_LIMIT in reply.message:
         prefix = "OOM"
+    if reply.message == _SOME_QUOTA:
+        return Error(f"ERR {_SOME_QUOTA}; send less, or raise {_QUOTA_FLAGS} [{code}]")
     if code in _WITHOUT_MESSAGE:
         return Error(f"{prefix} [{code}]")
     return Error(f"{prefix} {reply.message} [{code}]")

@@ -1,0 +1,146 @@
+"""HELLO, AUTH, RESET, SELECT, CLIENT, PING and ECHO."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Final
+
+import vaylix_protocol as vtp
+from vaylix_resp._commands import parse_integer, wrong_arity
+from vaylix_resp._keyless._model import REDIS_VERSION, quoted, unknown_subcommand
+from vaylix_resp._values import OK, Error, Status, error_of
+
+if TYPE_CHECKING:
+    from vaylix_resp._keyless._model import Connection, Exchange
+    from vaylix_resp._values import Value
+
+_DEFAULT_USER: Final = "default"
+_NAME: Final = re.compile(rb"[!-~]*")
+_NAME_BYTES_MAX: Final = 1024
+_HELLO_OPTION_WORDS_MAX: Final = 5
+_PONG: Final = Status("PONG")
+
+
+def hello(connection: Connection, arguments: list[bytes]) -> Exchange:
+    """HELLO [version [AUTH user password] [SETNAME name]]; nothing changes unless all succeeds."""
+    version = _version(arguments[1]) if arguments[1:] else connection.version
+    credentials, name, options = None, connection.name, arguments[2:]
+    if len(options) > _HELLO_OPTION_WORDS_MAX:
+        raise Error("ERR Syntax error in HELLO option; give each option once")
+    while options:
+        match [options[0].upper(), *options[1:3]]:
+            case [b"AUTH", user, password]:
+                credentials, options = (user, password), options[3:]
+            case [b"SETNAME", word, *_]:
+                name, options = _name(word), options[2:]
+            case _:
+                # Not quoted: with an argument too few, it may be the password.
+                raise Error("ERR Syntax error in HELLO option; use AUTH user password, or SETNAME")
+    if credentials is not None:
+        yield from _log_in(connection, *credentials)
+    elif not connection.client.is_authenticated:
+        raise Error(
+            "NOAUTH HELLO must be called with the client already authenticated, otherwise the "
+            "HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and "
+            f"select the RESP protocol version at the same time [{vtp.ErrorCode.AUTH_REQUIRED.code}]"
+        )
+    connection.version, connection.name = version, name
+    return {
+        b"server": b"vaylix",
+        b"version": REDIS_VERSION.encode(),
+        b"proto": version,
+        b"id": connection.client.number,
+        b"mode": b"standalone",
+        b"role": b"master",
+        b"modules": [],
+    }
+
+
+def _version(word: bytes) -> int:
+    try:
+        version = parse_integer(word)
+    except Error:
+        raise Error("ERR Protocol version is not an integer or out of range") from None
+    if version not in (2, 3):
+        raise Error("NOPROTO unsupported protocol version")
+    return version
+
+
+def auth(connection: Connection, arguments: list[bytes]) -> Exchange:
+    """AUTH [user] password."""
+    match arguments:
+        case [_, password]:
+            return _log_in(connection, _DEFAULT_USER.encode(), password)
+        case [_, user, password]:
+            return _log_in(connection, user, password)
+    raise Error("ERR syntax error")
+
+
+def _log_in(connection: Connection, user: bytes, password: bytes) -> Exchange:
+    """Log in; `default` is the administrator, unless a user has that name."""
+    try:
+        username, secret = user.decode(), password.decode()
+    except UnicodeDecodeError:
+        refusal = vtp.error_reply(vtp.ErrorCode.AUTH_FAILED)
+        connection.client.record("AUTH", refusal)
+        raise error_of(refusal) from None
+    if username == _DEFAULT_USER and not connection.client.has_user(username):
+        username = connection.settings.user
+    reply = yield vtp.Auth(username, secret)
+    if isinstance(reply, vtp.ErrorReply):
+        raise error_of(reply)
+    return OK
+
+
+def reset(connection: Connection, _arguments: list[bytes]) -> Exchange:
+    """RESET, which asks the server nothing, but must wait for earlier replies."""
+    yield from ()
+    connection.client.record("RESET")
+    connection.client.log_out()
+    connection.version, connection.name = 2, None
+    return Status("RESET")
+
+
+def select(_connection: Connection, arguments: list[bytes]) -> Value:
+    """SELECT 0. To ignore another number would let FLUSHDB delete the keys of others."""
+    if parse_integer(arguments[1]) != 0:
+        raise Error("ERR DB index is out of range; Vaylix has database 0 only, so use key prefixes")
+    return OK
+
+
+def client(connection: Connection, arguments: list[bytes]) -> Value:
+    """CLIENT ID, GETNAME, SETNAME and SETINFO; nothing shows the last, so it is not kept."""
+    match [arguments[1].upper(), *arguments[2:]]:
+        case [b"ID"]:
+            return connection.client.number
+        case [b"GETNAME"]:
+            return connection.name
+        case [b"SETNAME", name]:
+            connection.name = _name(name)
+            return OK
+        case [b"SETINFO", attribute, text]:
+            if attribute.upper() not in (b"LIB-NAME", b"LIB-VER"):
+                raise Error(f"ERR Unrecognized option {quoted(attribute)}")
+            _name(text)
+            return OK
+    raise unknown_subcommand(arguments, "CLIENT ID, GETNAME, SETNAME and SETINFO")
+
+
+def _name(word: bytes) -> bytes | None:
+    if len(word) > _NAME_BYTES_MAX:
+        raise Error(f"ERR Client names may have {_NAME_BYTES_MAX} bytes at most")
+    if not _NAME.fullmatch(word):
+        raise Error("ERR Client names cannot contain spaces, newlines or special characters.")
+    return word or None
+
+
+def ping(_connection: Connection, arguments: list[bytes]) -> Value:
+    """PING [message]."""
+    if arguments[2:]:
+        raise wrong_arity("PING")
+    return arguments[1] if arguments[1:] else _PONG
+
+
+def echo(_connection: Connection, arguments: list[bytes]) -> Value:
+    """ECHO message."""
+    return arguments[1]

@@ -1,0 +1,65 @@
+"""What the commands without keys are, and what they work on."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Generator
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+import vaylix_protocol as vtp
+from vaylix_resp._values import Error, Value
+
+if TYPE_CHECKING:
+    from vaylix_server import Settings
+    from vaylix_server.wire_protocols import Client
+
+# The release of Redis whose replies these are. Clients choose their commands by it.
+REDIS_VERSION: Final = "7.2.4"
+_QUOTED_BYTES_MAX: Final = 128
+
+# Yields requests one at a time, is sent the reply to each, and returns the reply for the client.
+Exchange: TypeAlias = Generator[vtp.Command, vtp.Reply, Value]
+
+
+@dataclass(slots=True)
+class Connection:
+    """A client, and what it has chosen. Only an `Exchange` may change `version`."""
+
+    client: Client
+    settings: Settings
+    version: int = 2
+    name: bytes | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class KeylessCommand:
+    """A command with arity and flags as in COMMAND INFO. Its function may raise `Error`.
+
+    `answer` needs nothing of the server. An `exchange` begins when all earlier commands are
+    answered, and later ones wait for it. A command with neither is routed by the codec.
+    """
+
+    name: str
+    arity: int
+    group: str
+    flags: tuple[str, ...] = ()
+    answer: Callable[[Connection, list[bytes]], Value] | None = None
+    exchange: Callable[[Connection, list[bytes]], Exchange] | None = None
+
+    @property
+    def needs_login(self) -> bool:
+        """Whether a client that has not logged in gets NOAUTH."""
+        return "no_auth" not in self.flags
+
+
+def quoted(word: bytes) -> str:
+    """Return the beginning of a client's word, for an error."""
+    return f"'{word[:_QUOTED_BYTES_MAX].decode(errors='replace')}'"
+
+
+def unknown_subcommand(arguments: list[bytes], offered: str) -> Error:
+    """Return the error for a subcommand that does not exist here, or not with these arguments."""
+    return Error(
+        f"ERR unknown subcommand or wrong number of arguments for {quoted(arguments[1])}; "
+        f"Vaylix has {offered}"
+    )

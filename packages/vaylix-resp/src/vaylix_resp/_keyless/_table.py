@@ -1,0 +1,129 @@
+"""The table of the commands without keys; COMMAND; and the errors for commands that are missing."""
+
+from __future__ import annotations
+
+from types import MappingProxyType
+from typing import TYPE_CHECKING, Final
+
+from vaylix_resp._commands import COMMANDS, DataCommand, wrong_arity
+from vaylix_resp._keyless import _connection as connection
+from vaylix_resp._keyless import _keyspace as keyspace
+from vaylix_resp._keyless import _reports as reports
+from vaylix_resp._keyless._model import KeylessCommand, quoted, unknown_subcommand
+from vaylix_resp._values import Error, Status
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from vaylix_resp._keyless._model import Connection
+    from vaylix_resp._values import Value
+
+_MISSING: Final = {
+    "hashes": b"HSET HSETNX HMSET HGET HMGET HGETALL HDEL HEXISTS HINCRBY HINCRBYFLOAT HKEYS HVALS "
+    b"HLEN HSTRLEN HSCAN HRANDFIELD HEXPIRE",
+    "lists": b"LPUSH RPUSH LPUSHX RPUSHX LPOP RPOP BLPOP BRPOP LMPOP BLMPOP LLEN LRANGE LINDEX LSET "
+    b"LREM LTRIM LINSERT LPOS LMOVE BLMOVE RPOPLPUSH BRPOPLPUSH",
+    "sets": b"SADD SREM SMEMBERS SISMEMBER SMISMEMBER SCARD SPOP SRANDMEMBER SMOVE SSCAN SINTER "
+    b"SUNION SDIFF SINTERSTORE SUNIONSTORE SDIFFSTORE",
+    "sorted sets": b"ZADD ZREM ZCARD ZCOUNT ZSCORE ZINCRBY ZRANK ZREVRANK ZRANGE ZREVRANGE ZSCAN "
+    b"ZRANGEBYSCORE ZREVRANGEBYSCORE ZREMRANGEBYSCORE ZREMRANGEBYRANK ZPOPMIN ZPOPMAX BZPOPMIN",
+    "streams": b"XADD XREAD XREADGROUP XRANGE XREVRANGE XLEN XDEL XTRIM XGROUP XACK XINFO",
+    "bitmaps": b"SETBIT GETBIT BITCOUNT BITPOS BITOP BITFIELD",
+    "HyperLogLogs": b"PFADD PFCOUNT PFMERGE",
+    "geospatial indexes": b"GEOADD GEOPOS GEODIST GEOSEARCH GEORADIUS",
+    "pub/sub": b"PUBLISH SUBSCRIBE UNSUBSCRIBE PSUBSCRIBE PUNSUBSCRIBE SPUBLISH SSUBSCRIBE PUBSUB",
+}
+_FEATURES: Final = {name: feature for feature, names in _MISSING.items() for name in names.split()}
+_DESCRIBED_MAX: Final = 1024
+
+
+def find_keyless(arguments: list[bytes]) -> KeylessCommand | None:
+    """Return the command that the first argument names; raise `Error` for a wrong arity."""
+    command = KEYLESS_COMMANDS.get(arguments[0].upper())
+    if command is None:
+        return None
+    if len(arguments) != command.arity and not 0 < -command.arity <= len(arguments):
+        raise wrong_arity(command.name)
+    return command
+
+
+def unknown_command(name: bytes) -> Error:
+    """Return the error for a command that is in no table. Clients look for its first words."""
+    feature = _FEATURES.get(name.upper())
+    why = "" if feature is None else f"; Vaylix stores strings, and has no {feature}"
+    return Error(f"ERR unknown command {quoted(name)}{why}")
+
+
+def _describe(_connection: Connection, arguments: list[bytes]) -> Value:
+    """COMMAND, with COUNT, LIST, INFO and DOCS."""
+    known: dict[bytes, DataCommand | KeylessCommand] = {**COMMANDS, **KEYLESS_COMMANDS}
+    if len(arguments) - 2 > _DESCRIBED_MAX:
+        raise Error(f"ERR COMMAND takes {_DESCRIBED_MAX} names at most")
+    match [word.upper() for word in arguments[1:]]:
+        case [] | [b"INFO"]:
+            return [_information(command) for command in known.values()]
+        case [b"INFO", *names]:
+            return [_information(known[name]) if name in known else None for name in names]
+        case [b"COUNT"]:
+            return len(known)
+        case [b"LIST"]:
+            return [name.lower() for name in known]
+        case [b"DOCS", *names]:
+            return {name.lower(): _docs(known[name]) for name in names or known if name in known}
+    raise unknown_subcommand(arguments, "COMMAND COUNT, DOCS, INFO and LIST")
+
+
+def _information(command: DataCommand | KeylessCommand) -> Value:
+    positions = [0, 0, 0]
+    if isinstance(command, DataCommand):
+        positions = [command.first_key, command.last_key, command.key_step]
+    elif command.name == "WATCH":
+        positions = [1, -1, 1]
+    flags: list[Value] = [Status(flag) for flag in command.flags]
+    # The empty lists: ACL categories, tips, key specifications and subcommands.
+    return [command.name.lower().encode(), command.arity, flags, *positions, [], [], [], []]
+
+
+def _docs(command: DataCommand | KeylessCommand) -> Value:
+    group = "string" if isinstance(command, DataCommand) else command.group
+    return {b"summary": b"As %b in Redis." % command.name.encode(), b"group": group.encode()}
+
+
+_ANYBODY: Final = ("fast", "no_auth")
+_FAST: Final = ("fast",)
+_SCRIPT: Final = ("noscript", "movablekeys")
+_ALL: Final = (
+    KeylessCommand("HELLO", -1, "connection", _ANYBODY, exchange=connection.hello),
+    KeylessCommand("AUTH", -2, "connection", _ANYBODY, exchange=connection.auth),
+    KeylessCommand("RESET", 1, "connection", _ANYBODY, exchange=connection.reset),
+    KeylessCommand("QUIT", -1, "connection", _ANYBODY),
+    KeylessCommand("PING", -1, "connection", _FAST, connection.ping),
+    KeylessCommand("ECHO", 2, "connection", _FAST, connection.echo),
+    KeylessCommand("SELECT", 2, "connection", _FAST, connection.select),
+    KeylessCommand("CLIENT", -2, "connection", (), connection.client),
+    KeylessCommand("SCAN", -2, "generic", ("readonly",), exchange=keyspace.scan),
+    KeylessCommand("KEYS", 2, "generic", ("readonly",), exchange=keyspace.keys),
+    KeylessCommand("DBSIZE", 1, "server", ("readonly", "fast"), exchange=keyspace.count_keys),
+    KeylessCommand("FLUSHDB", -1, "server", ("write",), exchange=keyspace.flush),
+    KeylessCommand("FLUSHALL", -1, "server", ("write",), exchange=keyspace.flush),
+    KeylessCommand("INFO", -1, "server", exchange=reports.info),
+    KeylessCommand("CONFIG", -2, "server", (), reports.config),
+    KeylessCommand("COMMAND", -1, "server", (), _describe),
+    KeylessCommand("TIME", 1, "server", _FAST, reports.wall_time),
+    KeylessCommand("ROLE", 1, "server", _FAST, reports.role),
+    KeylessCommand("ACL", -2, "server", (), reports.acl),
+    KeylessCommand("MULTI", 1, "transactions", _FAST),
+    KeylessCommand("EXEC", 1, "transactions"),
+    KeylessCommand("DISCARD", 1, "transactions", _FAST),
+    KeylessCommand("WATCH", -2, "transactions", _FAST),
+    KeylessCommand("UNWATCH", 1, "transactions", _FAST),
+    KeylessCommand("EVAL", -3, "scripting", _SCRIPT),
+    KeylessCommand("EVALSHA", -3, "scripting", _SCRIPT),
+    KeylessCommand("EVAL_RO", -3, "scripting", ("readonly", *_SCRIPT)),
+    KeylessCommand("EVALSHA_RO", -3, "scripting", ("readonly", *_SCRIPT)),
+    KeylessCommand("SCRIPT", -2, "scripting"),
+)
+# By name in upper case.
+KEYLESS_COMMANDS: Final[Mapping[bytes, KeylessCommand]] = MappingProxyType(
+    {command.name.encode(): command for command in _ALL}
+)

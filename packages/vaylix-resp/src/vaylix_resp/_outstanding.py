@@ -1,0 +1,78 @@
+"""The requests of one connection that wait for the server, and what becomes of their replies."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import vaylix_protocol as vtp
+from vaylix_resp._direct import direct, value_of
+from vaylix_resp._parser import Parser
+from vaylix_resp._sizes import explained, payload_bytes
+from vaylix_resp._values import encode
+
+if TYPE_CHECKING:
+    from vaylix_resp._direct import Direct, Shape
+    from vaylix_server import Settings
+
+
+class Outstanding:
+    """Gives requests their ids. The server bounds how many are unanswered."""
+
+    def __init__(self, settings: Settings, connection_number: int) -> None:
+        # RESP2 or RESP3. It changes only while nothing is outstanding.
+        self.version = 2
+        self._settings = settings
+        self._last_id = connection_number << 64
+        self._direct: dict[bytes, tuple[list[bytes], Shape]] = {}
+        self._kept: vtp.Reply | None = None
+
+    def new_id(self) -> bytes:
+        """Return the number of the connection, and behind it that of a request."""
+        self._last_id += 1
+        return self._last_id.to_bytes(16)
+
+    def request(self, arguments: list[bytes], found: Direct) -> vtp.Request:
+        """Return the request for a frequent command."""
+        request_id, (command, shape) = self.new_id(), found
+        self._direct[request_id] = arguments, shape
+        return vtp.Request(request_id, command, vtp.NO_METADATA, payload_bytes(arguments))
+
+    def own_request(self, command: vtp.Command) -> vtp.Request:
+        """Return a request whose reply is not sent, but kept for `take_reply`."""
+        return vtp.Request(self.new_id(), command, vtp.NO_METADATA, 0)
+
+    def take_reply(self) -> vtp.Reply:
+        """Return the reply to the last `own_request`."""
+        reply, self._kept = self._kept, None
+        assert reply is not None
+        return reply
+
+    def send_reply(self, request_id: bytes, reply: vtp.Reply) -> bytes:
+        """Return the bytes of a reply."""
+        waiting = self._direct.pop(request_id, None)
+        if waiting is None:
+            self._kept = reply
+            return b""
+        return self._encode(*waiting, reply)
+
+    def request_of(self, message: bytes) -> vtp.Request:
+        """Return the request for a command that the native decoder has taken."""
+        return self.request(*_read_again(message))
+
+    def send_reply_to(self, message: bytes, reply: vtp.Reply) -> bytes:
+        """Return the bytes of the reply to a command that the native decoder has taken."""
+        arguments, (_, shape) = _read_again(message)
+        return self._encode(arguments, shape, reply)
+
+    def _encode(self, arguments: list[bytes], shape: Shape, reply: vtp.Reply) -> bytes:
+        return encode(explained(value_of(reply, shape), arguments, self._settings), self.version)
+
+
+def _read_again(message: bytes) -> tuple[list[bytes], Direct]:
+    parser = Parser(len(message))
+    parser.feed(message)
+    arguments = parser.next_command()
+    found = direct(arguments) if arguments else None
+    assert arguments is not None
+    assert found is not None
+    return arguments, found

@@ -1,0 +1,48 @@
+"""Errors for commands beyond the server's size limits, each with the flag that raises its limit."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from vaylix_protocol import ErrorCode, ErrorReply, error_reply
+from vaylix_resp._commands import COMMANDS
+from vaylix_resp._values import Error, error_of
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from vaylix_resp._values import Value
+    from vaylix_server import Settings
+
+# The server does not say which quota it is.
+_OVER_SOME_QUOTA: Final = error_of(error_reply(ErrorCode.QUOTA_EXCEEDED))
+
+
+def payload_bytes(arguments: Sequence[bytes]) -> int:
+    """Return the size that counts against the payload limit; a multibulk command is no smaller."""
+    return sum(map(len, arguments)) + 6 * len(arguments)
+
+
+def too_large(what: str, count: int, limit: int, flag: str) -> ErrorReply:
+    """Return the refusal of `count` of `what`, which exceed the `limit` that `--max-FLAG` sets."""
+    code = ErrorCode.QUOTA_EXCEEDED
+    why = f"{count} {what} exceed the limit of {limit}; send less, or raise --max-{flag}"
+    return ErrorReply(code.code, code.title, why)
+
+
+def explained(value: Value, arguments: Sequence[bytes], settings: Settings) -> Value:
+    """Return a reply as it is, unless it is a refusal by a quota that can be named."""
+    if not isinstance(value, Error) or value != _OVER_SOME_QUOTA:
+        return value
+    command = COMMANDS.get(arguments[0].upper())
+    if command is None:
+        return value
+    keys = command.keys(arguments)
+    for what, count, limit, flag in (
+        ("keys in a command", len(keys), settings.max_keys_per_batch, "keys-per-batch"),
+        ("bytes in a key", max(map(len, keys)), settings.max_key_bytes, "key-bytes"),
+        ("bytes in a value", max(map(len, arguments[1:])), settings.max_value_bytes, "value-bytes"),
+    ):
+        if count > limit:
+            return error_of(too_large(what, count, limit, flag))
+    return value
