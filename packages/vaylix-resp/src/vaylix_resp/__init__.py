@@ -1,1 +1,45 @@
-"""The Redis protocol for a Vaylix server."""
+"""The Redis protocol for a Vaylix server: `vaylix --listen resp=127.0.0.1:6379`.
+
+Every server imports this module at its start, so all else is imported only for `--listen resp`.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from vaylix_server import hookimpl
+from vaylix_server.wire_protocols import WireProtocol, WireSetting
+
+if TYPE_CHECKING:
+    from vaylix_server.wire_protocols import Client, Codec, Service, ServiceContext
+
+__all__ = ["vaylix_wire_protocols"]
+
+
+@hookimpl
+def vaylix_wire_protocols() -> list[WireProtocol]:
+    """Register the protocol `resp`."""
+    scripts = WireSetting(
+        name="scripts",
+        choices=("on", "off"),
+        default="on",
+        help="Whether Redis clients may run Lua scripts.",
+    )
+    return [
+        WireProtocol(
+            name="resp", new_codec=_new_codec, settings=(scripts,), new_service=_new_service
+        )
+    ]
+
+
+def _new_service(context: ServiceContext) -> Service:
+    from vaylix_resp._codec import RespService  # noqa: PLC0415 - see above.
+
+    return RespService(context)
+
+
+def _new_codec(client: Client, service: Service | None) -> Codec:
+    from vaylix_resp._codec import RespCodec, RespService  # noqa: PLC0415 - see above.
+
+    assert isinstance(service, RespService)
+    return RespCodec(client, service)

@@ -9,37 +9,41 @@ from vaylix_resp._direct import direct, value_of
 from vaylix_resp._parser import Parser
 from vaylix_resp._sizes import explained, payload_bytes
 from vaylix_resp._values import encode
+from vaylix_server.wire_protocols import NamedRequest
 
 if TYPE_CHECKING:
     from vaylix_resp._direct import Direct, Shape
     from vaylix_server import Settings
+    from vaylix_server.wire_protocols import Client
 
 
 class Outstanding:
     """Gives requests their ids. The server bounds how many are unanswered."""
 
-    def __init__(self, settings: Settings, connection_number: int) -> None:
+    def __init__(self, settings: Settings, client: Client) -> None:
         # RESP2 or RESP3. It changes only while nothing is outstanding.
         self.version = 2
         self._settings = settings
-        self._last_id = connection_number << 64
+        self._client = client
+        self._request_count = 0
         self._direct: dict[bytes, tuple[list[bytes], Shape]] = {}
         self._kept: vtp.Reply | None = None
 
     def new_id(self) -> bytes:
         """Return the number of the connection, and behind it that of a request."""
-        self._last_id += 1
-        return self._last_id.to_bytes(16)
+        self._request_count += 1
+        return (self._client.number << 64 | self._request_count).to_bytes(16)
 
     def request(self, arguments: list[bytes], found: Direct) -> vtp.Request:
         """Return the request for a frequent command."""
         request_id, (command, shape) = self.new_id(), found
         self._direct[request_id] = arguments, shape
-        return vtp.Request(request_id, command, vtp.NO_METADATA, payload_bytes(arguments))
+        name = arguments[0].upper().decode()
+        return NamedRequest(request_id, command, vtp.NO_METADATA, payload_bytes(arguments), name)
 
-    def own_request(self, command: vtp.Command) -> vtp.Request:
+    def own_request(self, command: vtp.Command, name: str) -> vtp.Request:
         """Return a request whose reply is not sent, but kept for `take_reply`."""
-        return vtp.Request(self.new_id(), command, vtp.NO_METADATA, 0)
+        return NamedRequest(self.new_id(), command, vtp.NO_METADATA, 0, name)
 
     def take_reply(self) -> vtp.Reply:
         """Return the reply to the last `own_request`."""

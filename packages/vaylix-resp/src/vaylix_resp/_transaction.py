@@ -73,6 +73,10 @@ class Transaction:
                 self._client.record(name.decode(), audited(error))
             return error.with_traceback(None)
 
+    def abort(self) -> None:
+        """Let EXEC fail, since a command was refused before it came here."""
+        self._is_aborted = self.is_open
+
     def reset(self) -> None:
         """Discard the transaction, and watch nothing."""
         self.is_open = self._is_aborted = self._has_watch_failed = False

@@ -2,6 +2,15 @@
 
 from vaylix_resp._commands._excerpt import Excerpt
 from vaylix_resp._commands._numbers import parse_integer
+from vaylix_resp._commands._strings import wrong_arity
 from vaylix_resp._commands._table import COMMANDS, DataCommand, check_keys, find_command
 
-__all__ = ["COMMANDS", "DataCommand", "Excerpt", "check_keys", "find_command", "parse_integer"]
+__all__ = [
+    "COMMANDS",
+    "DataCommand",
+    "Excerpt",
+    "check_keys",
+    "find_command",
+    "parse_integer",
+    "wrong_arity",
+]

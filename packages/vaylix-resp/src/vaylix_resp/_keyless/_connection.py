@@ -42,7 +42,7 @@ def hello(connection: Connection, arguments: list[bytes]) -> Exchange:
         raise Error(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the "
             "HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and "
-            f"select the RESP protocol version at the same time [{vtp.ErrorCode.AUTH_REQUIRED.code}]"
+            "select the RESP protocol version at the same time [SRV-007]"
         )
     connection.version, connection.name = version, name
     return {
@@ -81,9 +81,7 @@ def _log_in(connection: Connection, user: bytes, password: bytes) -> Exchange:
     try:
         username, secret = user.decode(), password.decode()
     except UnicodeDecodeError:
-        refusal = vtp.error_reply(vtp.ErrorCode.AUTH_FAILED)
-        connection.client.record("AUTH", refusal)
-        raise error_of(refusal) from None
+        raise error_of(vtp.error_reply(vtp.ErrorCode.AUTH_FAILED)) from None
     if username == _DEFAULT_USER and not connection.client.has_user(username):
         username = connection.settings.user
     reply = yield vtp.Auth(username, secret)
@@ -95,7 +93,6 @@ def _log_in(connection: Connection, user: bytes, password: bytes) -> Exchange:
 def reset(connection: Connection, _arguments: list[bytes]) -> Exchange:
     """RESET, which asks the server nothing, but must wait for earlier replies."""
     yield from ()
-    connection.client.record("RESET")
     connection.client.log_out()
     connection.version, connection.name = 2, None
     return Status("RESET")

@@ -89,7 +89,9 @@ def _page(
             reply = vtp.ErrorReply(reply.code, reply.name, why)
         raise error_of(reply)
     assert isinstance(reply, vtp.ScanPage)
-    return reply.cursor, list(reply.keys if pattern.is_exact else filter(pattern.matches, reply.keys))
+    return reply.cursor, list(
+        reply.keys if pattern.is_exact else filter(pattern.matches, reply.keys)
+    )
 
 
 def count_keys(_connection: Connection, _arguments: list[bytes]) -> Exchange:

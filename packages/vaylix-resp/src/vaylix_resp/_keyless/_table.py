@@ -21,8 +21,8 @@ if TYPE_CHECKING:
 _MISSING: Final = {
     "hashes": b"HSET HSETNX HMSET HGET HMGET HGETALL HDEL HEXISTS HINCRBY HINCRBYFLOAT HKEYS HVALS "
     b"HLEN HSTRLEN HSCAN HRANDFIELD HEXPIRE",
-    "lists": b"LPUSH RPUSH LPUSHX RPUSHX LPOP RPOP BLPOP BRPOP LMPOP BLMPOP LLEN LRANGE LINDEX LSET "
-    b"LREM LTRIM LINSERT LPOS LMOVE BLMOVE RPOPLPUSH BRPOPLPUSH",
+    "lists": b"LPUSH RPUSH LPUSHX RPUSHX LPOP RPOP BLPOP BRPOP LMPOP BLMPOP LLEN LRANGE LINDEX "
+    b"LSET LREM LTRIM LINSERT LPOS LMOVE BLMOVE RPOPLPUSH BRPOPLPUSH",
     "sets": b"SADD SREM SMEMBERS SISMEMBER SMISMEMBER SCARD SPOP SRANDMEMBER SMOVE SSCAN SINTER "
     b"SUNION SDIFF SINTERSTORE SUNIONSTORE SDIFFSTORE",
     "sorted sets": b"ZADD ZREM ZCARD ZCOUNT ZSCORE ZINCRBY ZRANK ZREVRANK ZRANGE ZREVRANGE ZSCAN "
@@ -45,6 +45,12 @@ def find_keyless(arguments: list[bytes]) -> KeylessCommand | None:
     if len(arguments) != command.arity and not 0 < -command.arity <= len(arguments):
         raise wrong_arity(command.name)
     return command
+
+
+def known_name(name: bytes) -> str:
+    """Return a name in upper case for the audit log; any other word may be a secret."""
+    is_known = name in COMMANDS or name in KEYLESS_COMMANDS or name in _FEATURES
+    return name.decode() if is_known else "UNKNOWN"
 
 
 def unknown_command(name: bytes) -> Error:

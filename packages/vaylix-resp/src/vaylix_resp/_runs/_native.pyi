@@ -8,9 +8,8 @@ class Decoder:
     message_bytes_max: int
     version: int
     def __init__(self, outstanding: Outstanding, message_bytes_max: int) -> None: ...
+    # The offset behind the last run.
     @property
-    def end(self) -> int:
-        """The offset behind the last run."""
-
-    def take(self, data: bytes, offset: int) -> RequestRun | None:
-        """Return the complete frequent commands from `offset` on; None if the first is none."""
+    def end(self) -> int: ...
+    # The complete frequent commands from `offset` on; None if the first is none.
+    def take(self, data: bytes, offset: int) -> RequestRun | None: ...

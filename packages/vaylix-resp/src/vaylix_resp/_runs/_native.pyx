@@ -80,12 +80,24 @@ cdef class Source:
         if first > self.count or count > self.count - first:
             raise IndexError("the run has no such command")
         new_id = self.outstanding.new_id
-        return [(new_id(), NAMES[self.taken[index].kind]) for index in range(first, first + count)]
+        return [(new_id(), self.name(index)) for index in range(first, first + count)]
 
     cdef bytes message(self, size_t index):
         if index >= self.count:
             raise IndexError("the run has no such command")
-        return self.data[self.taken[index - 1].end if index else self.start : self.taken[index].end]
+        return self.data[self.start_of(index) : self.taken[index].end]
+
+    cdef str name(self, size_t index):
+        cdef const uint8_t* base = <const uint8_t*>PyBytes_AS_STRING(self.data)
+        cdef Input source = Input(base + self.start_of(index), base + self.taken[index].end)
+        cdef Argument name = Argument(base, 0)
+        cdef size_t count = 0
+        read_length(&source, c'*', &count)
+        read_argument(&source, &name)
+        return (<const char*>name.data)[: name.size].decode("ascii").upper()
+
+    cdef inline size_t start_of(self, size_t index) noexcept:
+        return self.taken[index - 1].end if index else self.start
 
 
 @cython.final

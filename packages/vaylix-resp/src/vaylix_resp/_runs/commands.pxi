@@ -28,15 +28,14 @@ cdef enum:
     FEW_OPERANDS_MAX = 6
     OPERANDS_MAX = 65535
 
-# What the audit log and the reply need to know of a command.
+# What the reply needs to know of a command beside its result.
 cdef enum Kind:
-    NOT_TAKEN, GET, SET, SET_IF, SETNX, GETDEL, GETEX, MGET, MSET, DEL, EXISTS, ADD, EXPIRE,
-    PERSIST, TTL, PTTL, ATOMIC
-
-cdef tuple NAMES = (
-    "", "GET", "SET", "SET", "SETNX", "GETDEL", "GETEX", "MGET", "MSET", "DEL", "EXISTS", "ADD",
-    "EXPIRE", "PERSIST", "READ", "READ", "ATOMIC",
-)
+    NOT_TAKEN
+    PLAIN
+    SET_IF
+    TTL
+    PTTL
+    ATOMIC
 
 # The limit of a `Bounded`: a frame of the server, less request id and status.
 cdef int64_t REPLY_BYTES_MAX = FRAME_BYTES_MAX - 17
@@ -74,9 +73,9 @@ cdef int take_command(Input* source, Output* out) except -1:
         return NOT_TAKEN
     count -= 1
     if is_word(name, "MGET"):
-        return take_keys(source, out, count, TAG_MGET, MGET)
+        return take_keys(source, out, count, TAG_MGET)
     if is_word(name, "DEL") or is_word(name, "UNLINK"):
-        return take_keys(source, out, count, TAG_DEL, DEL)
+        return take_keys(source, out, count, TAG_DEL)
     if is_word(name, "MSET"):
         return take_pairs(source, out, count)
     if count > FEW_OPERANDS_MAX:
@@ -93,7 +92,7 @@ cdef int take_command(Input* source, Output* out) except -1:
     return take_ternary(out, name, operands) if count == 3 else NOT_TAKEN
 
 
-cdef int take_keys(Input* source, Output* out, size_t count, uint8_t tag, Kind kind) except -1:
+cdef int take_keys(Input* source, Output* out, size_t count, uint8_t tag) except -1:
     cdef Argument key
     if count > OPERANDS_MAX:
         return NOT_TAKEN
@@ -103,7 +102,7 @@ cdef int take_keys(Input* source, Output* out, size_t count, uint8_t tag, Kind k
         if not read_argument(source, &key):
             return NOT_TAKEN
         pack(out, key)
-    return kind
+    return PLAIN
 
 
 cdef int take_pairs(Input* source, Output* out, size_t count) except -1:
@@ -118,28 +117,28 @@ cdef int take_pairs(Input* source, Output* out, size_t count) except -1:
         pack_array(out, 2)
         pack(out, key)
         pack(out, value)
-    return MSET
+    return PLAIN
 
 
 cdef int take_unary(Output* out, Argument name, Argument key) except -1:
     if is_word(name, "GET"):
         begin_on_key(out, TAG_GET, 1, key)
-        return GET
+        return PLAIN
     if is_word(name, "INCR"):
         return pack_add(out, key, 1)
     if is_word(name, "DECR"):
         return pack_add(out, key, -1)
     if is_word(name, "EXISTS"):
         begin_on_key(out, TAG_EXISTS, 1, key)
-        return EXISTS
+        return PLAIN
     if is_word(name, "PERSIST"):
         begin_on_key(out, TAG_PERSIST, 1, key)
-        return PERSIST
+        return PLAIN
     if is_word(name, "GETDEL"):
         begin(out, TAG_BOUNDED, 2)
         begin_on_key(out, TAG_GETDEL, 1, key)
         pack_int(out, REPLY_BYTES_MAX)
-        return GETDEL
+        return PLAIN
     if is_word(name, "TTL") or is_word(name, "PTTL"):
         begin(out, TAG_READ, 1)
         pack_array(out, 1)
@@ -158,7 +157,7 @@ cdef int take_binary(Output* out, Argument name, Argument key, Argument operand)
         number = milliseconds(operand, 1000)
         begin_on_key(out, TAG_EXPIRE, 2, key)
         pack_int(out, number)
-        return EXPIRE if number else NOT_TAKEN
+        return PLAIN if number else NOT_TAKEN
     if is_word(name, "PEXPIRE"):
         return pack_atomic_expiry(out, TAG_EXPIRE, key, milliseconds(operand, 1))
     if is_word(name, "EXPIREAT"):
@@ -168,7 +167,7 @@ cdef int take_binary(Output* out, Argument name, Argument key, Argument operand)
     if is_word(name, "SETNX"):
         begin_on_key(out, TAG_SETNX, 2, key)
         pack(out, operand)
-        return SETNX
+        return PLAIN
     if is_word(name, "GETSET"):
         return pack_set(out, key, operand, SetOptions(0, 0, False, True))
     if is_word(name, "GETEX") and is_word(operand, "PERSIST"):
@@ -232,15 +231,15 @@ cdef int pack_set(Output* out, Argument key, Argument value, SetOptions options)
     pack_nil(out)
     if options.returns_previous:
         pack_int(out, REPLY_BYTES_MAX)
-        return SET
-    return SET_IF if options.condition else SET
+        return PLAIN
+    return SET_IF if options.condition else PLAIN
 
 
 cdef int pack_add(Output* out, Argument key, int64_t delta) except -1:
     begin_on_key(out, TAG_ADD, 3, key)
     pack_int(out, delta)
     pack_nil(out)
-    return ADD
+    return PLAIN
 
 
 cdef int pack_getex(Output* out, Argument key, int64_t ttl_ms) except -1:
@@ -250,7 +249,7 @@ cdef int pack_getex(Output* out, Argument key, int64_t ttl_ms) except -1:
     pack_ttl(out, ttl_ms)
     pack_bool(out, ttl_ms == 0)
     pack_int(out, REPLY_BYTES_MAX)
-    return GETEX
+    return PLAIN
 
 
 cdef int pack_atomic_expiry(Output* out, uint8_t tag, Argument key, int64_t ms) except -1:

@@ -131,7 +131,7 @@ cdef int put_only_result(Input* results, Output* out, int version) except -1:
     if number_of(results, 4) != succeeded:
         return refuse_results()
     if succeeded:
-        put_reply(results, out, DEL, version)
+        put_reply(results, out, PLAIN, version)
     else:
         put_number(out, c':', 0)
     for _ in range(number_of(results, 4)):

@@ -1,0 +1,196 @@
+"""One connection of a Redis client without I/O, and what all connections share.
+
+Decoding stops at a `Pause`, since its command may change how the next ones are read and answered.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+import vaylix_protocol as vtp
+from vaylix_resp._batch import Limits
+from vaylix_resp._keyless import Connection
+from vaylix_resp._outstanding import Outstanding
+from vaylix_resp._parser import MalformedInput, Parser
+from vaylix_resp._router import Router
+from vaylix_resp._runs import new_decoder
+from vaylix_resp._scripts.runner import Scripts
+from vaylix_resp._service import JobService
+from vaylix_resp._values import Error, encode, error_of
+from vaylix_server.wire_protocols import Answer, Pause
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from vaylix_resp._router import Resume
+    from vaylix_resp._runs._native import Decoder
+    from vaylix_server.wire_protocols import Client, CodecEvent, ServiceContext
+
+# Commands and runs of one call. The rest waits as input, where backpressure reaches it.
+MESSAGES_PER_CALL_MAX: Final = 64
+# A web page can make a browser send these to any port, with commands in the body.
+_HTTP_WORDS: Final = (b"POST", b"HOST:")
+
+
+class RespService:
+    """The settings, the jobs and the scripts of a server."""
+
+    def __init__(self, context: ServiceContext) -> None:
+        self.settings = context.settings
+        self.jobs = JobService(Limits.of(context.settings), context.warn)
+        self.scripts = Scripts(context.warn, is_enabled=context.options["scripts"] == "on")
+
+    async def start(self) -> None:
+        """Do nothing: the first script starts the worker."""
+
+    async def stop(self) -> None:
+        """End jobs and scripts."""
+        await self.jobs.stop()
+        await self.scripts.stop()
+
+
+class RespCodec:
+    """A `wire_protocols.Codec` for RESP2 and RESP3."""
+
+    def __init__(self, client: Client, service: RespService) -> None:
+        self.one_at_a_time = False
+        self.has_more = False
+        self._client = client
+        self._payload_bytes_max = service.settings.max_request_payload_bytes
+        self._parser = Parser(vtp.FRAME_BYTES_MAX)
+        self._outstanding = outstanding = Outstanding(service.settings, client)
+        connection = Connection(client, service.settings)
+        self._router = Router(connection, outstanding, service.jobs, service.scripts)
+        self._decoder = new_decoder(outstanding, self._payload_bytes_max)
+        # The same while no input waits, and frequent commands may become runs; otherwise None.
+        self._idle_decoder: Decoder | None = None
+        self._is_paused = False
+        self._has_input_ended = False
+        self._is_closed = False
+
+    @property
+    def buffered_bytes(self) -> int:
+        """See `Codec`."""
+        return self._parser.buffered_bytes
+
+    def limit_input(self, frame_bytes_max: int) -> None:
+        """See `Codec`."""
+        self._parser.message_bytes_max = frame_bytes_max
+        if self._decoder is not None:
+            self._decoder.message_bytes_max = min(frame_bytes_max, self._payload_bytes_max)
+
+    def receive_data(self, data: bytes) -> Sequence[CodecEvent]:
+        """See `Codec`."""
+        decoder = self._idle_decoder
+        if decoder is not None and not self.one_at_a_time:
+            run = decoder.take(data, 0)
+            if run is not None:
+                if decoder.end == len(data):
+                    return [run]
+                self._parser.feed(data, decoder.end)
+                return self._decode([run])
+        if not self._is_closed:
+            self._parser.feed(data)
+        return self._decode([])
+
+    def receive_eof(self) -> Sequence[CodecEvent]:
+        """See `Codec`. As in Redis, half a command is dropped."""
+        self._has_input_ended = True
+        return [] if self.has_more else self._decode([])
+
+    def send_reply(self, request_id: bytes, reply: vtp.Reply) -> bytes:
+        """See `Codec`."""
+        return self._outstanding.send_reply(request_id, reply)
+
+    def reject(self, refusal: vtp.ErrorReply) -> bytes:
+        """See `Codec`."""
+        if refusal.code != vtp.ErrorCode.CONNECTION_SLOTS_CLOSED.code:
+            return encode(error_of(refusal), 2)
+        # Clients compare the beginning.
+        why = f"ERR max number of clients reached; raise --max-connections [{refusal.code}]"
+        return encode(Error(why), 2)
+
+    def _decode(self, events: list[CodecEvent]) -> list[CodecEvent]:
+        """Add the events of the input that waits."""
+        self._idle_decoder, self.has_more = None, False
+        if self._is_paused or self._is_closed:
+            return events
+        self._parser.is_before_login = self.one_at_a_time
+        try:
+            is_exhausted = self._decode_messages(events)
+        except MalformedInput as fault:
+            error = Error(f"ERR Protocol error: {fault}")
+            events += [Answer(encode(error, 2)), self._broken(str(fault))]
+            return events
+        if self._is_paused or self._is_closed:
+            return events
+        if not is_exhausted and self._parser.buffered_bytes:
+            self.has_more = True
+            return events
+        self._parser.release()
+        if self._has_input_ended:
+            self._close()
+            events.append(vtp.ConnectionClosed())
+        elif not self._parser.buffered_bytes:
+            self._idle_decoder = self._usable_decoder()
+        return events
+
+    def _decode_messages(self, events: list[CodecEvent]) -> bool:
+        """Add events until one must be the last; return whether more input is needed."""
+        parser, decoder = self._parser, self._usable_decoder()
+        for _ in range(1 if self.one_at_a_time else MESSAGES_PER_CALL_MAX):
+            if decoder is not None and not self._router.transaction.is_open:
+                run = decoder.take(parser.data, parser.offset) if parser.is_at_command() else None
+                if run is not None:
+                    parser.offset = decoder.end
+                    events.append(run)
+                    continue
+            arguments = parser.next_command()
+            if arguments is None:
+                return True
+            if arguments:
+                events += self._events_of(arguments)
+            if self._is_paused or self._is_closed:
+                break
+        return False
+
+    def _usable_decoder(self) -> Decoder | None:
+        decoder = self._decoder
+        if decoder is None or self.one_at_a_time or self._router.transaction.is_open:
+            return None
+        decoder.version = self._outstanding.version
+        return decoder if self._client.accepts_runs else None
+
+    def _events_of(self, arguments: list[bytes]) -> Sequence[CodecEvent]:
+        if arguments[0].upper() in _HTTP_WORDS:
+            return [self._broken("this is HTTP, which a web page may have sent")]
+        return self._noted(self._router.route(arguments))
+
+    def _noted(self, events: Sequence[CodecEvent]) -> Sequence[CodecEvent]:
+        """Return the events of the router, and stop decoding if the last of them requires it."""
+        last = events[-1]
+        if isinstance(last, vtp.ConnectionClosed):
+            self._close()
+        self._is_paused = isinstance(last, Pause)
+        if not isinstance(last, Pause):
+            return events
+        return [*events[:-1], Pause(lambda resume: last.begin(partial(self._resume, resume)))]
+
+    def _resume(self, resume: Resume, events: Sequence[CodecEvent]) -> None:
+        events = self._noted(events)
+        has_input = self._has_input_ended or self._parser.buffered_bytes > 0
+        self.has_more = has_input and not self._is_paused
+        if not has_input:
+            self._parser.release()
+        resume(events)
+
+    def _broken(self, why: str) -> vtp.ConnectionBroken:
+        self._close()
+        # The client's own bytes stay out of the server's log.
+        message = f"Redis protocol error: {why.partition(', got ')[0]}"
+        return vtp.ConnectionBroken(vtp.RemoteProtocolError(vtp.ErrorCode.INVALID_FRAME, message))
+
+    def _close(self) -> None:
+        self._is_closed = True
+        self._parser = Parser(0)

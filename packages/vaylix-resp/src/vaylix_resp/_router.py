@@ -1,0 +1,150 @@
+"""Decides what carries out a command: the server, the service, or this package at once."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+import vaylix_protocol as vtp
+from vaylix_resp._batch import audited
+from vaylix_resp._commands import find_command
+from vaylix_resp._direct import direct
+from vaylix_resp._jobs import Call, Command, Fixed
+from vaylix_resp._keyless import (
+    find_keyless,
+    known_name,
+    unknown_command,
+)
+from vaylix_resp._scripts.requests import SCRIPT_COMMANDS, script_step
+from vaylix_resp._sizes import explained, payload_bytes, too_large
+from vaylix_resp._transaction import Transaction
+from vaylix_resp._values import OK, Error, encode, error_of
+from vaylix_server.wire_protocols import Answer, Pause
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from vaylix_resp._jobs import Step
+    from vaylix_resp._keyless import Connection, Exchange, KeylessCommand
+    from vaylix_resp._outstanding import Outstanding
+    from vaylix_resp._scripts.runner import Scripts
+    from vaylix_resp._service import JobService
+    from vaylix_resp._transaction import Deferred
+    from vaylix_resp._values import Value
+    from vaylix_server.wire_protocols import CodecEvent
+
+Resume: TypeAlias = "Callable[[Sequence[CodecEvent]], None]"
+
+_NOT_LOGGED_IN: Final = vtp.error_reply(vtp.ErrorCode.AUTH_REQUIRED)
+
+
+class Router:
+    """The state of one connection beyond its input."""
+
+    def __init__(
+        self, connection: Connection, outstanding: Outstanding, jobs: JobService, scripts: Scripts
+    ) -> None:
+        self._connection = connection
+        self._client = connection.client
+        self._outstanding = outstanding
+        self._jobs = jobs
+        self._step_of = partial(_step_of, connection, scripts)
+        self.transaction = Transaction(connection.client, jobs, self._step_of)
+
+    def route(self, arguments: list[bytes]) -> list[CodecEvent]:
+        """Return the events of a command. Nothing may follow a `Pause` until it has ended."""
+        name = arguments[0].upper()
+        try:
+            return self._route(name, arguments)
+        except Error as error:
+            self.transaction.abort()
+            self._client.record(known_name(name), audited(error))
+            return [self._answer(error)]
+
+    def _route(self, name: bytes, arguments: list[bytes]) -> list[CodecEvent]:
+        size, size_max = (
+            payload_bytes(arguments),
+            self._connection.settings.max_request_payload_bytes,
+        )
+        if size > size_max:
+            raise error_of(too_large("bytes in a command", size, size_max, "request-payload-bytes"))
+        if not self.transaction.is_open and (found := direct(arguments)) is not None:
+            return [self._outstanding.request(arguments, found)]
+        if not self._client.is_authenticated:
+            _check_without_login(arguments)
+        if self.transaction.takes(name):
+            outcome = self.transaction.handle(arguments)
+            return [self._later(arguments, outcome) if callable(outcome) else self._answer(outcome)]
+        keyless = find_keyless(arguments)
+        if keyless is not None and name not in SCRIPT_COMMANDS:
+            return self._route_keyless(keyless, arguments)
+        command = find_command(arguments)
+        step = self._step_of(arguments) if command is None else Call(command, arguments)
+        return [self._later(arguments, partial(self._jobs.submit, self._client, Command(step)))]
+
+    def _route_keyless(self, command: KeylessCommand, arguments: list[bytes]) -> list[CodecEvent]:
+        if command.name == "RESET":
+            self.transaction.reset()
+        if command.exchange is not None:
+            exchange = command.exchange(self._connection, arguments)
+            return [Pause(partial(self._advance, command.name, exchange, is_first=True))]
+        if command.answer is None:
+            assert command.name == "QUIT"
+            self._client.record(command.name)
+            return [self._answer(OK), vtp.ConnectionClosed()]
+        value = command.answer(self._connection, arguments)
+        self._client.record(command.name)
+        return [self._answer(value)]
+
+    def _advance(self, name: str, exchange: Exchange, resume: Resume, *, is_first: bool) -> None:
+        """Send the next request of an exchange, or its reply."""
+        outstanding = self._outstanding
+        try:
+            command = next(exchange) if is_first else exchange.send(outstanding.take_reply())
+        except StopIteration as stop:
+            value: Value = stop.value
+        except Error as error:
+            value = error.with_traceback(None)
+        else:
+            pause = Pause(partial(self._advance, name, exchange, is_first=False))
+            resume([outstanding.own_request(command, name), pause])
+            return
+        # Otherwise the server has recorded the request.
+        if is_first:
+            self._client.record(name, audited(value))
+        outstanding.version = self._connection.version
+        resume([self._answer(value)])
+
+    def _later(self, arguments: list[bytes], deferred: Deferred) -> Pause:
+        def begin(resume: Resume) -> None:
+            settings = self._connection.settings
+            deferred(lambda value: resume([self._answer(explained(value, arguments, settings))]))
+
+        return Pause(begin)
+
+    def _answer(self, value: Value) -> Answer:
+        return Answer(encode(value, self._connection.version))
+
+
+def _check_without_login(arguments: list[bytes]) -> None:
+    """Raise NOAUTH, unless the command needs no login or, as in Redis, has another error first."""
+    keyless = find_keyless(arguments)
+    if keyless is None and find_command(arguments) is None:
+        raise unknown_command(arguments[0])
+    if keyless is None or keyless.needs_login:
+        raise error_of(_NOT_LOGGED_IN)
+
+
+def _step_of(connection: Connection, scripts: Scripts, arguments: list[bytes]) -> Step:
+    """Return the step for a command that is not on named keys; raise `Error` if it has none."""
+    if arguments[0].upper() in SCRIPT_COMMANDS:
+        return script_step(scripts, arguments)
+    command = find_keyless(arguments)
+    if command is None:
+        raise unknown_command(arguments[0])
+    if command.answer is None:
+        raise Error(f"ERR Command '{command.name.lower()}' not allowed inside a transaction")
+    try:
+        return Fixed(command.name, command.answer(connection, arguments))
+    except Error as error:
+        return Fixed(command.name, error.with_traceback(None))
