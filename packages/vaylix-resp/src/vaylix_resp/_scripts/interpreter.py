@@ -17,6 +17,7 @@ if TYPE_CHECKING:
 
 # Lua 5.1 does not collect garbage when memory runs out, so a script must not inherit much.
 _INHERITED_BYTES_MAX: Final = 8 * 1024**2
+_RESERVED_BYTES: Final = 1024**2
 _INTEGER_MIN: Final = -(2**63)
 
 
@@ -82,11 +83,18 @@ class Interpreter:
 
     def _host_call(self, *arguments: bytes | float) -> tuple[bytes, object]:
         try:
-            value = self._call([_argument(each) for each in arguments])
+            return self._for_lua(self._call([_argument(each) for each in arguments]))
         except LimitError as error:
             return b"violation", str(error).encode()
         except MemoryError:
-            return b"violation", b"ERR not enough memory"
+            return b"memory", None
+
+    def _for_lua(self, value: Value) -> tuple[bytes, object]:
+        # If Lua ran out of memory within lupa, the worker would hang until its timer ends it.
+        parts = value if isinstance(value, list) else (value,)
+        size = sum([len(part) for part in parts if isinstance(part, bytes)])
+        if self._lua.get_memory_used() + size > MEMORY_BYTES_MAX - _RESERVED_BYTES:
+            raise MemoryError
         if value is None:
             return b"null", None
         if isinstance(value, bytes | int):

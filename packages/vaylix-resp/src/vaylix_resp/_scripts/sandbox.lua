@@ -11,6 +11,9 @@ local setmetatable, tostring = setmetatable, tostring
 -- The state of the current run.
 local version, is_seeded, is_violated
 
+-- No script may catch this error: it can strike within a function of the host, and damage that.
+local NO_MEMORY = "not enough memory"
+
 string.dump = nil
 getmetatable("").__metatable = false
 
@@ -37,6 +40,8 @@ local function to_lua(kind, value)
     end
     value.n = nil
     return value
+  elseif kind == "memory" then
+    error(NO_MEMORY, 0)
   elseif kind == "violation" then
     is_violated = true
     return { err = value }
@@ -132,6 +137,11 @@ end
 
 -- The globals
 
+local function unless_out_of_memory(succeeded, ...)
+  if not succeeded and ... == NO_MEMORY then error(NO_MEMORY, 0) end
+  return succeeded, ...
+end
+
 local function with_plain_error(succeeded, ...)
   if succeeded then return true, ... end
   return false, error_text((...)) or (...)
@@ -141,8 +151,14 @@ local functions = {
   _VERSION = _VERSION, assert = assert, error = error, getmetatable = getmetatable,
   ipairs = ipairs, next = next, pairs = pairs, rawequal = rawequal, rawget = rawget,
   rawset = rawset, select = select, setmetatable = setmetatable, tonumber = tonumber,
-  tostring = tostring, type = type, unpack = unpack, xpcall = xpcall,
-  pcall = function(...) return with_plain_error(pcall(...)) end,
+  tostring = tostring, type = type, unpack = unpack,
+  pcall = function(...) return with_plain_error(unless_out_of_memory(pcall(...))) end,
+  xpcall = function(body, handler)
+    return unless_out_of_memory(xpcall(body, function(reason)
+      if reason == NO_MEMORY then return reason end
+      return handler(reason)
+    end))
+  end,
 }
 
 local views = {}
@@ -256,7 +272,7 @@ local function run(script, keys, arguments)
   local succeeded, result = pcall(evaluate, script)
   setfenv(script, NO_GLOBALS)
   if succeeded then return "reply", result end
-  if result == "not enough memory" then return "memory", result end
+  if result == NO_MEMORY then return "memory", result end
   local message = error_text(result)
   if not message then
     local is_text = type(result) == "string" or type(result) == "number"
