@@ -77,6 +77,7 @@ from vaylix_protocol._replies import (
     Sum,
     Value,
 )
+from vaylix_protocol._request_codec import decode_request
 from vaylix_protocol._settings import (
     ConnectionSettings,
 )
@@ -182,6 +183,7 @@ __all__ = [
     "ValueGuard",
     "command_phrase",
     "completions",
+    "decode_request",
     "error_reply",
     "errors_markdown",
     "format_reply",

@@ -336,6 +336,19 @@ class Connection:
         self._incoming = _Incoming.STOPPED
         self._reader.stop()
 
+    # For an owner that reads and writes some frames itself.
+
+    def decompress(self, payload: bytes) -> bytes:
+        """Return the body in a compressed payload, within the limit of the input.
+
+        Raise RemoteProtocolError TRN-011 or TRN-017, which does not break the connection.
+        """
+        return self._reader.decompress(payload)
+
+    def compress(self, body: bytes) -> bytes | None:
+        """Return the compressed payload for the next body; None if it is to be sent as it is."""
+        return self._writer.compress(body)
+
     # Output of a client.
 
     def hello(self) -> bytes:

@@ -81,6 +81,10 @@ class FrameReader:
         self._buffer.clear()
         self.has_more = False
 
+    def decompress(self, payload: bytes) -> bytes:
+        """Return the body in a compressed payload; raise RemoteProtocolError TRN-011 or TRN-017."""
+        return self._decompressor.decompress(payload, self.frame_bytes_max)
+
     def read(self, data: bytes) -> list[bytes]:
         """Return the bodies of the frames that `data` completes, in order.
 
@@ -209,13 +213,19 @@ class FrameWriter:
         Raise LocalProtocolError TRN-006 if the body is too long.
         """
         self._check_length(len(body))
-        if self.compression is Compression.ZSTD and len(body) >= self.compression_threshold_bytes:
-            payload = self._compressor.compress(body)
-            # Compressed random bytes are a little longer; a body that fits as it is must not fail
-            # for that.
-            if len(payload) <= self.frame_bytes_max:
-                return HEADER.pack(_ZSTD_MARK, len(payload), crc32(payload)) + payload
+        payload = self.compress(body)
+        if payload is not None:
+            return HEADER.pack(_ZSTD_MARK, len(payload), crc32(payload)) + payload
         return HEADER.pack(UNCOMPRESSED_MARK, len(body), crc32(body)) + body
+
+    def compress(self, body: bytes) -> bytes | None:
+        """Return the compressed payload for `body`; None if it is to be sent as it is."""
+        if self.compression is Compression.NONE or len(body) < self.compression_threshold_bytes:
+            return None
+        payload = self._compressor.compress(body)
+        # Compressed random bytes are a little longer; a body that fits as it is must not fail for
+        # that.
+        return payload if len(payload) <= self.frame_bytes_max else None
 
     def _check_length(self, length: int) -> None:
         if length > self.frame_bytes_max:
