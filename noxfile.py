@@ -84,6 +84,7 @@ LIBRARY_TESTS = (
 )
 NATIVE_TESTS = (
     "packages/vaylix-server/tests/test_plain_requests.py",
+    "packages/vaylix-server/tests/test_vtp2_codec.py",
     "packages/vaylix-server/tests/test_pipelines.py",
     "packages/vaylix-server/tests/test_failing_log.py",
     "packages/vaylix-server/tests/test_audit.py",
