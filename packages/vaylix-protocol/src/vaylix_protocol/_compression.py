@@ -20,7 +20,7 @@ import zstandard
 
 from vaylix_protocol.errors import ErrorCode, RemoteProtocolError
 
-__all__ = ["HEADERS_MAX", "WINDOW_BYTES_MAX", "Compressor", "Decompressor"]
+__all__ = ["HEADERS_MAX", "PAUSE_BODIES_MAX", "WINDOW_BYTES_MAX", "Compressor", "Decompressor"]
 
 WINDOW_BYTES_MAX: Final = 2**27
 # Frames and blocks in one payload. Even a body of 8 MiB that was flushed every 128 bytes has no
@@ -36,49 +36,90 @@ _SINGLE_SEGMENT_BIT: Final = 0x20
 _MAGIC: Final = b"\x28\xb5\x2f\xfd"
 # The first byte of a skippable frame is 0x50 to 0x5f, these are the other three.
 _SKIPPABLE_MAGIC_TAIL: Final = b"\x2a\x4d\x18"
-_LEVEL: Final = 3
+# A negative level leaves out the Huffman table, which takes half the time of a small body.
+_SMALL_LEVEL: Final = -1
+_LARGE_LEVEL: Final = 1
+_LARGE_BYTES: Final = 16 * 1024
+# A body must shrink by an eighth. Shorter ones than this say too little about the next.
+_GAIN_DIVISOR: Final = 8
+_SAMPLE_BYTES_MIN: Final = 1024
+PAUSE_BODIES_MAX: Final = 64
 _CHUNK_BYTES: Final = 128 * 1024
 _RLE_BLOCK: Final = 1
 
 
-class Compressor:
-    """Compresses bodies, reusing one context. Not for use by several threads at a time."""
+# Contexts that are not in use. All connections share them, so that they stay in the cache. One is
+# taken out for each call, since the library lets other threads run meanwhile.
+_IDLE_FOR_SMALL: Final[list[zstandard.ZstdCompressor]] = []
+_IDLE_FOR_LARGE: Final[list[zstandard.ZstdCompressor]] = []
+_IDLE_DECOMPRESSORS: Final[list[zstandard.ZstdDecompressor]] = []
 
-    __slots__ = ("_context",)
+
+class Compressor:
+    """Compresses the bodies of one connection, and pauses after those that do not shrink.
+
+    The pause is one body, and doubles with each further failure, up to `PAUSE_BODIES_MAX`.
+    """
+
+    __slots__ = ("_next_pause", "_pause_left")
 
     def __init__(self) -> None:
-        self._context: zstandard.ZstdCompressor | None = None
+        self._pause_left = 0
+        self._next_pause = 1
 
-    def compress(self, body: bytes) -> bytes:
-        """Return `body` as one zstd frame with its content size and without checksum."""
-        if self._context is None:
-            # A context takes tens of KiB; connections that never compress need none.
-            self._context = zstandard.ZstdCompressor(level=_LEVEL)
-        return self._context.compress(body)
+    def compress(self, body: bytes) -> bytes | None:
+        """Return `body` as one zstd frame with its content size; None if it is to stay as it is."""
+        size = len(body)
+        if size < _SAMPLE_BYTES_MIN:
+            return _compress(body)
+        if self._pause_left:
+            self._pause_left -= 1
+            return None
+        payload = _compress(body)
+        if len(payload) <= size - size // _GAIN_DIVISOR:
+            self._next_pause = 1
+            return payload
+        self._pause_left = self._next_pause
+        self._next_pause = min(2 * self._next_pause, PAUSE_BODIES_MAX)
+        return None
+
+
+def _compress(body: bytes) -> bytes:
+    is_large = len(body) >= _LARGE_BYTES
+    idle = _IDLE_FOR_LARGE if is_large else _IDLE_FOR_SMALL
+    try:
+        context = idle.pop()
+    except IndexError:
+        context = zstandard.ZstdCompressor(level=_LARGE_LEVEL if is_large else _SMALL_LEVEL)
+    payload = context.compress(body)
+    idle.append(context)
+    return payload
 
 
 class Decompressor:
-    """Decompresses payloads, reusing one context. Not for use by several threads at a time."""
+    """Decompresses payloads."""
 
-    __slots__ = ("_context",)
-
-    def __init__(self) -> None:
-        self._context: zstandard.ZstdDecompressor | None = None
+    __slots__ = ()
 
     def decompress(self, payload: bytes, bytes_max: int) -> bytes:
         """Return the content of `payload`, at most `bytes_max` bytes.
 
         Raise RemoteProtocolError: TRN-011 for a broken stream, TRN-017 for more content than that.
         """
-        if self._context is None:
-            self._context = zstandard.ZstdDecompressor(max_window_size=WINDOW_BYTES_MAX)
-        if _fits_in_one_call(payload, bytes_max):
-            try:
-                return self._context.decompress(payload, allow_extra_data=False)
-            except zstandard.ZstdError:
-                # Several frames, or a broken one; the slow path finds out.
-                pass
-        return _decompress_strictly(self._context, payload, bytes_max)
+        try:
+            context = _IDLE_DECOMPRESSORS.pop()
+        except IndexError:
+            context = zstandard.ZstdDecompressor(max_window_size=WINDOW_BYTES_MAX)
+        try:
+            if _fits_in_one_call(payload, bytes_max):
+                try:
+                    return context.decompress(payload, allow_extra_data=False)
+                except zstandard.ZstdError:
+                    # Several frames, or a broken one; the slow path finds out.
+                    pass
+            return _decompress_strictly(context, payload, bytes_max)
+        finally:
+            _IDLE_DECOMPRESSORS.append(context)
 
 
 def _fits_in_one_call(payload: bytes, bytes_max: int) -> bool:

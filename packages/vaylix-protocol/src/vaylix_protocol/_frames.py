@@ -225,7 +225,7 @@ class FrameWriter:
         payload = self._compressor.compress(body)
         # Compressed random bytes are a little longer; a body that fits as it is must not fail for
         # that.
-        return payload if len(payload) <= self.frame_bytes_max else None
+        return payload if payload is not None and len(payload) <= self.frame_bytes_max else None
 
     def _check_length(self, length: int) -> None:
         if length > self.frame_bytes_max:
