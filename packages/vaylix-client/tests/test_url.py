@@ -202,3 +202,23 @@ def test_options_win_over_the_url_and_switches_add_up() -> None:
 def test_the_password_is_not_part_of_the_representation() -> None:
     assert "hunter2" not in repr(resolve("vaylix://a:hunter2@db", {}))
     assert "hunter2" not in repr(parse_url("vaylix://a:hunter2@db"))
+
+
+@pytest.mark.parametrize(
+    ("url", "options", "is_asked_for"),
+    [
+        ("vaylix://db", {}, True),
+        ("vaylix://localhost:1,db:2", {}, True),
+        (None, {}, False),
+        ("vaylix://localhost", {}, False),
+        ("vaylix://127.0.0.2:1,[::1]:2", {}, False),
+        ("vaylix+unix:///run/server.sock", {}, False),
+        ("vaylix://localhost", {"compression": True}, True),
+        ("vaylix://localhost?compression=zstd", {}, True),
+        ("vaylix://localhost?compression=none", {"compression": True}, False),
+    ],
+)
+def test_a_server_on_this_machine_is_asked_for_compression_only_on_request(
+    url, options, is_asked_for
+) -> None:
+    assert resolve(url, options).compression is is_asked_for

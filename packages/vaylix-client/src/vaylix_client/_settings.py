@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ssl as ssl_module
 from dataclasses import dataclass, field
+from ipaddress import ip_address
 from typing import TYPE_CHECKING, TypedDict
 
 from vaylix_client.errors import configuration_error
@@ -38,7 +39,8 @@ class ConnectOptions(TypedDict, total=False):
     - `ssl`: `True`, or an `ssl.SSLContext` of your own (which then decides about certificates).
     - `ca_cert`: PEM bundle that replaces the system's roots.
     - `client_cert`, `client_key`: PEM files for mutual TLS, both or neither.
-    - `compression`: `False` asks the server for no compression.
+    - `compression`: whether to ask the server for compression. By default yes, except on a local
+      socket and for `localhost` or a loopback address, where it only costs time.
     - `connect_timeout_seconds`: for the lookup of the name, TCP, TLS, hello and login together;
       default 10.
     - `call_timeout_seconds`: for every call, queueing included; default 30, `None`
@@ -154,7 +156,8 @@ def merge(parsed: ConnectionUrl, options: ConnectOptions, *, from_url: bool) -> 
             and not (is_local and user is None)
         ),
         tls=_tls(parsed, options, from_url=from_url),
-        compression=parsed.compression and options.get("compression", True),
+        compression=parsed.compression
+        and options.get("compression", _gains_by_compression(parsed)),
         connect_timeout_seconds=options.get(
             "connect_timeout_seconds", Settings.connect_timeout_seconds
         ),
@@ -166,6 +169,20 @@ def merge(parsed: ConnectionUrl, options: ConnectOptions, *, from_url: bool) -> 
         other_hosts=parsed.other_hosts,
         is_default_password=password is None,
     )
+
+
+def _gains_by_compression(parsed: ConnectionUrl) -> bool:
+    if parsed.compresses_locally:
+        return True
+    hosts = [parsed.host, *(host for host, _ in parsed.other_hosts)]
+    return parsed.socket_path is None and not all(map(_is_loopback, hosts))
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        return ip_address(host).is_loopback
+    except ValueError:
+        return host.lower() == "localhost"
 
 
 def _tls(parsed: ConnectionUrl, options: ConnectOptions, *, from_url: bool) -> TlsSettings | None:

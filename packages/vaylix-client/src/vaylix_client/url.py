@@ -52,6 +52,8 @@ class ConnectionUrl:
     socket_path: str | None = None
     # Further nodes of the same cluster.
     other_hosts: tuple[tuple[str, int], ...] = ()
+    # `compression=zstd`: also for a server on this machine.
+    compresses_locally: bool = False
 
 
 def parse_url(text: str) -> ConnectionUrl:
@@ -98,6 +100,7 @@ def parse_url(text: str) -> ConnectionUrl:
         output=next((v for k, v in query if k == "output" and v in _OUTPUTS), None),
         socket_path=socket_path,
         other_hosts=other_hosts,
+        compresses_locally=any(k == "compression" and v.lower() == "zstd" for k, v in query),
     )
 
 

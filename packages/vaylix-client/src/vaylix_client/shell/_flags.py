@@ -164,8 +164,9 @@ def _options(flags: Flags) -> ConnectOptions:
     options: ConnectOptions = {
         "ssl": flags.ssl,
         "authenticate": not flags.disable_auth,
-        "compression": not flags.disable_compression,
     }
+    if flags.disable_compression:
+        options["compression"] = False
     if flags.tls_ca_cert is not None:
         options["ca_cert"] = flags.tls_ca_cert
     if flags.tls_client_cert is not None:
