@@ -83,6 +83,7 @@ LIBRARY_TESTS = (
     *map(str, sorted(ROOT.glob("packages/vaylix-storage/tests/test_store*.py"))),
 )
 NATIVE_TESTS = (
+    "packages/vaylix-storage/tests/test_table_forms.py",
     "packages/vaylix-server/tests/test_plain_requests.py",
     "packages/vaylix-server/tests/test_vtp2_codec.py",
     "packages/vaylix-server/tests/test_pipelines.py",

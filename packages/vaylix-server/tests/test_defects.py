@@ -10,7 +10,7 @@ import vaylix_protocol as vtp
 from vaylix_protocol import Ok, Value
 from vaylix_server.testing import serve_in_memory
 from vaylix_storage import IS_COMPILED
-from vaylix_storage.keyspace._table import Table
+from vaylix_storage.keyspace._dict_table import DictTable as Table
 
 
 def outcomes(replies: list[vtp.Reply]) -> list[object]:
@@ -41,6 +41,7 @@ async def test_an_exception_in_one_request_is_its_own(
 async def test_an_exception_in_one_of_many_reads_is_its_own(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setattr("vaylix_storage.keyspace._forms.IS_NATIVE", False)
     usual = Table.value
 
     def value(table: Table, key: bytes, now_ms: int) -> bytes | None:

@@ -10,10 +10,10 @@ import pytest
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorReply, Ok
-from vaylix_server.limits.memory import _ENTRY_BYTES, container_limit, held_bytes
+from vaylix_server.limits.memory import container_limit, held_bytes
 from vaylix_server.settings import Settings
 from vaylix_server.testing import serve_in_memory
-from vaylix_storage import Keyspace
+from vaylix_storage import ENTRY_OVERHEAD_BYTES, Keyspace
 
 MIB = 1024 * 1024
 
@@ -56,7 +56,7 @@ def test_the_estimate_for_a_key_is_close_to_what_it_takes():
         taken, _ = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    estimate = _ENTRY_BYTES * count
+    estimate = ENTRY_OVERHEAD_BYTES * count
     assert 0.75 * estimate < taken - keyspace.table.content_bytes < estimate
 
 

@@ -31,8 +31,10 @@ def test_the_index_is_a_sorted_set(changes: list[tuple[int, int]], now_ms: int) 
             assert index.due_count(now_ms) == sum(item[0] <= now_ms for item in model)
         due = sorted(item for item in model if item[0] <= now_ms)
         taken: list[bytes] = []
-        while part := index.pop_due(now_ms, 3):
+        while part := index.due(now_ms, 3):
             assert len(part) <= 3
+            for moment, key in due[len(taken) : len(taken) + len(part)]:
+                index.remove(moment, key)
             taken += part
         assert taken == [key for _, key in due]
         assert index.items() == sorted(model - set(due))
@@ -55,4 +57,4 @@ def test_the_largest_times_are_in_order_like_all_others() -> None:
         index.add(expires_at_ms, b"")
     assert index.items() == [(expires_at_ms, b"") for expires_at_ms in times]
     assert index.due_count(2**63 - 1) == 5
-    assert index.pop_due(255, 9) == [b"", b""]
+    assert index.due(255, 9) == [b"", b""]

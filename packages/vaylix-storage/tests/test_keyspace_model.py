@@ -32,7 +32,6 @@ from vaylix_storage.keyspace._keyspace_snapshot import (
     KeyspaceLoader,
     load_keyspace_chunk,
 )
-from vaylix_storage.keyspace._packing import PACKED_VALUE_BYTES_MAX, pack, unpack
 from vaylix_storage.operations import is_write
 
 pytestmark = pytest.mark.long
@@ -248,8 +247,7 @@ class Model:
 KEYS = st.sampled_from([b"", b"a", b"b", "ä".encode(), b"n5", b"n280"])
 # The last two are the longest that is held as one string with its version, and one byte more.
 VALUES = st.sampled_from(
-    [b"", b"0", b"-7", b"+1", b"x", b"long" * 30]
-    + [b"l" * length for length in (PACKED_VALUE_BYTES_MAX, PACKED_VALUE_BYTES_MAX + 1)]
+    [b"", b"0", b"-7", b"+1", b"x", b"long" * 30] + [b"l" * length for length in (23, 600)]
 )
 TTLS = st.sampled_from([0, 1, 2, 10, 1000, 5000])
 
@@ -433,10 +431,9 @@ def held_by(keyspace: Keyspace) -> Entries:
 def check_totals(keyspace: Keyspace) -> None:
     table, held = keyspace.table, held_by(keyspace)
     assert table.entry_count == len(held)
-    for shard in table.shards:
-        assert all(pack(unpack(form)) == form for form in shard.values())
     assert table.content_bytes == sum(len(key) + len(e[0]) for key, e in held.items())
-    assert table.expiry.items() == sorted((e[2], key) for key, e in held.items() if e[2])
+    for _, _, moment, *_ in held.values():
+        assert table.due_count(moment) == sum(0 < e[2] <= moment for e in held.values())
 
 
 TestKeyspaceMachine = KeyspaceMachine.TestCase

@@ -59,7 +59,7 @@ def keyspace_of(entries: dict[bytes, Entry]) -> Keyspace:
 
 
 def entries_of(keyspace: Keyspace) -> dict[bytes, Entry]:
-    keys = [key for shard in keyspace.table.shards for key in shard]
+    keys = keyspace.table.entries()
     return {key: entry for key in keys if (entry := keyspace.table.find(key, NOW)) is not None}
 
 

@@ -115,17 +115,17 @@ def test_live_keys_behind_many_dead_ones_count() -> None:
     assert keyspace.tag(b"p/", 6, is_prefix=True)[0].count == 1
 
 
-def test_a_page_of_a_prefix_without_a_tag_looks_up_few_keys() -> None:
-    keyspace = filled([b"p/%d" % number for number in range(PREFIX_KEYS_MAX + 1)])
+def test_a_page_of_a_prefix_without_a_tag_looks_up_few_keys(monkeypatch) -> None:
+    keyspace = Keyspace(native=False)
+    apply(keyspace, *(c.Set(b"p/%d" % number, b"") for number in range(PREFIX_KEYS_MAX + 1)))
     build(keyspace)
-    looked_up = []
+    looked_up, find = [], keyspace.table.find
 
-    class CountingShard(dict):
-        def get(self, key):
-            looked_up.append(key)
-            return super().get(key)
+    def counting_find(key, now_ms):
+        looked_up.append(key)
+        return find(key, now_ms)
 
-    keyspace.table.shards = [CountingShard(shard) for shard in keyspace.table.shards]
+    monkeypatch.setattr(keyspace.table, "find", counting_find)
     page = apply(keyspace, c.ReadPrefix(b"p/", None, 1))
     assert (len(page.items), page.tag) == (1, None)
     assert len(looked_up) < PREFIX_KEYS_MAX // 10

@@ -10,7 +10,6 @@ from vaylix_storage import commands as c
 from vaylix_storage.errors import BackupFormatError, EntryTooLargeError
 from vaylix_storage.format._batch import ENTRY_BYTES_MAX
 from vaylix_storage.keyspace._entry import Entry
-from vaylix_storage.keyspace._packing import unpack_all
 from vaylix_storage.keyspace._restore import RESTORE_IDLE_MS_MAX
 from vaylix_storage.logical_backup import (
     BackupDocument,
@@ -75,7 +74,7 @@ def test_the_last_of_equal_keys_wins_and_each_counts(keyspace: Keyspace) -> None
         apply(keyspace, BEGIN, entries, chunk((b"b", b"", 1, 0)), c.RestoreCommit(ID, 2))[-1] == 3
     )
     assert held(keyspace) == {b"a": Entry(b"22", 2, 0), b"b": Entry(b"", 1, 0)}
-    assert keyspace.table.expiry.items() == []
+    assert keyspace.table.due_count(c.U64_MAX) == 0
     assert keyspace.table.content_bytes == 4
 
 
@@ -161,7 +160,6 @@ def test_what_a_restore_replaces_or_leaves_is_freed_in_small_steps() -> None:
         freed.append(count)
     assert sum(freed) > 40_000
     assert max(freed) < 1000
-    assert keyspace.table._retired == []
     assert keyspace.key_count(NOW) == 20_000
 
 
@@ -172,7 +170,7 @@ def test_a_restore_does_not_disturb_an_iterator(keyspace: Keyspace) -> None:
     apply(keyspace, c.Set(b"a", b"2"), c.Set(b"sentinel", b"2"))
     found: dict[bytes, Entry] = {}
     while (shard := iterator.next_shard()) is not None:
-        found |= unpack_all(shard)
+        found |= shard
     assert found == before
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gc
-import sys
 import time
 from zlib import crc32
 
@@ -124,33 +123,6 @@ def test_the_names_of_earlier_releases_begin_and_abandon_an_iteration() -> None:
         keyspace.begin_iteration()
     keyspace.abandon_walk()
     assert keyspace.begin_iteration().next_shard() is None
-
-
-def test_a_closed_iterator_holds_nothing_and_frees_bit_by_bit() -> None:
-    keyspace = filled(6000)
-    key, shard = next((next(iter(shard)), shard) for shard in keyspace.table.shards if shard)
-    references = sys.getrefcount(shard)
-    iterator = keyspace.begin_iteration()
-    keyspace.apply([Clear()], NOW, want_results=False)
-    iterator.close()
-    while keyspace.expire_step(NOW, 100):
-        pass
-    assert sys.getrefcount(shard) == references - 1, "the table has let go of it as well"
-    assert key in shard
-
-
-def test_a_write_copies_a_shard_once_and_only_ahead_of_the_iterator() -> None:
-    keyspace = filled(6000)
-    table = keyspace.table
-    iterator = keyspace.begin_iteration()
-    first = iterator.next_shard()
-    assert first is table.shards[iterator.shard_index], "an untouched shard is shown as it is"
-    keyspace.apply([Set(next(iter(first)), b"new")], NOW, want_results=False)
-    ahead = next(shard for shard in table.shards[iterator.shard_index + 1 :] if shard)
-    before = dict(ahead)
-    keyspace.apply([Set(key, b"new") for key in list(ahead)], NOW, want_results=False)
-    keyspace.apply([Set(key, b"newer") for key in list(ahead)], NOW, want_results=False)
-    assert iterator.next_shard() == before
 
 
 def test_a_shard_larger_than_a_chunk_is_spread() -> None:

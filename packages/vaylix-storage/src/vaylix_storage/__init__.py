@@ -27,7 +27,7 @@ from vaylix_storage.keys._keyring_changes import drop_keys, rewrap_keyring, rota
 from vaylix_storage.keyspace._build import IS_COMPILED
 from vaylix_storage.keyspace._entry import Entry, make_entry
 from vaylix_storage.keyspace._excerpt import Excerpt, fetch_count, keys_of, scan_position
-from vaylix_storage.keyspace._key_index import INDEX_BYTES_PER_KEY
+from vaylix_storage.keyspace._forms import ENTRY_OVERHEAD_BYTES, INDEX_BYTES_PER_KEY
 from vaylix_storage.keyspace._keyspace import Keyspace
 from vaylix_storage.keyspace._keyspace_snapshot import (
     KeyspaceDump,
@@ -64,6 +64,7 @@ from vaylix_storage.store import Store, StoreBatch, StoreItem, StoreSum
 
 __all__ = [
     "ENTRY_BYTES_MAX",
+    "ENTRY_OVERHEAD_BYTES",
     "INDEX_BYTES_PER_KEY",
     "IS_COMPILED",
     "PREFIX_KEYS_MAX",

@@ -28,7 +28,6 @@ from vaylix_server.interfaces import StorageRequest
 from vaylix_server.limits.maintenance import Maintenance
 from vaylix_server.limits.memory import MemoryLimit, container_limit, held_bytes
 from vaylix_server.limits.quotas import Limits
-from vaylix_server.plain_requests import take_plain
 from vaylix_server.snapshots.backups import Backups
 from vaylix_server.snapshots.iteration_lock import IterationLock
 from vaylix_server.snapshots.snapshotter import Snapshotter
@@ -402,6 +401,4 @@ def _make_backup_directory(path: Path) -> None:
 
 def _protocol_settings(settings: Settings) -> ConnectionSettings:
     compression = Compression.NONE if settings.disable_compression else Compression.ZSTD
-    # The native module works on the keyspace, which is empty with a data engine.
-    native = take_plain if settings.data_engine is None else None
-    return ConnectionSettings(compression=compression, groups_runs=True, take_plain=native)
+    return ConnectionSettings(compression=compression, groups_runs=True, take_plain=None)

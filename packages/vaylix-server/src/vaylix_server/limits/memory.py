@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import ErrorCode, ErrorReply
-from vaylix_storage import INDEX_BYTES_PER_KEY
+from vaylix_storage import ENTRY_OVERHEAD_BYTES, INDEX_BYTES_PER_KEY
 from vaylix_storage import commands as log
 from vaylix_storage.operations import OPERATIONS
 
@@ -29,8 +29,6 @@ __all__ = ["MemoryLimit", "container_limit", "held_bytes", "may_grow"]
 _CONTAINER_SHARE: Final = 0.9
 _WARNING_SHARE: Final = 0.9
 _RECOVERED_SHARE: Final = 0.85
-# What an entry takes beside its key and value, roughly.
-_ENTRY_BYTES: Final = 150
 _PROBLEM: Final = "memory_low"
 _PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
 
@@ -65,7 +63,7 @@ class MemoryLimit:
         if self._limit_bytes is None:
             return
         held, table = self._held(), self._keyspace.table
-        data_bytes = table.content_bytes + _ENTRY_BYTES * table.entry_count
+        data_bytes = table.content_bytes + ENTRY_OVERHEAD_BYTES * table.entry_count
         if table.index is not None:
             data_bytes += INDEX_BYTES_PER_KEY * table.entry_count
         if held < self._limit_bytes:
@@ -90,7 +88,7 @@ class MemoryLimit:
 
     def refuse_more(self, content_bytes: int, entry_count: int = 0) -> ErrorReply | None:
         """Return the answer to a command that takes so much at once, None if it fits."""
-        needed = content_bytes + _ENTRY_BYTES * entry_count
+        needed = content_bytes + ENTRY_OVERHEAD_BYTES * entry_count
         if self._limit_bytes is None or self._held() + needed <= self._limit_bytes:
             return None
         code = ErrorCode.QUOTA_EXCEEDED
@@ -104,8 +102,9 @@ class MemoryLimit:
         """Return why a second keyspace of this size does not fit, None if it does. Any thread."""
         if self.refuse_more(content_bytes, entry_count) is None:
             return None
+        needed = content_bytes + ENTRY_OVERHEAD_BYTES * entry_count
         return (
-            f"it needs at least {content_bytes + _ENTRY_BYTES * entry_count} bytes beside the "
+            f"it needs at least {needed} bytes beside the "
             f"{self._held()} that the process holds, and the memory limit is {self._limit_bytes} "
             f"bytes; raise --max-memory-bytes, or remove keys and run SAVE on the leader"
         )

@@ -55,7 +55,7 @@ class IndexBuilder:
     def is_ready_for(self, prefix: bytes) -> bool:
         """Return whether the index is complete, and a read passes over few dead keys."""
         return self.is_ready and (
-            self._table.expiry.due_count(self._sweep_time_ms()) <= DEAD_KEYS_MAX
+            self._table.due_count(self._sweep_time_ms()) <= DEAD_KEYS_MAX
             or self._keyspace.indexed_count(prefix, DEAD_KEYS_MAX + 1) <= DEAD_KEYS_MAX
         )
 
@@ -75,7 +75,7 @@ class IndexBuilder:
     def _build(self) -> None:
         deadline, table, now_ms = monotonic() + SLICE_SECONDS, self._table, self._sweep_time_ms()
         # Half, so that keys which go on expiring do not make the callers wait again at once.
-        surplus = table.expiry.due_count(now_ms) - DEAD_KEYS_MAX // 2
+        surplus = table.due_count(now_ms) - DEAD_KEYS_MAX // 2
         while surplus > 0 or not table.build_index(_KEYS_PER_STEP):
             if surplus > 0:
                 table.reclaim(now_ms, _KEYS_PER_STEP)

@@ -1,4 +1,4 @@
-"""The entry of a key, and the forms in which a shard keeps it."""
+"""The entry of a key."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import Annotated, Final, TypeAlias
 
 import msgspec
 
-__all__ = ["REVISION_MAX", "Before", "Entry", "Held", "RevisedEntry", "Shard", "make_entry"]
+__all__ = ["REVISION_MAX", "Before", "Entry", "RevisedEntry", "Shard", "is_dead", "make_entry"]
 
 # Revisions are exact as floats, and so in JSON and JavaScript.
 REVISION_MAX: Final = 2**53 - 1
@@ -46,8 +46,11 @@ def make_entry(value: bytes, version: int, expires_at_ms: int, revision: int) ->
     return RevisedEntry(value, version, expires_at_ms, revision)
 
 
-# A small entry that never expires is kept as one string, any other as it is; see `_packing`.
-Held: TypeAlias = bytes | Entry
-Shard: TypeAlias = dict[bytes, Held]
+def is_dead(entry: Entry, now_ms: int) -> bool:
+    """Return whether an entry has expired by `now_ms`."""
+    return 0 < entry.expires_at_ms <= now_ms
+
+
+Shard: TypeAlias = dict[bytes, Entry]
 # The entries of a shard before they changed; None for keys that were not there.
-Before: TypeAlias = dict[bytes, Held | None]
+Before: TypeAlias = dict[bytes, Entry | None]

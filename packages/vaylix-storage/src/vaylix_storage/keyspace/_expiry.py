@@ -30,15 +30,12 @@ class ExpiryIndex(SortedSet):
     __slots__ = ()
 
     def add(self, expires_at_ms: int, key: bytes) -> None:
-        """Add a key that is not there yet with this time."""
+        """Add a key with this time, unless it is there."""
         self.insert(expiry_item(expires_at_ms, key))
 
     def add_many(self, items: list[bytes]) -> None:
-        """Add items that are not there yet; sorts the list. Into an empty index that is quick."""
-        if self._blocks:
-            for item in items:
-                self.insert(item)
-            return
+        """Fill an empty index; sorts the list."""
+        assert not self._blocks
         items.sort()
         step = BLOCK_ITEMS_MAX // 2
         self._blocks = [items[start : start + step] for start in range(0, len(items), step)]
@@ -63,24 +60,14 @@ class ExpiryIndex(SortedSet):
             count += bisect_left(blocks[whole], first_alive)
         return count
 
-    def pop_due(self, now_ms: int, keys_max: int) -> list[bytes]:
-        """Remove and return the first keys that are due, at most `keys_max`, perhaps fewer.
+    def due(self, now_ms: int, keys_max: int) -> list[bytes]:
+        """Return the first keys that are due, at most `keys_max`, perhaps fewer.
 
         The result is empty only when nothing is due.
         """
-        blocks = self._blocks
-        if not blocks:
-            return []
-        block, first_alive = blocks[0], expiry_item(now_ms + 1, b"")
-        if block[0] >= first_alive:
-            return []
-        due = min(bisect_left(block, first_alive), keys_max)
-        keys = [item[_TIME_BYTES:] for item in block[:due]]
-        if due == len(block):
-            del blocks[0], self._bounds[0]
-        else:
-            del block[:due]
-        return keys
+        block = self._blocks[0] if self._blocks else []
+        count = min(bisect_left(block, expiry_item(now_ms + 1, b"")), keys_max)
+        return [item[_TIME_BYTES:] for item in block[:count]]
 
     def items(self) -> list[tuple[int, bytes]]:
         """Return all times and keys in order; for checks."""

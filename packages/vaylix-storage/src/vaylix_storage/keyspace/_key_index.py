@@ -1,22 +1,20 @@
 """The keys of a table in order, for prefixes. It never decides what a log entry does.
 
 It is built in slices while the table changes: the table reports every key that comes or goes from
-the start, and `build` adds those that were there before. It shares the key objects of the table.
+the start, and `build` adds those that were there before.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from vaylix_storage.keyspace._sorted_set import SortedSet
+from vaylix_storage.keyspace._table import SHARD_COUNT
 
 if TYPE_CHECKING:
-    from vaylix_storage.keyspace._entry import Shard
+    from vaylix_storage.keyspace._table import Table
 
-__all__ = ["INDEX_BYTES_PER_KEY", "KeyIndex"]
-
-# A reference, in blocks that are at least half full unless keys were removed.
-INDEX_BYTES_PER_KEY: Final = 16
+__all__ = ["KeyIndex"]
 
 
 class KeyIndex(SortedSet):
@@ -31,16 +29,16 @@ class KeyIndex(SortedSet):
         self._shard_index = -1
         self._pending: list[bytes] = []
 
-    def build(self, shards: list[Shard], steps_max: int) -> None:
+    def build(self, table: Table, steps_max: int) -> None:
         """Add up to `steps_max` keys; going on to the next shard counts as one."""
         for _ in range(steps_max):
             if self._pending:
                 key = self._pending.pop()
-                if key in shards[self._shard_index]:
+                if key in table:
                     self.insert(key)
-            elif self.is_complete or self._shard_index + 1 == len(shards):
+            elif self.is_complete or self._shard_index + 1 == SHARD_COUNT:
                 self.is_complete = True
                 return
             else:
                 self._shard_index += 1
-                self._pending = list(shards[self._shard_index])
+                self._pending = table.keys_in(self._shard_index)

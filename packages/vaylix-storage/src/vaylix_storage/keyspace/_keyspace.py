@@ -17,10 +17,10 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 from vaylix_storage import commands as c
 from vaylix_storage.keyspace import _semantics as semantics
 from vaylix_storage.keyspace._atomic import apply_atomic
+from vaylix_storage.keyspace._forms import new_table
 from vaylix_storage.keyspace._operations import OPERATIONS, is_write
 from vaylix_storage.keyspace._prefix import indexed_count, key_tag, prefix_tag
 from vaylix_storage.keyspace._results import (
-    Answer,
     CommandFailure,
     ExecResult,
     Result,
@@ -46,8 +46,6 @@ _TAG_BYTES: Final = 1
 # Freed by `apply` besides its own work, so that garbage cannot outgrow what writes pay for.
 _RECLAIM_PER_APPLY: Final = 16
 _RECLAIM_PER_COMMAND: Final = 2
-# Named once: to search an enum for its member takes as long as a dict lookup.
-_OK: Final = Answer.OK
 
 # Derived from the records once, so that a command costs one lookup.
 _Apply: TypeAlias = Callable[[KeyspaceState, object, int], SimpleResult]
@@ -62,7 +60,8 @@ class Keyspace(KeyspaceState):
     """Keys with values, versions and expiry.
 
     Not thread-safe: one thread at a time. All times are Unix time in ms. `list_bytes_max` bounds
-    the reply of a LIST inside EXEC, counted as `list_all` does.
+    the reply of a LIST inside EXEC, counted as `list_all` does. The table is native where that
+    module is built; `native` selects a form, for tests that compare the two.
 
     Commands free what is dead at their time, but not beyond `reclaim_ms_max` if that is set. A
     replica sets it to the time of each batch: its reads may be later than batches still to come.
@@ -70,8 +69,10 @@ class Keyspace(KeyspaceState):
 
     __slots__ = ("list_bytes_max", "reclaim_ms_max")
 
-    def __init__(self, *, list_bytes_max: int = LIST_BYTES_MAX_DEFAULT) -> None:
-        super().__init__(list_bytes_max)
+    def __init__(
+        self, *, list_bytes_max: int = LIST_BYTES_MAX_DEFAULT, native: bool | None = None
+    ) -> None:
+        super().__init__(new_table(native=native), list_bytes_max)
         self.list_bytes_max = list_bytes_max
         self.reclaim_ms_max: int | None = None
 
@@ -88,17 +89,7 @@ class Keyspace(KeyspaceState):
         self.reclaim_for(len(commands), now_ms)
         table = self._table
         results: list[Result] = []
-        position, count = 0, len(commands)
-        while position < count:
-            command = commands[position]
-            if type(command) is c.Set and command.options is None:
-                keys, values = _sets_without_options(commands, position)
-                table.set_all(keys, values, now_ms)
-                position += len(keys)
-                if want_results:
-                    results += [_OK] * len(keys)
-                continue
-            position += 1
+        for command in commands:
             if type(command) not in _READS and is_write(command):
                 table.next_revision(now_ms)
             result: Result
@@ -124,10 +115,12 @@ class Keyspace(KeyspaceState):
         self.apply(c.decode_concatenated(commands, offset, count), now_ms, want_results=False)
 
     def set_all(self, keys: list[bytes], values: list[bytes], now_ms: int) -> None:
-        """Carry out as many SETs without options, as `apply` would; columns are quicker."""
+        """Carry out as many SETs without options, as `apply` would."""
         assert len(keys) == len(values)
         self.reclaim_for(len(keys), now_ms)
-        self._table.set_all(keys, values, now_ms)
+        for key, value in zip(keys, values, strict=True):
+            self._table.next_revision(now_ms)
+            self._table.set_plain(key, value, now_ms)
 
     def enable_revisions(self) -> None:
         """Give each write from now on a revision of its own. Replicas do this at the same entry.
@@ -242,7 +235,7 @@ class Keyspace(KeyspaceState):
 
     def exists(self, key: bytes, now_ms: int) -> bool:
         """Return whether a key exists."""
-        return self._table.find(key, now_ms) is not None
+        return self._table.stamp(key, now_ms) is not None
 
     def values(self, keys: list[bytes], now_ms: int) -> list[bytes | None]:
         """Return the values of many keys in the order asked, None where there is none."""
@@ -331,21 +324,6 @@ class Keyspace(KeyspaceState):
         self._table.revision = other.table.revision
         self._table.has_revisions = other.table.has_revisions
         self.restore, other.restore = other.restore, None
-
-
-def _sets_without_options(
-    commands: Sequence[c.Command], start: int
-) -> tuple[list[bytes], list[bytes]]:
-    """Return keys and values of the SETs without options that begin at `start`."""
-    keys: list[bytes] = []
-    values: list[bytes] = []
-    for position in range(start, len(commands)):
-        command = commands[position]
-        if type(command) is not c.Set or command.options is not None:
-            break
-        keys.append(command.key)
-        values.append(command.value)
-    return keys, values
 
 
 def _fit_pages(

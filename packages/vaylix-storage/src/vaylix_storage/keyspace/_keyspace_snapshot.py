@@ -4,7 +4,7 @@ The section is a sequence of chunks, each a MessagePack array of `[shard number,
 version, expires at ms or 0], ...}]`. A shard is the top 12 bits of CRC-32 of the key. Whole shards
 are put together until a chunk has about 64 KiB, or 512 keys; one that is larger than 64 KiB is
 spread over several chunks.
-So encoder and decoder handle whole dicts; what Python does per key is to pack and unpack entries.
+The maps are the work of the table: the native one makes no object for a key.
 
 In a keyspace with revisions, the first chunk is the counter, a MessagePack integer, and a revision
 above 1 is the fourth field of its entry. Without, the section is what earlier releases can read.
@@ -17,17 +17,12 @@ from typing import TYPE_CHECKING, Annotated, Final
 import msgspec
 
 from vaylix_storage.errors import CorruptionError
-from vaylix_storage.keyspace._entry import REVISION_MAX, Entry, RevisedEntry
-from vaylix_storage.keyspace._expiry import expiry_item
-from vaylix_storage.keyspace._packing import unpack_all
-from vaylix_storage.keyspace._table import SHARD_COUNT
+from vaylix_storage.keyspace._entry import REVISION_MAX
+from vaylix_storage.keyspace._table import MALFORMED, SHARD_COUNT
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
-
     from vaylix_storage.keyspace._keyspace import Keyspace
     from vaylix_storage.keyspace._shard_iterator import ShardIterator
-    from vaylix_storage.keyspace._table import Table
 
 __all__ = ["CHUNK_BYTES", "KeyspaceDump", "KeyspaceLoader", "load_keyspace_chunk"]
 
@@ -40,7 +35,7 @@ _REVISION_BYTES: Final = 9
 
 _ShardIndex = Annotated[int, msgspec.Meta(ge=0, lt=SHARD_COUNT)]
 _Counter = Annotated[int, msgspec.Meta(ge=1, le=REVISION_MAX)]
-_Shards = list[tuple[_ShardIndex, dict[bytes, RevisedEntry]]]
+_Shards = list[tuple[_ShardIndex, msgspec.Raw]]
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _DECODER: Final[msgspec.msgpack.Decoder[int | _Shards]] = msgspec.msgpack.Decoder(
     _Counter | _Shards
@@ -55,7 +50,7 @@ class KeyspaceDump:
     any two changes. Close it when it is given up; coming to the end closes it, too.
     """
 
-    __slots__ = ("_chunk_bytes", "_counter", "_iterator", "_overhead_bytes", "_rest")
+    __slots__ = ("_chunk_bytes", "_counter", "_iterator", "_overhead_bytes")
 
     def __init__(self, walk: ShardIterator, chunk_bytes: int = CHUNK_BYTES) -> None:
         self._iterator = walk
@@ -63,82 +58,51 @@ class KeyspaceDump:
         # 0 once it has been written, or if there is none.
         self._counter = walk.revision
         self._overhead_bytes = _ENTRY_OVERHEAD_BYTES + (_REVISION_BYTES if walk.revision else 0)
-        # The rest of a shard that is larger than a chunk.
-        self._rest: Iterator[tuple[bytes, Entry]] | None = None
 
     def next_chunk(self) -> tuple[bytes, int] | None:
         """Return a chunk and the number of its keys; None at the end."""
         if self._counter:
             counter, self._counter = self._counter, 0
             return _ENCODER.encode(counter), 0
-        shards: list[tuple[int, dict[bytes, Entry]]] = []
+        shards: list[tuple[int, object]] = []
         held_bytes = key_count = 0
         while held_bytes < self._chunk_bytes and key_count < _CHUNK_KEYS:
-            if self._rest is not None:
-                entries, entry_bytes = self._cut(self._rest)
-            else:
-                shard = self._iterator.next_shard()
-                if shard is None:
-                    break
-                entries = unpack_all(shard)
-                entry_bytes = _encoded_bytes(entries, self._overhead_bytes)
-                if entry_bytes > self._chunk_bytes:
-                    self._rest = iter(entries.items())
-                    continue
-            if entries:
-                shards.append((self._iterator.shard_index, entries))
-            held_bytes += entry_bytes
-            key_count += len(entries)
+            part = self._iterator.next_part(self._chunk_bytes, self._overhead_bytes)
+            if part is None:
+                break
+            entries, part_count, part_bytes = part
+            shards.append((self._iterator.shard_index, entries))
+            held_bytes += part_bytes
+            key_count += part_count
         return (_ENCODER.encode(shards), key_count) if shards else None
 
     def close(self) -> None:
         """Give up. Allowed at any time, any number of times."""
         self._counter = 0
-        self._rest = None
         self._iterator.close()
-
-    def _cut(self, rest: Iterator[tuple[bytes, Entry]]) -> tuple[dict[bytes, Entry], int]:
-        """Return the next part of a large shard and its size."""
-        part: dict[bytes, Entry] = {}
-        part_bytes = 0
-        for key, entry in rest:
-            part[key] = entry
-            part_bytes += len(key) + len(entry.value) + self._overhead_bytes
-            if part_bytes >= self._chunk_bytes:
-                return part, part_bytes
-        self._rest = None
-        return part, part_bytes
-
-
-def _encoded_bytes(entries: dict[bytes, Entry], overhead_bytes: int) -> int:
-    """Return about how many bytes entries take in a chunk, and not less than they do."""
-    values = sum([len(entry.value) for entry in entries.values()])
-    return sum(map(len, entries)) + values + overhead_bytes * len(entries)
 
 
 class KeyspaceLoader:
-    """Fills a keyspace from the chunks of a section, the quickest way: expiries come last.
+    """Fills an empty keyspace from the chunks of a section. Call `finish` before it is used."""
 
-    The keyspace must have been empty, and must not be used before `finish`. That takes about a
-    second for a million keys that expire, and nothing when none do.
-    """
-
-    __slots__ = ("_expiring", "_keyspace", "key_count")
+    __slots__ = ("_keyspace", "key_count")
 
     def __init__(self, keyspace: Keyspace) -> None:
         self._keyspace = keyspace
-        self._expiring: list[bytes] = []
         self.key_count = 0
 
     def add(self, plain: bytes) -> None:
         """Add the entries of one chunk; errors as `load_keyspace_chunk`."""
-        self.key_count += _load(self._keyspace.table, plain, self._expiring)
+        self.key_count += load_keyspace_chunk(self._keyspace, plain)
 
     def finish(self) -> None:
-        """Make the keyspace fit for use."""
-        self._keyspace.table.expiry.add_many(self._expiring)
-        self._keyspace.table.order_crowds()
-        self._expiring = []
+        """Order the crowded shards, so that no SCAN has to."""
+        table = self._keyspace.table
+        # This frees nothing, but sets the size from which a shard is crowded.
+        table.reclaim(0, 0)
+        shard_index = -1
+        while (shard_index := table.next_filled(shard_index + 1)) < SHARD_COUNT:
+            table.order_of(shard_index)
 
 
 def load_keyspace_chunk(keyspace: Keyspace, plain: bytes) -> int:
@@ -149,44 +113,19 @@ def load_keyspace_chunk(keyspace: Keyspace, plain: bytes) -> int:
     when these are not entries, or not all of them new: the keyspace is of no use then. No iterator
     may be open.
     """
-    expiring: list[bytes] = []
-    key_count = _load(keyspace.table, plain, expiring)
-    keyspace.table.expiry.add_many(expiring)
-    return key_count
-
-
-def _load(table: Table, plain: bytes, expiring: list[bytes]) -> int:
+    table = keyspace.table
     try:
         shards = _DECODER.decode(plain)
     except msgspec.MsgspecError as error:
-        raise CorruptionError(f"a chunk does not hold entries of a keyspace: {error}") from error
+        raise CorruptionError(f"{MALFORMED}: {error}") from error
     if isinstance(shards, int):
         if table.entry_count:
             raise CorruptionError("the revision counter is not the first chunk of its section")
         table.revision, table.has_revisions = shards, True
         return 0
-    key_count = 0
-    for shard_index, decoded in shards:
-        shard = _checked(decoded, table.revision)
-        expiring += [
-            expiry_item(entry.expires_at_ms, key)
-            for key, entry in shard.items()
-            if entry.expires_at_ms
-        ]
-        key_count += len(shard)
-        if not table.adopt(shard_index, shard):
-            raise CorruptionError("a chunk holds a key twice, or one of another shard")
-    return key_count
-
-
-def _checked(decoded: dict[bytes, RevisedEntry], counter: int) -> dict[bytes, Entry]:
-    """Return decoded entries in the form in which a table holds them."""
-    entries: dict[bytes, Entry] = {}
-    for key, entry in decoded.items():
-        revision = entry.revision
-        if revision > counter:
-            raise CorruptionError("a chunk holds a revision above the counter of its keyspace")
-        entries[key] = (
-            entry if revision > 1 else Entry(entry.value, entry.version, entry.expires_at_ms)
-        )
-    return entries
+    count_before = table.entry_count
+    for shard_index, encoded in shards:
+        fault = table.adopt(shard_index, bytes(encoded))
+        if fault is not None:
+            raise CorruptionError(fault)
+    return table.entry_count - count_before

@@ -10,7 +10,6 @@ from bisect import bisect_left
 from itertools import chain
 from typing import TYPE_CHECKING, Final
 
-from vaylix_storage.keyspace._packing import HEADER_BYTES, revision_of
 from vaylix_storage.keyspace._results import (
     PREFIX_KEYS_MAX,
     Item,
@@ -20,6 +19,7 @@ from vaylix_storage.keyspace._results import (
     reply_bytes,
 )
 from vaylix_storage.keyspace._sorted_set import BLOCK_ITEMS_MAX
+from vaylix_storage.keyspace._table import SHARD_COUNT
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -48,7 +48,7 @@ def prefix_tag(table: Table, prefix: bytes, now_ms: int) -> tuple[Tag | None, in
         count += len(keys)
         if count > 2 * PREFIX_KEYS_MAX:
             break
-    if count > PREFIX_KEYS_MAX and count - table.expiry.due_count(now_ms) > PREFIX_KEYS_MAX:
+    if count > PREFIX_KEYS_MAX and count - table.due_count(now_ms) > PREFIX_KEYS_MAX:
         return _NO_TAG
     return _tag_of(table, chain(counted, blocks), now_ms)
 
@@ -73,13 +73,11 @@ def prefix_page(table: Table, command: c.ReadPrefix, now_ms: int) -> ItemPage:
     page_bytes = reply_bytes(ItemPage(now_ms, (), has_more=False, tag=tag))
     items: list[Item] = []
     for keys in _blocks(table, prefix, start):
-        for position, held in enumerate(table.held_by(keys)):
-            if isinstance(held, bytes):
-                item = Item(keys[position], held[HEADER_BYTES:], revision_of(held), 0)
-            elif held is None or 0 < held.expires_at_ms <= now_ms:
+        for key in keys:
+            entry = table.find(key, now_ms)
+            if entry is None:
                 continue
-            else:
-                item = Item(keys[position], held.value, held.revision, held.expires_at_ms)
+            item = Item(key, entry.value, entry.revision, entry.expires_at_ms)
             page_bytes += item_bytes(item)
             if len(items) == count or (items and bytes_max is not None and page_bytes > bytes_max):
                 return ItemPage(now_ms, tuple(items), has_more=True, tag=tag)
@@ -90,15 +88,13 @@ def prefix_page(table: Table, command: c.ReadPrefix, now_ms: int) -> ItemPage:
 def _tag_of(table: Table, blocks: Iterable[list[bytes]], now_ms: int) -> tuple[Tag | None, int]:
     highest = count = first_expiry_ms = 0
     for keys in blocks:
-        for held in table.held_by(keys):
-            if isinstance(held, bytes):
-                revision = revision_of(held)
-            elif held is None or 0 < (expires_at_ms := held.expires_at_ms) <= now_ms:
+        for key in keys:
+            stamp = table.stamp(key, now_ms)
+            if stamp is None:
                 continue
-            else:
-                revision = held.revision
-                if expires_at_ms and not 0 < first_expiry_ms <= expires_at_ms:
-                    first_expiry_ms = expires_at_ms
+            revision, expires_at_ms = stamp
+            if expires_at_ms and not 0 < first_expiry_ms <= expires_at_ms:
+                first_expiry_ms = expires_at_ms
             count += 1
             if revision > highest:  # noqa: PLR1730 - a call of `max` would be slower.
                 highest = revision
@@ -111,7 +107,11 @@ def _blocks(table: Table, prefix: bytes, start: bytes) -> Iterator[list[bytes]]:
     """Yield the keys with a prefix from `start` on, in order, dead ones included."""
     index = table.index
     if index is None or not index.is_complete:
-        keys = sorted([key for shard in table.shards for key in shard if key.startswith(prefix)])
+        keys: list[bytes] = []
+        shard_index = -1
+        while (shard_index := table.next_filled(shard_index + 1)) < SHARD_COUNT:
+            keys += [key for key in table.keys_in(shard_index) if key.startswith(prefix)]
+        keys.sort()
         for first in range(bisect_left(keys, start), len(keys), BLOCK_ITEMS_MAX):
             yield keys[first : first + BLOCK_ITEMS_MAX]
         return

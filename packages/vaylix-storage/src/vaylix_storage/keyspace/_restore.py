@@ -20,11 +20,11 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_storage.keyspace._entry import make_entry
 from vaylix_storage.keyspace._results import Answer, CommandFailure, FailureCode
-from vaylix_storage.keyspace._table import Table
 
 if TYPE_CHECKING:
     from vaylix_storage import commands as c
     from vaylix_storage.keyspace._results import SimpleResult
+    from vaylix_storage.keyspace._table import Table
 
 __all__ = ["RESTORE_IDLE_MS_MAX", "Restore"]
 
@@ -45,11 +45,11 @@ class Restore:
         "table",
     )
 
-    def __init__(self, restore_id: bytes, now_ms: int, revision: int) -> None:
+    def __init__(self, restore_id: bytes, now_ms: int, revision: int, table: Table) -> None:
         self.restore_id = restore_id
         # That of its begin, which no other write has; all its entries get it.
         self._revision = revision
-        self.table = Table()
+        self.table = table
         self.chunk_count = 0
         # Every entry that was alive, also those that a later one with the same key replaced.
         self.entry_count = 0

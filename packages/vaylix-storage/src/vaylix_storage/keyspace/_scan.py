@@ -19,15 +19,13 @@ from zlib import crc32
 
 from vaylix_storage.keyspace._expiry import expiry_item
 from vaylix_storage.keyspace._glob import Glob
-from vaylix_storage.keyspace._packing import expiry_of
 from vaylix_storage.keyspace._position import LOWER_BITS, POSITION_BITS, position_of
 from vaylix_storage.keyspace._results import ScanPage
 from vaylix_storage.keyspace._table import SHARD_BITS, SHARD_COUNT, Table
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator, Sequence
+    from collections.abc import Iterable, Iterator
 
-    from vaylix_storage.keyspace._entry import Shard
     from vaylix_storage.keyspace._expiry import ExpiryIndex
 
 __all__ = [
@@ -70,13 +68,12 @@ def scan_page(
     if visits_max <= 0:
         return postponed(cursor), 0
     page = _Page(pattern, count, now_ms, visits_max)
-    shards = table.shards
-    shard_index = _next_filled(shards, start >> _SHARD_SHIFT)
+    shard_index = table.next_filled(start >> _SHARD_SHIFT)
     while shard_index < SHARD_COUNT:
         ordered, cost = _ordered(table, shard_index, start)
         page.visits += cost
-        end = page.fill(shards[shard_index], ordered)
-        shard_index = _next_filled(shards, shard_index + 1)
+        end = page.fill(table, ordered)
+        shard_index = table.next_filled(shard_index + 1)
         if end is None and shard_index < SHARD_COUNT and page.is_full:
             end = shard_index << _SHARD_SHIFT
         if end is not None:
@@ -103,7 +100,7 @@ class _Page:
     def is_full(self) -> bool:
         return len(self.found) >= self._wanted or self.visits >= self._visits_max
 
-    def fill(self, shard: Shard, ordered: Iterable[tuple[int, bytes]]) -> int | None:
+    def fill(self, table: Table, ordered: Iterable[tuple[int, bytes]]) -> int | None:
         """Visit keys of a shard, at least one; return where to go on, None for its end."""
         last_position = -1
         for position, key in ordered:
@@ -114,7 +111,7 @@ class _Page:
                     return position + 1
             last_position = position
             self.visits += 1
-            if not 0 < expiry_of(shard[key]) <= self._now_ms and self._matches(key):
+            if table.stamp(key, self._now_ms) is not None and self._matches(key):
                 self.visits += len(key) >> _VISIT_SHIFT
                 self.found.append(key)
         return None
@@ -143,12 +140,6 @@ def position_at(cursor: int) -> int:
     return cursor >> 32 << LOWER_BITS
 
 
-def _next_filled(shards: Sequence[Shard], shard_index: int) -> int:
-    while shard_index < SHARD_COUNT and not shards[shard_index]:
-        shard_index += 1
-    return shard_index
-
-
 def _ordered(table: Table, shard_index: int, start: int) -> tuple[Iterable[tuple[int, bytes]], int]:
     """Return the keys of a shard from a position on, in order, and how many visits that took.
 
@@ -158,7 +149,7 @@ def _ordered(table: Table, shard_index: int, start: int) -> tuple[Iterable[tuple
     order = table.order_of(shard_index)
     if order is not None:
         return _iterate(order, start), 0
-    shard = table.shards[shard_index]
+    shard = table.keys_in(shard_index)
     hashes = {crc32(key): key for key in shard}
     if len(hashes) == len(shard) and not start & ((1 << LOWER_BITS) - 1):
         positions = ((upper << LOWER_BITS, key) for upper, key in hashes.items())

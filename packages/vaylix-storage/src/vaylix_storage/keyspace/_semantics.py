@@ -6,11 +6,10 @@ back as `CommandFailure` and has changed nothing.
 
 from __future__ import annotations
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from vaylix_storage import commands as c
 from vaylix_storage.keyspace._entry import Entry, make_entry
-from vaylix_storage.keyspace._packing import expiry_of, live_value, value_bytes_of
 from vaylix_storage.keyspace._prefix import prefix_page
 from vaylix_storage.keyspace._restore import Restore
 from vaylix_storage.keyspace._results import (
@@ -25,7 +24,10 @@ from vaylix_storage.keyspace._results import (
     Sum,
 )
 from vaylix_storage.keyspace._scan import VISITS_MAX, scan_page
-from vaylix_storage.keyspace._table import Table
+from vaylix_storage.keyspace._table import SHARD_COUNT, Table
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
 
 _I64_DIGITS_MAX: Final = 19
 # An error quotes no more of a value, which can be long.
@@ -43,8 +45,8 @@ class KeyspaceState:
 
     __slots__ = ("_table", "list_bytes_left", "restore")
 
-    def __init__(self, list_bytes_left: int) -> None:
-        self._table = Table()
+    def __init__(self, table: Table, list_bytes_left: int) -> None:
+        self._table = table
         # How large the reply of the next LIST may be.
         self.list_bytes_left = list_bytes_left
         # What a restore has built so far.
@@ -352,7 +354,7 @@ def count(state: KeyspaceState, _command: c.DbSize | c.Count, now_ms: int) -> in
 
 def live_count(table: Table, now_ms: int) -> int:
     """Return the exact number of live keys, without a scan."""
-    return table.entry_count - table.expiry.due_count(now_ms)
+    return table.entry_count - table.due_count(now_ms)
 
 
 def list_all(state: KeyspaceState, _command: c.List, now_ms: int) -> SimpleResult:
@@ -367,25 +369,23 @@ def live_entries(
     listed_bytes = 4 + table.content_bytes + _LIST_ENTRY_OVERHEAD_BYTES * table.entry_count
     if listed_bytes > bytes_max and not _live_entries_fit(table, now_ms, bytes_max):
         return too_large(listed_bytes, bytes_max)
-    listed: list[tuple[bytes, bytes]] = []
-    for shard in table.shards:
-        for key, held in shard.items():
-            value = live_value(held, now_ms)
-            if value is not None:
-                listed.append((key, value))
-    listed.sort()
-    return listed
+    return sorted(_live_pairs(table, now_ms))
+
+
+def _live_pairs(table: Table, now_ms: int) -> Iterator[tuple[bytes, bytes]]:
+    shard_index = -1
+    while (shard_index := table.next_filled(shard_index + 1)) < SHARD_COUNT:
+        for key, entry in table.entries_in(shard_index, now_ms).items():
+            yield key, entry.value
 
 
 def _live_entries_fit(table: Table, now_ms: int, bytes_max: int) -> bool:
     """Return whether the live entries fit where all entries do not; stops once they do not."""
-    if table.expiry.due_count(now_ms) == 0:
+    if table.due_count(now_ms) == 0:
         return False
     listed_bytes = 4
-    for shard in table.shards:
-        for key, held in shard.items():
-            if not 0 < expiry_of(held) <= now_ms:
-                listed_bytes += _LIST_ENTRY_OVERHEAD_BYTES + len(key) + value_bytes_of(held)
+    for key, value in _live_pairs(table, now_ms):
+        listed_bytes += _LIST_ENTRY_OVERHEAD_BYTES + len(key) + len(value)
         if listed_bytes > bytes_max:
             return False
     return True
@@ -405,7 +405,9 @@ def ping(_state: KeyspaceState, command: c.Ping, _now_ms: int) -> bytes:
 def begin_restore(state: KeyspaceState, command: c.RestoreBegin, now_ms: int) -> Answer:
     """Start a restore, and drop an unfinished one."""
     state.drop_restore()
-    state.restore = Restore(command.restore_id, now_ms, state.table.revision)
+    state.restore = Restore(
+        command.restore_id, now_ms, state.table.revision, state.table.new_empty()
+    )
     if state.table.index is not None:
         # Chunks fill it, so that prefixes need not wait after the commit.
         state.restore.table.build_index(0)

@@ -1,5 +1,7 @@
 """A point-in-time iterator over a table that goes on changing: before-images, entry by entry.
 
+This is the form for dicts; the native table has a subclass (see `native/iteration.h`).
+
 The iterator starts with a list of references to the shards as they are. Before the table changes an
 entry of a shard that has not been passed, it saves what the entry was; a table that is cleared goes
 on with new shards and leaves the old ones to the iterator. When the iterator comes to a shard, it
@@ -14,12 +16,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from vaylix_storage.keyspace._entry import is_dead
+
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
-    from vaylix_storage.keyspace._entry import Before, Shard
+    from vaylix_storage.keyspace._entry import Before, Entry, Shard
 
-__all__ = ["ShardIterator", "ShardWalk"]
+__all__ = ["ShardIterator", "ShardWalk", "sorted_run"]
 
 
 class ShardIterator:
@@ -29,7 +33,7 @@ class ShardIterator:
     then each write does a little more work. Coming to the end closes it, too.
     """
 
-    __slots__ = ("_before", "_end", "_view", "revision", "shard_index")
+    __slots__ = ("_before", "_end", "_rest", "_view", "revision", "shard_index")
 
     def __init__(
         self,
@@ -42,6 +46,8 @@ class ShardIterator:
         self._end: Callable[[], None] | None = end
         self._view = view
         self._before = before
+        # What `next_part` has left of a shard.
+        self._rest: list[tuple[bytes, Entry]] = []
         # The revision counter at the beginning; 0 if the table had no revisions.
         self.revision = revision
         # Number of the shard that was returned last.
@@ -68,16 +74,59 @@ class ShardIterator:
         self.close()
         return None
 
+    def next_part(self, bytes_max: int, overhead_bytes: int) -> tuple[object, int, int] | None:
+        """Return entries of one shard for an encoder, their number and size; None at the end.
+
+        A part ends behind the entry that reaches `bytes_max`; each counts `overhead_bytes` more.
+        """
+        if not self._rest:
+            self._rest = list((self.next_shard() or {}).items())[::-1]
+        part: Shard = {}
+        part_bytes = 0
+        while self._rest and (not part or part_bytes < bytes_max):
+            key, entry = self._rest.pop()
+            part[key] = entry
+            part_bytes += len(key) + len(entry.value) + overhead_bytes
+        return (part, len(part), part_bytes) if part else None
+
+    def next_run(self, count: int, now_ms: int) -> Iterator[tuple[bytes, Entry]] | None:
+        """Return the live entries of the next shards, about `count`, sorted; None at the end.
+
+        A run copies no value, and stays as it is after the iteration has ended.
+        """
+        return sorted_run(self.next_shard, count, now_ms)
+
     def close(self) -> None:
         """Free everything. Allowed at any time, any number of times."""
         # In this order, so that an interrupt between the two cannot make it end twice.
         end, self._end = self._end, None
+        self._rest = []
         if end is not None:
             end()
 
 
 # Its name in earlier releases.
 ShardWalk = ShardIterator
+
+
+def sorted_run(
+    next_shard: Callable[[], Shard | None], count: int, now_ms: int
+) -> Iterator[tuple[bytes, Entry]] | None:
+    """Return what `ShardIterator.next_run` does, from any source of shards."""
+    live: Shard = {}
+    while len(live) < count and (shard := next_shard()) is not None:
+        live.update({key: entry for key, entry in shard.items() if not is_dead(entry, now_ms)})
+    keys = sorted(live, reverse=True)
+    return _drain(keys, [live[key] for key in keys]) if keys else None
+
+
+def _drain(keys: list[bytes], entries: list[Entry]) -> Iterator[tuple[bytes, Entry]]:
+    """Yield a run from its end, and free each item at once.
+
+    Runs that are merged end at about the same time. To drop them whole would be a stall.
+    """
+    while keys:
+        yield keys.pop(), entries.pop()
 
 
 def _as_it_was(shard: Shard, before: Before) -> Shard:

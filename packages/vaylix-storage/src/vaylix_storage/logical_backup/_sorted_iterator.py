@@ -11,13 +11,13 @@ from heapq import merge
 from itertools import islice
 from typing import TYPE_CHECKING, Final, Protocol
 
-from vaylix_storage.keyspace._packing import expiry_of, unpack
+from vaylix_storage.keyspace._shard_iterator import ShardIterator, sorted_run
 from vaylix_storage.logical_backup._document import BackupEntry, DocumentWriter
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterator
 
-    from vaylix_storage.keyspace._entry import Held, Shard
+    from vaylix_storage.keyspace._entry import Entry, Shard
 
 __all__ = ["SortedIterator", "SortedWalk", "Walk", "backup_chunks", "backup_pieces"]
 
@@ -50,8 +50,8 @@ class SortedIterator:
     def __init__(self, walk: Walk, now_ms: int) -> None:
         self._shards: Walk | None = walk
         self._now_ms = now_ms
-        self._runs: list[Iterator[tuple[bytes, Held]]] = []
-        self._merged: Iterator[tuple[bytes, Held]] = iter(())
+        self._runs: list[Iterator[tuple[bytes, Entry]]] = []
+        self._merged: Iterator[tuple[bytes, Entry]] = iter(())
 
     def step(self) -> list[BackupEntry] | None:
         """Do about a millisecond of work and return the next entries; None at the end.
@@ -64,8 +64,7 @@ class SortedIterator:
             return []
         entries: list[BackupEntry] = []
         value_bytes = 0
-        for key, held in islice(self._merged, STEP_KEYS):
-            entry = unpack(held)
+        for key, entry in islice(self._merged, STEP_KEYS):
             entries.append(
                 BackupEntry(key, entry.value, entry.expires_at_ms or None, entry.version)
             )
@@ -84,33 +83,18 @@ class SortedIterator:
 
     def _sort_run(self, walk: Walk) -> None:
         """Sort some shards; after the last one, begin to merge."""
-        now_ms = self._now_ms
-        live: Shard = {}
-        while len(live) < RUN_KEYS:
-            shard = walk.next_shard()
-            if shard is None:
-                walk.close()
-                self._shards = None
-                break
-            live.update(
-                {key: held for key, held in shard.items() if not 0 < expiry_of(held) <= now_ms}
-            )
-        if live:
-            keys = sorted(live, reverse=True)
-            self._runs.append(_drain(keys, [live[key] for key in keys]))
-        if self._shards is None:
-            # No key is there twice, so no two entries are ever compared.
-            self._merged = merge(*self._runs)
-            self._runs = []
-
-
-def _drain(keys: list[bytes], entries: list[Held]) -> Iterator[tuple[bytes, Held]]:
-    """Yield a run from its end, and free each item at once.
-
-    All runs end at about the same time. If they were dropped whole, that would be a stall.
-    """
-    while keys:
-        yield keys.pop(), entries.pop()
+        if isinstance(walk, ShardIterator):
+            run = walk.next_run(RUN_KEYS, self._now_ms)
+        else:
+            run = sorted_run(walk.next_shard, RUN_KEYS, self._now_ms)
+        if run is not None:
+            self._runs.append(run)
+            return
+        walk.close()
+        self._shards = None
+        # No key is there twice, so no two entries are ever compared.
+        self._merged = merge(*self._runs)
+        self._runs = []
 
 
 def backup_chunks(writer: DocumentWriter, walk: SortedIterator) -> Generator[bytes, None, None]:

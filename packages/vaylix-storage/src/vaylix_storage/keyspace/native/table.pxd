@@ -2,7 +2,8 @@
 #
 # The calls that change the table keep totals, deadlines, the undo journal, an open iteration, the
 # orders of keys and the list of changed keys right. One that raises MemoryError has changed
-# nothing. A pointer to an entry is valid until that key changes or `vx_roll_back` is called.
+# nothing. A pointer to an entry is valid until that key changes or `vx_roll_back` is called, so the
+# bytes of a `vx_key` must not be those of an entry.
 
 from cpython.object cimport PyObject
 from libc.stdint cimport uint32_t, uint64_t
@@ -17,6 +18,22 @@ cdef extern from "table.h":
         uint32_t key_bytes
         uint32_t value_bytes
 
+    ctypedef struct vx_slot:
+        vx_entry *entry
+
+    ctypedef struct vx_shard:
+        vx_slot *slots
+        uint32_t count
+        uint32_t capacity
+
+    ctypedef struct vx_contents:
+        uint64_t entry_count
+        uint64_t content_bytes
+        vx_shard *shards
+
+    ctypedef struct vx_view:
+        uint32_t next_shard
+
     # A key with its hashes. It borrows the bytes.
     ctypedef struct vx_key:
         const char *bytes
@@ -27,6 +44,17 @@ cdef extern from "table.h":
         uint64_t revision
         bint has_revisions
         bint is_journaling
+        # The rest is for `NativeTable`.
+        vx_contents *contents
+        vx_view *view
+        uint64_t expired_count
+        uint64_t generation
+        PyObject *changed
+        PyObject *moved
+        bint is_moved_incomplete
+        bint has_index
+        uint32_t crowd_keys
+        char *is_ordered
 
     void vx_key_init(vx_key *key, const char *bytes, uint32_t size) noexcept
     const char *vx_key_of(const vx_entry *entry) noexcept

@@ -1,0 +1,306 @@
+"""The reference form of a `Table`: plain dicts of entries. `_table` describes the methods."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from vaylix_storage.commands import U64_MAX
+from vaylix_storage.errors import StorageBusyError
+from vaylix_storage.keyspace._entry import RevisedEntry, is_dead, make_entry
+from vaylix_storage.keyspace._expiry import ExpiryIndex
+from vaylix_storage.keyspace._orders import KeyOrders, crowd_keys_for
+from vaylix_storage.keyspace._shard_iterator import ShardIterator
+from vaylix_storage.keyspace._table import (
+    BUSY,
+    FUTURE_REVISION,
+    MALFORMED,
+    MISPLACED_KEY,
+    REVISIONS_PER_MS,
+    SHARD_COUNT,
+    shard_of,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+    from vaylix_storage.keyspace._entry import Before, Entry, Shard
+    from vaylix_storage.keyspace._key_index import KeyIndex
+
+__all__ = ["DictTable"]
+
+# From here on, in the year 2213, time is no floor: 2**50 writes remain below `REVISION_MAX`.
+_FLOOR_MS_MAX: Final = (2**53 - 2**50) // REVISIONS_PER_MS
+# A keyspace this small is cleared in place, which is cheaper than new shards.
+_CLEAR_IN_PLACE_KEYS_MAX: Final = 4096
+_DECODER: Final = msgspec.msgpack.Decoder(dict[bytes, RevisedEntry])
+
+
+class _Contents:
+    """All that CLEAR or a restore exchanges."""
+
+    __slots__ = ("content_bytes", "entry_count", "expiry", "orders", "shards")
+
+    def __init__(self, orders: KeyOrders, shards: list[Shard] | None = None) -> None:
+        self.shards: list[Shard] = shards or [{} for _ in range(SHARD_COUNT)]
+        self.expiry = ExpiryIndex()
+        self.orders = orders
+        self.entry_count = 0
+        self.content_bytes = 0
+
+
+class DictTable:
+    """A `Table` in Python."""
+
+    is_native = False
+
+    def __init__(self) -> None:
+        self.revision = 1
+        self.has_revisions = False
+        self.changed: list[bytes] | None = None
+        self.expired_count = 0
+        self.generation = 0
+        self._contents = _Contents(KeyOrders())
+        # Containers that the keyspace does not use any more, freed one at a time.
+        self._retired: list[Shard | list[bytes]] = []
+        self._journal: list[tuple[bytes, Entry | None] | _Contents] | None = None
+        # The shards that an open iterator has not passed, by their number.
+        self._view: list[Shard | None] | None = None
+        # The entries of these shards that have changed since the iteration began, as they were.
+        self._before: dict[int, Before] = {}
+
+    @property
+    def entry_count(self) -> int:
+        return self._contents.entry_count
+
+    @property
+    def content_bytes(self) -> int:
+        return self._contents.content_bytes
+
+    @property
+    def index(self) -> KeyIndex | None:
+        return self._contents.orders.index
+
+    def new_empty(self) -> DictTable:
+        return DictTable()
+
+    # Reading
+
+    def __contains__(self, key: bytes) -> bool:
+        return key in self._contents.shards[shard_of(key)]
+
+    def find(self, key: bytes, now_ms: int) -> Entry | None:
+        entry = self._contents.shards[shard_of(key)].get(key)
+        return None if entry is None or is_dead(entry, now_ms) else entry
+
+    def value(self, key: bytes, now_ms: int) -> bytes | None:
+        entry = self.find(key, now_ms)
+        return None if entry is None else entry.value
+
+    def values(self, keys: Iterable[bytes], now_ms: int) -> list[bytes | None]:
+        return [self.value(key, now_ms) for key in keys]
+
+    def stamp(self, key: bytes, now_ms: int) -> tuple[int, int] | None:
+        entry = self.find(key, now_ms)
+        return None if entry is None else (entry.revision, entry.expires_at_ms)
+
+    def next_version(self, key: bytes, now_ms: int) -> int:
+        entry = self.find(key, now_ms)
+        return 1 if entry is None else min(entry.version + 1, U64_MAX)
+
+    def due_count(self, now_ms: int) -> int:
+        return self._contents.expiry.due_count(now_ms)
+
+    def next_filled(self, shard_index: int) -> int:
+        shards = self._contents.shards
+        while shard_index < SHARD_COUNT and not shards[shard_index]:
+            shard_index += 1
+        return min(shard_index, SHARD_COUNT)
+
+    def count_in(self, shard_index: int) -> int:
+        return len(self._contents.shards[shard_index])
+
+    def keys_in(self, shard_index: int) -> list[bytes]:
+        return list(self._contents.shards[shard_index])
+
+    def entries_in(self, shard_index: int, now_ms: int) -> dict[bytes, Entry]:
+        shard = self._contents.shards[shard_index]
+        return {key: entry for key, entry in shard.items() if not is_dead(entry, now_ms)}
+
+    def entries(self) -> dict[bytes, Entry]:
+        return {key: entry for shard in self._contents.shards for key, entry in shard.items()}
+
+    def order_of(self, shard_index: int) -> ExpiryIndex | None:
+        return self._contents.orders.order_of(self, shard_index)
+
+    def build_index(self, steps_max: int) -> bool:
+        return self._contents.orders.build_index(self, steps_max)
+
+    # Changing
+
+    def next_revision(self, now_ms: int) -> int:
+        if self.has_revisions:
+            self.revision = max(min(now_ms, _FLOOR_MS_MAX) * REVISIONS_PER_MS, self.revision + 1)
+        return self.revision
+
+    def put(self, key: bytes, entry: Entry) -> None:
+        self._exchange(key, entry)
+        if self.changed is not None:
+            self.changed.append(key)
+
+    def set_plain(self, key: bytes, value: bytes, now_ms: int) -> None:
+        self.put(key, make_entry(value, self.next_version(key, now_ms), 0, self.revision))
+
+    def drop(self, key: bytes) -> None:
+        if key in self:
+            self._exchange(key, None)
+            if self.changed is not None:
+                self.changed.append(key)
+
+    def _exchange(self, key: bytes, entry: Entry | None) -> None:
+        """Store or remove an entry, and let journal, iterator and orders know."""
+        contents, shard_index = self._contents, shard_of(key)
+        shard, orders = contents.shards[shard_index], contents.orders
+        old = shard.get(key)
+        # A shard that was passed or cleared away is not in the view any more.
+        if self._view is not None and self._view[shard_index] is shard:
+            self._before.setdefault(shard_index, {}).setdefault(key, old)
+        if self._journal is not None:
+            self._journal.append((key, old))
+        self._store(shard, key, old, entry)
+        is_ordered = orders.index is not None or orders.crowds or len(shard) > orders.crowd_keys
+        if is_ordered and (old is None or entry is None):
+            orders.follow(self, (key,))
+
+    def _store(self, shard: Shard, key: bytes, old: Entry | None, entry: Entry | None) -> None:
+        """Change a shard, the totals and the order of expiry."""
+        contents = self._contents
+        if old is not None:
+            contents.entry_count -= 1
+            contents.content_bytes -= len(key) + len(old.value)
+            if old.expires_at_ms:
+                contents.expiry.remove(old.expires_at_ms, key)
+        if entry is None:
+            del shard[key]
+            return
+        shard[key] = entry
+        contents.entry_count += 1
+        contents.content_bytes += len(key) + len(entry.value)
+        if entry.expires_at_ms:
+            contents.expiry.add(entry.expires_at_ms, key)
+
+    def clear(self) -> None:
+        old = self._contents
+        if old.entry_count == 0:
+            return
+        self.generation += 1
+        is_watched = self._journal is not None or self._view is not None
+        if old.entry_count <= _CLEAR_IN_PLACE_KEYS_MAX and not is_watched:
+            for shard in filter(None, old.shards):
+                shard.clear()
+            self._contents = _Contents(old.orders.emptied(), old.shards)
+            return
+        self._contents = _Contents(old.orders.emptied())
+        if self._journal is None:
+            self._retire(old)
+        else:
+            self._journal.append(old)
+
+    def begin(self) -> None:
+        assert self._journal is None
+        self._journal = []
+
+    def commit(self) -> None:
+        journal, self._journal = self._journal, None
+        assert journal is not None
+        for record in journal:
+            if isinstance(record, _Contents):
+                self._retire(record)
+
+    def roll_back(self) -> None:
+        journal, self._journal = self._journal, None
+        assert journal is not None
+        for record in reversed(journal):
+            if isinstance(record, _Contents):
+                self._contents = record
+            else:
+                self._exchange(*record)
+
+    def reclaim(self, now_ms: int, entries_max: int) -> int:
+        contents = self._contents
+        contents.orders.crowd_keys = crowd_keys_for(contents.entry_count)
+        freed = 0
+        while self._retired and freed < entries_max:
+            freed += len(self._retired.pop()) + 1
+        while freed < entries_max and (due := contents.expiry.due(now_ms, entries_max - freed)):
+            for key in due:
+                self._exchange(key, None)
+            freed += len(due)
+            self.expired_count += len(due)
+        return freed
+
+    # As a whole
+
+    def begin_iteration(self) -> ShardIterator:
+        if self._view is not None or self._journal is not None:
+            raise StorageBusyError(BUSY)
+        # A list of references: what this costs does not depend on the number of keys.
+        view: list[Shard | None] = list(self._contents.shards)
+        self._view, self._before = view, {}
+        revision = self.revision if self.has_revisions else 0
+        return ShardIterator(view, self._before, lambda: self._end_iteration(view), revision)
+
+    def abandon_iteration(self) -> None:
+        if self._view is not None:
+            self._end_iteration(self._view)
+
+    def _end_iteration(self, view: list[Shard | None]) -> None:
+        """Stop to save what is about to change, unless this iteration was abandoned before."""
+        if view is not self._view:
+            return
+        assert self._journal is None
+        self._view, self._before = None, {}
+        # Shards that were cleared meanwhile may have no other owner. Many of them freed at once
+        # would be a stall.
+        pairs = zip(view, self._contents.shards, strict=True)
+        self._retired += [shard for shard, current in pairs if shard and shard is not current]
+        view.clear()
+
+    def adopt(self, shard_index: int, encoded: bytes) -> str | None:
+        assert self._view is None
+        assert self.index is None
+        try:
+            entries = _DECODER.decode(encoded)
+        except msgspec.MsgspecError:
+            return MALFORMED
+        self._contents.orders.crowds.pop(shard_index, None)
+        shard = self._contents.shards[shard_index]
+        for key, found in entries.items():
+            if found.revision > self.revision:
+                return FUTURE_REVISION
+            if shard_of(key) != shard_index or key in shard:
+                return MISPLACED_KEY
+            entry = make_entry(found.value, found.version, found.expires_at_ms, found.revision)
+            self._store(shard, key, None, entry)
+        return None
+
+    def replace_with(self, other: DictTable) -> None:
+        assert self._journal is None
+        assert other._journal is None
+        assert other._view is None
+        old, self._contents = self._contents, other._contents
+        other._contents = _Contents(self._contents.orders.emptied())
+        self._contents.orders = old.orders.successor(self._contents.orders, self.entry_count)
+        self.generation += 1
+        self._retire(old)
+        self._retired += other._retired
+        other._retired = []
+
+    def retire(self, other: DictTable) -> None:
+        self._retire(other._contents)
+
+    def _retire(self, contents: _Contents) -> None:
+        self._retired += filter(None, contents.shards)
+        self._retired += contents.expiry.release_blocks()
+        self._retired += contents.orders.release_blocks()

@@ -1,0 +1,382 @@
+/* The native table: lookups, changes and transactions. `table.pxd` describes the interface.
+ *
+ * A change first gets all the memory that it needs, and only then touches anything. While a
+ * transaction or an iteration may still want an entry, it is replaced and not changed in place.
+ */
+#ifndef VX_TABLE_H
+#define VX_TABLE_H
+
+#include "deadlines.h"
+#include "shard.h"
+
+#define VX_REVISIONS_PER_MS 1024
+#define VX_FLOOR_MS_MAX (((UINT64_C(1) << 53) - (UINT64_C(1) << 50)) / VX_REVISIONS_PER_MS)
+/* A journal that has grown beyond this is freed at the end of its transaction. */
+#define VX_KEPT_RECORDS_MAX 1024
+
+/* All that CLEAR or a restore exchanges. */
+typedef struct vx_contents {
+    /* Both include dead entries. */
+    uint64_t entry_count;
+    uint64_t content_bytes;
+    vx_deadlines deadlines;
+    /* How many iterations have begun. */
+    uint32_t epoch;
+    /* Once they are retired: how many shards have been freed, and the next in the list. */
+    uint32_t freed_shards;
+    struct vx_contents *next;
+    vx_shard shards[VX_SHARD_COUNT];
+} vx_contents;
+
+/* A change in a transaction: a CLEAR, or two entries of one key, of which one may be NULL. */
+typedef struct {
+    vx_contents *cleared;
+    vx_entry *before, *after;
+    uint32_t shard;
+    int is_awaited;
+} vx_record;
+
+typedef struct {
+    vx_entry *first, *last;
+} vx_list;
+
+/* An open iteration; see `iteration.h`. */
+typedef struct {
+    vx_contents *contents;
+    uint32_t next_shard;
+    /* For each shard that is still to come, the entries that have left it since the beginning. */
+    vx_list saved[VX_SHARD_COUNT];
+} vx_view;
+
+typedef struct {
+    vx_contents *contents;
+    uint64_t revision;
+    int has_revisions;
+    uint64_t expired_count;
+    uint64_t generation;
+
+    int is_journaling;
+    /* Whether the transaction has left sparse nodes among the deadlines. */
+    int is_untidy;
+    vx_record *records;
+    size_t record_count, record_capacity;
+
+    vx_view *view;
+    /* What `vx_reclaim` is to free. */
+    vx_contents *retired;
+    vx_entry *unused;
+
+    /* Lists that `NativeTable` owns. `changed`, if not NULL, gets the keys that commands change. */
+    PyObject *changed;
+    /* Gets the keys that come or go, if an order of keys may have to follow: the index, or that of
+     * a crowded shard. These are Python objects, and no Python code is to run inside a change. */
+    PyObject *moved;
+    int is_moved_incomplete;
+    int has_index;
+    uint32_t crowd_keys;
+    char is_ordered[VX_SHARD_COUNT];
+} vx_table;
+
+/* Lookups */
+
+static inline vx_entry *vx_find(const vx_table *table, const vx_key *key) {
+    vx_slot *slot = vx_shard_find(&table->contents->shards[key->shard], key);
+    return slot ? slot->entry : NULL;
+}
+
+static inline vx_entry *vx_find_live(const vx_table *table, const vx_key *key, uint64_t now_ms) {
+    vx_entry *entry = vx_find(table, key);
+    return entry && !vx_is_dead(entry, now_ms) ? entry : NULL;
+}
+
+static inline void vx_prefetch_slot(const vx_table *table, const vx_key *key) {
+    const vx_shard *shard = &table->contents->shards[key->shard];
+    if (shard->count) VX_PREFETCH(&shard->slots[vx_home(shard, key->hash)]);
+}
+
+static inline void vx_prefetch_entry(const vx_table *table, const vx_key *key) {
+    const vx_shard *shard = &table->contents->shards[key->shard];
+    if (!shard->count) return;
+    uint32_t index = vx_home(shard, key->hash);
+    while (shard->slots[index].entry && shard->slots[index].hash != key->hash)
+        index = vx_next_slot(shard, index);
+    uintptr_t address = (uintptr_t)shard->slots[index].entry;
+    if (!address) return;
+    VX_PREFETCH((const void *)address);
+    VX_PREFETCH((const void *)(address + 64));
+}
+
+static inline uint64_t vx_due_count(const vx_table *table, uint64_t now_ms) {
+    return vx_deadlines_due_count(&table->contents->deadlines, now_ms);
+}
+
+static inline uint64_t vx_live_count(const vx_table *table, uint64_t now_ms) {
+    return table->contents->entry_count - vx_due_count(table, now_ms);
+}
+
+static inline uint64_t vx_next_revision(vx_table *table, uint64_t now_ms) {
+    if (table->has_revisions) {
+        uint64_t least = (now_ms < VX_FLOOR_MS_MAX ? now_ms : VX_FLOOR_MS_MAX) * VX_REVISIONS_PER_MS;
+        table->revision = least > table->revision ? least : table->revision + 1;
+    }
+    return table->revision;
+}
+
+/* Who else needs to know of a change. None of this can fail. */
+
+/* Returns whether there was memory for it. */
+static int vx_append_key(PyObject *list, const vx_key *key) {
+    if (vx_allocation_fails()) return 0;
+    /* A rollback may run while the exception that caused it is set. */
+    PyObject *type, *error, *traceback;
+    PyErr_Fetch(&type, &error, &traceback);
+    PyObject *bytes = PyBytes_FromStringAndSize(key->bytes, key->size);
+    int is_appended = bytes && PyList_Append(list, bytes) == 0;
+    Py_XDECREF(bytes);
+    PyErr_Restore(type, error, traceback);
+    return is_appended;
+}
+
+static inline void vx_note_changed(vx_table *table, const vx_key *key) {
+    /* A new generation says that any key may have changed. */
+    if (table->changed && !vx_append_key(table->changed, key)) table->generation++;
+}
+
+static inline void vx_note_moved(vx_table *table, const vx_key *key) {
+    if (table->has_index || table->is_ordered[key->shard] ||
+        table->contents->shards[key->shard].count > table->crowd_keys)
+        table->is_moved_incomplete |= !vx_append_key(table->moved, key);
+}
+
+/* Whether an open iteration has yet to show an entry: it was there at the beginning. */
+static inline int vx_is_awaited(const vx_table *table, uint32_t shard, const vx_entry *entry) {
+    const vx_view *view = table->view;
+    return view && view->contents == table->contents && shard >= view->next_shard &&
+           entry->epoch != table->contents->epoch;
+}
+
+static inline int vx_is_changeable(const vx_table *table, uint32_t shard, const vx_entry *entry) {
+    return !table->is_journaling && !entry->pins && !vx_is_awaited(table, shard, entry);
+}
+
+/* Saves for the iteration, or frees, an entry that has left the table for good. */
+static inline void vx_dispose(vx_table *table, uint32_t shard, vx_entry *entry, int is_awaited) {
+    if (!is_awaited) {
+        vx_entry_release(entry);
+        return;
+    }
+    vx_list *saved = &table->view->saved[shard];
+    if (!saved->first) saved->last = entry;
+    entry->next = saved->first;
+    saved->first = entry;
+}
+
+/* Changes */
+
+/* Makes space for one more record, if there is a transaction; -1 with a MemoryError. */
+static inline int vx_reserve_record(vx_table *table) {
+    if (!table->is_journaling || table->record_count < table->record_capacity) return 0;
+    size_t capacity = table->record_capacity * 2 + 16;
+    vx_record *records = vx_reallocate(table->records, capacity * sizeof *records);
+    if (!records) return -1;
+    table->records = records;
+    table->record_capacity = capacity;
+    return 0;
+}
+
+/* Concludes the exchange of the entry of a key. Either may be NULL. */
+static inline void vx_record_change(vx_table *table, uint32_t shard, vx_entry *before,
+                                    vx_entry *after) {
+    int is_awaited = before && vx_is_awaited(table, shard, before);
+    if (table->is_journaling)
+        table->records[table->record_count++] = (vx_record){NULL, before, after, shard, is_awaited};
+    else if (before)
+        vx_dispose(table, shard, before, is_awaited);
+}
+
+static inline void vx_forget_deadline(vx_table *table, const vx_entry *entry) {
+    vx_deadlines *deadlines = &table->contents->deadlines;
+    if (!entry->expires_at_ms || !vx_deadlines_remove(deadlines, entry)) return;
+    if (table->is_journaling) table->is_untidy = 1;
+    else vx_deadlines_tidy(deadlines, entry->expires_at_ms, entry->serial);
+}
+
+/* Gives `entry` a deadline in place of that of `old`, which is NULL, another entry or the same.
+ * -1 with a MemoryError. */
+static inline int vx_move_deadline(vx_table *table, const vx_entry *old, vx_entry *entry,
+                                   uint64_t expires_at_ms) {
+    vx_deadlines *deadlines = &table->contents->deadlines;
+    uint32_t serial = 0;
+    if (old && old->expires_at_ms == expires_at_ms) {
+        serial = old->serial;
+        if (expires_at_ms && old != entry) vx_deadlines_hand_on(deadlines, old, entry);
+    } else {
+        if (expires_at_ms && vx_deadlines_add(deadlines, entry, expires_at_ms, &serial) < 0)
+            return -1;
+        if (old) vx_forget_deadline(table, old);
+    }
+    entry->expires_at_ms = expires_at_ms;
+    entry->serial = serial;
+    return 0;
+}
+
+/* `vx_put` without the notes. Returns 1 if the key is new, 0 if not, -1 with a MemoryError. */
+static int vx_store(vx_table *table, const vx_key *key, const char *value, uint32_t value_bytes,
+                    uint64_t version, uint64_t expires_at_ms, uint64_t revision) {
+    vx_contents *contents = table->contents;
+    vx_shard *shard = &contents->shards[key->shard];
+    vx_slot *slot = vx_shard_find(shard, key);
+    vx_entry *old = slot ? slot->entry : NULL, *entry = old;
+    if (!old || !vx_is_changeable(table, key->shard, old) ||
+        vx_entry_size(key->size, value_bytes) != vx_entry_size(key->size, old->value_bytes)) {
+        if (vx_reserve_record(table) < 0 || (!old && vx_shard_reserve(shard, 1) < 0)) return -1;
+        entry = vx_entry_new(key->bytes, key->size, value_bytes);
+        if (!entry) return -1;
+    }
+    if (vx_move_deadline(table, old, entry, expires_at_ms) < 0) {
+        if (entry != old) vx_free(entry);
+        return -1;
+    }
+    if (old) contents->content_bytes -= vx_content_bytes(old);
+    if (value_bytes) memmove(entry->data + key->size, value, value_bytes);
+    entry->value_bytes = value_bytes;
+    entry->version = version;
+    entry->revision = revision;
+    contents->content_bytes += vx_content_bytes(entry);
+    if (entry == old) return 0;
+    entry->epoch = contents->epoch;
+    if (old) {
+        slot->entry = entry;
+    } else {
+        vx_shard_add(shard, entry, key->hash);
+        contents->entry_count++;
+    }
+    vx_record_change(table, key->shard, old, entry);
+    return !old;
+}
+
+static inline int vx_put(vx_table *table, const vx_key *key, const char *value,
+                         uint32_t value_bytes, uint64_t version, uint64_t expires_at_ms,
+                         uint64_t revision) {
+    int is_new = vx_store(table, key, value, value_bytes, version, expires_at_ms, revision);
+    if (is_new < 0) return -1;
+    if (is_new) vx_note_moved(table, key);
+    vx_note_changed(table, key);
+    return 0;
+}
+
+static inline int vx_set_expiry(vx_table *table, const vx_key *key, uint64_t expires_at_ms) {
+    vx_entry *entry = vx_find(table, key);
+    if (!entry) return 0;
+    if (!vx_is_changeable(table, key->shard, entry))
+        return vx_put(table, key, vx_value_of(entry), entry->value_bytes, entry->version,
+                      expires_at_ms, entry->revision);
+    if (vx_move_deadline(table, entry, entry, expires_at_ms) < 0) return -1;
+    vx_note_changed(table, key);
+    return 0;
+}
+
+/* Removes the entry in a slot. In a transaction, a record must have been reserved. */
+static void vx_remove(vx_table *table, const vx_key *key, vx_slot *slot) {
+    vx_contents *contents = table->contents;
+    vx_shard *shard = &contents->shards[key->shard];
+    vx_entry *entry = slot->entry;
+    vx_forget_deadline(table, entry);
+    vx_shard_remove(shard, slot);
+    /* A rollback needs the slots. */
+    if (!table->is_journaling) vx_shard_trim(shard);
+    contents->entry_count--;
+    contents->content_bytes -= vx_content_bytes(entry);
+    vx_note_moved(table, key);
+    vx_record_change(table, key->shard, entry, NULL);
+}
+
+static inline int vx_drop(vx_table *table, const vx_key *key) {
+    vx_slot *slot = vx_shard_find(&table->contents->shards[key->shard], key);
+    if (!slot) return 0;
+    if (vx_reserve_record(table) < 0) return -1;
+    vx_note_changed(table, key);
+    vx_remove(table, key, slot);
+    return 0;
+}
+
+/* Transactions */
+
+static inline void vx_retire(vx_table *table, vx_contents *contents) {
+    contents->next = table->retired;
+    table->retired = contents;
+}
+
+static inline void vx_begin(vx_table *table) { table->is_journaling = 1; }
+
+static inline void vx_tidy_behind(vx_table *table, const vx_entry *entry) {
+    if (table->is_untidy && entry->expires_at_ms)
+        vx_deadlines_tidy(&table->contents->deadlines, entry->expires_at_ms, entry->serial);
+}
+
+static inline void vx_end_transaction(vx_table *table) {
+    table->is_journaling = table->is_untidy = 0;
+    table->record_count = 0;
+    if (table->record_capacity > VX_KEPT_RECORDS_MAX) {
+        vx_free(table->records);
+        table->records = NULL;
+        table->record_capacity = 0;
+    }
+}
+
+static void vx_commit(vx_table *table) {
+    for (size_t index = 0; index < table->record_count; index++) {
+        const vx_record *record = &table->records[index];
+        if (record->cleared) {
+            vx_retire(table, record->cleared);
+        } else if (record->before) {
+            vx_tidy_behind(table, record->before);
+            vx_dispose(table, record->shard, record->before, record->is_awaited);
+        }
+    }
+    vx_end_transaction(table);
+}
+
+/* Undoes the latest change that is still in effect. The entry that it stored is not freed yet. */
+static void vx_undo(vx_table *table, const vx_record *record) {
+    vx_contents *contents = table->contents;
+    vx_shard *shard = &contents->shards[record->shard];
+    vx_entry *before = record->before, *after = record->after, *either = after ? after : before;
+    vx_key key;
+    vx_key_init(&key, either->data, either->key_bytes);
+    if (after) {
+        vx_forget_deadline(table, after);
+        vx_shard_remove(shard, vx_shard_find(shard, &key));
+        contents->entry_count--;
+        contents->content_bytes -= vx_content_bytes(after);
+    }
+    if (before) {
+        if (before->expires_at_ms) vx_deadlines_put_back(&contents->deadlines, before);
+        vx_shard_add(shard, before, key.hash);
+        contents->entry_count++;
+        contents->content_bytes += vx_content_bytes(before);
+    }
+    if (!before || !after) vx_note_moved(table, &key);
+}
+
+static void vx_roll_back(vx_table *table) {
+    for (size_t index = table->record_count; index--;) {
+        const vx_record *record = &table->records[index];
+        if (record->cleared) {
+            vx_retire(table, table->contents);
+            table->contents = record->cleared;
+        } else {
+            vx_undo(table, record);
+        }
+    }
+    for (size_t index = 0; index < table->record_count; index++) {
+        vx_entry *after = table->records[index].after;
+        if (after) {
+            vx_tidy_behind(table, after);
+            vx_entry_release(after);
+        }
+    }
+    vx_end_transaction(table);
+}
+
+#endif
