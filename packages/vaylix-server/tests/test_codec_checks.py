@@ -7,6 +7,7 @@ import pytest
 import vaylix_protocol as vtp
 from support.line_protocol import EXAMPLE, LineCodec
 from vaylix_server.testing import CODEC_CHECKS, CodecUnderTest
+from vaylix_server.vtp2 import new_codec
 
 
 def line_of(command) -> bytes:
@@ -15,9 +16,9 @@ def line_of(command) -> bytes:
     return b"SET %b %b\n" % (command.key, command.value)
 
 
-def connected() -> tuple[vtp.Connection, vtp.Connection]:
+def connected(wrap=lambda connection: connection):
     client = vtp.Connection(vtp.Role.CLIENT, vtp.ConnectionSettings())
-    server = vtp.Connection(vtp.Role.SERVER, vtp.ConnectionSettings())
+    server = wrap(vtp.Connection(vtp.Role.SERVER, vtp.ConnectionSettings()))
     (hello,) = server.receive_data(client.hello())
     client.receive_data(server.accept(hello, bytes(16)))
     return client, server
@@ -29,7 +30,7 @@ def vtp2(wrap) -> CodecUnderTest:
     def encode(command) -> bytes:
         return connected()[0].send_request(ids.setdefault(command, len(ids)).to_bytes(16), command)
 
-    return CodecUnderTest(new_codec=lambda _: wrap(connected()[1]), encode=encode)
+    return CodecUnderTest(new_codec=lambda _: connected(wrap)[1], encode=encode)
 
 
 @pytest.mark.parametrize("check", CODEC_CHECKS)
@@ -44,6 +45,7 @@ async def test_the_example_of_the_manual_passes(check) -> None:
 @pytest.mark.parametrize("check", CODEC_CHECKS)
 async def test_vtp2_passes(check) -> None:
     await check(vtp2(lambda connection: connection))
+    await check(vtp2(lambda connection: new_codec(connection, vtp.FRAME_BYTES_MAX, 256)))
 
 
 class ForgetsInput(LineCodec):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 import json
 from contextlib import asynccontextmanager
 
@@ -16,6 +17,7 @@ from vaylix_replication.messages import Append, ReadIndexReply
 from vaylix_server import Settings
 from vaylix_server.access import CreateRole, RevokeRole
 from vaylix_server.commands import submission
+from vaylix_server.interfaces import OutcomeUnknownError
 from vaylix_server.testing import MemoryEngine, serve_in_memory
 from vaylix_server.wire_protocols import Answer, NamedRequest, Pause, RequestRun
 from vaylix_server.write import gather
@@ -32,7 +34,7 @@ MAINTENANCE = vtp.ErrorCode.MAINTENANCE_MODE.code
 NOT_EXECUTED = vtp.ErrorCode.NOT_LEADER.code
 # A user who may write, but not read.
 WRITER = (
-    vtp.CreateUser("writer", "secret"),
+    vtp.CreateUser("writer", "long-secret-1"),
     vtp.CreateRole("app"),
     vtp.GrantPermission("write", "app:*", "app"),
     vtp.GrantRole("app", "writer"),
@@ -58,7 +60,7 @@ class Served:
         """Return the administrator, and the `Client` of a connection of `WRITER`."""
         admin = await self.server.login()
         assert await admin.ask_all(WRITER) == [vtp.Ok()] * len(WRITER)
-        await self.login("LOGIN writer secret")
+        await self.login("LOGIN writer long-secret-1")
         return admin, self.plugin.clients[-1]
 
 
@@ -86,7 +88,7 @@ async def test_a_login_is_needed_and_failures_lock_it(tmp_path) -> None:
         assert await client.ask("LOGOUT", "GET k", "APPEND k v") == ["OK", NO_LOGIN, NO_LOGIN]
         assert (await submitted(served.plugin.clients[0], vtp.Read((b"k",)))).code == NO_LOGIN
         await client.ask("LOGIN vaylix wrong", "LOGIN vaylix wrong")
-        assert await client.ask(LOGIN) == [vtp.ErrorCode.AUTH_LOCKED.code]
+        assert await client.ask(LOGIN) == [vtp.ErrorCode.LOCKED_OUT.code]
 
 
 async def test_large_input_needs_a_login(tmp_path) -> None:
@@ -106,12 +108,12 @@ async def test_connections_share_the_slots_of_the_server(tmp_path) -> None:
 
 
 async def test_permissions_quotas_and_maintenance_apply_to_all_commands(tmp_path) -> None:
-    async with serve(tmp_path, max_value_bytes=10) as served:
+    async with serve(tmp_path, max_value_bytes=20) as served:
         admin, _ = await served.writer()
         client = served.opened[0]
         assert await client.ask("SET app:k 12345", "APPEND app:k 678") == ["OK", "OK"]
         assert await client.ask("GET app:k", "SET k v", "APPEND k v") == [DENIED] * 3
-        assert await client.ask("SET app:k 12345678901", "APPEND app:k 901") == [QUOTA] * 2
+        assert await client.ask("SET app:k " + "v" * 21, "APPEND app:k " + "v" * 13) == [QUOTA] * 2
         assert await admin.ask(vtp.MaintenanceOn()) == vtp.Ok()
         assert await client.ask("SET app:k v", "APPEND app:k v") == [MAINTENANCE] * 2
         assert await admin.ask(vtp.Get(b"app:k")) == vtp.Value(b"12345678")
@@ -184,6 +186,19 @@ async def test_a_data_engine_serves_requests_and_submitted_commands(tmp_path) ->
         assert not served.plugin.clients[0].accepts_runs
         served.server.server.services.engine.path.stores_revisions = False
         assert await client.ask("APPEND k c") == [vtp.ErrorCode.UNSUPPORTED_COMMAND.code]
+
+
+async def test_an_unknown_outcome_reaches_the_plugin_as_such(tmp_path) -> None:
+    class Uncertain(MemoryEngine):
+        async def meet(self, step: str) -> None:
+            if step == "commit":
+                raise OutcomeUnknownError("the connection was lost")
+
+    engine = {"data_engine": "in-memory", "data_engine_url": "anywhere"}
+    async with serve(tmp_path, plugins=[Uncertain()], **engine) as served:
+        await served.login()
+        reply = await submitted(served.plugin.clients[0], GUARDED)
+        assert reply.code == vtp.ErrorCode.ACK_TIMEOUT.code
 
 
 async def test_a_command_can_be_submitted_after_its_client_has_gone(tmp_path) -> None:
@@ -284,6 +299,7 @@ class Source:
         lambda: Pause(lambda resume: resume(["text"])),
         lambda: Pause(lambda resume: resume(None)),
     ],
+    ids=itertools.count(),
 )
 @pytest.mark.parametrize("audit_commands", [False, True])
 async def test_a_defect_ends_only_its_own_connection(tmp_path, make_event, audit_commands) -> None:
@@ -341,7 +357,7 @@ async def test_a_follower_serves_the_latest_data_and_rights_or_refuses(tmp_path,
         login = f"LOGIN vaylix {leader.settings.password}"
         assert await admin.ask(login, "SET k a", "APPEND k b") == ["OK"] * 3
         assert await leader.client.ask_all([*WRITER, REVOKE]) == [vtp.Ok()] * 5
-        assert await writer.ask("LOGIN writer secret", "APPEND app:k a") == ["OK", DENIED]
+        assert await writer.ask("LOGIN writer long-secret-1", "APPEND app:k a") == ["OK", DENIED]
 
         # The follower misses a grant and a write.
         lost = lose_messages(

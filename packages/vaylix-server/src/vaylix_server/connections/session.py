@@ -220,7 +220,7 @@ class Session:
             address=self._caller.peer,
             age_seconds=now - self._connected_at,
             idle_seconds=now - self._timer.last_active if self._wait is None else 0.0,
-            last_command="none" if kind is None else name_of(kind),
+            last_command=self._caller.last_name or ("none" if kind is None else name_of(kind)),
             waiting_bytes=self._transport.get_write_buffer_size() if self._transport else 0,
         )
 
