@@ -7,7 +7,7 @@ EXEC has its error in the reply, and the others take effect.
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorReply
@@ -23,6 +23,9 @@ if TYPE_CHECKING:
     from vaylix_resp._service import JobService
     from vaylix_resp._values import Value
     from vaylix_server.wire_protocols import Client
+
+# Passes a reply to the function that it gets, at once or later.
+Deferred: TypeAlias = "Callable[[Callable[[Value], None]], None]"
 
 # Redis's arity of each command.
 TRANSACTION_COMMANDS: Final = {b"MULTI": 1, b"EXEC": 1, b"DISCARD": 1, b"WATCH": -2, b"UNWATCH": 1}
@@ -59,7 +62,7 @@ class Transaction:
         """Return whether a command, by its name in upper case, is one for `handle` now."""
         return name in TRANSACTION_COMMANDS or (self.is_open and name not in _NEVER_QUEUED)
 
-    def handle(self, arguments: list[bytes]) -> Value | Callable[[Callable[[Value], None]], None]:
+    def handle(self, arguments: list[bytes]) -> Value | Deferred:
         """Return the reply, or a function that passes it on later.
 
         Call that function during a `Pause`: it must see the effects of all earlier requests.
@@ -82,9 +85,7 @@ class Transaction:
         self.is_open = self._is_aborted = self._has_watch_failed = False
         self._steps, self._queued_bytes, self._watched = [], 0, {}
 
-    def _handle(
-        self, name: bytes, arguments: list[bytes]
-    ) -> Value | Callable[[Callable[[Value], None]], None]:
+    def _handle(self, name: bytes, arguments: list[bytes]) -> Value | Deferred:
         arity = TRANSACTION_COMMANDS.get(name)
         if arity is None:
             return self._queue(self._step(name, arguments))
@@ -121,12 +122,19 @@ class Transaction:
         command = find_command(arguments)
         return self._step_of(arguments) if command is None else Call(command, arguments)
 
-    def _queue(self, step: Step) -> Value:
+    def _queue(self, step: Step) -> Value | Deferred:
+        if refusal_of(self._client, step) is None:
+            return self._add(step, None)
+        # Only during a `Pause` does a follower know of the latest grants.
+        return lambda done: done(self._add(step, refusal_of(self._client, step)))
+
+    def _add(self, step: Step, refusal: ErrorReply | None) -> Value:
         size = size_of(step)
-        refusal = refusal_of(self._client, step) or self._excess(size)
+        refusal = refusal or self._excess(size)
         if refusal is not None:
+            self._is_aborted = True
             self._client.record(step.name, refusal)
-            raise error_of(refusal)
+            return error_of(refusal)
         # Nothing of an aborted transaction will run.
         if not self._is_aborted:
             self._steps.append(step)
@@ -145,7 +153,7 @@ class Transaction:
             return over_quota(f"a transaction may have {QUEUED_BYTES_MAX} bytes; send less")
         return None
 
-    def _exec(self) -> Callable[[Callable[[Value], None]], None]:
+    def _exec(self) -> Deferred:
         job = Exec(self._steps, tuple(self._watched.values()))
         is_aborted, has_watch_failed = self._is_aborted, self._has_watch_failed
         self.reset()

@@ -119,7 +119,7 @@ def _expires(arguments: Sequence[bytes]) -> tuple[vtp.Command, ...]:
 
 
 def _gets_and_expires(arguments: Sequence[bytes]) -> tuple[vtp.Command, ...]:
-    return (vtp.GetEx(arguments[1], persist=bool(arguments[2:])),)
+    return (vtp.GetEx(arguments[1], persist=True),) if arguments[2:] else _reads(arguments)
 
 
 def _renames(arguments: Sequence[bytes]) -> tuple[vtp.Command, ...]:

@@ -1,0 +1,378 @@
+"""Jobs on a real server, whose READs and ATOMICs the tests see, delay and disturb."""
+
+import asyncio
+from contextlib import asynccontextmanager
+from dataclasses import replace
+
+import pytest
+
+import vaylix_protocol as vtp
+from support.resp import words_of
+from vaylix_protocol import ErrorCode, error_reply
+from vaylix_resp import _batch, _service
+from vaylix_resp._batch import Limits
+from vaylix_resp._commands import find_command
+from vaylix_resp._jobs import Call, Command, Exec, Script
+from vaylix_resp._service import JobService
+from vaylix_resp._values import NULL_ARRAY, OK, Error
+from vaylix_server.settings import Settings
+from vaylix_server.testing import serve_in_memory
+
+
+def call(command):
+    arguments = words_of(command)
+    return Call(find_command(arguments), arguments)
+
+
+class Client:
+    is_connected = True
+
+    def __init__(self, bench, username):
+        self.bench, self.username = bench, username
+
+    def refusal(self, command):
+        return self.bench.refusal(command)
+
+    def record(self, name, refusal=None):
+        self.bench.recorded.append((name, refusal and refusal.code))
+
+    def submit(self, command, done):
+        self.bench.submitted.append(command)
+        self.bench.tasks.create_task(self.bench.forward(command, done))
+
+
+class Bench:
+    """`before` runs before each command of the service, and may return a reply in its place."""
+
+    def __init__(self, server, tasks, limits):
+        self.server, self.tasks = server, tasks
+        self.submitted, self.recorded, self.warnings = [], [], []
+        self.service = JobService(limits, self.warnings.append)
+        self.refusal = lambda _: None
+        self.before = None
+        self.lock = asyncio.Lock()
+
+    async def ask(self, command):
+        async with self.lock:
+            return await self.server.ask(command)
+
+    async def forward(self, command, done):
+        reply = self.before and await self.before(command)
+        done(reply or await self.ask(command))
+
+    def submit(self, job, user="ann"):
+        if isinstance(job, str):
+            job = Command(call(job))
+        answer = asyncio.get_running_loop().create_future()
+        self.service.submit(Client(self, user), job, answer.set_result)
+        return answer
+
+    def hold_next(self, kind):
+        """Return an event that says that such a command waits, and one that lets it go on."""
+        waits, goes_on = asyncio.Event(), asyncio.Event()
+
+        async def before(command):
+            if isinstance(command, kind) and not waits.is_set():
+                waits.set()
+                await goes_on.wait()
+
+        self.before = before
+        return waits, goes_on
+
+    def count(self, kind):
+        return sum(isinstance(command, kind) for command in self.submitted)
+
+    async def item(self, key):
+        return (await self.ask(vtp.Read((key,)))).items[0]
+
+    async def watch(self, key):
+        item = await self.item(key)
+        return [vtp.RevisionGuard(key, item.revision, item.expires_at_ms)]
+
+
+@asynccontextmanager
+async def bench_in(directory, timeout_seconds=200, **settings):
+    async with serve_in_memory(directory, Settings(**settings)) as server:
+        limits = replace(Limits.of(server.settings), timeout_seconds=timeout_seconds)
+        client = await server.login()
+        async with asyncio.TaskGroup() as tasks:
+            bench = Bench(client, tasks, limits)
+            yield bench
+            await bench.service.stop()
+
+
+class Runner:
+    """Its scripts are single commands."""
+
+    def __init__(self):
+        self.batches = []
+        self.began, self.goes_on = asyncio.Event(), asyncio.Event()
+
+    def script(self, command):
+        words = words_of(command)
+        return Script(name="EVAL", runner=self, source=b"", keys=words[1:2], arguments=words)
+
+    async def run(self, excerpt, scripts):
+        self.batches.append(len(scripts))
+        self.began.set()
+        await self.goes_on.wait()
+        return [excerpt.call(script.arguments) for _, script in scripts]
+
+
+async def test_jobs_that_wait_for_a_key_share_one_read_and_one_commit(tmp_path):
+    async with bench_in(tmp_path) as bench:
+        waits, goes_on = bench.hold_next(vtp.Read)
+        answers = [bench.submit("APPEND k x")]
+        await waits.wait()
+        answers += [bench.submit("APPEND k x") for _ in range(49)]
+        goes_on.set()
+        assert await asyncio.gather(*answers) == list(range(1, 51))
+        # The first READ had begun, and so its batch took no more.
+        first, second = [one for one in bench.submitted if isinstance(one, vtp.Atomic)]
+        assert first.commands == (vtp.MSet(((b"k", b"x"),)),)
+        assert second.commands == (vtp.MSet(((b"k", b"x" * 50),)),)
+        assert bench.recorded == [("APPEND", None)] * 50
+
+
+async def test_no_job_of_a_batch_is_answered_before_the_commit(tmp_path):
+    async with bench_in(tmp_path) as bench:
+        waits, goes_on = bench.hold_next(vtp.Atomic)
+        answers = [bench.submit("SETNX k a"), bench.submit("SETNX k b")]
+        await waits.wait()
+        assert not any(answer.done() for answer in answers)
+        goes_on.set()
+        assert await asyncio.gather(*answers) == [1, 0]
+
+
+async def test_each_user_gets_a_batch_of_its_own(tmp_path):
+    async with bench_in(tmp_path) as bench:
+        answers = [bench.submit("APPEND k x", user) for user in ["ann", "bob", "eve"] * 5]
+        assert sorted(await asyncio.gather(*answers)) == list(range(1, 16))
+        assert bench.count(vtp.Atomic) == 3
+
+
+@pytest.mark.parametrize(
+    ("change", "value", "expires"),
+    [(vtp.Set(b"k", b"new"), b"new!", False), (vtp.Expire(b"k", 1000), b"old!", True)],
+)
+async def test_a_job_is_repeated_if_value_or_expiry_changes_before_its_commit(
+    tmp_path, change, value, expires
+):
+    async with bench_in(tmp_path) as bench:
+        await bench.ask(vtp.Set(b"k", b"old"))
+        waits, goes_on = bench.hold_next(vtp.Atomic)
+        answer = bench.submit("APPEND k !")
+        await waits.wait()
+        await bench.ask(change)
+        goes_on.set()
+        assert await answer == 4
+        item = await bench.item(b"k")
+        assert (item.value, item.expires_at_ms > 0) == (value, expires)
+        assert bench.recorded == [("APPEND", None)]
+
+
+async def test_a_repeat_reads_again_what_the_conflict_does_not_report(tmp_path):
+    async with bench_in(tmp_path) as bench:
+        await bench.ask(vtp.Set(b"b", b"taken"))
+        waits, goes_on = bench.hold_next(vtp.Atomic)
+        answer = bench.submit(Exec([call("COPY a b"), call("SET c 1")]))
+        await waits.wait()
+        await bench.ask(vtp.Set(b"a", b"1"))
+        await bench.ask(vtp.Del((b"b",)))
+        goes_on.set()
+        assert await answer == [1, OK]
+
+
+async def test_conflicts_end_with_an_error_after_the_timeout(tmp_path):
+    async with bench_in(tmp_path, timeout_seconds=0.05) as bench:
+
+        async def interfere(_):
+            await bench.ask(vtp.Set(b"k", b"other"))
+
+        bench.before = interfere
+        assert "nothing was applied" in (await bench.submit("APPEND k x")).text
+        assert (await bench.item(b"k")).value == b"other"
+
+
+async def test_an_unknown_outcome_is_an_error_for_all_and_is_not_repeated(tmp_path):
+    async with bench_in(tmp_path) as bench:
+
+        async def lose_the_reply(command):
+            reply = await bench.ask(command)
+            return (
+                reply if isinstance(command, vtp.Read) else error_reply(ErrorCode.ACK_UNAVAILABLE)
+            )
+
+        bench.before = lose_the_reply
+        for error in await asyncio.gather(bench.submit("APPEND k x"), bench.submit("APPEND k y")):
+            assert error.text.startswith("ERR ")
+            assert "SRV-036" in error.text
+        assert bench.count(vtp.Atomic) == 1
+
+
+async def test_a_batch_without_writes_commits_nothing_but_checks_its_watched_keys(tmp_path):
+    async with bench_in(tmp_path) as bench:
+        watched = await bench.watch(b"w")
+        assert await bench.submit(Exec([call("DEL k")], watched)) == [0]
+        await bench.ask(vtp.Set(b"w", b"1"))
+        assert await bench.submit(Exec([call("GET k")], watched)) is NULL_ARRAY
+        assert bench.count(vtp.Atomic) == 0
+
+
+async def test_a_watch_sees_an_earlier_job_of_its_own_batch(tmp_path):
+    async with bench_in(tmp_path) as bench:
+        job = Exec([call("SET k 1")], await bench.watch(b"k"))
+        assert await asyncio.gather(bench.submit(job), bench.submit(job)) == [[OK], NULL_ARRAY]
+
+
+async def test_a_watched_key_is_guarded_until_the_commit(tmp_path):
+    async with bench_in(tmp_path) as bench:
+        waits, goes_on = bench.hold_next(vtp.Atomic)
+        answer = bench.submit(Exec([call("SET k 1")], await bench.watch(b"w")))
+        await waits.wait()
+        await bench.ask(vtp.Set(b"w", b"1"))
+        goes_on.set()
+        assert await answer is NULL_ARRAY
+        assert (await bench.item(b"k")).value is None
+
+
+async def test_a_new_expiry_keeps_revision_and_version(tmp_path):
+    async with bench_in(tmp_path) as bench:
+        await bench.ask(vtp.Set(b"lock", b"me"))
+        before = await bench.item(b"lock")
+        assert await bench.submit("EXPIRE lock 1000 NX") == 1
+        after = await bench.item(b"lock")
+        assert (after.revision, after.expires_at_ms > 0) == (before.revision, True)
+        assert await bench.ask(vtp.Set(b"lock", b"you", if_version=1)) == vtp.Bool(value=True)
+
+
+async def test_a_right_that_is_revoked_while_a_job_waits_refuses_only_that_job(tmp_path):
+    async with bench_in(tmp_path) as bench:
+        waits, goes_on = bench.hold_next(vtp.Read)
+        allowed, refused = bench.submit("APPEND k x"), bench.submit("COPY k other")
+        await waits.wait()
+        denied = error_reply(ErrorCode.PERMISSION_DENIED)
+        bench.refusal = lambda command: denied if command.key == b"other" else None
+        goes_on.set()
+        assert await allowed == 1
+        assert (await refused).text.startswith("NOPERM")
+        assert (await bench.item(b"other")).value is None
+        assert bench.recorded == [("COPY", "SRV-017"), ("APPEND", None)]
+
+
+async def test_scripts_of_a_batch_reach_their_runner_together_and_in_turn(tmp_path):
+    async with bench_in(tmp_path) as bench:
+        runner = Runner()
+        runner.goes_on.set()
+        jobs = [Command(runner.script("INCR n")) for _ in range(3)]
+        jobs += [Exec([runner.script("INCR n"), call("INCR n"), runner.script("INCR n")])]
+        assert await asyncio.gather(*map(bench.submit, jobs)) == [1, 2, 3, [4, 5, 6]]
+        assert runner.batches == [4, 1]
+
+
+async def test_a_slow_job_delays_only_jobs_that_write_and_name_its_keys(tmp_path):
+    async with bench_in(tmp_path) as bench:
+        runner = Runner()
+        slow = bench.submit(Command(runner.script("INCR a")))
+        await runner.began.wait()
+        delayed = bench.submit("COPY a b REPLACE")
+        assert await bench.submit("APPEND b xx") == 2
+        assert await bench.submit("STRLEN a") == 0
+        runner.goes_on.set()
+        assert (await slow, await delayed) == (1, 1)
+
+
+async def test_a_job_for_two_busy_keys_does_not_starve_and_never_conflicts(tmp_path):
+    async with bench_in(tmp_path) as bench:
+
+        async def keep_busy(key, user):
+            while not answer.done():
+                await bench.submit(f"INCR {key}", user)
+
+        first = [bench.submit("INCR a", "ann"), bench.submit("INCR b", "bob")]
+        answer = bench.submit(Exec([call("INCR a"), call("INCR b")]), "eve")
+        await asyncio.gather(*first, *map(keep_busy, "aabb", ["ann", "bob"] * 2))
+        assert bench.count(vtp.Atomic) == bench.count(vtp.Read)
+        assert not bench.service._holders
+
+
+async def test_a_batch_is_bounded_in_steps_and_in_keys(tmp_path, monkeypatch):
+    monkeypatch.setattr(_service, "BATCH_STEPS_MAX", 4)
+    async with bench_in(tmp_path, max_keys_per_batch=3) as bench:
+        await asyncio.gather(*[bench.submit("INCR n") for _ in range(4)])
+        assert bench.count(vtp.Atomic) == 1
+        await asyncio.gather(*[bench.submit("INCR n") for _ in range(5)])
+        assert bench.count(vtp.Atomic) == 3
+        assert await asyncio.gather(*[bench.submit(f"COPY n {key}") for key in "abc"]) == [1] * 3
+        assert bench.count(vtp.Atomic) == 5
+
+
+async def test_jobs_that_exceed_a_limit_only_together_all_succeed(tmp_path):
+    async with bench_in(tmp_path, max_transaction_queue_len=2) as bench:
+        await bench.ask(vtp.Set(b"k", b"v", expiration=vtp.Expiration(vtp.TimeUnit.SECONDS, 1000)))
+        assert await asyncio.gather(*[bench.submit(f"COPY k {key}") for key in "abc"]) == [1] * 3
+
+
+@pytest.mark.parametrize(("limit", "size"), [("WRITTEN_BYTES_MAX", 410), ("REPLY_BYTES_MAX", 416)])
+async def test_a_job_that_is_too_large_changes_nothing_and_spares_its_batch(
+    tmp_path, monkeypatch, limit, size
+):
+    monkeypatch.setattr(_batch, limit, size)
+    async with bench_in(tmp_path) as bench:
+        fits, exceeds = [
+            bench.submit(Exec([call(f"SETRANGE k {offset} {byte}"), call("GET k")]))
+            for offset, byte in ((399, "x"), (400, "y"))
+        ]
+        assert (await fits)[0] == 400
+        assert "SRV-013" in (await exceeds).text
+        assert len((await bench.item(b"k")).value) == 400
+
+
+async def test_a_job_that_writes_reads_no_more_keys_than_an_atomic_can_guard(tmp_path):
+    async with bench_in(tmp_path, max_keys_per_batch=1000) as bench:
+
+        def job(count):
+            return Exec([call(["EXISTS", *range(count)]), call("SET k 1")])
+
+        assert await bench.submit(job(vtp.GUARDS_MAX)) == [0, OK]
+        assert "may read 256" in (await bench.submit(job(vtp.GUARDS_MAX + 1))).text
+
+
+async def test_keys_that_are_only_overwritten_do_not_count_as_read(tmp_path):
+    async with bench_in(tmp_path, max_keys_per_batch=2) as bench:
+        assert await bench.submit(Exec([call(f"SET {key} 1") for key in "abcde"])) == [OK] * 5
+        assert await bench.submit(Exec([call(f"GET {key}") for key in "de"])) == [b"1"] * 2
+        error = await bench.submit(Exec([call(f"GET {key}") for key in "abc"]))
+        assert "--max-keys-per-batch" in error.text
+
+
+@pytest.mark.parametrize(("limit", "bound"), [("JOBS_MAX", 2), ("WAITING_BYTES_MAX", 2 * 32)])
+async def test_jobs_beyond_the_bound_are_refused_until_others_have_ended(
+    tmp_path, monkeypatch, limit, bound
+):
+    monkeypatch.setattr(_service, limit, bound)
+    async with bench_in(tmp_path) as bench:
+        first, second, third = await asyncio.gather(*[bench.submit("APPEND k x") for _ in range(3)])
+        assert (first, second) == (1, 2)
+        assert "try again" in third.text
+        assert await bench.submit("APPEND k x") == 3
+
+
+async def test_a_defect_answers_the_batch_and_frees_its_keys(tmp_path):
+    async with bench_in(tmp_path) as bench:
+        runner = Runner()
+        runner.run = None
+        assert isinstance(await bench.submit(Command(runner.script("INCR n"))), Error)
+        assert len(bench.warnings) == 1
+        assert await bench.submit("INCR n") == 1
+
+
+async def test_stopping_ends_a_running_job_and_begins_none_that_waits(tmp_path):
+    async with bench_in(tmp_path) as bench:
+        runner = Runner()
+        bench.submit(Command(runner.script("INCR n")))
+        await runner.began.wait()
+        bench.submit("INCR n")
+        await bench.service.stop()
+        assert (await bench.item(b"n")).value is None
+        assert len(bench.submitted) == 1

@@ -1,0 +1,147 @@
+"""MULTI and WATCH where Valkey cannot be the reference: limits, permissions, audit, concurrency."""
+
+import asyncio
+import json
+
+import pytest
+
+import vaylix_protocol as vtp
+from support.resp import NULL_ARRAY, serve_resp
+from vaylix_resp import _transaction
+
+
+async def login_with(server, **patterns):
+    """Log in a new user who has each permission on one pattern."""
+    password = "a-long-password-1"
+    grants = [vtp.GrantPermission(name, pattern, "app") for name, pattern in patterns.items()]
+    commands = [vtp.CreateUser("ann", password), vtp.CreateRole("app"), *grants]
+    admin = await server.memory.login()
+    assert set(await admin.ask_all([*commands, vtp.GrantRole("app", "ann")])) == {vtp.Ok()}
+    return await server.login("ann", password)
+
+
+async def test_a_failing_command_leaves_the_others_and_a_refused_one_aborts_all(tmp_path):
+    async with serve_resp(tmp_path) as server:
+        client = await server.login()
+        *_, replies = await client.ask_all("MULTI", "SET a x", "INCR a", "SET b 1", "EXEC")
+        assert (replies[0], replies[1].word, replies[2]) == ("OK", "ERR", "OK")
+        refused = ["KEYS *", "SCAN 0", "DBSIZE", "FLUSHDB", "FLUSHALL", "GET", ["GET", b"\xff"]]
+        for command in refused:
+            _, _, error, _, end = await client.ask_all("MULTI", "DEL a", command, "DEL b", "EXEC")
+            assert (error.word, end.word) == ("ERR", "EXECABORT")
+        assert await client.ask("MGET a b") == [b"x", b"1"]
+
+
+async def test_scripts_and_commands_without_keys_run_within_a_transaction(tmp_path):
+    async with serve_resp(tmp_path) as server:
+        client = await server.login()
+        script = ["EVAL", "return redis.call('INCR', KEYS[1])", 1, "n"]
+        *_, replies = await client.ask_all("MULTI", "INCR n", script, "PING", "GET n", "EXEC")
+        assert replies == [1, 2, "PONG", b"2"]
+
+
+async def test_a_transaction_is_bounded_in_commands_and_in_bytes(tmp_path, monkeypatch):
+    monkeypatch.setattr(_transaction, "QUEUED_BYTES_MAX", 128)
+    async with serve_resp(tmp_path, max_transaction_queue_len=4) as server:
+        client = await server.login()
+        assert (await client.ask_all("MULTI", *["INCR n"] * 3, "EXEC"))[-1] == [1, 2, 3]
+        *_, error, end = await client.ask_all("MULTI", *["INCR n"] * 4, "EXEC")
+        assert "--max-transaction-queue-len" in error.text
+        assert end.word == "EXECABORT"
+        assert (await client.ask_all("MULTI", ["SET", "k", "v" * 100], "EXEC"))[-1] == ["OK"]
+        *_, error, end = await client.ask_all("MULTI", ["SET", "k", "v" * 101], "EXEC")
+        assert ("128 bytes" in error.text, end.word) == (True, "EXECABORT")
+
+
+async def test_a_watch_beyond_the_bound_aborts_the_next_transaction_only(tmp_path):
+    async with serve_resp(tmp_path) as server:
+        client = await server.login()
+        assert await client.ask_all(["WATCH", *range(256)], "WATCH 0") == ["OK", "OK"]
+        error, _, _, end = await client.ask_all("WATCH k", "MULTI", "INCR k", "EXEC")
+        assert ("256 keys" in error.text, end.word) == (True, "EXECABORT")
+        assert (await client.ask_all("MULTI", "INCR k", "EXEC"))[-1] == [1]
+
+
+@pytest.mark.parametrize(
+    ("between", "reply"),
+    [
+        (["SET new 1", "DEL new"], ["PONG"]),
+        (["SET old v"], NULL_ARRAY),
+        (["EXPIRE old 1000"], NULL_ARRAY),
+        (["FLUSHDB"], NULL_ARRAY),
+        (["SET old w", "WATCH old"], NULL_ARRAY),
+        (["SET old w", "UNWATCH"], ["PONG"]),
+        (["SET old w", "MULTI", "RESET", "AUTH vaylix vaylix"], ["PONG"]),
+    ],
+)
+async def test_watch_compares_revision_and_expiry(tmp_path, between, reply):
+    async with serve_resp(tmp_path) as server:
+        client = await server.login()
+        sent = ["SET old v", "WATCH old new", *between, "MULTI", "PING", "EXEC"]
+        assert (await client.ask_all(*sent))[-1] == reply
+
+
+async def test_concurrent_clients_lose_no_update_whichever_path_they_take(tmp_path):
+    async def by_watch(client):
+        while True:
+            _, value = await client.ask_all("WATCH n", "GET n")
+            *_, reply = await client.ask_all("MULTI", f"SET n {int(value or 0) + 1}", "EXEC")
+            if reply != NULL_ARRAY:
+                return
+
+    async def count(add):
+        client = await server.login()
+        for _ in range(20):
+            await add(client)
+
+    ways = [
+        by_watch,
+        lambda client: client.ask("INCR n"),
+        lambda client: client.ask("INCRBYFLOAT n 1"),
+        lambda client: client.ask_all("MULTI", "INCR n", "INCR other", "EXEC"),
+    ]
+    async with serve_resp(tmp_path, replication_ack_timeout_ms=100_000) as server:
+        await asyncio.gather(*map(count, ways * 3))
+        assert await (await server.login()).ask("MGET n other") == [b"240", b"60"]
+
+
+async def test_the_internal_read_needs_no_grant_and_shows_nothing(tmp_path):
+    async with serve_resp(tmp_path) as server:
+        admin = await server.login()
+        await admin.ask("MSET log:1 secret private secret")
+        client = await login_with(server, write="log:*", read="own:*")
+        assert await client.ask_all("APPEND log:1 !", "EXPIRE log:1 1000 NX") == [7, 1]
+        assert "secret" not in (await client.ask("INCRBYFLOAT log:1 1")).text
+        for command in (
+            *("GETRANGE log:1 0 -1", "STRLEN log:1", "GETEX log:1", "WATCH log:1"),
+            *("SET log:1 x IFEQ secret!", "DELIFEQ log:1 secret!", "COPY private log:2"),
+            *("RENAME private log:2", "APPEND own:1 x", "COPY own:1 own:2"),
+        ):
+            assert (await client.ask(command)).word == "NOPERM", command
+        *_, error, end = await client.ask_all("UNWATCH", "MULTI", "DEL log:1", "GET log:1", "EXEC")
+        assert (error.word, end.word) == ("NOPERM", "EXECABORT")
+        assert await admin.ask("MGET log:1 log:2") == [b"secret!", None]
+
+
+async def test_exec_checks_again_what_was_allowed_when_it_was_queued(tmp_path):
+    async with serve_resp(tmp_path) as server:
+        client, admin = await server.login(), await server.memory.login()
+        assert await client.ask_all("MULTI", "SET k v") == ["OK", "QUEUED"]
+        assert await admin.ask(vtp.MaintenanceOn()) == vtp.Ok()
+        assert (await client.ask("EXEC")).text.startswith("EXECABORT")
+        assert (await client.ask("APPEND k v")).word == "READONLY"
+        assert (await client.ask_all("WATCH k", "MULTI", "STRLEN k", "EXEC"))[-1] == [0]
+
+
+async def test_the_audit_log_has_the_commands_that_the_client_sent(tmp_path):
+    path = tmp_path / "audit.log"
+    async with serve_resp(tmp_path, audit_log_path=path, audit_commands=True) as server:
+        client = await server.login()
+        await client.ask_all("APPEND k x", "WATCH k", "MULTI", "STRLEN k", "INCR k", "EXEC")
+    events = [json.loads(line) for line in path.read_text().splitlines()]
+    commands = [(one["opcode"], one["status"]) for one in events if one["event_type"] == "command"]
+    assert commands[1:] == [
+        *[(name, "ok") for name in ("APPEND", "WATCH", "MULTI", "STRLEN")],
+        ("INCR", "error"),
+        ("EXEC", "ok"),
+    ]
