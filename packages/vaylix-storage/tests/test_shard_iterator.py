@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gc
 import time
+import tracemalloc
 from zlib import crc32
 
 import msgspec
@@ -123,6 +124,34 @@ def test_the_names_of_earlier_releases_begin_and_abandon_an_iteration() -> None:
         keyspace.begin_iteration()
     keyspace.abandon_walk()
     assert keyspace.begin_iteration().next_shard() is None
+
+
+def test_an_iterator_keeps_one_old_value_of_a_key_and_frees_it_afterwards() -> None:
+    keyspace, size = Keyspace(), 100_000
+    tracemalloc.start()
+    try:
+        keyspace.apply([Set(b"k", bytes(size))], NOW, want_results=False)
+        iterator = keyspace.begin_iteration()
+        before, _ = tracemalloc.get_traced_memory()
+        for _ in range(20):
+            keyspace.apply([Set(b"k", bytes(size))], NOW, want_results=False)
+        during, _ = tracemalloc.get_traced_memory()
+        iterator.close()
+        keyspace.expire_step(NOW, 100)
+        after, _ = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert size / 2 < during - before < 2 * size
+    assert after < before + size / 2
+
+
+def test_an_abandoned_iterator_does_not_end_the_next_one() -> None:
+    keyspace = filled(3)
+    abandoned = keyspace.begin_iteration()
+    keyspace.abandon_iteration()
+    iterator = keyspace.begin_iteration()
+    assert abandoned.next_shard() is None
+    assert sum(map(len, iter(iterator.next_shard, None))) == 3
 
 
 def test_a_shard_larger_than_a_chunk_is_spread() -> None:

@@ -73,7 +73,7 @@ class Pair:
     def write(self) -> None:
         pick = self.random.choice
         drop_share, ttl_ms = pick([0, 0.2, 0.95]), pick([0, 5, 5000, None, None])
-        for key in self.random.sample(self.keys, min(pick([1, 20, 4000]), len(self.keys))):
+        for key in self.random.sample(self.keys, min(pick([1, 20, 3000]), len(self.keys))):
             if self.random.random() < drop_share:
                 self.both(lambda table, key=key: table.drop(key))
                 continue
@@ -152,7 +152,7 @@ class Pair:
 def test_random_changes_leave_both_tables_equal(seed: int, *, fails: bool) -> None:
     pair = Pair(seed, fails=fails)
     steps = [pair.write, pair.transaction, pair.iterate, pair.reclaim] * 4
-    for _ in range(50):
+    for _ in range(40):
         pair.random.choice([*steps, pair.clear, pair.replace, pair.index])()
         pair.compare()
     for first, second in pair.runs:

@@ -6,15 +6,19 @@ the start, and `build` adds those that were there before.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import Protocol
 
 from vaylix_storage.keyspace._sorted_set import SortedSet
-from vaylix_storage.keyspace._table import SHARD_COUNT
-
-if TYPE_CHECKING:
-    from vaylix_storage.keyspace._table import Table
 
 __all__ = ["KeyIndex"]
+
+
+class Shards(Protocol):
+    """What the index needs of a `Table`."""
+
+    def __contains__(self, key: bytes) -> bool: ...
+
+    def keys_in(self, shard_index: int) -> list[bytes]: ...
 
 
 class KeyIndex(SortedSet):
@@ -29,14 +33,14 @@ class KeyIndex(SortedSet):
         self._shard_index = -1
         self._pending: list[bytes] = []
 
-    def build(self, table: Table, steps_max: int) -> None:
+    def build(self, table: Shards, shard_count: int, steps_max: int) -> None:
         """Add up to `steps_max` keys; going on to the next shard counts as one."""
         for _ in range(steps_max):
             if self._pending:
                 key = self._pending.pop()
                 if key in table:
                     self.insert(key)
-            elif self.is_complete or self._shard_index + 1 == SHARD_COUNT:
+            elif self.is_complete or self._shard_index + 1 == shard_count:
                 self.is_complete = True
                 return
             else:

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from vaylix_storage.keyspace._expiry import ExpiryIndex, expiry_item
 from vaylix_storage.keyspace._key_index import KeyIndex
 from vaylix_storage.keyspace._position import position_of
-from vaylix_storage.keyspace._table import SHARD_BITS, shard_of
+from vaylix_storage.keyspace._table import SHARD_BITS, SHARD_COUNT, shard_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
@@ -75,7 +75,7 @@ class KeyOrders:
         """Add about so many keys to the index; return whether it is complete."""
         if self.index is None:
             self.index = KeyIndex(is_complete=table.entry_count == 0)
-        self.index.build(table, steps_max)
+        self.index.build(table, SHARD_COUNT, steps_max)
         return self.index.is_complete
 
     def emptied(self) -> KeyOrders:

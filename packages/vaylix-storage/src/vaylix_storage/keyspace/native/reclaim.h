@@ -38,8 +38,10 @@ static int vx_clear(vx_table *table) {
     }
     vx_contents *empty = vx_reserve_record(table) < 0 ? NULL : vx_contents_new();
     if (!empty) return -1;
-    if (table->is_journaling) table->records[table->record_count++] = (vx_record){.cleared = contents};
-    else vx_retire(table, contents);
+    if (table->is_journaling)
+        table->records[table->record_count++] = (vx_record){.cleared = contents};
+    else
+        vx_retire(table, contents);
     table->contents = empty;
     return 0;
 }
