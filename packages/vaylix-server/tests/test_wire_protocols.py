@@ -190,6 +190,8 @@ async def test_a_data_engine_serves_requests_and_submitted_commands(tmp_path) ->
 
 async def test_an_unknown_outcome_reaches_the_plugin_as_such(tmp_path) -> None:
     class Uncertain(MemoryEngine):
+        stores_revisions = True
+
         async def meet(self, step: str) -> None:
             if step == "commit":
                 raise OutcomeUnknownError("the connection was lost")
