@@ -69,6 +69,7 @@ __all__ = [
     "decode_commands",
     "decode_concatenated",
     "encode_commands",
+    "first_command_offset",
     "milliseconds",
 ]
 
@@ -404,3 +405,19 @@ def decode_concatenated(commands: bytes, offset: int, count: int) -> list[Comman
     """Do the same for `count` commands that stand one behind the other, from `offset` on."""
     array_header = b"\xdd" + count.to_bytes(4, "big")
     return decode_commands(array_header + memoryview(commands)[offset:], count)
+
+
+def first_command_offset(payload: bytes, count: int) -> int:
+    """Return where the commands begin in what `encode_commands` made of `count` commands.
+
+    Raises CommandEncodingError when the payload begins otherwise.
+    """
+    if count < 16:
+        header = bytes((0x90 | count,))
+    elif count < 2**16:
+        header = b"\xdc" + count.to_bytes(2, "big")
+    else:
+        header = b"\xdd" + count.to_bytes(4, "big")
+    if not payload.startswith(header):
+        raise CommandEncodingError(f"payload does not hold {count} commands")
+    return len(header)

@@ -23,110 +23,55 @@ Results stand one behind the other, too. Each is a byte for its kind, then big-e
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final, NoReturn, TypeAlias
 
-if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+from vaylix_storage.keyspace._forms import IS_NATIVE
 
-    from vaylix_storage import Keyspace, Result
-    from vaylix_storage.commands import Command
+__all__ = [
+    "IS_NATIVE",
+    "LINEARIZABLE_READS",
+    "NEEDS_REVISIONS",
+    "TRANSACTIONS",
+    "WRITES",
+    "Admission",
+    "Cover",
+    "Span",
+    "decode_results",
+    "skip_command",
+]
 
-    # The prefixes of keys that are allowed, and a test for a key that has none of them.
-    Cover = tuple[tuple[bytes, ...], Callable[[bytes], bool] | None]
-
-IS_NATIVE: bool = False
+# The prefixes of keys that are allowed, and a test for a key that has none of them.
+Cover: TypeAlias = tuple[tuple[bytes, ...], Callable[[bytes], bool] | None]
 
 # Kinds of commands, as bits.
 WRITES: Final = 1
+# EXEC.
 TRANSACTIONS: Final = 2
 # READ, and an ATOMIC that only reads.
 LINEARIZABLE_READS: Final = 4
 # Those that need state machine version 5, also inside a transaction.
 NEEDS_REVISIONS: Final = 8
 
+if TYPE_CHECKING or IS_NATIVE:
+    # `_native.pyi` beside that module documents these.
+    from vaylix_storage.keyspace.native._native import Admission, Span, decode_results, skip_command
+else:
 
-class Span:
-    """Consecutive commands that were admitted."""
+    def _refuse(*_arguments: object, **_options: object) -> NoReturn:
+        raise NotImplementedError(
+            "vaylix-storage runs without its native module; check `IS_NATIVE`, and use "
+            "`Keyspace.apply` instead"
+        )
 
-    count: int
-    write_count: int
-    # The offset behind the last command.
-    end: int
-    # The size of the writes, and the weight of all commands.
-    payload_bytes: int
-    weight: int
-    # How many are `Exec`, and how many commands these hold.
-    transaction_count: int
-    queued_count: int
-    # The tag of the last command; that of the command inside a `Bounded`.
-    last_tag: int
-    # Set by `execute`: how many ATOMICs had a guard that failed.
-    conflict_count: int
+    class Span:
+        """Needs the native module."""
 
-    def tags(self) -> bytes:
-        """Return the tag of each command."""
-        raise NotImplementedError
+        __init__ = _refuse
 
-    def logged(self) -> bytes:
-        """Return the writes, as items of the array that the log holds."""
-        raise NotImplementedError
+    class Admission:
+        """Needs the native module."""
 
-    def commands(self) -> list[Command]:
-        """Return the commands as objects."""
-        raise NotImplementedError
+        __init__ = _refuse
 
-    def execute(self, keyspace: Keyspace, now_ms: int, bytes_max: int = 0) -> bytes | list[Result]:
-        """Carry out the commands; results are objects only if one of them is a failure.
-
-        It frees no dead keys: see `Keyspace.reclaim_for`. A read whose reply exceeds the limit of
-        the admission fails before it is copied. With `bytes_max`, for reads only, it stops behind
-        the result that reaches this size, and the span shrinks to what was carried out.
-        """
-        raise NotImplementedError
-
-
-class Admission:
-    """Takes the commands that are well-formed, native, and within these limits and permissions.
-
-    Keys must be UTF-8. A write that returns stored data must be in a `Bounded` of at most
-    `reply_bytes_max`, and no other may be. `queue_max` is the server's transaction queue length.
-    A command weighs 1, or `value_weight` for each value that it can return; each `weight_bytes` of
-    writes add 1.
-    """
-
-    def __init__(
-        self,
-        *,
-        key_bytes_max: int,
-        value_bytes_max: int,
-        batch_keys_max: int,
-        queue_max: int,
-        guards_max: int,
-        command_bytes_max: int,
-        reply_bytes_max: int,
-        readable: Cover | None,
-        writable: Cover | None,
-        value_weight: int,
-        weight_bytes: int,
-    ) -> None:
-        raise NotImplementedError
-
-    def take(
-        self, commands: bytes, offset: int, weight_max: int, refused: int, reads_apart: bool
-    ) -> Span | None:
-        """Return the commands from `offset` on that pass; None if the first does not.
-
-        It stops at a command of the `refused` kinds, and behind the one that reaches `weight_max`.
-        With `reads_apart`, a span that begins with a read ends in front of the first write.
-        """
-        raise NotImplementedError
-
-
-def skip_command(commands: bytes, offset: int) -> int:
-    """Return the offset behind one MessagePack value; `len(commands)` if it is malformed."""
-    raise NotImplementedError
-
-
-def decode_results(results: bytes) -> Sequence[Result]:
-    """Return results as objects."""
-    raise NotImplementedError
+    decode_results = skip_command = _refuse

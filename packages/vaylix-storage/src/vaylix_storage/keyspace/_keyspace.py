@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 from vaylix_storage import commands as c
 from vaylix_storage.keyspace import _semantics as semantics
 from vaylix_storage.keyspace._atomic import apply_atomic
+from vaylix_storage.keyspace._executor import apply_natively, are_native, replay_natively
 from vaylix_storage.keyspace._forms import new_table
 from vaylix_storage.keyspace._operations import OPERATIONS, is_write
 from vaylix_storage.keyspace._prefix import indexed_count, key_tag, prefix_tag
@@ -65,9 +66,13 @@ class Keyspace(KeyspaceState):
 
     Commands free what is dead at their time, but not beyond `reclaim_ms_max` if that is set. A
     replica sets it to the time of each batch: its reads may be later than batches still to come.
+
+    The native table copies values into results, so a small transaction could ask for gigabytes.
+    There a result of more than `reply_bytes_max` is replaced by a failure before it is built. Only
+    `Bounded` also takes back the writes.
     """
 
-    __slots__ = ("list_bytes_max", "reclaim_ms_max")
+    __slots__ = ("list_bytes_max", "reclaim_ms_max", "reply_bytes_max")
 
     def __init__(
         self, *, list_bytes_max: int = LIST_BYTES_MAX_DEFAULT, native: bool | None = None
@@ -75,6 +80,7 @@ class Keyspace(KeyspaceState):
         super().__init__(new_table(native=native), list_bytes_max)
         self.list_bytes_max = list_bytes_max
         self.reclaim_ms_max: int | None = None
+        self.reply_bytes_max = c.U64_MAX
 
     # Writing
 
@@ -83,28 +89,24 @@ class Keyspace(KeyspaceState):
     ) -> list[Result]:
         """Carry out commands in order, all at the time `now_ms`, and return one result for each.
 
-        Without `want_results` the list is empty, and reads are not even carried out. Never raises:
-        a command that fails has changed nothing, and its result is a CommandFailure.
+        Without `want_results` the list is empty, and no value is copied. A command that fails has
+        changed nothing, and its result is a CommandFailure. Only MemoryError is raised; the
+        keyspace then holds a part of the writes.
         """
         self.reclaim_for(len(commands), now_ms)
-        table = self._table
         results: list[Result] = []
-        for command in commands:
-            if type(command) not in _READS and is_write(command):
-                table.next_revision(now_ms)
-            result: Result
-            if type(command) is c.Exec:
-                result = self._execute(command, now_ms, want_results=want_results)
-            elif type(command) is c.Bounded:
-                result = self._apply_bounded(command, now_ms)
-            elif type(command) is c.Atomic:
-                result = apply_atomic(self, command, now_ms, None)
-            else:
-                if not want_results and type(command) in _READS:
-                    continue
-                result = _APPLY[type(command)](self, command, now_ms)
-            if want_results:
-                results.append(result)
+        wanted = results if want_results else None
+        if self._table.is_native and 0 <= now_ms <= c.U64_MAX:
+            apply_natively(
+                self._table,
+                commands,
+                now_ms,
+                wanted,
+                reply_bytes_max=self.reply_bytes_max,
+                reference=self._apply_reference,
+            )
+        else:
+            self._apply_reference(commands, now_ms, wanted)
         return results
 
     def apply_encoded(self, commands: bytes, offset: int, count: int, now_ms: int) -> None:
@@ -112,15 +114,39 @@ class Keyspace(KeyspaceState):
 
         Raises CommandEncodingError, and changes nothing, if the bytes are anything else.
         """
-        self.apply(c.decode_concatenated(commands, offset, count), now_ms, want_results=False)
+        if self._table.is_native and are_native(commands, offset, count):
+            self.reclaim_for(count, now_ms)
+            replay_natively(self._table, commands, offset, now_ms)
+        else:
+            self.apply(c.decode_concatenated(commands, offset, count), now_ms, want_results=False)
 
     def set_all(self, keys: list[bytes], values: list[bytes], now_ms: int) -> None:
-        """Carry out as many SETs without options, as `apply` would."""
+        """Carry out a SET without options for each key and value."""
         assert len(keys) == len(values)
-        self.reclaim_for(len(keys), now_ms)
-        for key, value in zip(keys, values, strict=True):
-            self._table.next_revision(now_ms)
-            self._table.set_plain(key, value, now_ms)
+        commands = [c.Set(key, value) for key, value in zip(keys, values, strict=True)]
+        self.apply(commands, now_ms, want_results=False)
+
+    def _apply_reference(
+        self, commands: Sequence[c.Command], now_ms: int, results: list[Result] | None
+    ) -> None:
+        """Carry out commands by the Python semantics; append results unless `results` is None."""
+        for command in commands:
+            if type(command) in _READS:
+                if results is None:
+                    continue
+            elif is_write(command):
+                self._table.next_revision(now_ms)
+            result: Result
+            if type(command) is c.Exec:
+                result = self._execute(command, now_ms, want_results=results is not None)
+            elif type(command) is c.Bounded:
+                result = self._apply_bounded(command, now_ms)
+            elif type(command) is c.Atomic:
+                result = apply_atomic(self, command, now_ms, None)
+            else:
+                result = _APPLY[type(command)](self, command, now_ms)
+            if results is not None:
+                results.append(result)
 
     def enable_revisions(self) -> None:
         """Give each write from now on a revision of its own. Replicas do this at the same entry.
@@ -168,17 +194,15 @@ class Keyspace(KeyspaceState):
         is a result like any other: a read must not decide over writes then, because replicas that
         owe no reply do not read.
         """
-        can_fail = bytes_max is not None or any(
-            type(part) in _CAN_FAIL for part in command.commands
-        )
-        if can_fail:
-            self._table.begin()
+        self._table.begin()
         results: list[SimpleResult] = []
         # All LISTs of a transaction share one bound, since one reply has to carry them, and so do
         # all SCANs, since everybody waits for them.
         bytes_left = self.list_bytes_max if bytes_max is None else bytes_max - _COUNT_BYTES
         visits_left = VISITS_MAX
         failure: CommandFailure | None = None
+        is_capped = self._table.is_native and bytes_max is None and not is_write(command)
+        copied_bytes = 0
         for part in command.commands:
             kind = type(part)
             if kind in _READS and not want_results:
@@ -198,13 +222,17 @@ class Keyspace(KeyspaceState):
             if bytes_max is not None and bytes_left < 0:
                 failure = too_large(bytes_max - bytes_left, bytes_max)
                 break
+            if is_capped:
+                copied_bytes += reply_bytes(result)
+                if copied_bytes > self.reply_bytes_max:
+                    failure = too_large(copied_bytes, self.reply_bytes_max)
+                    break
             results.append(result)
         self.list_bytes_left = self.list_bytes_max
         if failure is not None:
             self._table.roll_back()
             return failure
-        if can_fail:
-            self._table.commit()
+        self._table.commit()
         return ExecResult(_fit_pages(command.commands, results, bytes_left))
 
     def expire_step(self, now_ms: int, budget: int) -> int:

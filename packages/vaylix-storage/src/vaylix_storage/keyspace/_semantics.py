@@ -299,8 +299,10 @@ def get(state: KeyspaceState, command: c.Get, now_ms: int) -> SimpleResult:
 
 
 def get_many(state: KeyspaceState, command: c.MGet, now_ms: int) -> tuple[bytes | None, ...]:
-    """MGET."""
-    return tuple(state.table.values(list(command.keys), now_ms))
+    """MGET: a key that is named many times is copied once."""
+    keys = list(dict.fromkeys(command.keys))
+    values = dict(zip(keys, state.table.values(keys, now_ms), strict=True))
+    return tuple([values[key] for key in command.keys])
 
 
 def read(state: KeyspaceState, command: c.Read, now_ms: int) -> Items:

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from vaylix_storage.commands import decode_commands, encode_commands
+from vaylix_storage.commands import decode_commands, encode_commands, first_command_offset
 from vaylix_storage.directory._builder import KEYSPACE_SECTION
 from vaylix_storage.errors import CommandEncodingError, CorruptionError, ForeignFormatError
 from vaylix_storage.format._batch import ENTRY_BYTES_MAX, BatchKind
@@ -121,14 +121,14 @@ def _adopt(marker: bytes, keyspace: Keyspace, path: Path) -> None:
 
 def _apply(keyspace: Keyspace, batch: Batch, path: Path) -> None:
     try:
-        commands = decode_commands(batch.payload, batch.count)
+        offset = first_command_offset(batch.payload, batch.count)
+        keyspace.apply_encoded(batch.payload, offset, batch.count, batch.timestamp_ms)
     except CommandEncodingError as error:
         raise CommandEncodingError(
             f"entry {batch.first_index}: {error.reason}",
             path=path,
             remedy="open it with the release that wrote it",
         ) from error
-    keyspace.apply(commands, batch.timestamp_ms, want_results=False)
 
 
 def _of_a_server(path: Path) -> ForeignFormatError:

@@ -37,6 +37,7 @@ def apply_native(
     Py_ssize_t offset,
     uint64_t now_ms,
     list results,
+    uint64_t reply_bytes_max,
 ):
     cdef ex.Reader start = reader_at(commands, offset)
     cdef ex.Reader reader = start
@@ -46,7 +47,7 @@ def apply_native(
     ex.execution_init(&run, &table.c, now_ms, results is not None)
     try:
         # With more writes announced than there are, no value is borrowed: `data` holds all.
-        ex.run_commands(&run, start, count, UINT64_MAX, UINT64_MAX, UINT64_MAX)
+        ex.run_commands(&run, start, count, UINT64_MAX, reply_bytes_max, UINT64_MAX)
         if results is not None:
             output.at = run.out.data
             output.end = run.out.data + run.out.size

@@ -71,13 +71,13 @@ static inline bool mp_integer(Reader *reader, uint64_t *bits, bool *is_negative)
 }
 
 static inline bool mp_unsigned(Reader *reader, uint64_t *number) {
-    bool is_negative;
+    bool is_negative = false;
     return mp_integer(reader, number, &is_negative) && !is_negative;
 }
 
 static inline bool mp_signed(Reader *reader, int64_t *number) {
     uint64_t bits;
-    bool is_negative;
+    bool is_negative = false;
     if (!mp_integer(reader, &bits, &is_negative) || (!is_negative && bits >> 63)) return false;
     *number = (int64_t)bits;
     return true;

@@ -1,0 +1,101 @@
+# ruff: noqa: PYI021  # The public classes are documented here, where editors look.
+"""The executor; `vaylix_storage.encoded` has the formats, and `Table` describes the table."""
+
+from collections.abc import Callable
+from typing import TypeAlias
+
+from vaylix_storage.commands import Command
+from vaylix_storage.keyspace._keyspace import Keyspace
+from vaylix_storage.keyspace._results import Result
+
+_Cover: TypeAlias = tuple[tuple[bytes, ...], Callable[[bytes], bool] | None]
+
+class Span:
+    """Consecutive commands that were admitted."""
+
+    count: int
+    write_count: int
+    # The offset behind the last command.
+    end: int
+    # The size of the writes, and the weight of all commands.
+    payload_bytes: int
+    weight: int
+    # How many are `Exec`, and how many commands these hold.
+    transaction_count: int
+    queued_count: int
+    # The tag of the last command; that of the command inside a `Bounded`.
+    last_tag: int
+    # Set by `execute`: how many ATOMICs had a guard that failed.
+    conflict_count: int
+
+    def tags(self) -> bytes:
+        """Return the tag of each command."""
+
+    def logged(self) -> bytes:
+        """Return the writes, as items of the array that the log holds."""
+
+    def commands(self) -> list[Command]:
+        """Return the commands as objects."""
+
+    def execute(self, keyspace: Keyspace, now_ms: int, bytes_max: int = 0) -> bytes | list[Result]:
+        """Carry out the commands; results are objects only if one of them is a failure.
+
+        It frees no dead keys: see `Keyspace.reclaim_for`. A read whose reply exceeds the limit of
+        the admission fails before it is copied. With `bytes_max`, for reads only, it stops behind
+        the result that reaches this size, and the span shrinks to what was carried out.
+
+        After a MemoryError the table is valid, but holds only a part of the writes.
+        """
+
+class Admission:
+    """Takes the commands that are well-formed, native, and within these limits and permissions.
+
+    A cover of None allows no key. Keys must be UTF-8, and a list of keys must not be empty.
+    A write that returns stored data must be in a `Bounded` of at most `reply_bytes_max`, and no
+    other command may be. `queue_max` is the server's transaction queue length.
+    A command weighs 1, or `value_weight` for each value that it can return; each `weight_bytes` of
+    writes add 1.
+    """
+
+    def __init__(
+        self,
+        *,
+        key_bytes_max: int,
+        value_bytes_max: int,
+        batch_keys_max: int,
+        queue_max: int,
+        guards_max: int,
+        command_bytes_max: int,
+        reply_bytes_max: int,
+        readable: _Cover | None,
+        writable: _Cover | None,
+        value_weight: int,
+        weight_bytes: int,
+    ) -> None: ...
+    def take(
+        self, commands: bytes, offset: int, weight_max: int, refused: int, reads_apart: bool
+    ) -> Span | None:
+        """Return the commands from `offset` on that pass; None if the first does not.
+
+        It stops at a command of the `refused` kinds, and behind the one that reaches `weight_max`.
+        With `reads_apart`, a span that begins with a read ends in front of the first write.
+        """
+
+def skip_command(commands: bytes, offset: int) -> int:
+    """Return the offset behind one MessagePack value; `len(commands)` if it is malformed."""
+
+def decode_results(results: bytes) -> list[Result]:
+    """Return results as objects; ValueError if they are malformed."""
+
+def are_native(commands: bytes, offset: int, count: int) -> bool:
+    """Return whether exactly `count` native commands stand between `offset` and the end."""
+
+def apply_native(
+    table: object,
+    commands: bytes,
+    offset: int,
+    now_ms: int,
+    results: list[Result] | None,
+    reply_bytes_max: int,
+) -> tuple[int, int]:
+    """Carry out the native commands from `offset` on; return their number, and where they end."""
