@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import io
+import os
 import socket
 import ssl
 import sys
@@ -180,7 +181,8 @@ def test_a_process_serves_an_installed_protocol_on_a_free_port(tmp_path) -> None
     (metadata / "entry_points.txt").write_text("[vaylix.server]\nlines = lines:PLUGIN\n")
     (tmp_path / "lines.py").write_text("from support.line_protocol import Lines\nPLUGIN = Lines()")
     tests = Path(__file__).resolve().parents[3] / "tests"
-    variables = {"PYTHONPATH": f"{tmp_path}:{tests}", "VAYLIX_LISTEN": ANY_PORT}
+    path = os.pathsep.join([str(tmp_path), str(tests), *sys.path])
+    variables = {"PYTHONPATH": path, "VAYLIX_LISTEN": ANY_PORT}
     with (
         ServerProcess(tmp_path / "data", "--lines-echo=off", environment=variables) as server,
         socket.create_connection(server.address_of("lines")) as client,

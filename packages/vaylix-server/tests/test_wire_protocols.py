@@ -200,7 +200,8 @@ async def test_an_unknown_outcome_reaches_the_plugin_as_such(tmp_path) -> None:
     async with serve(tmp_path, plugins=[Uncertain()], **engine) as served:
         await served.login()
         reply = await submitted(served.plugin.clients[0], GUARDED)
-        assert reply.code == vtp.ErrorCode.ACK_TIMEOUT.code
+        assert reply.code == vtp.ErrorCode.ENGINE_UNAVAILABLE.code
+        assert "is not known" in reply.message
 
 
 async def test_a_command_can_be_submitted_after_its_client_has_gone(tmp_path) -> None:
