@@ -39,6 +39,7 @@ FLOATS = [
 if platform.machine() == "x86_64":
     # Elsewhere Valkey's `long double` has another precision.
     FLOATS += ["0.1", "-0.3", "1e-17", "-4e-18", "123456789.123456789", "1e30", "1.1e4932"]
+    FLOATS += ["0x1p-16445", "0x1p-16447", "0x.ffp16384", "0x1p16384", "1e-4950", "1e-4952"]
     FLOATS += ["1e5000", "1e-5000", "1e-4940", "0e99999999999999999999", "1e99999999999999999999"]
 TEXTS = ["", "v", "hello world", b"\x00\xff\r\n", "x" * 40, "y" * 300]
 PATTERNS = ["*", "a*", "?", "??", "[ab]", "[^a]*", "[a-c]", "[c-a]b", r"\a", "*b", "[", "a", "[]"]

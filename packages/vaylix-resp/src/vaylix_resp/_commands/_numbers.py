@@ -25,8 +25,6 @@ _MANTISSA_BITS: Final = 64
 # The smallest `long double` is 2 ** _EXPONENT_MIN, and all are below 2 ** _EXPONENT_LIMIT.
 _EXPONENT_MIN: Final = -16445
 _EXPONENT_LIMIT: Final = 16384
-# With a larger exponent, no number of _FLOAT_BYTES_MAX digits is in that range.
-_WRITTEN_EXPONENT_MAX: Final = 40_000
 _NOT_A_FLOAT: Final = "ERR value is not a valid float"
 
 
@@ -70,12 +68,14 @@ def _exact(text: bytes) -> Fraction:
         raise Error(_NOT_A_FLOAT)
     if not digits.strip("0"):
         return Fraction(0)
-    exponent = int(Decimal((match[3] or b"0").decode()))
-    if abs(exponent) > _WRITTEN_EXPONENT_MAX:
+    is_decimal = match.re is _DECIMAL
+    base, places_per_digit, bits_per_place = (10, 1, 3) if is_decimal else (2, 4, 1)
+    exponent = int(Decimal((match[3] or b"0").decode())) - places_per_digit * len(match[2])
+    # What is far out of range is refused before its power is computed.
+    places = exponent + places_per_digit * len(digits.lstrip("0"))
+    if abs(places) * bits_per_place > -_EXPONENT_MIN + 8:
         raise Error(_NOT_A_FLOAT)
-    if match.re is _DECIMAL:
-        return int(Decimal(digits)) * Fraction(10) ** (exponent - len(match[2]))
-    return int(digits, 16) * Fraction(2) ** (exponent - 4 * len(match[2]))
+    return (int(Decimal(digits)) if is_decimal else int(digits, 16)) * Fraction(base) ** exponent
 
 
 def _rounded(number: Fraction) -> Fraction | None:
