@@ -1,0 +1,137 @@
+"""The input of a Redis client, whatever it is and however it is split."""
+
+import subprocess
+import sys
+import tracemalloc
+
+import pytest
+from support.resp import encoded
+from support.resp_comparison import PROTOCOL, Conversation, new_service, split
+
+import vaylix_protocol as vtp
+from vaylix_resp._codec import MESSAGES_PER_CALL_MAX
+from vaylix_resp._parser import ARGUMENTS_MAX, LINE_BYTES_MAX, Parser, split_inline
+from vaylix_server.testing import CODEC_CHECKS, CodecUnderTest
+
+
+@pytest.mark.parametrize("check", CODEC_CHECKS)
+async def test_the_codec_keeps_the_rules_of_the_server(check):
+    def encode(command):
+        is_get = isinstance(command, vtp.Get)
+        return encoded(["GET", command.key] if is_get else ["SET", command.key, command.value])
+
+    service = new_service()
+    await check(
+        CodecUnderTest(new_codec=lambda client: PROTOCOL.new_codec(client, service), encode=encode)
+    )
+
+
+def test_the_plugin_loads_nothing_until_it_is_asked_to_listen():
+    script = (
+        "import sys, vaylix_resp; vaylix_resp.vaylix_wire_protocols(); "
+        "assert not [name for name in sys.modules if name.startswith('vaylix_resp.')]; "
+        "import vaylix_resp._codec; assert 'lupa' not in sys.modules"
+    )
+    subprocess.run([sys.executable, "-c", script], check=True)
+
+
+def test_commands_are_the_same_wherever_the_input_is_split():
+    stream = b"*0\r\n*-1\r\n\r\nSET k 'a b'\r\n" + encoded(["ECHO", "\r\n"]) + b"GET k\nHELLO 4\n"
+    expected = b"+OK\r\n$2\r\n\r\n\r\n$3\r\na b\r\n-NOPROTO unsupported protocol version\r\n"
+    for cuts in (*([cut] for cut in range(len(stream))), range(len(stream))):
+        conversation = Conversation().feed(*split(stream, cuts))
+        assert (conversation.output, conversation.codec.buffered_bytes) == (expected, 0)
+
+
+@pytest.mark.parametrize(
+    ("line", "words"),
+    [
+        (b"  a \t b\r", [b"a", b"b"]),
+        (rb'"a\x41\n\"\q" ""', [b'aA\n"q', b""]),
+        (rb"'it\'s \n' k'v w'", [rb"it's \n", b"kv w"]),
+    ],
+)
+def test_inline_commands_have_the_quotes_of_redis(line, words):
+    assert split_inline(line) == words
+
+
+@pytest.mark.parametrize(
+    ("stream", "why"),
+    [
+        (b"*x\r\n", b"invalid multibulk length"),
+        (b"*01\r\n", b"invalid multibulk length"),
+        (b"*%d\r\n" % (ARGUMENTS_MAX + 1), b"invalid multibulk length"),
+        (b"*1\r\n:1\r\n", b"expected '$', got ':'"),
+        (b"*1\r\n$-1\r\n", b"invalid bulk length"),
+        (b"*1\r\n$%d\r\n" % vtp.FRAME_BYTES_MAX, b"invalid bulk length"),
+        (b"*1\r\n$" + b"9" * 5000 + b"\r\n", b"invalid bulk length"),
+        (b"*1\r\n$1\r\nabc", b"invalid CRLF in request"),
+        (b'GET "a\r\n', b"unbalanced quotes in request"),
+        (b"GET 'a'b\r\n", b"unbalanced quotes in request"),
+        (b"a" * (LINE_BYTES_MAX + 1), b"too big inline request"),
+        (b"*" * (LINE_BYTES_MAX + 1), b"too big mbulk count string"),
+        (b"*1\r\n" + b"$" * (LINE_BYTES_MAX + 1), b"too big bulk count string"),
+    ],
+    ids=lambda value: repr(value[:12]),
+)
+def test_malformed_input_gets_the_protocol_error_behind_earlier_replies(stream, why):
+    conversation = Conversation().feed(b"PING\r\n" + stream, b"\r\nPING\r\n")
+    first, error = conversation.output.splitlines()
+    assert first == b"+PONG"
+    assert error.startswith(b"-ERR Protocol error: " + why)
+    assert conversation.last_event is vtp.ConnectionBroken
+    assert conversation.codec.buffered_bytes == 0
+
+
+@pytest.mark.parametrize(
+    ("stream", "why"),
+    [(b"*11\r\n", b"multibulk length"), (b"*2\r\n$4\r\nAUTH\r\n$1024\r\n", b"bulk length")],
+)
+def test_a_client_that_has_not_logged_in_may_send_little(stream, why):
+    conversation = Conversation()
+    conversation.codec.one_at_a_time = True
+    conversation.codec.limit_input(1024)
+    assert conversation.feed(stream).output == b"-ERR Protocol error: unauthenticated %b\r\n" % why
+
+
+@pytest.mark.parametrize("head", [b"POST / HTTP/1.1\r\n", b"host: localhost\r\n"])
+def test_an_http_request_is_closed_before_its_body(head):
+    conversation = Conversation().feed(head + b"\r\nSET k v\r\n")
+    assert (conversation.output, conversation.logged) == (b"", b"")
+    assert conversation.last_event is vtp.ConnectionBroken
+
+
+def test_nothing_is_allocated_for_a_length_that_is_only_announced():
+    conversation = Conversation()
+    tracemalloc.start()
+    try:
+        conversation.feed(b"*%d\r\n$8000000\r\nab" % ARGUMENTS_MAX)
+        _, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert (conversation.last_event, conversation.output) == (None, b"")
+    assert peak < 100_000
+
+
+@pytest.mark.parametrize(
+    "stream",
+    [b"ECHO " + b"a" * 20_000 + b"\n", encoded(["ECHO", "\n" * 20_000]), encoded(["k"] * 3000)],
+    ids=["line", "bulk", "arguments"],
+)
+def test_input_that_trickles_in_is_not_copied_again_and_again(stream):
+    parser, copied_bytes, commands = Parser(len(stream)), 0, []
+    for byte in split(stream, range(1, len(stream))):
+        before = parser.data
+        parser.feed(byte)
+        commands.append(parser.next_command())
+        copied_bytes += 0 if parser.data is before else len(parser.data)
+        parser.release()
+    assert sum(map(bool, commands)) == 1
+    assert copied_bytes <= 2 * len(stream)
+
+
+def test_one_call_decodes_a_bounded_number_of_commands():
+    codec = Conversation().codec
+    assert len(codec.receive_data(b"PING\n" * (MESSAGES_PER_CALL_MAX + 1))) == MESSAGES_PER_CALL_MAX
+    assert (codec.has_more, codec.receive_eof()) == (True, [])
+    assert codec.receive_data(b"")[1:] == [vtp.ConnectionClosed()]
