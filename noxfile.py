@@ -85,6 +85,7 @@ LIBRARY_TESTS = (
 NATIVE_TESTS = (
     "packages/vaylix-storage/tests/test_table_forms.py",
     "packages/vaylix-storage/tests/test_executor.py",
+    "packages/vaylix-resp/tests/test_native_path.py",
     "packages/vaylix-server/tests/test_plain_requests.py",
     "packages/vaylix-server/tests/test_vtp2_codec.py",
     "packages/vaylix-server/tests/test_pipelines.py",

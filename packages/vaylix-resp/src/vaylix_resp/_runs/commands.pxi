@@ -256,12 +256,14 @@ cdef int pack_atomic_expiry(Output* out, uint8_t tag, Argument key, int64_t ms) 
     """Pack an ATOMIC without guards: outside of one, a request has only seconds."""
     if not ms:
         return NOT_TAKEN
+    begin(out, TAG_BOUNDED, 2)
     begin(out, TAG_ATOMIC, 3)
     pack_array(out, 0)
     pack_array(out, 1)
     begin_on_key(out, tag, 2, key)
     pack_int(out, ms)
     pack_nil(out)
+    pack_int(out, REPLY_BYTES_MAX)
     return ATOMIC
 
 
