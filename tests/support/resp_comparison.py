@@ -25,7 +25,7 @@ _SETTINGS = Settings()
 
 
 class _Client:
-    """Has logged in, and is refused whatever the service asks for, so no event loop is needed."""
+    """Has logged in, and is refused whatever the service asks for."""
 
     number = 7
     username = "vaylix"
@@ -48,9 +48,11 @@ class _Client:
 
 
 def new_service(settings=_SETTINGS):
-    return PROTOCOL.new_service(
-        ServiceContext(settings=settings, options={"scripts": "off"}, warn=print)
-    )
+    """Return a service that answers each job with a null, and so needs no event loop."""
+    context = ServiceContext(settings=settings, options={"scripts": "off"}, warn=print)
+    service = PROTOCOL.new_service(context)
+    service.jobs.submit = lambda _client, _job, done: done(None)
+    return service
 
 
 def new_codec(*, accepts_runs, settings=_SETTINGS):
@@ -144,7 +146,7 @@ def split(stream, cuts):
 
 
 def compare(chunks, settings=_SETTINGS):
-    """Assert that the native path with these chunks does what the Python form does with all at once."""
+    """Assert that the native path does with chunks what the Python form does with the whole."""
     native = Conversation(accepts_runs=True, settings=settings).feed(b"", *chunks).end_input()
     reference = Conversation(settings=settings).feed(b"".join(chunks)).end_input()
     assert (native.logged, native.names) == (reference.logged, reference.names)

@@ -216,8 +216,23 @@ async def test_patterns_and_arguments_mean_what_they_do_in_valkey(tmp_path):
     names = {"".join(rng.choices("ab-]^\\*?é", k=rng.randrange(1, 4))) for _ in range(300)}
     patterns = ["".join(rng.choices("ab-[[]^\\**?", k=rng.randrange(1, 7))) for _ in range(300)]
     others = (
-        *("SCAN x", "SCAN 0 COUNT 0", "SCAN 0 COUNT", "SCAN 0 TYPE x", "SCAN 0 MATCH x TYPE STRING"),
-        *("PING a", "PING a b", "ECHO", "SELECT x", "HELLO x", "HELLO 4", "HELLO 2 x", "AUTH a b c"),
+        *(
+            "SCAN x",
+            "SCAN 0 COUNT 0",
+            "SCAN 0 COUNT",
+            "SCAN 0 TYPE x",
+            "SCAN 0 MATCH x TYPE STRING",
+        ),
+        *(
+            "PING a",
+            "PING a b",
+            "ECHO",
+            "SELECT x",
+            "HELLO x",
+            "HELLO 4",
+            "HELLO 2 x",
+            "AUTH a b c",
+        ),
         *(["CLIENT", "SETNAME", "a b"], "CLIENT SETINFO LIB-NAME x", "CLIENT SETINFO x y"),
         *("DBSIZE", "DBSIZE x", "FLUSHALL x", "ROLE", "FLUSHALL SYNC", "DBSIZE"),
     )
