@@ -8,9 +8,9 @@ from dataclasses import replace
 
 import pytest
 import trustme
-from support.resp import Failure, RespClient, RespServer, serve_resp, serve_valkey
 
 import vaylix_protocol as vtp
+from support.resp import Failure, RespClient, RespServer, serve_resp, serve_valkey
 from vaylix_resp._keyless import _keyspace
 from vaylix_server import Settings, compose
 from vaylix_server.testing import MemoryEngine, serve_in_memory

@@ -3,9 +3,9 @@
 import random
 
 import pytest
+
 from support.resp import encoded
 from support.resp_comparison import Conversation, compare, new_codec, split
-
 from vaylix_server.settings import Settings
 from vaylix_server.wire_protocols import RequestRun
 from vaylix_storage.encoded import IS_NATIVE

@@ -5,10 +5,10 @@ import sys
 import tracemalloc
 
 import pytest
-from support.resp import encoded
-from support.resp_comparison import PROTOCOL, Conversation, new_service, split
 
 import vaylix_protocol as vtp
+from support.resp import encoded
+from support.resp_comparison import PROTOCOL, Conversation, new_service, split
 from vaylix_resp._codec import MESSAGES_PER_CALL_MAX
 from vaylix_resp._parser import ARGUMENTS_MAX, LINE_BYTES_MAX, Parser, split_inline
 from vaylix_server.testing import CODEC_CHECKS, CodecUnderTest

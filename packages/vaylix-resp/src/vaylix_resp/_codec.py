@@ -114,7 +114,7 @@ class RespCodec:
     def _decode(self, events: list[CodecEvent]) -> list[CodecEvent]:
         """Add the events of the input that waits."""
         self._idle_decoder, self.has_more = None, False
-        if self._is_paused or self._is_closed:
+        if self._has_stopped():
             return events
         self._parser.is_before_login = self.one_at_a_time
         try:
@@ -123,7 +123,7 @@ class RespCodec:
             error = Error(f"ERR Protocol error: {fault}")
             events += [Answer(encode(error, 2)), self._broken(str(fault))]
             return events
-        if self._is_paused or self._is_closed:
+        if self._has_stopped():
             return events
         if not is_exhausted and self._parser.buffered_bytes:
             self.has_more = True
@@ -151,9 +151,12 @@ class RespCodec:
                 return True
             if arguments:
                 events += self._events_of(arguments)
-            if self._is_paused or self._is_closed:
+            if self._has_stopped():
                 break
         return False
+
+    def _has_stopped(self) -> bool:
+        return self._is_paused or self._is_closed
 
     def _usable_decoder(self) -> Decoder | None:
         decoder = self._decoder
