@@ -360,17 +360,20 @@ def pythons(session: nox.Session, version: str) -> None:
     _test(session, "-m", "not long", *LIBRARY_TESTS, *NATIVE_TESTS)
 
 
-@nox.session(default=False)
-def sanitized(session: nox.Session) -> None:
-    """Run tests with all native modules under sanitizers of memory and arithmetic."""
-    _require_compiler(session)
-    _sync(session, "test")
+def _sync_sanitized(session: nox.Session, more_flags: str = "", **variables: str) -> None:
+    """Install for tests, with sanitizers of memory and arithmetic in all native modules."""
+    _sync(session, "test", options=tuple(f"--no-install-package={name}" for name in NATIVE))
     flags = "-fsanitize=address,undefined -fno-sanitize-recover -fno-omit-frame-pointer -g1 -O1"
     wheels = Path(session.create_tmp())
     for package in NATIVE:
         session.run_install(
             *("uv", "build", "--quiet", "--wheel", f"--package={package}", f"--out-dir={wheels}"),
-            env={"CFLAGS": flags, "VAYLIX_BUILD": "native", **_MUST_COMPILE},
+            env={
+                "CFLAGS": f"{flags} {more_flags}",
+                **variables,
+                "VAYLIX_BUILD": "native",
+                **_MUST_COMPILE,
+            },
             external=True,
         )
     session.run_install(
@@ -378,6 +381,13 @@ def sanitized(session: nox.Session) -> None:
         *(f"--python={session.bin}/python", *map(str, wheels.glob("*.whl"))),
         external=True,
     )
+
+
+@nox.session(default=False)
+def sanitized(session: nox.Session) -> None:
+    """Run tests with all native modules under sanitizers of memory and arithmetic."""
+    _require_compiler(session)
+    _sync_sanitized(session)
     libraries = [
         str(session.run("gcc", f"-print-file-name={name}", external=True, silent=True)).strip()
         for name in ("libasan.so", "libubsan.so")
@@ -391,6 +401,25 @@ def sanitized(session: nox.Session) -> None:
     session.run("python", "-c", _HAS_NATIVE, env=watched)
     # Not in workers: the report of a sanitizer would be lost with the process that it ends.
     session.run("pytest", "--capture=sys", *(session.posargs or NATIVE_TESTS), env=watched)
+
+
+@nox.session(default=False)
+def fuzz(session: nox.Session) -> None:
+    """Fuzz the native decoders and the executor under the sanitizers: `-- --minutes N`."""
+    if not shutil.which("clang"):
+        session.error("the fuzzer needs clang: apt-get install -y clang libclang-rt-dev")
+    _sync_sanitized(session, "-fsanitize=fuzzer-no-link", CC="clang")
+    session.install("atheris>=3,<4")
+    # libFuzzer and the run-time library of the sanitizers in one.
+    (runtime,) = Path(session.virtualenv.location).glob("lib/*/site-packages/asan_with_fuzzer.so")
+    watched = {
+        "LD_PRELOAD": str(runtime),
+        "PYTHONMALLOC": "malloc",
+        "ASAN_OPTIONS": "detect_leaks=0:malloc_context_size=0",
+        "PYTHONPATH": "tests",
+    }
+    session.run("python", "-c", _HAS_NATIVE, env=watched)
+    session.run("python", "-m", "fuzz", *session.posargs, env=watched)
 
 
 @nox.session
