@@ -113,7 +113,8 @@ class Decompressor:
         try:
             if _fits_in_one_call(payload, bytes_max):
                 try:
-                    return context.decompress(payload, allow_extra_data=False)
+                    # One frame, no extra data. A keyword would double the time of a small one.
+                    return context.decompress(payload, 0, False, False)  # noqa: FBT003
                 except zstandard.ZstdError:
                     # Several frames, or a broken one; the slow path finds out.
                     pass
