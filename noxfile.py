@@ -408,7 +408,8 @@ def fuzz(session: nox.Session) -> None:
     """Fuzz the native decoders and the executor under the sanitizers: `-- --minutes N`."""
     if not shutil.which("clang"):
         session.error("the fuzzer needs clang: apt-get install -y clang libclang-rt-dev")
-    _sync_sanitized(session, "-fsanitize=fuzzer-no-link", CC="clang")
+    # Cython adds 0 to a null pointer in each call without arguments, which clang reports.
+    _sync_sanitized(session, "-fsanitize=fuzzer-no-link -fno-sanitize=pointer-overflow", CC="clang")
     session.install("atheris>=3,<4")
     # libFuzzer and the run-time library of the sanitizers in one.
     (runtime,) = Path(session.virtualenv.location).glob("lib/*/site-packages/asan_with_fuzzer.so")
