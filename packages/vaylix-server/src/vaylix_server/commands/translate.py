@@ -155,10 +155,11 @@ def send_result(
         command = command.command
     bytes_max = _reply_bytes_max(connection)
     # Known before anything is copied: a transaction can ask for gigabytes.
-    if reply_bytes(result) > bytes_max:
+    size = result.reply_bytes if isinstance(result, CommandFailure) else reply_bytes(result)
+    if size > bytes_max:
         result = CommandFailure(
             FailureCode.REPLY_TOO_LARGE,
-            reply_bytes=reply_bytes(result),
+            reply_bytes=size,
             reply_bytes_max=bytes_max,
         )
     if isinstance(result, CommandFailure):
