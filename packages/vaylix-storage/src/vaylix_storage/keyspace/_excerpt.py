@@ -37,8 +37,9 @@ class Excerpt:
     """Holds entries for the duration of one call. Not thread-safe."""
 
     def __init__(self) -> None:
-        # Kept, since a new one costs more than the commands of a small batch.
-        self._keyspace = Keyspace()
+        # Kept, since a new one costs more than the commands of a small batch. Not native:
+        # entries come and go as objects, and results share their values instead of copying them.
+        self._keyspace = Keyspace(native=False)
 
     def apply(
         self,
