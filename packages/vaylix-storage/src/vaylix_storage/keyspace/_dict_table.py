@@ -23,7 +23,7 @@ from vaylix_storage.keyspace._table import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Iterable, Sized
 
     from vaylix_storage.keyspace._entry import Before, Entry, Shard
     from vaylix_storage.keyspace._key_index import KeyIndex
@@ -63,7 +63,7 @@ class DictTable:
         self.generation = 0
         self._contents = _Contents(KeyOrders())
         # Containers that the keyspace does not use any more, freed one at a time.
-        self._retired: list[Shard | list[bytes]] = []
+        self._retired: list[Sized] = []
         self._journal: list[tuple[bytes, Entry | None] | _Contents] | None = None
         # The shards that an open iterator has not passed, by their number.
         self._view: list[Shard | None] | None = None
@@ -260,7 +260,9 @@ class DictTable:
         if view is not self._view:
             return
         assert self._journal is None
-        self._view, self._before = None, {}
+        self._view = None
+        self._retired += self._before.values()
+        self._before.clear()
         # Shards that were cleared meanwhile may have no other owner. Many of them freed at once
         # would be a stall.
         pairs = zip(view, self._contents.shards, strict=True)

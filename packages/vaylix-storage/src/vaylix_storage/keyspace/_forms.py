@@ -31,7 +31,7 @@ _NATIVE_FORM: Final = _native_form()
 IS_NATIVE: Final = _NATIVE_FORM is not None
 
 # What an entry takes beside its key and value, roughly. An expiry adds 25 bytes, or 110 in Python.
-ENTRY_OVERHEAD_BYTES: Final = 80 if IS_NATIVE else 220
+ENTRY_OVERHEAD_BYTES: Final = 80 if IS_NATIVE else 180
 # A reference, in blocks that are at least half full. Beside a native table, also a short key.
 INDEX_BYTES_PER_KEY: Final = 80 if IS_NATIVE else 16
 
