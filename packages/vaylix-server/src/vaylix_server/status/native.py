@@ -5,11 +5,12 @@ from __future__ import annotations
 import os
 from typing import Final
 
-from vaylix_storage import encoded
+import vaylix_server.vtp2
 
 __all__ = ["IS_NATIVE", "explain_slowness"]
 
-IS_NATIVE: Final[bool] = encoded.IS_NATIVE
+# The codec is native only together with the executor.
+IS_NATIVE: Final[bool] = vaylix_server.vtp2.IS_NATIVE
 
 
 def explain_slowness() -> str:
