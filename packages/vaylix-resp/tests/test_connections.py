@@ -221,7 +221,7 @@ async def test_patterns_and_arguments_mean_what_they_do_in_valkey(tmp_path):
             "SCAN 0 COUNT 0",
             "SCAN 0 COUNT",
             "SCAN 0 TYPE x",
-            "SCAN 0 MATCH x TYPE STRING",
+            "SCAN 0 MATCH x TYPE STRING COUNT 999",
         ),
         *(
             "PING a",

@@ -135,3 +135,12 @@ def test_one_call_decodes_a_bounded_number_of_commands():
     assert len(codec.receive_data(b"PING\n" * (MESSAGES_PER_CALL_MAX + 1))) == MESSAGES_PER_CALL_MAX
     assert (codec.has_more, codec.receive_eof()) == (True, [])
     assert codec.receive_data(b"")[1:] == [vtp.ConnectionClosed()]
+
+
+def test_an_unknown_outcome_is_an_error_that_no_client_repeats():
+    conversation = Conversation()
+    (request,) = conversation.codec.receive_data(encoded("INCR k"))
+    in_doubt = vtp.error_reply(vtp.ErrorCode.ACK_TIMEOUT, n=1, mode="majority")
+    reply = conversation.codec.send_reply(request.request_id, in_doubt)
+    assert (reply[:5], reply[-11:]) == (b"-ERR ", b"[SRV-035]\r\n")
+    assert conversation.feed(b"PING\n").output == b"+PONG\r\n"
