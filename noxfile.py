@@ -86,7 +86,6 @@ NATIVE_TESTS = (
     "packages/vaylix-storage/tests/test_table_forms.py",
     "packages/vaylix-storage/tests/test_executor.py",
     "packages/vaylix-resp/tests/test_native_path.py",
-    "packages/vaylix-server/tests/test_plain_requests.py",
     "packages/vaylix-server/tests/test_vtp2_codec.py",
     "packages/vaylix-server/tests/test_pipelines.py",
     "packages/vaylix-server/tests/test_failing_log.py",

@@ -25,6 +25,7 @@ LINTER = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["t
 )
 # The `__init__` of a package stands for the pure modules whose names it exports.
 EXCEPTIONS = {
+    ("vaylix_server.state.keyspace_payload", "vaylix_server.access"),
     ("vaylix_server.state.machine", "vaylix_server.access"),
     ("vaylix_server.state.machine", "vaylix_storage"),
     ("vaylix_server.commands.translate", "vaylix_server.access"),

@@ -14,10 +14,10 @@ from contextlib import closing, suppress
 from types import SimpleNamespace
 from unittest import mock
 
+from support.native_runs import hold_natively, results_of
 from support.simulated_clocks import Clocks
 from support.simulated_disks import DATA, DiskFaults, Journal, limit_space
-from vaylix_protocol import ErrorReply, Set
-from vaylix_protocol.testing import ConnectedPair
+from vaylix_protocol import ErrorReply
 from vaylix_replication import Join, Leave, decode_message, encode_message
 from vaylix_replication.errors import RefusedError
 from vaylix_replication.testing.simulation.linearizability import Interval, is_linearizable
@@ -29,7 +29,6 @@ from vaylix_server.cluster.raft.driver import Driver
 from vaylix_server.cluster.raft.log import HistoryInTheWayError, ReplicationLog
 from vaylix_server.cluster.raft.transfers import Transfers
 from vaylix_server.interfaces import AckMode
-from vaylix_server.plain_requests import take_plain
 from vaylix_server.state.machine import describe_batch
 from vaylix_server.state.recovery import replay, restore
 from vaylix_server.state.sections import StateSnapshot
@@ -42,7 +41,6 @@ from vaylix_storage import BatchKind, Engine, EngineOptions, RetentionPolicy
 from vaylix_storage import commands as log
 from vaylix_storage.backend import wal_storage
 from vaylix_storage.errors import StorageError
-from vaylix_storage.operations import is_write
 from vaylix_storage.testing import MemoryVfs, SimulatedCrash, Survival, counting_random_bytes
 
 KEYS = (b"a", b"b", b"c")
@@ -50,6 +48,11 @@ YEAR_MS = 365 * 24 * 3600 * 1000
 # In doubt, and never written.
 BROKEN_DISK = ("ENG-002", "SRV-005")
 TIMES = Times(heartbeat_ms=300, election_min_ms=1500, election_max_ms=3000)
+
+
+class _Owner(FutureOwner):
+    def settle(self, run, results):
+        super().settle(run, results_of(run, results))
 
 
 class Leaping(selectors.SelectSelector):
@@ -210,17 +213,10 @@ class Node:
         world.on_start(self)
 
     def ask(self, command) -> asyncio.Future:
-        """Submit a command as a session does: a simple SET by the native module, if built."""
-        owner = FutureOwner()
+        """Submit a command as a session does."""
+        owner = _Owner()
         run = Run(owner, "")
-        if take_plain is not None and isinstance(command, log.Set) and command.options is None:
-            frame = ConnectedPair().client.send_request(bytes(16), Set(command.key, command.value))
-            take_plain(frame, len(frame), 0, taken := [])
-            run.add_native(taken[0], taken[0].count, taken[0].set_count)
-        elif is_write(command):
-            run.add_write(bytes(16), command, 10)
-        else:
-            run.add_read(bytes(16), command)
+        hold_natively(run, [command])
         self.path.submit(run)
         return owner.outcome
 

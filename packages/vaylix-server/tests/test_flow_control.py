@@ -18,8 +18,8 @@ from vaylix_protocol import ConnectionSettings, Ok, Value
 from vaylix_server import IS_COMPILED
 from vaylix_server.access.passwords import verify_password
 from vaylix_server.connections import session as session_module
-from vaylix_server.connections.fast_path import OUT_BYTES_MAX
 from vaylix_server.connections.flow_control import (
+    OUT_BYTES_MAX,
     SESSION_WEIGHT_MAX,
     UNAUTHENTICATED_FRAME_BYTES_MAX,
     Hold,

@@ -15,9 +15,11 @@ import pytest
 
 import vaylix_protocol as vtp
 from support.backends import OF_TEST, Backend, WrappedLog
+from support.native_runs import hold_natively, results_of
 from vaylix_protocol import ErrorReply, Integer, Ok
 from vaylix_server.builtin.ack_modes import vaylix_ack_modes
 from vaylix_server.interfaces import StorageRequest
+from vaylix_server.state.keyspace_payload import encode_items, join_payload
 from vaylix_server.state.machine import StateMachine
 from vaylix_server.system.clock import TimeKeeper
 from vaylix_server.telemetry.metrics import Metrics
@@ -72,6 +74,10 @@ class HeldLog(WrappedLog):
             raise self.error
 
 
+def payload_of(command):
+    return join_payload(0, [("", 1)], 1, [encode_items([command])])
+
+
 class Owner:
     """A session that records its outcomes, and whether a batch was in flight just then."""
 
@@ -91,17 +97,14 @@ class Owner:
         self._path.submit(run)
         return run
 
-    def submit_columns(self, *pairs: tuple[bytes, bytes]) -> None:
+    def submit_natively(self, *pairs: tuple[bytes, bytes]) -> None:
         run = Run(self, "")
-        ids = [bytes(16)] * len(pairs)
-        sets = vtp.SetRun(ids, [key for key, _ in pairs], [value for _, value in pairs])
-        run.add_sets(sets)
+        hold_natively(run, [log.Set(key, value) for key, value in pairs])
         self._path.submit(run)
 
     def settle(self, run: Run, results: list[Result]) -> None:
-        del run
         self.was_persisting.append(bool(self._path.in_flight_count))
-        self.outcomes.append(results)
+        self.outcomes.append(results_of(run, results))
 
     def fail(self, run: Run, reply: ErrorReply) -> None:
         del run
@@ -298,7 +301,7 @@ async def test_reads_wait_where_the_gate_is_shut() -> None:
 
 async def test_a_batch_that_no_client_waits_for_is_applied() -> None:
     lab = Lab(QUICK)
-    payload = lab.machine.encode_keyspace([log.Set(b"a", b"1")], [("", 1)], 0)
+    payload = payload_of(log.Set(b"a", b"1"))
     batch = Batch.create(
         first_index=1,
         count=1,
@@ -356,10 +359,10 @@ async def test_nothing_follows_a_batch_that_could_not_be_applied(
         lambda _, context: defects.append(context["exception"])
     )
 
-    def apply_commands(commands: Sequence[log.Command], now_ms: int) -> list[Result]:
+    def advance(batch):
         raise ValueError("as the test wants it")
 
-    monkeypatch.setattr(lab.machine, "apply_commands", apply_commands)
+    monkeypatch.setattr(lab.machine, "advance", advance)
     await lab.begin(owner, *MANY)
     owner.submit(*MANY[:count])
     lab.log.proceed.release(2)
@@ -411,11 +414,11 @@ async def test_the_loop_does_not_sync_while_others_could_be_served(
     lab.path.close()
 
 
-def set_of(batch_bytes: int, machine: StateMachine) -> log.Set:
+def set_of(batch_bytes: int) -> log.Set:
     """Return a SET that makes a batch with a payload of so many bytes."""
     for value_bytes in range(batch_bytes, 0, -1):
         command = log.Set(b"k", bytes(value_bytes))
-        if len(machine.encode_keyspace([command], [("", 1)], 0)) == batch_bytes:
+        if len(payload_of(command)) == batch_bytes:
             return command
     raise AssertionError("there is none")
 
@@ -438,7 +441,7 @@ async def test_the_loop_does_only_what_does_not_hold_it_up(
     lab.log.may_append = at_once
     owner = Owner(lab.path)
     lab.log.proceed.release()
-    owner.submit(set_of(batch_bytes, lab.machine))
+    owner.submit(set_of(batch_bytes))
     assert await owner.wait_for(1) == [[Answer.OK]]
     loop = threading.main_thread()
     assert [thread is loop for thread in lab.log.appended_by] == [loop_appends]
@@ -454,7 +457,7 @@ def entries_of(machine: StateMachine) -> dict[bytes, tuple[bytes | None, int, in
     }
 
 
-async def test_what_is_applied_in_columns_is_what_a_replay_makes_of_it() -> None:
+async def test_what_is_applied_natively_is_what_a_replay_makes_of_it() -> None:
     """In the order of the runs, alone and beside others, and at the time of their batch."""
     lab = Lab(QUICK)
     lab.log.proceed.release(3)
@@ -462,14 +465,14 @@ async def test_what_is_applied_in_columns_is_what_a_replay_makes_of_it() -> None
     owner.submit(log.Set(b"short", b"0", log.SetOptions(ttl_ms=500)))
     await owner.wait_for(1)
     lab.wall_ms += 1_000
-    owner.submit_columns((b"a", b"1"), (b"b", b"1"))
-    owner.submit_columns((b"a", b"2"), (b"short", b"1"))
+    owner.submit_natively((b"a", b"1"), (b"b", b"1"))
+    owner.submit_natively((b"a", b"2"), (b"short", b"1"))
     await owner.wait_for(3)
     assert entries_of(lab.machine) == entries_of(lab.replayed())
     assert entries_of(lab.machine)[b"a"] == (b"2", 2, -1)
-    owner.submit_columns((b"a", b"3"), (b"n", b"7"))
+    owner.submit_natively((b"a", b"3"), (b"n", b"7"))
     owner.submit(log.Incr(b"n"), log.Set(b"a", b"4"))
-    owner.submit_columns((b"a", b"5"), (b"b", b"2"))
+    owner.submit_natively((b"a", b"5"), (b"b", b"2"))
     assert await owner.wait_for(6) == [
         [Answer.OK],
         [Answer.OK, Answer.OK],

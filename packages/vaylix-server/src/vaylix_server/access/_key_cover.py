@@ -1,7 +1,7 @@
 """The keys on which a permission is held, for whole columns of keys.
 
-Users with patterns are what applications log in as, so this is asked for each key of their GETs and
-SETs. It stays compilable by mypyc.
+Users with patterns are what applications log in as, so this is asked for each key of their
+commands. It stays compilable by mypyc.
 """
 
 from __future__ import annotations
@@ -40,8 +40,8 @@ class KeyCover:
         """Return whether each key matches one of the patterns."""
         prefixes = self.prefixes
         # A loop, since a compiled one is much quicker than a generator.
-        for key in keys:  # noqa: SIM110
-            if not key.startswith(prefixes) and not self._has(key):
+        for key in keys:
+            if not key.startswith(prefixes) and not self.has_without_prefix(key):
                 return False
         return True
 
@@ -49,7 +49,8 @@ class KeyCover:
         """Return whether every key that begins with this literal prefix matches a pattern."""
         return prefix.startswith(self.prefixes)
 
-    def _has(self, key: bytes) -> bool:
+    def has_without_prefix(self, key: bytes) -> bool:
+        """Return whether a key matches one of the patterns that are not in `prefixes`."""
         if key in self._exact:
             return True
         for prefix, suffix in self._ends:

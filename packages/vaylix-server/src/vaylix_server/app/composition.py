@@ -401,4 +401,4 @@ def _make_backup_directory(path: Path) -> None:
 
 def _protocol_settings(settings: Settings) -> ConnectionSettings:
     compression = Compression.NONE if settings.disable_compression else Compression.ZSTD
-    return ConnectionSettings(compression=compression, groups_runs=True, take_plain=None)
+    return ConnectionSettings(compression=compression)

@@ -29,11 +29,11 @@ from vaylix_audit import NIL_REQUEST, AuditEvent, AuditStatus, EventTemplate
 from vaylix_protocol import ErrorCode, ErrorReply, InvalidPayload, Reply, Request, error_reply
 from vaylix_protocol.commands import CommandBase
 from vaylix_server.commands.actions import Action, Poll, Read, Start, Submit
-from vaylix_server.plain_requests import PlainRun
 from vaylix_server.system.system_time import wall_ms
 from vaylix_server.wire_protocols import NamedRequest
 from vaylix_storage import Answer, AtomicResult, CommandFailure
-from vaylix_storage.commands import Get, ReadPrefix
+from vaylix_storage.commands import ReadPrefix
+from vaylix_storage.encoded import decode_results
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
@@ -91,12 +91,12 @@ _NOT_FOUND: Final = AuditStatus.NOT_FOUND
 
 
 def name_of(kind: type[object]) -> str:
-    """Return the name of a command by its type, or by that of a run of GETs or SETs."""
+    """Return the name of a command by its type, of the wire or of the log."""
     if issubclass(kind, CommandBase):
         return kind.opcode.name
     if kind is ReadPrefix:
         return vtp.Opcode.READ_PREFIX.name
-    return kind.__name__.removesuffix("Run").upper()
+    return kind.__name__.upper()
 
 
 class RequestAudit:
@@ -109,45 +109,34 @@ class RequestAudit:
         self._records_all = settings.audit_commands
         self._slow_ms = settings.slow_command_threshold_ms
         self._templates: dict[tuple[str | None, str, bool, str | None], EventTemplate] = {}
-        # Those of a GET without and with a value and of a SET, at hand without a lookup.
-        self._fast_path_templates: list[EventTemplate | None] = [None, None, None]
-        self._fast_path_user: str | None = None
 
     @property
     def accepts_runs(self) -> bool:
         """See `AuditTrail.accepts_runs`."""
         return self._trail.accepts_runs
 
-    def answered(self, outcomes: list[tuple[bytes, str, bool]], run: Run | None = None) -> None:
-        """Record fast-path requests by id, opcode and whether the reply was OK or NOT_FOUND."""
+    def answered(
+        self,
+        requests: Sequence[tuple[bytes, str]],
+        results: bytes | Sequence[Outcome],
+        run: Run | None,
+    ) -> None:
+        """Record requests of the native path, which `watch` has not seen, by id and name."""
         user, latency_ms = self._user_and_latency(run)
-        if user is not self._fast_path_user:
-            self._fast_path_user, self._fast_path_templates = user, [None, None, None]
+        outcomes = decode_results(results) if isinstance(results, bytes) else results
         now_ms = wall_ms()
-        for request_id, opcode, is_ok in outcomes:
-            index = 0 if not is_ok else 1 if opcode == "GET" else 2
-            template = self._fast_path_templates[index]
-            if template is None:
-                template = self._command(user, opcode, _OK if is_ok else _NOT_FOUND, None)
-                self._fast_path_templates[index] = template
+        for position, (request_id, name) in enumerate(requests):
+            status, code = _status_of_outcome(outcomes[position])
+            template = self._command(user, name, status, code)
             self._trail.add((template, now_ms, request_id, latency_ms), is_admitted=True)
 
     def settled(self, run: Run, outcomes: Sequence[Outcome]) -> None:
-        """Record a run in its order. What `watch` has not seen are fast-path GETs and SETs."""
-        if run.native is not None:
-            self.answered(PlainRun.outcomes(outcomes), run)
-            return
-        user, latency_ms = self._user_and_latency(run)
-        watchers, now_ms = dict(run.watchers), wall_ms()
-        for position, outcome in enumerate(outcomes):
-            if position in watchers:
-                watchers[position](outcome)
-                continue
-            opcode = "GET" if type(run.commands[position]) is Get else "SET"
-            template = self._command(user, opcode, *_status_of_outcome(outcome))
-            self._trail.add(
-                (template, now_ms, run.request_ids[position], latency_ms), is_admitted=True
-            )
+        """Record a run in its order."""
+        if run.source is not None:
+            requests = run.source.request_ids(run.first, run.count)
+            self.answered(requests, run.encoded_results or outcomes, run)
+        for position, note in run.watchers:
+            note(outcomes[position])
 
     def _user_and_latency(self, run: Run | None) -> tuple[str | None, int]:
         if run is None:

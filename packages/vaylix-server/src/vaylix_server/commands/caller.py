@@ -22,8 +22,6 @@ if TYPE_CHECKING:
 
 __all__ = ["Caller"]
 
-# Length fields and all options of a SET, rounded up.
-_SET_OVERHEAD_BYTES_MAX: Final = 32
 # Takes 30 ms on the loop, once, for all who logged in before this node had any users.
 _is_configured_password: Final = lru_cache(maxsize=1)(verify_password)
 
@@ -31,9 +29,8 @@ _is_configured_password: Final = lru_cache(maxsize=1)(verify_password)
 class Caller:
     """The state of a client that handlers see.
 
-    Almost all requests are GETs and SETs. Without an open transaction, a rate limit and a log of
-    requests, few checks can fail for them: sizes, the rights on the keys, and maintenance. Runs of
-    them then take the fast path; `fast_path_gets` and `fast_path_sets` say for which keys.
+    Almost all requests are data commands. Without an open transaction, a rate limit and a log of
+    requests, few checks can fail for them, and the native path makes those: `has_native_path`.
     """
 
     def __init__(self, services: Services) -> None:
@@ -74,9 +71,7 @@ class Caller:
         if (rate := services.settings.requests_per_second) is not None:
             now = services.loop.time()
             self.bucket = TokenBucket(rate=rate, burst=services.settings.burst, now=now)
-        # The keys for which runs need no dispatcher; None if there are none.
-        self.fast_path_gets: KeyCover | None = None
-        self.fast_path_sets: KeyCover | None = None
+        self.has_native_path = False
         # The keys that listings may name; None if there are none.
         self.readable: KeyCover | None = None
         self._choose_path()
@@ -202,18 +197,12 @@ class Caller:
         self._choose_path()
 
     def _choose_path(self) -> None:
-        settings, limits, rights = self.services.settings, self.services.limits, self.rights
-        has_fast_path = (
+        settings, rights = self.services.settings, self.rights
+        self.has_native_path = (
             self.transaction is None
             and self.unconfirmed_hash is None
             and not self.is_behind_gap
             and settings.requests_per_second is None
             and not settings.log_requests
-            # A request within its quotas is then within the payload limit, too.
-            and limits.key_bytes_max + limits.value_bytes_max + _SET_OVERHEAD_BYTES_MAX
-            <= settings.max_request_payload_bytes
         )
         self.readable = None if rights is None else rights.cover(Permission.READ)
-        served = rights if has_fast_path else None
-        self.fast_path_gets = None if served is None else self.readable
-        self.fast_path_sets = None if served is None else served.cover(Permission.WRITE)

@@ -31,11 +31,11 @@ if TYPE_CHECKING:
 __all__ = [
     "bounded",
     "bounded_page",
+    "counted_reply",
     "readable_page",
     "readable_part",
+    "reply_bytes_max_of",
     "reply_of",
-    "send_result",
-    "value_bytes_max_of",
 ]
 
 # Request id and status, which stand before the payload of a reply.
@@ -43,19 +43,21 @@ _REPLY_HEAD_BYTES: Final = 17
 _COUNTING: Final = frozenset(kind for kind, each in OPERATIONS.items() if each.returns.is_count)
 
 
-def bounded(command: log.Command, frame_bytes_max: int) -> log.Command:
-    """Return the write so that it changes nothing if its reply is too large for a frame."""
+def reply_bytes_max_of(frame_bytes_max: int) -> int:
+    """Return how large the payload of a reply may be in such a frame."""
+    return frame_bytes_max - _REPLY_HEAD_BYTES
+
+
+def bounded(command: log.Command, reply_bytes_max: int) -> log.Command:
+    """Return the write so that it changes nothing if its reply is too large."""
     if not returns_data(command):
         return command
-    return log.Bounded(
-        cast("log.ReturningWrite", command), max(0, frame_bytes_max - _REPLY_HEAD_BYTES)
-    )
+    return log.Bounded(cast("log.ReturningWrite", command), max(0, reply_bytes_max))
 
 
-def bounded_page(command: log.ReadPrefix, frame_bytes_max: int) -> log.ReadPrefix:
-    """Return READ PREFIX so that its page ends where a frame does."""
-    bytes_max = max(0, frame_bytes_max - _REPLY_HEAD_BYTES)
-    return log.ReadPrefix(command.prefix, command.after, command.count, bytes_max)
+def bounded_page(command: log.ReadPrefix, reply_bytes_max: int) -> log.ReadPrefix:
+    """Return READ PREFIX so that its page ends where a reply must."""
+    return log.ReadPrefix(command.prefix, command.after, command.count, max(0, reply_bytes_max))
 
 
 def readable_page(page: ScanPage, readable: KeyCover | None) -> ScanPage:
@@ -131,21 +133,16 @@ def _item(item: Item) -> vtp.Item:
     return vtp.Item(item.key, item.value, item.revision, item.expires_at_ms)
 
 
-def send_result(
-    connection: vtp.Connection,
-    metrics: Metrics,
-    request_id: bytes,
-    command: log.Command,
-    result: Outcome,
-) -> bytes:
-    """Return the bytes of the reply to a command, and count the outcome of EXEC and ATOMIC.
+def counted_reply(
+    metrics: Metrics, command: log.Command, result: Outcome, bytes_max: int
+) -> vtp.Reply:
+    """Return the reply to a command, and count errors and the outcome of EXEC and ATOMIC.
 
-    One that is too large becomes SRV-013. LocalProtocolError when the client does not take even
-    that.
+    One of more than `bytes_max` becomes SRV-013.
     """
     if isinstance(result, vtp.ErrorReply):
         metrics.error_replies += 1
-        return connection.send_reply(request_id, result)
+        return result
     if isinstance(result, ExecResult):
         metrics.transactions_committed += 1
     elif isinstance(result, AtomicResult):
@@ -153,7 +150,6 @@ def send_result(
         metrics.atomic_conflicts += not result.succeeded and not result.is_repeat
     if isinstance(command, log.Bounded):
         command = command.command
-    bytes_max = _reply_bytes_max(connection)
     # Known before anything is copied: a transaction can ask for gigabytes.
     size = result.reply_bytes if isinstance(result, CommandFailure) else reply_bytes(result)
     if size > bytes_max:
@@ -164,18 +160,7 @@ def send_result(
         )
     if isinstance(result, CommandFailure):
         metrics.error_replies += 1
-    return connection.send_reply(request_id, reply_of(command, result))
-
-
-def value_bytes_max_of(connection: vtp.Connection) -> int:
-    """Return how large a value may be that the client takes as a reply."""
-    return _reply_bytes_max(connection) - reply_bytes(b"")
-
-
-def _reply_bytes_max(connection: vtp.Connection) -> int:
-    negotiation = connection.negotiation
-    assert negotiation is not None
-    return negotiation.max_frame_bytes - _REPLY_HEAD_BYTES
+    return reply_of(command, result)
 
 
 def _failure(failure: CommandFailure) -> vtp.ErrorReply:

@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from vaylix_server.settings import Settings
 
 __all__ = [
+    "OUT_BYTES_MAX",
     "SESSION_WEIGHT_MAX",
     "UNAUTHENTICATED_FRAME_BYTES_MAX",
     "VALUE_WEIGHT",
@@ -41,6 +42,8 @@ __all__ = [
 
 SESSION_WEIGHT_MAX: Final = 1024
 WEIGHT_BYTES: Final = 1024
+# Replies are handed to the transport at this size: it reports whether the client reads them.
+OUT_BYTES_MAX: Final = 256 * 1024
 # Before the login: enough for the hello, AUTH and PING.
 UNAUTHENTICATED_FRAME_BYTES_MAX: Final = CREDENTIALS_BYTES_MAX + 1024
 # Weight of a command that returns a value.
@@ -74,6 +77,8 @@ class Hold(enum.Flag):
     PREFIX = enum.auto()
     # A WAIT is open. Reading goes on until the next request, which ends it.
     WAIT = enum.auto()
+    # The codec has asked for a `Pause`.
+    CODEC = enum.auto()
     # The connection is being closed, or is lost.
     ENDING = enum.auto()
 

@@ -15,24 +15,27 @@ the queue is *muted*: runs that were submitted are settled all the same, but not
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import ErrorCode, ErrorReply, LocalProtocolError, error_reply
-from vaylix_server.commands.translate import readable_part, send_result, value_bytes_max_of
+from vaylix_server.commands.translate import counted_reply, readable_part
 from vaylix_server.connections.flow_control import frame_weight
 from vaylix_server.write.not_executed import OUT_OF_ORDER
-from vaylix_storage import Answer
-from vaylix_storage.commands import Atomic, Exec, Get, Read, ReadPrefix
+from vaylix_storage.commands import Atomic, Exec, Read, ReadPrefix
 from vaylix_storage.operations import is_write
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from vaylix_protocol import Connection, Reply
+    from vaylix_protocol import Reply
+    from vaylix_server.connections.codec import SessionCodec
     from vaylix_server.state.machine import Outcome
     from vaylix_server.telemetry.metrics import Metrics
+    from vaylix_server.wire_protocols import RunSource
     from vaylix_server.write.run import Run
     from vaylix_storage import Keyspace
+    from vaylix_storage.commands import Command
+    from vaylix_storage.encoded import Span
 
 __all__ = ["ReplyQueue"]
 
@@ -42,16 +45,13 @@ _IN_DOUBT: Final = ErrorReply(
     ErrorCode.ACK_TIMEOUT.title,
     "the leader has changed; whether the transaction was executed is not known",
 )
-# Constants, since the enum would be searched for each reply.
-_OK: Final = Answer.OK
-_NOT_FOUND: Final = Answer.NOT_FOUND
 
 
 class ReplyQueue:
     """Orders runs and encoded replies by their requests."""
 
-    def __init__(self, connection: Connection, keyspace: Keyspace, metrics: Metrics) -> None:
-        self._connection = connection
+    def __init__(self, codec: SessionCodec, keyspace: Keyspace, metrics: Metrics) -> None:
+        self._codec = codec
         self._keyspace = keyspace
         self._metrics = metrics
         # A list is quicker than a deque when compiled, and the weight keeps it short.
@@ -61,6 +61,8 @@ class ReplyQueue:
         self.out: list[bytes] = []
         self.out_bytes = 0
         self.is_muted = False
+        # The largest payload of a reply; set with the hello.
+        self.reply_bytes_max = 0
 
     def put(self, frame: bytes) -> None:
         """Add an encoded reply after all earlier ones."""
@@ -71,19 +73,42 @@ class ReplyQueue:
         self.waiting.append(frame)
         self.weight += frame_weight(frame)
 
+    def put_result(self, request_id: bytes, command: Command, result: Outcome) -> None:
+        """Add the reply to a command; LocalProtocolError when not even SRV-013 fits."""
+        self.put(self._codec.send_reply(request_id, self._reply_to(command, result)))
+
+    def put_results(
+        self, source: RunSource, first: int, span: Span, results: bytes | Sequence[Outcome]
+    ) -> None:
+        """Add the replies to commands of the native path."""
+        if isinstance(results, bytes):
+            self.put(self._encode_natively(source, first, span, results))
+            return
+        for position, command in enumerate(span.commands()):
+            reply = self._reply_to(command, results[position])
+            self.put(source.send_reply(first + position, reply))
+
+    def _encode_natively(self, source: RunSource, first: int, span: Span, results: bytes) -> bytes:
+        self._metrics.transactions_committed += span.transaction_count
+        self._metrics.atomic_conflicts += span.conflict_count
+        return source.send_results(first, results)
+
+    def _reply_to(self, command: Command, result: Outcome) -> Reply:
+        return counted_reply(self._metrics, command, result, self.reply_bytes_max)
+
     def encode(self, request_id: bytes, reply: Reply) -> bytes:
         """Return the bytes of a reply; LocalProtocolError when not even SRV-013 fits."""
         if isinstance(reply, ErrorReply):
             self._metrics.error_replies += 1
         try:
-            return self._connection.send_reply(request_id, reply)
+            return self._codec.send_reply(request_id, reply)
         except LocalProtocolError as error:
             if isinstance(reply, ErrorReply):
                 raise
             self._metrics.error_replies += 1
             quota = ErrorCode.QUOTA_EXCEEDED
             too_large = ErrorReply(quota.code, quota.title, f"no reply: {error.message}")
-            return self._connection.send_reply(request_id, too_large)
+            return self._codec.send_reply(request_id, too_large)
 
     def pop_out(self) -> bytes:
         """Return the bytes that can be sent, and empty `out`."""
@@ -96,56 +121,32 @@ class ReplyQueue:
     def settle(self, run: Run, results: Sequence[Outcome]) -> None:
         """Encode the replies of the first run, and release the frames after it.
 
-        LocalProtocolError when one of them is too large: the connection has to end.
+        After an exception, such as LocalProtocolError for a reply that is too large, the connection
+        has to end.
         """
         self._leave(run)
         if self.is_muted:
             return
-        if run.native is not None:
-            self._settle_native(cast("list[Outcome]", results))
-        elif len(results) == 1 and results[0] is _OK:
-            self.out.append(self._connection.send_ok(run.request_ids[0]))
-        elif results.count(_OK) == len(results):
-            self.out.append(self._connection.send_oks(run.request_ids))
-        else:
-            self._settle_each(run, results)
+        source, span = run.source, run.span
+        try:
+            if source is not None and span is not None and run.encoded_results:
+                self.out.append(self._encode_natively(source, run.first, span, run.encoded_results))
+            else:
+                self._settle_each(run, results)
+        except Exception:
+            self.is_muted = True
+            raise
         self._move_ready_frames()
 
     def _settle_each(self, run: Run, results: Sequence[Outcome]) -> None:
-        connection = self._connection
-        value_bytes_max = value_bytes_max_of(connection)
-        parts = zip(run.request_ids, run.commands, results, strict=True)
-        try:
-            for request_id, command, result in parts:
-                # The usual results of GETs and SETs, at a fifth of the cost of the general case.
-                if type(result) is bytes and len(result) <= value_bytes_max:
-                    frame = connection.send_value(request_id, result)
-                elif result is _OK:
-                    frame = connection.send_ok(request_id)
-                elif result is _NOT_FOUND:
-                    frame = connection.send_not_found(request_id)
-                else:
-                    shown = readable_part(result, run.readable)
-                    frame = send_result(connection, self._metrics, request_id, command, shown)
-                self.out.append(frame)
-        except LocalProtocolError:
-            self.is_muted = True
-            raise
-
-    def _settle_native(self, answers: list[Outcome]) -> None:
-        try:
-            for answer in answers:
-                if isinstance(answer, bytes):
-                    self.out.append(answer)
-                    continue
-                request_id, key, value = cast("tuple[bytes, bytes, bytes]", answer)
-                get = Get(key)
-                self.out.append(
-                    send_result(self._connection, self._metrics, request_id, get, value)
-                )
-        except LocalProtocolError:
-            self.is_muted = True
-            raise
+        run.spell_out()
+        source = run.source
+        for position, command in enumerate(run.commands):
+            reply = self._reply_to(command, readable_part(results[position], run.readable))
+            if source is None:
+                self.out.append(self._codec.send_reply(run.request_ids[position], reply))
+            else:
+                self.out.append(source.send_reply(run.first + position, reply))
 
     def note_gap(self) -> None:
         """Mark the runs that wait: the first of them has failed."""

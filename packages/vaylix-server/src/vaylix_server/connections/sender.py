@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from vaylix_server.plain_requests import send_nonblocking
+from vaylix_server.vtp2 import send_nonblocking
 
 if TYPE_CHECKING:
     import asyncio

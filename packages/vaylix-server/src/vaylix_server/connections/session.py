@@ -4,7 +4,7 @@ Flow control and backpressure
 -----------------------------
 
 A session processes no requests while any reason in `Hold` exists. Events that it has received and
-not processed wait in `_stalled`. Reading is paused meanwhile, so these come from a few reads at
+not processed wait in `_pending`. Reading is paused meanwhile, so these come from a few reads at
 most. Thus a client that does not read, sends half a request or sends nothing takes a bounded amount
 of memory and delays no other client. A client that asks for much work at once does not either: the
 loop serves others between its commands.
@@ -15,51 +15,42 @@ Gaps
 When a write of a served connection fails or has an unknown outcome, the rest of its pipeline must
 not be applied without it. So writes are refused until the session has no input left, also not in
 its socket: only what arrives after that can be a reaction to the error.
-
-Unauthenticated clients
------------------------
-
-Until a client has logged in, one request at a time is decoded. The rest waits as received, still
-compressed, and the registry limits it for all such clients together.
-
-The handshake timeout is a deadline for the login, which refused commands and failed logins do not
-extend. An answered PING replaces it with the idle timeout, since monitors never log in. They keep
-all other limits, and the registry evicts them when it needs their connection slots.
 """
 
 from __future__ import annotations
 
-from collections import deque
 from functools import partial
 from time import monotonic
 from typing import TYPE_CHECKING, Final, cast
 
 import vaylix_protocol as vtp
-from vaylix_protocol import ErrorReply, Event, GetRun, LocalProtocolError, Reply, Request, SetRun
+from vaylix_protocol import ErrorReply, LocalProtocolError, Reply, Request
 from vaylix_protocol.error_text import describe_exception
 from vaylix_server.access.authenticator import Presence
-from vaylix_server.cluster.network.wire import PEER_NAME
 from vaylix_server.commands.actions import Action, End, HandOver, Poll, Read, Retry, Start, Submit
 from vaylix_server.commands.audited import name_of
 from vaylix_server.commands.dispatcher import Dispatcher
 from vaylix_server.commands.handlers.prefixes import may_read
+from vaylix_server.commands.translate import reply_bytes_max_of
+from vaylix_server.connections.codec import SessionCodec, vtp2_codec
 from vaylix_server.connections.confirmed_reads import ConfirmedReads
-from vaylix_server.connections.data_path import DataPath
-from vaylix_server.connections.fast_path import GETS_PER_STEP_MAX, OUT_BYTES_MAX
+from vaylix_server.connections.data_path import DataPath, first_as_requests
 from vaylix_server.connections.flow_control import (
+    OUT_BYTES_MAX,
     SESSION_WEIGHT_MAX,
     Hold,
     has_input,
     peer_of,
     presence_of,
     tune,
-    unauthenticated_frame_bytes,
 )
+from vaylix_server.connections.handshake import Handshake
 from vaylix_server.connections.idle_timer import IdleTimer
+from vaylix_server.connections.latency import Latency
 from vaylix_server.connections.replies import ReplyQueue
 from vaylix_server.connections.sender import Sender
-from vaylix_server.plain_requests import PlainRun
 from vaylix_server.status.clients import ClientStatus
+from vaylix_server.wire_protocols import Answer, Pause, RequestRun
 
 if TYPE_CHECKING:
     import asyncio
@@ -77,8 +68,6 @@ __all__ = ["Session"]
 LINGER_SECONDS = 10.0
 # How long a session may occupy the loop, except for a single long command. Tests shorten it, too.
 TURN_SECONDS = 0.005
-# A constant, since a union would be created for each request.
-_RUNS: Final = (GetRun, SetRun)
 _IN_DOUBT: Final = vtp.ErrorCode.ACK_TIMEOUT.code
 
 
@@ -88,44 +77,38 @@ class Session:
     Not a subclass of it: a class that is compiled cannot have a base that is not.
     """
 
-    def __init__(self, caller: Caller, registry: SessionRegistry) -> None:
+    def __init__(
+        self, caller: Caller, registry: SessionRegistry, codec: SessionCodec | None = None
+    ) -> None:
         self._services = services = caller.services
         # Used for each request, so without another lookup.
         self._write_path = services.run_path
-        self._metrics = services.metrics
         self._loop = services.loop
         self._outbox = registry.outbox
         self._loop_time = services.loop.time
-        self._slow_seconds = services.settings.slow_command_threshold_ms / 1000
         self._registry = registry
-        self._connection = vtp.Connection(vtp.Role.SERVER, services.protocol_settings)
+        self._codec = codec = vtp2_codec(services) if codec is None else codec
+        self._decode = codec.receive_data
         self._transport: asyncio.Transport | None = None
         self._sender: Sender | None = None
         self._caller = caller
-        self._dispatcher = Dispatcher(self._caller)
+        self._dispatcher = Dispatcher(caller)
         self._holds = Hold.NOTHING
         # Always `bool(self._holds)`: read for each request, and a plain bool is much quicker.
         self._is_held = False
-        # The last read was exactly one fast-path request, so the next one begins a frame.
-        self._expects_single = False
-        self._stalled: deque[Event] = deque()
-        self.replies = ReplyQueue(self._connection, services.keyspace, services.metrics)
-        self._data_path = DataPath(
-            self, caller, self._connection, self.replies, self._dispatcher.audit
-        )
+        # Events that were decoded and not yet processed, the next one last.
+        self._pending: list[object] = []
+        self._is_working = False
+        self.replies = ReplyQueue(codec, services.keyspace, services.metrics)
+        audit = self._dispatcher.audit
+        self._latency = Latency(services, audit)
+        self._data_path = DataPath(self, caller, self.replies, self._latency, audit)
         self._confirmed = None if services.cluster is None else ConfirmedReads(caller, self.replies)
-        # Number of requests that were submitted or started. Their duration is measured at the end.
-        self._submitted = 0
-        # The time that reads use, the same for all requests of one read from the socket.
-        self._now_ms = 0
         self._last_buffered_bytes = 0
         self._connected_at = services.loop.time()
-        self._last_kind: type[object] | None = None  # Not the request: it can be large.
         # Measures the time since the last request or answer.
         self._timer = IdleTimer(services.loop, self)
-        self._has_failed_login = False
-        # The deadline has passed during a login, which is therefore the last attempt.
-        self._is_overdue = False
+        self._handshake = Handshake(caller, codec, self._timer, registry)
         self._linger: asyncio.TimerHandle | None = None
         self._wait: Wait | None = None
         # The READ PREFIX that was postponed has its turn.
@@ -143,9 +126,7 @@ class Session:
         self._sender = Sender(transport)
         self._registry.add(self)
         caller.number = self.number
-        self._timer.start(self._services.settings.handshake_timeout_seconds, is_deadline=True)
-        if not caller.is_authenticated:
-            self._limit_unauthenticated()
+        self._handshake.begin(self)
 
     def connection_lost(self, _exc: Exception | None) -> None:
         """Drop replies and requests that wait; submitted writes are settled all the same."""
@@ -156,7 +137,7 @@ class Session:
         self.replies.is_muted = True
         self._hold(Hold.ENDING)
         self._close_run()
-        self._stalled.clear()
+        self._pending.clear()
         self.replies.out.clear()
         self._timer.close()
         self._data_path.close()
@@ -171,7 +152,7 @@ class Session:
 
     def eof_received(self) -> bool:
         """Answer all earlier requests, then close; True keeps the transport open for that."""
-        self._receive(self._connection.receive_eof())
+        self._receive(self._codec.receive_eof())
         return True
 
     def end(self, reason: str) -> None:
@@ -179,7 +160,7 @@ class Session:
         if reason:
             self._services.log.warning("server.connection", f"{self._caller.label} {reason}")
         self._hold(Hold.ENDING)
-        self._stalled.clear()
+        self._pending.clear()
         self._close_run()
         self._close_when_answered()
 
@@ -191,7 +172,7 @@ class Session:
             return
         if self._holds:
             # Requests that wait were received before the stop, so they are answered, too.
-            self._stalled.extend(self._connection.receive_eof())
+            self._pending[:0] = reversed(self._codec.receive_eof())
             if self._wait is not None:
                 self._wait.stop()
         else:
@@ -214,7 +195,7 @@ class Session:
 
     def status(self) -> ClientStatus:
         """Return the line of SHOW CLIENTS."""
-        now, kind = self._loop_time(), self._last_kind
+        now, kind = self._loop_time(), self._data_path.last_kind
         return ClientStatus(
             username=self._caller.username or "",
             address=self._caller.peer,
@@ -230,14 +211,14 @@ class Session:
 
     def is_in_first_login(self) -> bool:
         """Return whether an unauthenticated client waits for its first password check."""
-        return bool(self._holds & Hold.BARRIER) and not self._has_failed_login
+        return bool(self._holds & Hold.BARRIER) and not self._handshake.has_failed_login
 
     def on_timeout(self) -> None:
         """Close the connection, but first answer a login or writes that are in progress."""
         if self._holds & Hold.BARRIER:
-            self._is_overdue = True
+            self._handshake.is_overdue = True
             return
-        self._metrics.idle_disconnects += 1
+        self._services.metrics.idle_disconnects += 1
         if self.replies.waiting:
             self.end("")
         else:
@@ -252,189 +233,140 @@ class Session:
 
     def data_received(self, data: bytes) -> None:
         """Process the requests in `data`, or keep them for later."""
-        if self._expects_single and not self._is_held and self._handle_single(data):
-            return
         if self._confirmed is not None:
             self._confirmed.on_input()
         self._caller.received_count += 1
-        connection = self._connection
-        events = connection.receive_data(data)
-        self._expects_single = False
-        if len(events) == 1 and not self._is_held and not connection.has_more:
-            event = events[0]
-            if isinstance(event, PlainRun) or (
-                isinstance(event, _RUNS) and len(event.keys) <= GETS_PER_STEP_MAX
-            ):
-                is_single = isinstance(event, PlainRun) and event.count == 1
-                rest = self._handle_short_run(event)
-                if not rest:
-                    self._expects_single = is_single and not connection.buffered_bytes
-                    return
-                events = list(rest)
+        events = self._events_of(data)
         if events:
             self._receive(events)
         if not self._caller.is_authenticated:
             self._note_waiting()
 
-    def _handle_single(self, data: bytes) -> bool:
-        """Process `data` if it is a single fast-path request, bypassing the protocol's parser."""
-        # One lookup in memory is no slow command, so only histograms want its time.
-        started = 0.0 if self._metrics.histograms is None else monotonic()
-        self._caller.refresh_rights()
-        turn = self._loop_time()
-        if not self._data_path.handle_single(data, self._write_path.read_time_in(turn)):
-            return False
-        self._timer.last_active = turn
-        if self._data_path.run is not None:
-            self._last_kind = SetRun
-            self._close_run(is_single=True)
-            return True
-        self._last_kind = GetRun
-        self._send_soon()
-        if started:
-            self._count_slow(started, 1)
-        return True
-
-    def _send_soon(self) -> None:
-        # A client that does not read is noticed by a write, so much output never waits.
-        is_small = self.replies.out_bytes <= OUT_BYTES_MAX
-        # Only for the first write, so that further ones cannot prolong the wait.
-        if is_small and len(self.replies.waiting) == 1:
-            self._outbox.hold_for_write(self, self._loop)
-        elif not (is_small and self._outbox.holds_back(self, self.number, self._loop)):
-            self.write_out()
-
-    def _handle_short_run(self, run: GetRun | SetRun | PlainRun) -> Sequence[Event]:
-        """Process one short run, like `_work` but quicker; return the rest of it.
-
-        A client that waits for each answer needs two system calls for a request, and any time
-        spent beside them counts.
-        """
-        started, data_path = monotonic(), self._data_path
-        requests = self._metrics.requests - self._submitted
-        self._caller.refresh_rights()
-        self._timer.last_active = turn = self._loop_time()
-        now_ms = self._write_path.read_time_in(turn)
+    def _events_of(self, data: bytes) -> Sequence[object]:
         try:
-            if isinstance(run, PlainRun):
-                self._last_kind = SetRun if run.ends_with_set else GetRun
-                rest = data_path.handle_native(run, now_ms)
-            elif isinstance(run, SetRun):
-                self._last_kind = SetRun
-                rest = data_path.handle_sets(run)
-            else:
-                self._last_kind = GetRun
-                rest = data_path.handle_gets(run, now_ms)
-        except Exception as error:  # noqa: BLE001 - handled there, or raised again.
-            return self._on_error(run, error)
-        if data_path.run is not None:
-            self._close_run()
-        if self.replies.out:
-            if rest:
-                self.write_out()
-            else:
-                self._send_soon()
-            self._count_slow(started, self._metrics.requests - self._submitted - requests)
-        return rest
+            return self._decode(data)
+        except MemoryError as error:
+            self._end_after(error)
+            return ()
 
-    def _receive(self, events: Sequence[Event]) -> None:
-        self._timer.last_active = self._loop_time()
+    def _receive(self, events: Sequence[object]) -> None:
+        self._timer.last_active = turn = self._loop_time()
         if not self._is_held:
-            self._work(events)
-            self._process_backlog()
+            self._push(events)
+            self._work(turn)
         elif not self._holds & Hold.ENDING:
-            self._stalled.extend(events)
+            self._pending[:0] = reversed(events)
             if self._wait is not None:
                 self._read_during(self._wait)
 
-    def _work(self, events: Sequence[Event]) -> None:
-        """Process events until a reason to stop comes up, and keep the rest for later."""
-        pending = deque(events)
-        assert not self._is_held
-        started, requests = monotonic(), self._metrics.requests - self._submitted
-        self._now_ms = self._write_path.read_time_ms()
+    def _push(self, events: Sequence[object]) -> None:
+        """Let these events be the next ones."""
+        for position in range(len(events) - 1, -1, -1):
+            self._pending.append(events[position])
+
+    def _work(self, turn: float) -> None:
+        """Process pending events, then those that are still in the codec, until a hold begins."""
+        if self._is_working:
+            return
+        self._is_working, started = True, monotonic()
+        try:
+            while not self._is_held and (self._pending or self._codec.has_more):
+                if not self._pending:
+                    self._push(self._events_of(b""))
+                self._process_pending(started, self._write_path.read_time_in(turn))
+        finally:
+            self._is_working = False
+
+    def _process_pending(self, started: float, now_ms: int) -> None:
+        """Process events at one time `now_ms`; submit their writes, and send their replies."""
+        pending, replies, is_native = self._pending, self.replies, False
+        answered_count = self._latency.answered_count()
         self._caller.refresh_rights()
         while pending and not self._is_held:
-            event, confirmed = pending.popleft(), self._confirmed
-            if confirmed is not None and confirmed.applies_to(event):
-                rest = self._handle_confirmed(event, confirmed)
-            else:
-                rest = self._handle_event(event)
-            if rest:
-                pending.extendleft(reversed(rest))
-            if self.replies.weight >= SESSION_WEIGHT_MAX:
+            is_native = self._handle(pending.pop(), now_ms)
+            if replies.weight >= SESSION_WEIGHT_MAX:
                 self._hold(Hold.IN_FLIGHT)
-            if self.replies.out_bytes > OUT_BYTES_MAX:
+            if replies.out_bytes > OUT_BYTES_MAX:
                 self.write_out()
-            if pending and monotonic() - started >= TURN_SECONDS:
+            if (pending or self._codec.has_more) and monotonic() - started >= TURN_SECONDS:
                 self._yield_to_loop()
-        if pending and not self._holds & Hold.ENDING:
-            self._stalled.extendleft(reversed(pending))
         if self._wait is not None:
             self._read_during(self._wait)
-        self._close_run()
-        if self._caller.is_behind_gap and not self._holds & Hold.BARRIER:
-            self._end_gap_if_drained()
-        self.write_out()
-        self._count_slow(started, self._metrics.requests - self._submitted - requests)
-
-    def _handle_confirmed(self, event: Event, confirmed: ConfirmedReads) -> Sequence[Event]:
-        """Process an event once this node is known to be current; return what is left of it."""
-        confirmation = confirmed.take()
-        if confirmation is None:
-            self._close_run()
-            self._hold(Hold.CONFIRMATION)
-            confirmed.request(partial(self._release, Hold.CONFIRMATION))
-            return (event,)
-        if isinstance(confirmation, ErrorReply):
-            assert isinstance(event, Request)
-            self._act(event.request_id, self._dispatcher.refuse(event, confirmation))
-            return ()
-        now_ms, self._now_ms = self._now_ms, confirmation
-        rest = self._handle_event(event)
-        self._now_ms = now_ms
-        return rest
-
-    def _handle_event(self, event: Event) -> Sequence[Event]:
-        """Process one event; return the rest of a run."""
-        try:
-            if isinstance(event, PlainRun):
-                self._last_kind = SetRun if event.ends_with_set else GetRun
-                return self._data_path.handle_native(event, self._now_ms)
-            if isinstance(event, GetRun):
-                self._last_kind = GetRun
-                return self._data_path.handle_gets(event, self._now_ms)
-            if isinstance(event, SetRun):
-                self._last_kind = SetRun
-                return self._data_path.handle_sets(event)
-            if isinstance(event, Request):
-                self._last_kind = kind = type(event.command)
-                if (kind is vtp.Wait or kind is vtp.ReadPrefix) and self._postpones(event):
-                    return (event,)
-                self._act(event.request_id, self._dispatcher.handle(event))
-            else:
-                self._on_event(event)
-        except Exception as error:  # noqa: BLE001 - handled there, or raised again.
-            return self._on_error(event, error)
-        return ()
-
-    def _on_error(self, event: Event | PlainRun, error: Exception) -> Sequence[Event]:
-        """Let a programming error end one request, not the connection; return what is left."""
-        if isinstance(error, LocalProtocolError):
-            self.end(describe_exception(error))
-        elif isinstance(event, PlainRun):
-            return event.runs()
-        elif isinstance(event, GetRun):
-            # None of them is answered yet; one by one, the others will be.
-            return event.requests()
-        elif isinstance(event, Request):
-            self._reply(event.request_id, self._caller.report(error))
+        self._close_run(is_last=is_native and not self._is_held)
+        self._end_gap_if_drained()
+        if replies.out and is_native and not self._is_held:
+            self._send_soon()
         else:
-            raise error
-        return ()
+            self.write_out()
+        self._latency.note_answered(started, self._latency.answered_count() - answered_count)
 
-    def _on_event(self, event: Event) -> None:
-        if isinstance(event, vtp.ClientHello):
+    def _send_soon(self) -> None:
+        # Only for the first write, so that further ones cannot prolong the wait.
+        if len(self.replies.waiting) == 1:
+            self._outbox.hold_for_write(self, self._loop)
+        elif not self._outbox.holds_back(self, self.number, self._loop):
+            self.write_out()
+
+    def _handle(self, event: object, now_ms: int) -> bool:
+        """Process one event; return whether it took the native path."""
+        try:
+            if isinstance(event, RequestRun):
+                return self._handle_run(event, now_ms)
+            if isinstance(event, Request):
+                self._handle_request(event, now_ms)
+            else:
+                self._handle_other(event)
+        except Exception as error:  # noqa: BLE001 - a defect, or no memory: it must spare others.
+            if isinstance(event, Request) and not isinstance(error, LocalProtocolError):
+                self._reply(event.request_id, self._caller.report(error))
+            else:
+                self._end_after(error)
+        return False
+
+    def _handle_run(self, run: RequestRun, now_ms: int) -> bool:
+        span = self._data_path.admit(run)
+        if span is None:
+            self._push(first_as_requests(run))
+            return False
+        self._close_run()
+        rest = self._data_path.serve(run, span, now_ms)
+        if rest is not None:
+            self._pending.append(rest)
+        return True
+
+    def _handle_request(self, request: Request, now_ms: int) -> None:
+        confirmed, run = self._confirmed, self._data_path.run
+        self._data_path.last_kind = self._latency.kind = kind = type(request.command)
+        if run is not None and run.source is not None:
+            self._close_run()
+        if confirmed is not None and confirmed.applies_to(request):
+            confirmation = confirmed.take()
+            if confirmation is None:
+                self._close_run()
+                self._pending.append(request)
+                self._hold(Hold.CONFIRMATION)
+                confirmed.request(partial(self._release, Hold.CONFIRMATION))
+                return
+            if isinstance(confirmation, ErrorReply):
+                self._act(request, self._dispatcher.refuse(request, confirmation), now_ms)
+                return
+            now_ms = confirmation
+        if (kind is vtp.Wait or kind is vtp.ReadPrefix) and self._postpones(request):
+            self._pending.append(request)
+        else:
+            self._act(request, self._dispatcher.handle(request), now_ms)
+
+    def _handle_other(self, event: object) -> None:
+        if isinstance(event, Answer):
+            self._close_run()
+            self.replies.put(event.data)
+        elif isinstance(event, Pause) and self.replies.waiting:
+            self._pending.append(event)
+            self._hold(Hold.IN_FLIGHT)
+        elif isinstance(event, Pause):
+            self._hold(Hold.CODEC)
+            event.begin(self._end_pause)
+        elif isinstance(event, vtp.ClientHello):
             self._on_hello(event)
         elif isinstance(event, vtp.ConnectionBroken):
             # Clients often leave in the middle of a frame; that is not logged.
@@ -444,72 +376,22 @@ class Session:
             assert isinstance(event, vtp.ConnectionClosed)
             self.end("")
 
+    def _end_pause(self, events: Sequence[object]) -> None:
+        if not self._holds & Hold.ENDING:
+            self._push(events)
+        self._timer.last_active = self._loop_time()
+        self._release(Hold.CODEC)
+
     def _on_hello(self, hello: vtp.ClientHello) -> None:
-        services = self._services
-        is_peer = services.cluster is not None and hello.client_name == PEER_NAME
-        needs_none = is_peer or self._caller.is_local or self._connection.is_rejected
-        has_slot = needs_none or self._registry.admit(self)
-        if not has_slot:
-            self.replies.put(
-                self._connection.reject(vtp.error_reply(vtp.ErrorCode.CONNECTION_SLOTS_CLOSED))
-            )
-            self.end("refused: all connections are in use")
-            return
-        self.replies.put(self._connection.accept(hello, services.new_server_id()))
-        if self._connection.is_rejected:
-            self.end("refused: unsupported protocol version")
+        answer, refusal = self._handshake.on_hello(self, hello)
+        self.replies.put(answer)
+        negotiation = self._codec.negotiation
+        if refusal or negotiation is None:
+            self.end(refusal)
             return
         self._dispatcher.has_free_health_check = hello.client_name == "vaylix-healthcheck"
-        if services.cluster is not None and hello.capabilities & vtp.Capabilities.LEADER_READS:
-            self._caller.reads_at_leader = True
-            self._caller.set_served(is_served=False)
-        if self._caller.reads_at_leader or self._caller.is_served:
-            self._data_path.submit_all_reads()
-        # Another node takes no slot. It has to ask for its stream before the deadline.
-        if self._caller.is_authenticated and not is_peer:
-            self._on_authenticated()
-
-    def _limit_unauthenticated(self) -> None:
-        """Limit a client without a login: also one whose user was dropped."""
-        self._connection.one_at_a_time = True
-        self._connection.limit_input(unauthenticated_frame_bytes(self._services.settings))
-        self._registry.note_unauthenticated(self)
-        self._timer.start(self._services.settings.handshake_timeout_seconds, is_deadline=True)
-
-    def _on_authenticated(self) -> None:
-        """Lift the limits of `_limit_unauthenticated`."""
-        self._connection.one_at_a_time = False
-        self._connection.limit_input(vtp.FRAME_BYTES_MAX)
-        self._registry.note_login(self)
-        self._has_failed_login = self._is_overdue = False
-        self._lift_deadline()
-
-    def _lift_deadline(self) -> None:
-        """Replace the deadline for the login with the idle timeout, if there is one."""
-        self._timer.stop()
-        if (limit_seconds := self._services.settings.idle_timeout_seconds) is not None:
-            self._timer.start(limit_seconds)
-
-    def _count_slow(self, started: float, requests: int, run: Run | None = None) -> None:
-        """Count slow commands; the time of all counts for each that is answered with them."""
-        # Not the time of the loop, which does not advance during a callback.
-        histograms = self._metrics.histograms
-        if not self._slow_seconds and histograms is None:
-            return
-        seconds = monotonic() - started
-        if histograms is None and seconds < self._slow_seconds:
-            return
-        kind = self._last_kind if run is None else run.last_kind
-        if histograms is not None and run is not None:
-            for each, count in run.kinds().items():
-                histograms.note_requests(each, seconds, count)
-        elif histograms is not None and requests and kind is not None:
-            # No SET is answered at once: these are the GETs in front of it.
-            histograms.note_requests(GetRun if kind is SetRun else kind, seconds, requests)
-        if self._slow_seconds and seconds >= self._slow_seconds:
-            self._metrics.slow_commands += requests
-            if requests and self._dispatcher.audit is not None and kind is not None:
-                self._dispatcher.audit.slow(kind, seconds, requests)
+        self.replies.reply_bytes_max = reply_bytes_max_of(negotiation.max_frame_bytes)
+        self._data_path.begin()
 
     def _hold(self, reason: Hold) -> None:
         if not self._is_held and self._transport is not None:
@@ -520,41 +402,17 @@ class Session:
     def _release(self, reason: Hold) -> None:
         self._holds &= ~reason
         self._is_held = bool(self._holds)
-        self._process_backlog()
+        self._work(self._loop_time())
         if not self._is_held and self._transport is not None:
             self._transport.resume_reading()
         self._note_waiting()
 
     def _note_waiting(self) -> None:
-        """Report to the registry how many bytes wait for a client without a login."""
-        connection, waiting_bytes = self._connection, 0
-        if self._transport is None:
-            return
-        if not self._caller.is_authenticated:
-            if not connection.one_at_a_time:
-                self._limit_unauthenticated()
-            waiting_bytes = connection.buffered_bytes
+        if self._transport is not None:
             # Below the high-water mark, unread output is not reported.
-            if self._holds & Hold.OUTPUT:
-                waiting_bytes += self._transport.get_write_buffer_size()
-        self._registry.note_waiting(self, waiting_bytes)
-
-    def _process_backlog(self) -> None:
-        """Process events that were kept, then those that are still in the connection."""
-        if not self._stalled and not self._connection.has_more:
-            return
-        started = monotonic()
-        while not self._is_held:
-            if self._stalled:
-                events: Sequence[Event] = list(self._stalled)
-                self._stalled.clear()
-            elif self._connection.has_more:
-                events = self._connection.receive_data(b"")
-            else:
-                return
-            self._work(events)
-            if self._connection.has_more and monotonic() - started >= TURN_SECONDS:
-                self._yield_to_loop()
+            is_unread = self._holds & Hold.OUTPUT
+            unread_bytes = self._transport.get_write_buffer_size() if is_unread else 0
+            self._handshake.note_waiting(self, unread_bytes)
 
     def _yield_to_loop(self) -> None:
         if not self._is_held:
@@ -569,20 +427,21 @@ class Session:
         """Process requests again."""
         self._release(Hold.OUTPUT)
 
-    def _act(self, request_id: bytes, action: Action) -> None:
+    def _act(self, request: Request, action: Action, now_ms: int) -> None:
         """Carry out the action for a request."""
+        request_id = request.request_id
         if isinstance(action, Submit):
             self._data_path.write(request_id, action)
         elif isinstance(action, Read):
-            self._read(request_id, action)
+            self._read(request, action, now_ms)
         elif isinstance(action, Start):
             # In this order: if `begin` fails, nothing would end the hold.
             action.begin(partial(self._finish, request_id, monotonic()))
-            self._submitted += 1
+            self._latency.deferred_count += 1
             self._hold(Hold.BARRIER)
         elif isinstance(action, Poll):
             self._wait = action.begin(partial(self._finish_wait, request_id))
-            self._submitted += 1
+            self._latency.deferred_count += 1
             self._hold(Hold.WAIT)
         elif isinstance(action, Retry):
             self._close_run()
@@ -593,26 +452,18 @@ class Session:
         elif isinstance(action, HandOver):
             self._hand_over(request_id, action.make_protocol)
         else:
-            if self._timer.is_deadline and self._is_monitor(action):
-                self._lift_deadline()
+            if isinstance(request.command, vtp.Ping) and not isinstance(action, ErrorReply):
+                self._handshake.after_ping(self)
             self._reply(request_id, action)
 
-    def _read(self, request_id: bytes, action: Read) -> None:
+    def _read(self, request: Request, action: Read, now_ms: int) -> None:
         # In a run with writes it would be forwarded, and need the index of the leader.
-        is_apart = self._caller.is_served and self._last_kind is vtp.ReadPrefix
+        is_apart = self._caller.is_served and isinstance(request.command, vtp.ReadPrefix)
         if is_apart:
             self._close_run()
-        self._data_path.read(request_id, action, self._now_ms)
+        self._data_path.read(request.request_id, action, now_ms)
         if is_apart:
             self._close_run()
-
-    def _is_monitor(self, reply: Reply) -> bool:
-        """Return whether `reply` answers the PING of a client that the registry can evict."""
-        return (
-            self._last_kind is vtp.Ping
-            and not isinstance(reply, ErrorReply)
-            and self._registry.has_slot(self)
-        )
 
     def _hand_over(self, request_id: bytes, make_protocol: Callable[[], asyncio.Protocol]) -> None:
         """Hand the connection over to the protocol between nodes."""
@@ -633,20 +484,21 @@ class Session:
         self._reply(request_id, reply)
         if self._caller.is_served and isinstance(reply, ErrorReply) and reply.code == _IN_DOUBT:
             self._caller.set_behind_gap(is_behind=True)
-        if self._caller.is_behind_gap:
-            self._end_gap_if_drained()
+        self._end_gap_if_drained(in_barrier=True)
         self.write_out()
-        self._count_slow(started, 1)
-        if self._connection.one_at_a_time:
-            self._after_login()
+        self._latency.note_answered(started, 1)
+        if self._codec.one_at_a_time and not self._handshake.after_login(self):
+            self._services.metrics.idle_disconnects += 1
+            self.end("")
         self._release(Hold.BARRIER)
 
-    def _end_gap_if_drained(self) -> None:
+    def _end_gap_if_drained(self, *, in_barrier: bool = False) -> None:
         """Accept writes again if no input is left; called before replies leave."""
-        connection, transport = self._connection, self._transport
-        if self._stalled or connection.has_more or connection.buffered_bytes:
+        if not self._caller.is_behind_gap or (self._holds & Hold.BARRIER and not in_barrier):
             return
-        if transport is not None and not has_input(transport):
+        if self._pending or self._codec.has_more or self._codec.buffered_bytes:
+            return
+        if self._transport is not None and not has_input(self._transport):
             self._caller.set_behind_gap(is_behind=False)
 
     def _postpones(self, request: Request) -> bool:
@@ -673,7 +525,7 @@ class Session:
         """Read until the next request or the end of the input, and then end the WAIT."""
         if self._transport is None:
             return
-        if self._stalled or self._connection.has_more:
+        if self._pending or self._codec.has_more:
             self._transport.pause_reading()
             wait.end()
         else:
@@ -690,17 +542,8 @@ class Session:
 
     def _retry(self, request: Request) -> None:
         if not self._holds & Hold.ENDING:
-            self._stalled.appendleft(request)
+            self._pending.append(request)
         self._release(Hold.BARRIER)
-
-    def _after_login(self) -> None:
-        if self._caller.is_authenticated:
-            self._on_authenticated()
-            return
-        self._has_failed_login = True
-        if self._is_overdue:
-            self._metrics.idle_disconnects += 1
-            self.end("")
 
     def _reply(self, request_id: bytes, reply: Reply) -> None:
         """Send a reply after all earlier ones, or SRV-013 instead of one that is too large."""
@@ -712,16 +555,16 @@ class Session:
             return
         self.replies.put(frame)
 
-    def _close_run(self, *, is_single: bool = False) -> None:
-        """Submit the run that was gathered, if there is one."""
+    def _close_run(self, *, is_last: bool = False) -> None:
+        """Submit the run that was gathered, if there is one; `is_last` may answer it at once."""
         run, self._data_path.run = self._data_path.run, None
         if run is None:
             return
         if self.replies.weight >= SESSION_WEIGHT_MAX:
             self._hold(Hold.IN_FLIGHT)
-        self._submitted += run.count
+        self._latency.deferred_count += run.count
         write_path = self._caller.run_path
-        if is_single:
+        if is_last and run.count == 1 and len(self.replies.waiting) == 1:
             write_path.submit_single(run)
         else:
             write_path.submit(run)
@@ -740,7 +583,7 @@ class Session:
 
     def settle(self, run: Run, results: Sequence[Outcome]) -> None:
         """Encode the replies of the oldest run."""
-        self._count_slow(run.started, run.count, run)
+        self._latency.note_settled(run)
         if run.is_served and run.access_revision != self._services.access.revision:
             # It may have been admitted under rights that were outdated even then.
             run.readable = self._caller.readable_by(run.principal)
@@ -748,8 +591,15 @@ class Session:
             self._data_path.audit.settled(run, results)
         try:
             self.replies.settle(run, results)
-        except LocalProtocolError as error:
+        except Exception as error:  # noqa: BLE001 - the other runs of its batch must be answered.
+            self._end_after(error)
+
+    def _end_after(self, error: Exception) -> None:
+        if isinstance(error, LocalProtocolError):
             self.end(describe_exception(error))
+        else:
+            self._caller.report(error)
+            self.end("")
 
     def fail(self, run: Run, reply: ErrorReply) -> None:
         """Answer every write of the oldest run with an error."""
@@ -761,8 +611,7 @@ class Session:
 
     def flush(self) -> None:
         """Send the encoded replies, and process requests that waited for them."""
-        if self._caller.is_behind_gap and not self._holds & Hold.BARRIER:
-            self._end_gap_if_drained()
+        self._end_gap_if_drained()
         self.write_out()
         if not self.replies.waiting:
             self._timer.last_active = self._loop_time()

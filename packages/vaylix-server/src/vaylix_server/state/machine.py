@@ -28,13 +28,15 @@ from vaylix_server.access import (
 from vaylix_server.errors import StartupError
 from vaylix_server.limits.maintenance_errors import cluster_refusal
 from vaylix_server.state.cluster_secret import after_configuration, after_entry
+from vaylix_server.state.keyspace_payload import KeyspacePayload, decode_payload, locate_commands
 from vaylix_server.state.maintenance import SetMaintenance, decode_maintenance
 from vaylix_storage import Answer, Batch, BatchKind, Keyspace, Result
-from vaylix_storage.commands import Command
 from vaylix_storage.operations import is_write
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
+
+    from vaylix_storage.commands import Command
 
 __all__ = [
     "BASELINE_VERSION",
@@ -63,24 +65,10 @@ BASELINE_VERSION: Final = 2
 Outcome: TypeAlias = Result | ErrorReply
 
 
-class KeyspacePayload(msgspec.Struct, frozen=True, array_like=True):
-    """The payload of a KEYSPACE batch: commands, and the access state they were admitted under.
-
-    `principals` holds runs of (principal, number of commands) in the order of the commands. Where
-    users or roles have changed since `access_revision`, each command is checked again for its
-    principal.
-    """
-
-    access_revision: int
-    principals: list[tuple[Principal, int]]
-    commands: list[Command]
-
-
 _CHECKS_AGAIN: Final = 2
 _KNOWS_EMPTY_NAME: Final = 3
 _HAS_REVISIONS: Final = 5
 _ENCODER = msgspec.msgpack.Encoder()
-_DECODER = msgspec.msgpack.Decoder(KeyspacePayload)
 
 
 def encode_semantics_version(version: int) -> bytes:
@@ -96,7 +84,7 @@ def cut_batch(batch: Batch, count: int) -> bytes:
     if batch.kind == BatchKind.ACCESS:
         return encode_access_commands(decode_access_commands(batch.payload)[:count])
     assert batch.kind == BatchKind.KEYSPACE, "other batches hold one entry"
-    payload = _DECODER.decode(batch.payload)
+    payload = decode_payload(batch.payload)
     principals: list[tuple[Principal, int]] = []
     left = count
     for name, run in payload.principals:
@@ -111,7 +99,7 @@ def cut_batch(batch: Batch, count: int) -> bytes:
 def describe_batch(batch: Batch) -> Sequence[object]:
     """Return what the entries of a batch are, for people; raises `msgspec.MsgspecError`."""
     if batch.kind == BatchKind.KEYSPACE:
-        return _DECODER.decode(batch.payload).commands
+        return decode_payload(batch.payload).commands
     if batch.kind == BatchKind.ACCESS:
         # Whom it concerns, and not the hash of the password.
         commands = decode_access_commands(batch.payload)
@@ -149,12 +137,6 @@ class StateMachine:
         """Return how the log names a user; nodes of an older version could not decode None."""
         return None if not username and self.semantics_version >= _KNOWS_EMPTY_NAME else username
 
-    def encode_keyspace(
-        self, commands: list[Command], principals: list[tuple[Principal, int]], access_revision: int
-    ) -> bytes:
-        """Encode commands that were admitted under that access state, or a later one."""
-        return _ENCODER.encode(KeyspacePayload(access_revision, principals, commands))
-
     def replay(self, batch: Batch) -> None:
         """Apply a batch from the log; raises `StartupError` at a later state machine version."""
         self.keyspace.reclaim_ms_max = batch.timestamp_ms
@@ -178,22 +160,18 @@ class StateMachine:
         self.advance(batch)
 
     def _replay_keyspace(self, batch: Batch) -> None:
-        payload = _DECODER.decode(batch.payload)
-        assert len(payload.commands) == batch.count, "its commands are not as many as it says"
-        if payload.access_revision == self.access.revision and self.maintenance_reason is None:
-            self.keyspace.apply(payload.commands, batch.timestamp_ms, want_results=False)
+        access_revision, offset = locate_commands(batch.payload, batch.count)
+        if access_revision == self.access.revision and self.maintenance_reason is None:
+            self.keyspace.apply_encoded(batch.payload, offset, batch.count, batch.timestamp_ms)
             return
         assert self.semantics_version >= _CHECKS_AGAIN, "its users are not these"
+        payload = decode_payload(batch.payload)
         self.apply_checked(payload.commands, payload.principals, batch.timestamp_ms)
-
-    def apply_commands(self, commands: Sequence[Command], now_ms: int) -> list[Result]:
-        """Apply the commands of a committed batch and return a result for each."""
-        return self.keyspace.apply(commands, now_ms, want_results=True)
 
     def apply_checked(
         self, commands: Sequence[Command], principals: Sequence[tuple[Principal, int]], now_ms: int
     ) -> list[Outcome]:
-        """Do the same for commands that may no longer be admitted: by rights, or by maintenance."""
+        """Apply commands that rights or maintenance may refuse by now; return their outcomes."""
         outcomes: list[Outcome] = []
         start = 0
         for principal, count in principals:
@@ -234,11 +212,6 @@ class StateMachine:
         self.maintenance_reason = reason
         if self.on_maintenance is not None:
             self.on_maintenance(reason)
-
-    def apply_sets(self, keys: list[bytes], values: list[bytes], now_ms: int) -> list[Result]:
-        """Apply SETs without options, in columns."""
-        self.keyspace.set_all(keys, values, now_ms)
-        return [Answer.OK] * len(keys)
 
     def advance(self, batch: Batch) -> None:
         """Note that every entry of `batch` has been applied."""

@@ -53,6 +53,6 @@ class Histograms:
         """Count requests of one type that were answered together."""
         histogram = self._by_kind.get(kind)
         if histogram is None:
-            name = kind.__name__.removesuffix("Run").lower()
+            name = kind.__name__.lower()
             histogram = self._by_kind[kind] = self.requests.setdefault(name, Histogram(_SECONDS))
         histogram.observe(seconds, count)

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import ErrorReply
 from vaylix_server.interfaces import BuiltinAckMode
-from vaylix_server.plain_requests import PlainRun
 from vaylix_server.state.maintenance import SetMaintenance
 
 if TYPE_CHECKING:
@@ -20,7 +19,6 @@ if TYPE_CHECKING:
     from vaylix_server.write.persist import Persister
     from vaylix_server.write.run import Run, RunOwner
     from vaylix_storage import Batch
-    from vaylix_storage.commands import Command
 
     # Each run with its results, or with the one error that answers it.
     _Answered = list[tuple[Run, Sequence[Outcome] | ErrorReply]]
@@ -29,8 +27,6 @@ __all__ = ["UNANSWERED_BATCHES_MAX", "Applier"]
 
 # Batches that are applied and that the ack mode holds back.
 UNANSWERED_BATCHES_MAX: Final = 64
-# Not more: the log thread waits for the interpreter meanwhile, with the next batch.
-APPLIED_TOGETHER: Final = 16
 
 
 class Applier:
@@ -89,7 +85,7 @@ class Applier:
                 for run in runs
             ]
         else:
-            answered = self._apply_together(runs, proposal.timestamp_ms)
+            answered = self._execute(runs, proposal.timestamp_ms)
         # Reads wait for the answers before them, but not for any node.
         index = 0
         if proposal.batch is not None:
@@ -139,49 +135,11 @@ class Applier:
             runs += [run for run, _ in self._unanswered.popleft()[1]]
         return runs
 
-    def _apply_together(self, runs: list[Run], now_ms: int) -> _Answered:
-        """Apply short runs together: that costs little more than a single one."""
-        answered: _Answered = []
-        start = count = 0
-        for index, run in enumerate(runs):
-            end = index + 1
-            count += run.count
-            is_native = run.native is not None
-            if (
-                end < len(runs)
-                and count < APPLIED_TOGETHER
-                and (runs[end].native is not None) == is_native
-            ):
-                continue
-            if is_native:
-                self._apply_native(runs[start:end], count, now_ms, answered)
-            else:
-                results = self._apply_runs(runs[start:end], now_ms)
-                assert len(results) == count, "each command has its result"
-                first = 0
-                for applied in runs[start:end]:
-                    answered.append((applied, results[first : first + applied.count]))
-                    first += applied.count
-            start, count = end, 0
-        return answered
-
-    def _apply_native(self, runs: list[Run], count: int, now_ms: int, answered: _Answered) -> None:
-        keyspace = self._machine.keyspace
-        keyspace.reclaim_for(count, now_ms)
-        natives = [run.native for run in runs if run.native is not None]
-        for index, replies in enumerate(PlainRun.apply_all(natives, keyspace.table, now_ms)):
-            answered.append((runs[index], replies))
-
-    def _apply_runs(self, runs: list[Run], now_ms: int) -> Sequence[Outcome]:
-        keys: list[bytes] = []
-        values: list[bytes] = []
+    def _execute(self, runs: list[Run], now_ms: int) -> _Answered:
+        keyspace, native_count = self._machine.keyspace, 0
         for run in runs:
-            set_run = run.set_run
-            if set_run is None:
-                commands: list[Command] = []
-                for mixed in runs:
-                    commands += mixed.commands
-                return self._machine.apply_commands(commands, now_ms)
-            keys += set_run.keys
-            values += set_run.values
-        return self._machine.apply_sets(keys, values, now_ms)
+            if run.span is not None:
+                native_count += run.count
+        if native_count:
+            keyspace.reclaim_for(native_count, now_ms)
+        return [(run, run.execute(keyspace, now_ms)) for run in runs]

@@ -150,6 +150,7 @@ class EnginePath(RunPath):
 
     def submit(self, run: Run) -> None:
         """Accept a run; it is carried out after all earlier ones of its session."""
+        run.spell_out()
         assert run.commands, "changes of users and roles go into the log"
         self._submitted_count += 1
         self._waiting.append(Submitted(self._submitted_count, self._access.revision, run))

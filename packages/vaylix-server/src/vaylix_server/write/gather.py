@@ -5,9 +5,8 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Final
 
-import msgspec
-
 from vaylix_server.access import encode_access_commands
+from vaylix_server.state.keyspace_payload import encode_items, join_payload
 from vaylix_server.state.maintenance import SetMaintenance, encode_maintenance
 from vaylix_storage import Batch, BatchKind
 
@@ -17,15 +16,12 @@ if TYPE_CHECKING:
     from vaylix_server.state.machine import StateMachine
     from vaylix_server.telemetry.metrics import Metrics
     from vaylix_server.write.run import Run
-    from vaylix_storage.commands import Command
 
 __all__ = ["GATHERED_BYTES_MAX", "Gatherer", "Position", "Proposal"]
 
 GATHERED_BYTES_MAX: Final = 8 * 1024 * 1024
 # Not Final: tests lower it.
 GATHERED_COMMANDS_MAX = 65_536
-_ENCODE: Final = msgspec.msgpack.Encoder().encode
-_SHORT_ARRAY_STARTS: Final = [bytes((0x90 | count,)) for count in range(1 << 4)]
 
 
 class Position:
@@ -170,8 +166,6 @@ class Gatherer:
     def _encode(self, runs: list[Run]) -> tuple[int, bytes]:
         """Return how many commands the runs log, and the payload that holds them."""
         count = 0
-        commands: list[Command] = []
-        # The encoded commands of native runs and of other runs, in order.
         parts: list[bytes] = []
         principals: list[tuple[Principal, int]] = []
         for run in runs:
@@ -179,36 +173,9 @@ class Gatherer:
             if not logged_count:
                 continue
             count += logged_count
-            if run.native is None:
-                commands += run.logged
-            else:
-                if commands:
-                    parts.append(_items_of(commands))
-                    commands = []
-                parts.append(run.native.logged())
+            parts.append(encode_items(run.logged) if run.span is None else run.span.logged())
             if principals and principals[-1][0] == run.principal:
                 principals[-1] = (run.principal, principals[-1][1] + logged_count)
             else:
                 principals.append((run.principal, logged_count))
-        if not count:
-            return 0, b""
-        if not parts:
-            return count, self._machine.encode_keyspace(commands, principals, self._access_revision)
-        if commands:
-            parts.append(_items_of(commands))
-        # A `KeyspacePayload` ends with its commands; an empty array of them is one byte.
-        head = _ENCODE((self._access_revision, principals, ()))[:-1]
-        return count, b"".join([head, _array_start(count), *parts])
-
-
-def _items_of(commands: list[Command]) -> bytes:
-    return _ENCODE(commands)[len(_array_start(len(commands))) :]
-
-
-def _array_start(count: int) -> bytes:
-    """Return what stands before the items of an array in MessagePack."""
-    if count < 1 << 4:
-        return _SHORT_ARRAY_STARTS[count]
-    if count < 1 << 16:
-        return b"\xdc" + count.to_bytes(2, "big")
-    return b"\xdd" + count.to_bytes(4, "big")
+        return count, join_payload(self._access_revision, principals, count, parts)

@@ -4,22 +4,27 @@ from __future__ import annotations
 
 import asyncio
 import time
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
-from vaylix_protocol import PLAIN_SET_BYTES, GetRun
-from vaylix_storage.commands import Bounded, Get, Set
+from vaylix_storage.commands import Bounded
+from vaylix_storage.operations import OPERATIONS, is_write
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from vaylix_protocol import ErrorReply, SetRun
+    from vaylix_protocol import ErrorReply
     from vaylix_server.access import AccessCommand, KeyCover, Principal
-    from vaylix_server.plain_requests import PlainRun
     from vaylix_server.state.machine import Outcome
     from vaylix_server.state.maintenance import SetMaintenance
+    from vaylix_server.wire_protocols import RunSource
+    from vaylix_storage import Keyspace
     from vaylix_storage.commands import Command
+    from vaylix_storage.encoded import Span
 
-__all__ = ["FutureOwner", "Run", "RunOwner", "payload_bytes"]
+__all__ = ["KINDS", "FutureOwner", "Run", "RunOwner"]
+
+# The types of log commands by their tags.
+KINDS: Final[dict[object, type[object]]] = {kind.__struct_config__.tag: kind for kind in OPERATIONS}
 
 
 class RunOwner(Protocol):
@@ -28,7 +33,7 @@ class RunOwner(Protocol):
     def settle(self, run: Run, results: Sequence[Outcome]) -> None:
         """Receive the results, one for each command; replies are sent when `flush` is called.
 
-        Where `run.native` did the work, they are what its `apply_all` has returned.
+        There are none if the run has `encoded_results`.
         """
 
     def fail(self, run: Run, reply: ErrorReply) -> None:
@@ -42,28 +47,29 @@ class Run:
     """Commands of one connection, in order. `payload_bytes` is what they took on the wire.
 
     `commands` are applied; `logged` are those of them that change something. They are one and the
-    same list unless a read stands among them. Where the commands are those of one `SetRun`, it is
-    `set_run`: columns are applied quicker than commands. Where the native module has decoded the
-    requests, `native` holds them and the lists are empty, until `spell_out` fills them. A run with
-    a `change` of users, roles or cluster maintenance holds nothing else.
+    same list unless a read stands among them. On the native path `span` holds the commands and the
+    lists are empty, until `spell_out` fills them. A run with a `change` of users, roles or cluster
+    maintenance holds nothing else.
     """
 
     __slots__ = (
-        "_native_count",
-        "_native_set_count",
+        "_span_count",
+        "_span_write_count",
         "access_revision",
         "change",
         "commands",
+        "encoded_results",
+        "first",
         "is_behind_gap",
         "is_served",
         "logged",
-        "native",
         "owner",
         "payload_bytes",
         "principal",
         "readable",
         "request_ids",
-        "set_run",
+        "source",
+        "span",
         "started",
         "username",
         "watchers",
@@ -80,10 +86,14 @@ class Run:
         self.request_ids: list[bytes] = []
         self.commands: list[Command] = []
         self.logged: list[Command] = self.commands
-        self.set_run: SetRun | None = None
-        self.native: PlainRun | None = None
+        self.span: Span | None = None
         # Copies: they are needed often, and to ask the native module is a lookup by name.
-        self._native_count = self._native_set_count = 0
+        self._span_count = self._span_write_count = 0
+        # What the span has returned, unless a command has failed.
+        self.encoded_results = b""
+        # Instead of `request_ids`: who encodes the replies, and the index of the first there.
+        self.source: RunSource | None = None
+        self.first = 0
         self.change: AccessCommand | SetMaintenance | None = None
         # Callbacks for the result of the command at that position.
         self.watchers: Sequence[tuple[int, Callable[[Outcome], None]]] = ()
@@ -101,36 +111,49 @@ class Run:
     @property
     def count(self) -> int:
         """How many commands there are."""
-        return len(self.commands) if self.native is None else self._native_count
+        return len(self.commands) if self.span is None else self._span_count
 
     @property
     def logged_count(self) -> int:
         """How many of them change something."""
-        return len(self.logged) if self.native is None else self._native_set_count
+        return len(self.logged) if self.span is None else self._span_write_count
+
+    def hold(self, span: Span, count: int, write_count: int, source: RunSource, first: int) -> None:
+        """Hold commands of the native path, and nothing else."""
+        self.span, self._span_count, self._span_write_count = span, count, write_count
+        self.source, self.first = source, first
+        self.payload_bytes = span.payload_bytes
 
     def spell_out(self) -> None:
-        """Hold the commands of the native module like any other."""
-        native, self.native = self.native, None
-        if native is None:
+        """Hold the commands of the native path as objects, like any other."""
+        span, self.span = self.span, None
+        if span is None:
             return
-        self.payload_bytes = 0
-        for part in native.runs():
-            if isinstance(part, GetRun):
-                self.add_gets(part)
-            else:
-                self.add_sets(part)
+        self.encoded_results = b""
+        self.commands = self.logged = span.commands()
+        if self._span_write_count < self._span_count:
+            self.logged = [command for command in self.commands if is_write(command)]
+
+    def execute(self, keyspace: Keyspace, now_ms: int) -> Sequence[Outcome]:
+        """Carry out the commands, and return what `RunOwner.settle` gets."""
+        if self.span is None:
+            return keyspace.apply(self.commands, now_ms, want_results=True)
+        results = self.span.execute(keyspace, now_ms)
+        if not isinstance(results, bytes):
+            return results
+        self.encoded_results = results
+        return ()
 
     @property
     def last_kind(self) -> type[object]:
         """The type of the last command."""
-        if self.native is not None:
-            return Set if self.native.ends_with_set else Get
-        return _kind_of(self.commands[-1])
+        return _kind_of(self.commands[-1]) if self.span is None else KINDS[self.span.last_tag]
 
     def kinds(self) -> dict[type[object], int]:
         """Return how many commands there are of each type."""
-        if self.native is not None or self.set_run is not None:
-            return {Set: self.logged_count, Get: self.count - self.logged_count}
+        if self.span is not None:
+            tags = self.span.tags()
+            return {KINDS[tag]: tags.count(tag) for tag in set(tags)}
         counts: dict[type[object], int] = {}
         for command in self.commands:
             kind = _kind_of(command)
@@ -144,49 +167,18 @@ class Run:
 
     def add_write(self, request_id: bytes, command: Command, command_bytes: int) -> None:
         """Append a command that is logged."""
-        self.set_run = None
         self.request_ids.append(request_id)
         self.commands.append(command)
         if self.logged is not self.commands:
             self.logged.append(command)
         self.payload_bytes += command_bytes
 
-    def add_sets(self, sets: SetRun) -> int:
-        """Append SETs; return what they took on the wire."""
-        self.set_run = None if self.commands else sets
-        self.request_ids += sets.request_ids
-        commands = list(map(Set, sets.keys, sets.values))
-        self.commands += commands
-        if self.logged is not self.commands:
-            self.logged += commands
-        sets_bytes = payload_bytes(sets)
-        self.payload_bytes += sets_bytes
-        return sets_bytes
-
-    def add_native(self, native: PlainRun, count: int, set_count: int) -> None:
-        """Hold requests that the native module has decoded, and nothing else."""
-        assert not self.commands
-        self.native = native
-        self._native_count, self._native_set_count = count, set_count
-        self.payload_bytes = native.payload_bytes
-
-    def add_gets(self, gets: GetRun) -> None:
-        """Append GETs that are applied in order but not logged."""
-        self._log_apart()
-        self.request_ids += gets.request_ids
-        self.commands += map(Get, gets.keys)
-
     def add_read(self, request_id: bytes, command: Command) -> None:
         """Append a command that is applied in order but not logged."""
-        self._log_apart()
-        self.request_ids.append(request_id)
-        self.commands.append(command)
-
-    def _log_apart(self) -> None:
-        """Keep what is logged in a list of its own: what comes now is not."""
-        self.set_run = None
         if self.logged is self.commands:
             self.logged = self.commands.copy()
+        self.request_ids.append(request_id)
+        self.commands.append(command)
 
 
 class FutureOwner:
@@ -215,13 +207,3 @@ class FutureOwner:
 
 def _kind_of(command: Command) -> type[object]:
     return type(command.command if isinstance(command, Bounded) else command)
-
-
-def payload_bytes(run: SetRun) -> int:
-    """Return what all SETs of a run took on the wire."""
-    total = PLAIN_SET_BYTES * len(run.keys)
-    for key in run.keys:
-        total += len(key)
-    for value in run.values:
-        total += len(value)
-    return total

@@ -74,7 +74,7 @@ _DECODE_RUN: Final = msgspec.msgpack.Decoder(ForwardedRun).decode
 
 def encode_run(run: Run) -> bytes:
     """Encode a run that is spelled out."""
-    assert run.native is None
+    assert run.span is None
     has_reads = len(run.logged) < len(run.commands)
     return _ENCODE((run.principal, run.access_revision, run.commands, has_reads, run.change))
 

@@ -361,9 +361,9 @@ class Forwarder:
         """Apply reads, with the rights that their user has by now."""
         machine = self._machine
         access, time_ms = machine.access, max(time_ms, machine.last_timestamp_ms)
-        run.spell_out()
         if run.access_revision == access.revision:
-            return machine.apply_commands(run.commands, time_ms)
+            return run.execute(machine.keyspace, time_ms)
+        run.spell_out()
         if access.is_recreated(run.principal, since=run.access_revision):
             return [error_reply(ErrorCode.AUTH_REQUIRED)] * run.count
         return machine.apply_checked(run.commands, [(run.principal, run.count)], time_ms)

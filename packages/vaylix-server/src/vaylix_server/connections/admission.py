@@ -1,0 +1,117 @@
+"""Which commands of a `RequestRun` take the native path: those that no check would refuse.
+
+Every other command goes to the dispatcher by itself, which finds the reason and the reply.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from vaylix_protocol import GUARDS_MAX
+from vaylix_server.access import Permission
+from vaylix_server.connections.flow_control import VALUE_WEIGHT, WEIGHT_BYTES
+from vaylix_storage import encoded
+from vaylix_storage.commands import Atomic
+from vaylix_storage.operations import OPERATIONS
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from vaylix_server.access import KeyCover, Rights
+    from vaylix_server.commands.audited import RequestAudit
+    from vaylix_server.commands.caller import Caller
+    from vaylix_server.wire_protocols import RequestRun
+
+__all__ = ["NativeAdmission"]
+
+# With smaller frames any reply may be too large, and only the dispatcher's path deals with that.
+_REPLY_BYTES_MIN: Final = 4096
+_REVISIONS_SINCE: Final = OPERATIONS[Atomic].since
+_WRITES: Final[int] = encoded.WRITES
+_TRANSACTIONS: Final[int] = encoded.TRANSACTIONS
+_LINEARIZABLE_READS: Final[int] = encoded.LINEARIZABLE_READS
+_NEEDS_REVISIONS: Final[int] = encoded.NEEDS_REVISIONS
+
+
+class NativeAdmission:
+    """The admission of one connection; `audit` is given if every command is recorded."""
+
+    def __init__(self, caller: Caller, audit: RequestAudit | None) -> None:
+        self._caller = caller
+        self._services = services = caller.services
+        self._maintenance = services.maintenance
+        self._memory = services.memory
+        self._run_path = services.run_path
+        self._audit = audit
+        self._reply_bytes_max = 0
+        # Their audit events say more than a run knows, and a data engine has checks of its own.
+        is_special = audit is not None or services.engine is not None
+        self._never = (_TRANSACTIONS | _NEEDS_REVISIONS) if is_special else 0
+        self._has_revisions = False
+        self._confirms_reads = False
+        # `Admission.take`, and the rights for which it was made.
+        self._take: Callable[[bytes, int, int, int, bool], encoded.Span | None] | None = None
+        self._rights: Rights | None = None
+
+    def begin(self, reply_bytes_max: int) -> None:
+        """Admit commands from now on: the hello has decided how the connection is served."""
+        caller = self._caller
+        self._reply_bytes_max = reply_bytes_max
+        is_confirmed_later = caller.reads_at_leader or caller.is_served
+        self._confirms_reads = self._services.cluster is not None and not is_confirmed_later
+
+    def take(self, run: RequestRun, weight_max: int, *, reads_apart: bool) -> encoded.Span | None:
+        """Return the next commands that pass, None if the first does not; see `Admission.take`."""
+        caller = self._caller
+        if not caller.has_native_path or (self._audit is not None and not self._audit.accepts_runs):
+            return None
+        if caller.rights is not self._rights:
+            self._adopt(caller.rights)
+        take = self._take
+        if take is None:
+            return None
+        refused = self._refused_kinds()
+        span = take(run.commands, run.offset, weight_max, refused, reads_apart)
+        if span is not None and span.transaction_count and self._refuses_exec():
+            return take(run.commands, run.offset, weight_max, refused | _TRANSACTIONS, reads_apart)
+        return span
+
+    def _refused_kinds(self) -> int:
+        refused, path = self._never, self._run_path
+        if self._maintenance.is_on or self._memory.is_full or path.data_refusal is not None:
+            refused |= _WRITES | _TRANSACTIONS
+        if not self._has_revisions:
+            version = self._services.write_path.state_machine_version
+            self._has_revisions = version >= _REVISIONS_SINCE
+            refused |= 0 if self._has_revisions else _NEEDS_REVISIONS
+        if self._confirms_reads and path.read_gate.is_open:
+            # See `ConfirmedReads`.
+            refused |= _LINEARIZABLE_READS
+        return refused
+
+    def _refuses_exec(self) -> bool:
+        """Return whether an EXEC might be refused, which leaves its transaction open."""
+        return (self._caller.run_path.refusal() or self._run_path.read_gate.refusal) is not None
+
+    def _adopt(self, rights: Rights | None) -> None:
+        self._rights, self._take = rights, None
+        if rights is None or not encoded.IS_NATIVE or self._reply_bytes_max < _REPLY_BYTES_MIN:
+            return
+        limits = self._services.limits
+        self._take = encoded.Admission(
+            key_bytes_max=limits.key_bytes_max,
+            value_bytes_max=limits.value_bytes_max,
+            batch_keys_max=limits.batch_keys_max,
+            queue_max=limits.atomic_commands_max,
+            guards_max=GUARDS_MAX,
+            command_bytes_max=self._services.settings.max_request_payload_bytes,
+            reply_bytes_max=self._reply_bytes_max,
+            readable=_cover(rights.cover(Permission.READ)),
+            writable=_cover(rights.cover(Permission.WRITE)),
+            value_weight=VALUE_WEIGHT,
+            weight_bytes=WEIGHT_BYTES,
+        ).take
+
+
+def _cover(keys: KeyCover | None) -> encoded.Cover | None:
+    return None if keys is None else (keys.prefixes, keys.has_without_prefix)

@@ -1,0 +1,107 @@
+"""The hello of a connection, and its limits until the login.
+
+Until a client has logged in, one request at a time is decoded. The rest waits as received, still
+compressed, and the registry limits it for all such clients together.
+
+The handshake timeout is a deadline for the login, which refused commands and failed logins do not
+extend. An answered PING replaces it with the idle timeout, since monitors never log in. They keep
+all other limits, and the registry evicts them when it needs their connection slots.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+import vaylix_protocol as vtp
+from vaylix_server.cluster.network.wire import PEER_NAME
+from vaylix_server.connections.flow_control import unauthenticated_frame_bytes
+
+if TYPE_CHECKING:
+    from vaylix_server.commands.caller import Caller
+    from vaylix_server.connections.codec import SessionCodec
+    from vaylix_server.connections.idle_timer import IdleTimer
+    from vaylix_server.connections.registry import Member, SessionRegistry
+
+__all__ = ["Handshake"]
+
+
+class Handshake:
+    """Takes a session, which is the `member` of each call, from its start to its login."""
+
+    def __init__(
+        self, caller: Caller, codec: SessionCodec, timer: IdleTimer, registry: SessionRegistry
+    ) -> None:
+        self._caller = caller
+        self._settings = caller.services.settings
+        self._codec = codec
+        self._timer = timer
+        self._registry = registry
+        self.has_failed_login = False
+        # The deadline has passed during a login, which is therefore the last attempt.
+        self.is_overdue = False
+
+    def begin(self, member: Member) -> None:
+        """Start the deadline."""
+        self._timer.start(self._settings.handshake_timeout_seconds, is_deadline=True)
+        if not self._caller.is_authenticated:
+            self._limit(member)
+
+    def on_hello(self, member: Member, hello: vtp.ClientHello) -> tuple[bytes, str]:
+        """Return the answer, and why the connection must end; nothing if it is accepted."""
+        caller, codec, services = self._caller, self._codec, self._caller.services
+        # Another node takes no slot. It has to ask for its stream before the deadline.
+        is_peer = services.cluster is not None and hello.client_name == PEER_NAME
+        if not (is_peer or caller.is_local or codec.is_rejected or self._registry.admit(member)):
+            refusal = vtp.error_reply(vtp.ErrorCode.CONNECTION_SLOTS_CLOSED)
+            return codec.reject(refusal), "refused: all connections are in use"
+        answer = codec.accept(hello, services.new_server_id())
+        if codec.is_rejected:
+            return answer, "refused: unsupported protocol version"
+        if services.cluster is not None and hello.capabilities & vtp.Capabilities.LEADER_READS:
+            caller.reads_at_leader = True
+            caller.set_served(is_served=False)
+        if caller.is_authenticated and not is_peer:
+            self._lift_limits(member)
+        return answer, ""
+
+    def after_login(self, member: Member) -> bool:
+        """Act on the outcome of a login; return whether the connection may stay."""
+        if self._caller.is_authenticated:
+            self._lift_limits(member)
+            return True
+        self.has_failed_login = True
+        return not self.is_overdue
+
+    def after_ping(self, member: Member) -> None:
+        """Let a monitor stay, if the registry can evict it."""
+        if self._timer.is_deadline and self._registry.has_slot(member):
+            self._lift_deadline()
+
+    def note_waiting(self, member: Member, unread_bytes: int) -> None:
+        """Report to the registry how many bytes wait for a client without a login."""
+        waiting_bytes = 0
+        if not self._caller.is_authenticated:
+            if not self._codec.one_at_a_time:
+                # Its user was dropped, or it has logged out.
+                self._limit(member)
+            waiting_bytes = self._codec.buffered_bytes + unread_bytes
+        self._registry.note_waiting(member, waiting_bytes)
+
+    def _limit(self, member: Member) -> None:
+        self._codec.one_at_a_time = True
+        self._codec.limit_input(unauthenticated_frame_bytes(self._settings))
+        self._registry.note_unauthenticated(member)
+        self._timer.start(self._settings.handshake_timeout_seconds, is_deadline=True)
+
+    def _lift_limits(self, member: Member) -> None:
+        self._codec.one_at_a_time = False
+        self._codec.limit_input(vtp.FRAME_BYTES_MAX)
+        self._registry.note_login(member)
+        self.has_failed_login = self.is_overdue = False
+        self._lift_deadline()
+
+    def _lift_deadline(self) -> None:
+        """Replace the deadline for the login with the idle timeout, if there is one."""
+        self._timer.stop()
+        if (limit_seconds := self._settings.idle_timeout_seconds) is not None:
+            self._timer.start(limit_seconds)

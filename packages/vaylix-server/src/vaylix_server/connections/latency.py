@@ -1,0 +1,62 @@
+"""Measures the requests of one connection, for the histograms and as slow commands.
+
+The time of all requests that are answered together counts for each of them.
+"""
+
+from __future__ import annotations
+
+# Not the time of the loop, which does not advance during a callback.
+from time import monotonic
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from vaylix_server.commands.audited import RequestAudit
+    from vaylix_server.commands.services import Services
+    from vaylix_server.write.run import Run
+
+__all__ = ["Latency"]
+
+
+class Latency:
+    """Times are those of `time.monotonic`."""
+
+    def __init__(self, services: Services, audit: RequestAudit | None) -> None:
+        self._metrics = services.metrics
+        self._slow_seconds = services.settings.slow_command_threshold_ms / 1000
+        self._audit = audit
+        # The type of the last request that may have been answered at once.
+        self.kind: type[object] | None = None
+        # How many requests were submitted or started, and so are measured when they end.
+        self.deferred_count = 0
+
+    def answered_count(self) -> int:
+        """Return a number that grows by each request that is answered at once."""
+        return self._metrics.requests - self.deferred_count
+
+    def note_answered(self, started: float, count: int) -> None:
+        """Record requests that were answered without a run."""
+        histograms, kind = self._metrics.histograms, self.kind
+        if not count or kind is None or (histograms is None and not self._slow_seconds):
+            return
+        seconds = monotonic() - started
+        if histograms is not None:
+            histograms.note_requests(kind, seconds, count)
+        if 0 < self._slow_seconds <= seconds:
+            self._note_slow(kind, seconds, count)
+
+    def note_settled(self, run: Run) -> None:
+        """Record the commands of a run."""
+        histograms = self._metrics.histograms
+        if histograms is None and not self._slow_seconds:
+            return
+        seconds = monotonic() - run.started
+        if histograms is not None:
+            for kind, count in run.kinds().items():
+                histograms.note_requests(kind, seconds, count)
+        if 0 < self._slow_seconds <= seconds:
+            self._note_slow(run.last_kind, seconds, run.count)
+
+    def _note_slow(self, kind: type[object], seconds: float, count: int) -> None:
+        self._metrics.slow_commands += count
+        if self._audit is not None:
+            self._audit.slow(kind, seconds, count)
