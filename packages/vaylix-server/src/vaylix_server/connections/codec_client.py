@@ -72,9 +72,7 @@ class CodecClient:
     @property
     def accepts_runs(self) -> bool:
         """See `Client`."""
-        caller = self._caller
-        has_fast_path = caller.fast_path_gets is not None or caller.fast_path_sets is not None
-        return has_fast_path and self._services.engine is None
+        return self._caller.has_native_path and self._services.engine is None
 
     def has_user(self, username: str) -> bool:
         """See `Client`."""
