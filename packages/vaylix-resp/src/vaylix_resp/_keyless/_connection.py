@@ -105,6 +105,11 @@ def select(_connection: Connection, arguments: list[bytes]) -> Value:
     return OK
 
 
+def read_mode(_connection: Connection, _arguments: list[bytes]) -> Value:
+    """READONLY and READWRITE, which change nothing: every node serves every command."""
+    return OK
+
+
 def client(connection: Connection, arguments: list[bytes]) -> Value:
     """CLIENT ID, GETNAME, SETNAME and SETINFO; nothing shows the last, so it is not kept."""
     match [arguments[1].upper(), *arguments[2:]]:

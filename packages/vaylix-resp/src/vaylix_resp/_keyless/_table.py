@@ -106,6 +106,8 @@ _ALL: Final = (
     KeylessCommand("PING", -1, "connection", _FAST, connection.ping),
     KeylessCommand("ECHO", 2, "connection", _FAST, connection.echo),
     KeylessCommand("SELECT", 2, "connection", _FAST, connection.select),
+    KeylessCommand("READONLY", 1, "connection", _FAST, connection.read_mode),
+    KeylessCommand("READWRITE", 1, "connection", _FAST, connection.read_mode),
     KeylessCommand("CLIENT", -2, "connection", (), connection.client),
     KeylessCommand("SCAN", -2, "generic", ("readonly",), exchange=keyspace.scan),
     KeylessCommand("KEYS", 2, "generic", ("readonly",), exchange=keyspace.keys),
