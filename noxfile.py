@@ -509,5 +509,12 @@ def image(session: nox.Session) -> None:
     session.run("pytest", *(session.posargs or ["tests/image"]))
 
 
+@nox.session(default=False)
+def redis_clients(session: nox.Session) -> None:
+    """Run Redis clients for Node.js and Go against a server; needs `npm` and `go`."""
+    _sync(session, "test")
+    session.run("pytest", *(session.posargs or ["tests/redis_clients"]))
+
+
 if __name__ == "__main__":
     nox.main()
