@@ -1,4 +1,4 @@
-"""The recipes of docs/operations.md and docs/migration.md, run as they are written there.
+"""The recipes of the pages for operators, run as they are written there.
 
 Each section with fenced blocks has a scenario. It prepares what the recipe needs, runs the blocks
 in order, and checks what the text around them promises. Only the directories are moved below that
@@ -43,7 +43,8 @@ from vaylix_storage.logical_backup import (
 pytestmark = pytest.mark.long
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGES = [ROOT / "docs" / name for name in ("operations.md", "migration.md")]
+TOPICS = ("running", "cluster", "backup", "security", "monitoring", "migration")
+PAGES = [ROOT / "docs" / f"{topic}.md" for topic in TOPICS]
 FORMAT_3 = ROOT / "packages/vaylix-storage/tests/data/format3"
 PROGRAMS = Path(sys.executable).parent
 # What a machine has before anybody follows a recipe.
@@ -250,7 +251,7 @@ def damage(segment: Path) -> None:
     segment.write_bytes(content)
 
 
-# The scenarios, in the order of the pages
+# The scenarios
 
 
 def run(recipe: Recipe) -> None:
@@ -578,4 +579,4 @@ def test_a_recipe_does_what_the_page_says(heading: str, tmp_path: Path) -> None:
 
 
 def test_every_block_of_the_pages_belongs_to_a_scenario() -> None:
-    assert list(steps_by_section()) == list(SCENARIOS)
+    assert steps_by_section().keys() == SCENARIOS.keys()

@@ -1,4 +1,4 @@
-"""Every row of the table of flags and commands in docs/operations.md does what it says."""
+"""Every row of the table of flags and commands in docs/running.md does what it says."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from vaylix_server.testing import ServerProcess, SocketClient, free_ports
 pytestmark = pytest.mark.long
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGE = (ROOT / "docs" / "operations.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs" / "running.md").read_text(encoding="utf-8")
 FORMAT_3 = ROOT / "packages/vaylix-storage/tests/data/format3/c_users_roles"
 SECTION = PAGE.partition("## The flags and commands of an operator\n")[2].partition("\n## ")[0]
 ROWS = dict(re.findall(r"^\| (.*?) \| `(.*)` \|$", SECTION, re.MULTILINE))

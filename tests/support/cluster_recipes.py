@@ -1,4 +1,4 @@
-"""The scenarios of the recipes for clusters in docs/operations.md."""
+"""The scenarios of the recipes in docs/cluster.md."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class Machines:
 
     def bootstrap(self) -> int:
         """Start a, b and c as the page says; return the number of the leader."""
-        line = self.recipe.server_lines("Cluster")[0]
+        line = self.recipe.server_lines("Start a cluster")[0]
         for number, name in enumerate("abc", 1):
             self.start(number, line.replace("--node-id a", f"--node-id {name}"))
         return self.leader()
@@ -162,7 +162,7 @@ def recover(recipe: Recipe) -> None:
         assert "nothing was changed" in dry_run.stderr
         result = recipe.sh()
         assert result.returncode == 0, result.stderr
-        line = recipe.server_lines("Cluster")[0]
+        line = recipe.server_lines("Start a cluster")[0]
         machines.start(1, line, recipe.path("/var/lib/vaylix"))
         assert machines.leader() == 1
         assert members(machines.client(1)) == {"a": "true"}
@@ -233,7 +233,7 @@ def add_read_replica(recipe: Recipe) -> None:
 
 
 CLUSTER_SCENARIOS: Mapping[str, Callable[[Recipe], None]] = {
-    "Cluster": bootstrap,
+    "Start a cluster": bootstrap,
     "Grow a server into a cluster": grow,
     "Replace a node that is lost": replace_node,
     "Recover from quorum loss": recover,
