@@ -487,11 +487,16 @@ def minimums(session: nox.Session) -> None:
 @nox.session(default=False, venv_backend="none")
 def build(session: nox.Session) -> None:
     """Build a wheel and an sdist of each package; install them, and the repository, in all ways."""
+    _require_compiler(session)
     dist = ROOT / "dist"
     shutil.rmtree(dist, ignore_errors=True)
     for package in PACKAGES:
+        # The wheel is built from the sdist, which shows that the sdist has all native sources.
         session.run(
-            "uv", "build", "--quiet", f"--package={package}", "--out-dir=dist", external=True
+            *("uv", "build", "--quiet", f"--package={package}", f"--out-dir={dist}"),
+            f"--python={sys.executable}",
+            env=_MUST_COMPILE | {"VAYLIX_BUILD": "full"},
+            external=True,
         )
     session.run(sys.executable, "scripts/try_installs.py", str(dist), external=True)
 

@@ -12,7 +12,10 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+import tarfile
 import tempfile
+import tomllib
+import zipfile
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -21,6 +24,7 @@ PACKAGES = sorted(path.parent.name for path in ROOT.glob("packages/*/pyproject.t
 COMMANDS = ["vaylix", "vaylix-bench", "vaylix-client", "vaylix-tui"]
 # The last pip of Debian 12 and the first that a new environment of Python 3.11 had.
 OLD_PIP = "pip==22.3.1"
+SOURCE_SUFFIXES = (".py", ".pyi", ".pyx", ".pxi", ".pxd", ".h", ".lua")
 WITHOUT_COMPILER = "pip install, from sdists and without a compiler"
 
 
@@ -80,6 +84,30 @@ def check_whole(home: Path) -> None:
         run(home / "bin" / "python", "-c", f"import {name}")
     listed = run(home / "bin" / "vaylix", "plugins", "list")
     assert "vaylix-resp" in listed, listed
+
+
+def check_archives(dist: Path) -> None:
+    """Fail unless each sdist has all sources, and each wheel all compiled modules."""
+    for package in PACKAGES:
+        home = ROOT / "packages" / package
+        project = tomllib.loads((home / "pyproject.toml").read_text(encoding="utf-8"))
+        stem = f"{package.replace('-', '_')}-{project['project']['version']}"
+        with tarfile.open(dist / f"{stem}.tar.gz") as sdist:
+            packed = {name.removeprefix(f"{stem}/") for name in sdist.getnames()}
+        sources = {
+            str(path.relative_to(home))
+            for path in home.glob("src/**/*")
+            if path.suffix in SOURCE_SUFFIXES
+        }
+        assert sources <= packed, f"the sdist of {package} lacks {sorted(sources - packed)}"
+        (path,) = dist.glob(f"{stem}-*.whl")
+        with zipfile.ZipFile(path) as wheel:
+            built = {name.partition(".")[0] for name in wheel.namelist() if name.endswith(".so")}
+        compiled = [name for name in sources if name.endswith(".pyx")]
+        compiled += project["tool"].get("vaylix", {}).get("mypyc", [])
+        modules = {name.removeprefix("src/").partition(".")[0] for name in compiled}
+        assert modules <= built, f"{path.name} lacks {sorted(modules - built)}"
+    print("sdists and wheels are complete", flush=True)
 
 
 def try_packages(work: Path, dist: Path) -> None:
@@ -211,6 +239,7 @@ def main() -> None:
             try_git(work)
             return
         dist = Path(sys.argv[1]).resolve()
+        check_archives(dist)
         from_dist = (try_everything, try_packages, try_oldest, try_plugins)
         trials = [
             *(pool.submit(way, work, dist) for way in from_dist),
