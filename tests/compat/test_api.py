@@ -2,6 +2,7 @@
 
 import subprocess
 import sys
+from importlib.metadata import version
 from pathlib import Path
 
 import pytest
@@ -24,6 +25,12 @@ CONTRADICTIONS = {
     *(
         f"{release} [module vaylix_server] Settings(): "
         "the default of `max_connections` was 256 and is 4096"
+        for release in ("3ed27ce", "79324c4")
+    ),
+    # A hello states the version of the package, and no server acts on it.
+    *(
+        f"{release} [module vaylix_protocol] ConnectionSettings(): "
+        f"the default of `client_version` was '0.10.0' and is '{version('vaylix-protocol')}'"
         for release in ("3ed27ce", "79324c4")
     ),
     # The releases name the first argument differently. Both keywords are accepted.

@@ -121,5 +121,5 @@ def test_only_the_right_answer_is_good(kind, reply, request_id, said):
     assert said in line
     hello, request = heard.result()
     assert (hello.client_name, hello.auth_intent) == ("vaylix-healthcheck", False)
-    assert hello.client_version == version("vaylix-server")
+    assert hello.client_version == version("vaylix-protocol")
     assert request.command == (vtp.Ping() if kind == "liveness" else vtp.Health())

@@ -50,6 +50,14 @@ def test_the_installed_version_is_the_written_one(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", PROJECTS)
+def test_the_newest_version_in_the_changelog_is_the_written_one(name: str) -> None:
+    changelog = (ROOT / "packages" / name / "CHANGELOG.md").read_text(encoding="utf-8")
+    versions = re.findall(r"^## ([\d.]+)$", changelog, re.MULTILINE)
+    assert versions[0] == PROJECTS[name]["project"]["version"]
+    assert versions == sorted(set(versions), key=numbers, reverse=True)
+
+
+@pytest.mark.parametrize("name", PROJECTS)
 def test_a_package_is_complete(name: str) -> None:
     home = ROOT / "packages" / name
     module = home / "src" / name.replace("-", "_")

@@ -94,7 +94,7 @@ def vaylix_data_engines() -> list[DataEngine]:  # type: ignore[empty-body]
 def vaylix_wire_protocols() -> list[WireProtocol]:  # type: ignore[empty-body]
     """Return protocols for clients; `--listen NAME=HOST:PORT` serves one beside VTP2.
 
-    Since 0.10. Example:
+    Since 0.11. Example:
 
         @hookimpl
         def vaylix_wire_protocols():

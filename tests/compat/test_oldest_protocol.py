@@ -1,0 +1,101 @@
+"""The client works with the oldest vaylix-protocol that its range allows."""
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tomllib
+from pathlib import Path
+
+import pytest
+
+from compat.record import export, git
+from vaylix_server.testing import ServerProcess
+
+pytestmark = pytest.mark.long
+
+ROOT = Path(__file__).resolve().parents[2]
+PROTOCOL, CLIENT = "packages/vaylix-protocol", "packages/vaylix-client"
+# The versions of vaylix-protocol before that of the checkout, oldest first.
+RELEASES = {"0.10.0": "79324c418507699d39e764601490e34818e3e889"}
+PROGRAM = """
+import asyncio, importlib, pkgutil, sys
+import vaylix_client, vaylix_protocol
+
+for package in (vaylix_client, vaylix_protocol):
+    assert package.__file__.startswith(sys.argv[2]), package.__file__
+for module in pkgutil.walk_packages(vaylix_client.__path__, "vaylix_client."):
+    if not module.name.endswith("__main__"):
+        importlib.import_module(module.name)
+
+async def main():
+    async with await vaylix_client.connect(sys.argv[1]) as client:
+        async with client.lock("lock", ttl=60) as lock, client.transaction() as tx:
+            tx.check(lock)
+            tx.set("key", "value")
+        assert (await client.add("count", 2)).value == 2
+        async for item in client.watch("key"):
+            print(item.value)
+            break
+
+asyncio.run(main())
+"""
+
+
+def project(package: str) -> dict:
+    return tomllib.loads((ROOT / package / "pyproject.toml").read_text(encoding="utf-8"))["project"]
+
+
+def numbers(version: str) -> list[int]:
+    return [int(part) for part in f"{version}.0".split(".")[:3]]
+
+
+def oldest_allowed() -> str:
+    (floor,) = re.findall(r"vaylix-protocol>=([\d.]+)", " ".join(project(CLIENT)["dependencies"]))
+    known = [*RELEASES, project(PROTOCOL)["version"]]
+    found = [version for version in known if numbers(version) == numbers(floor)]
+    assert found, f"{floor} is missing from RELEASES"
+    return found[0]
+
+
+def install(protocol_version: str, work: Path) -> Path:
+    """Install the client and that protocol package into a folder, and return the folder."""
+    # Copies, because uv would reuse an uncompiled build of the checkout for other installations.
+    unneeded = shutil.ignore_patterns("tests", "benchmarks", "__pycache__")
+    shutil.copytree(ROOT / CLIENT, work / CLIENT, ignore=unneeded)
+    if commit := RELEASES.get(protocol_version):
+        if git("rev-parse", "--is-shallow-repository").strip() == b"true":
+            pytest.skip("this shallow clone lacks the release")
+        export(commit, work, PROTOCOL)
+    else:
+        shutil.copytree(ROOT / PROTOCOL, work / PROTOCOL, ignore=unneeded)
+    if not shutil.which("uv"):
+        pytest.skip("uv is not installed")
+    target = work / "installed"
+    options = ["--no-deps", "--no-sources", f"--python={sys.executable}", f"--target={target}"]
+    subprocess.run(
+        ["uv", "pip", "install", *options, work / CLIENT, work / PROTOCOL],
+        cwd=work,
+        env=os.environ | {"VAYLIX_BUILD": "python"},
+        check=True,
+    )
+    assert (target / f"vaylix_protocol-{protocol_version}.dist-info").is_dir()
+    return target
+
+
+def use_client(installed: Path, port: int) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(
+        [sys.executable, "-c", PROGRAM, f"vaylix://vaylix:vaylix@127.0.0.1:{port}", installed],
+        env=os.environ | {"PYTHONPATH": str(installed)},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+
+
+def test_the_client_works_with_the_oldest_protocol_that_it_allows(tmp_path: Path) -> None:
+    installed = install(oldest_allowed(), tmp_path)
+    with ServerProcess(tmp_path / "data") as server:
+        finished = use_client(installed, server.address[1])
+    assert (finished.returncode, finished.stdout) == (0, "b'value'\n"), finished.stderr
