@@ -24,7 +24,7 @@ PACKAGES = sorted(path.parent.name for path in ROOT.glob("packages/*/pyproject.t
 COMMANDS = ["vaylix", "vaylix-bench", "vaylix-client", "vaylix-tui"]
 # The last pip of Debian 12 and the first that a new environment of Python 3.11 had.
 OLD_PIP = "pip==22.3.1"
-SOURCE_SUFFIXES = (".py", ".pyi", ".pyx", ".pxi", ".pxd", ".h", ".lua")
+SOURCE_SUFFIXES = (".py", ".pyi", ".pyx", ".pxi", ".pxd", ".h", ".lua", ".tcss")
 WITHOUT_COMPILER = "pip install, from sdists and without a compiler"
 
 
@@ -222,13 +222,15 @@ def try_option(work: Path) -> None:
 
 
 def try_tool(work: Path) -> None:
-    """Install the commands alone, as `uv tool` does."""
+    """Install the commands alone, as `uv tool` does, and run one as `uvx` does."""
     commands, tools = work / "commands", work / "tools"
     url = f"git+{ROOT.as_uri()}"
     run("uv", "tool", "install", url, UV_TOOL_DIR=str(tools), UV_TOOL_BIN_DIR=str(commands))
     assert sorted(path.name for path in commands.iterdir()) == COMMANDS
     do_main_job(tools / "vaylix", ROOT / "README.md", commands / "vaylix")
     print("uv tool install git+URL works", flush=True)
+    run("uv", "tool", "run", "--isolated", f"--from={url}", "vaylix", "--version")
+    print("uvx --from git+URL works", flush=True)
 
 
 def main() -> None:

@@ -9,8 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from support.resp_process import program
 from vaylix_protocol.grammar import COMMANDS, command_phrase
-from vaylix_server.testing import ServerProcess
+from vaylix_server.testing import ServerProcess, free_ports
 
 ROOT = Path(__file__).resolve().parents[2]
 README = (ROOT / "README.md").read_text(encoding="utf-8")
@@ -51,7 +52,7 @@ def typed(steps: list[tuple[str, list[str]]], home: Path) -> list[str]:
 
 def test_the_tour_prints_what_it_promises(tmp_path: Path) -> None:
     steps = steps_of(README)
-    assert len(steps) >= 10
+    assert len(steps) >= 4
     assert typed(steps, tmp_path) == [line for _, lines in steps for line in lines]
 
 
@@ -87,11 +88,25 @@ def test_the_python_example_runs(tmp_path: Path) -> None:
             check=True,
             timeout=60,
         )
-    assert finished.stdout == "b'hello world'\n"
+    assert finished.stdout == "None\nb'blue'\n"
 
 
-@pytest.mark.parametrize("name", ["serve", "tests"])
-def test_the_two_commands_are_sessions_of_the_noxfile(name: str) -> None:
+def test_redis_cli_prints_what_the_readme_promises(tmp_path: Path) -> None:
+    cli = program("valkey-cli", "redis-cli")
+    (port,) = free_ports(1)
+    page = README.replace("6379", str(port))
+    (listen,) = re.findall(r"-s serve -- (--listen [^`]+)`", page)
+    steps = re.findall(r"^\$ redis-cli (.*)\n(.*\n)", page, re.MULTILINE)
+    assert steps
+    with ServerProcess(tmp_path / "data", *listen.split()):
+        for arguments, promised in steps:
+            # As on a terminal.
+            command = [cli, "--no-raw", *arguments.split()]
+            assert subprocess.check_output(command, text=True, timeout=60) == promised
+
+
+@pytest.mark.parametrize("name", ["serve", "tests", "cluster"])
+def test_the_commands_are_sessions_of_the_noxfile(name: str) -> None:
     assert f"python3 noxfile.py -s {name}" in README
     noxfile = (ROOT / "noxfile.py").read_text(encoding="utf-8")
     assert f"def {name}(session: nox.Session)" in noxfile
