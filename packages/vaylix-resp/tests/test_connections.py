@@ -100,6 +100,8 @@ async def test_a_size_limit_names_its_flag_and_keeps_the_connection(tmp_path, is
             ("APPEND k " + "v" * 17, "value-bytes"),
             ("MSET a 1 b 2 c 3", "keys-per-batch"),
             ("SET k " + "v" * 200, "request-payload-bytes"),
+            # Its request names the key twice.
+            ("DELIFEQ " + "k" * 150 + " v", "request-payload-bytes"),
         ]:
             if is_inline:
                 client.writer.write(command.encode() + b"\r\n")

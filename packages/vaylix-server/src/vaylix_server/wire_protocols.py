@@ -169,8 +169,8 @@ class Client(Protocol):
         """Carry out a command as this user, linearizably; `done` is called later.
 
         Reads and guards need no grant, and nothing is audited: the service asks `refusal` and calls
-        `record` for the commands that the client has sent. After SRV-035 and SRV-005 the outcome
-        of a write is unknown. It works after the connection has closed, too.
+        `record` for the commands that the client has sent. After an error whose outcome is
+        unknown, such as SRV-035, a write may have happened. It works on a closed connection, too.
         """
 
     def record(self, name: str, refusal: ErrorReply | None = None) -> None:

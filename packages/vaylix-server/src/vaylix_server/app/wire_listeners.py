@@ -108,6 +108,7 @@ class WireListeners:
     ) -> Session | None:
         """Return the session of a new connection; None if the plugin has failed."""
         caller = Caller(services)
+        caller.speaks_vtp2 = False
         # Its clients know nothing of leaders.
         caller.set_served(is_served=True)
         client = CodecClient(caller, protocol.name)

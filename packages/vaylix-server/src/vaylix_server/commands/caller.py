@@ -52,6 +52,8 @@ class Caller:
         # Whether the operating system authenticated the client, so that it needs no login.
         self.is_local = False
         self.may_log_in = True
+        # False on the port of a plugin.
+        self.speaks_vtp2 = True
         # Whether the client wants no data of a node that does not lead.
         self.reads_at_leader = False
         # Whether any node serves it like the leader, and where its runs go; see `set_served`.
@@ -115,8 +117,8 @@ class Caller:
             self.is_served, self.run_path = True, cluster.forwarding.forwarder.path
 
     def set_behind_gap(self, *, is_behind: bool) -> None:
-        """Begin or end the refusal of writes."""
-        self.is_behind_gap = is_behind
+        """Begin or end the refusal of writes, which only VTP2 has; see `Session`."""
+        self.is_behind_gap = is_behind and self.speaks_vtp2
         self._choose_path()
 
     def readable_by(self, principal: Principal) -> KeyCover | None:

@@ -22,7 +22,6 @@ from vaylix_server.commands.spec import DataCommand, ServerCommand
 from vaylix_server.commands.table import COMMANDS
 from vaylix_server.limits.memory import may_grow
 from vaylix_server.state.machine import BASELINE_VERSION
-from vaylix_server.write.not_executed import OUT_OF_ORDER
 from vaylix_storage.commands import Atomic, Command, Ping, ReadPrefix
 from vaylix_storage.operations import is_write
 
@@ -71,10 +70,7 @@ class Dispatcher:
         if self._bucket is not None and not self._bucket.has_token(self._services.loop.time()):
             return error_reply(ErrorCode.RATE_LIMITED)
         command = record.translate(request.command)
-        refusal = self._refuse_data(record, command, request, None, command)
-        if refusal is None and self._caller.is_behind_gap and is_write(command):
-            return OUT_OF_ORDER
-        return refusal
+        return self._refuse_data(record, command, request, None, command)
 
     def may_be_obsolete(self, request: Request, refusal: ErrorReply) -> bool:
         """Return whether a node that is current might admit the request."""
@@ -111,13 +107,24 @@ class Dispatcher:
         if refusal is not None:
             return refusal
         if request.payload_bytes > self._payload_bytes_max:
-            return End(f"{ErrorCode.QUOTA_EXCEEDED.code}: {request.payload_bytes} payload bytes")
+            return self._refuse_size(request.payload_bytes)
         services.metrics.requests += 1
         if services.settings.log_requests:
             self._log_request(request)
         if self._caller.is_served:
             return self._freshness.decide(request, self._check)
         return self._check(request)
+
+    def _refuse_size(self, payload_bytes: int) -> Action:
+        code = ErrorCode.QUOTA_EXCEEDED
+        if self._caller.speaks_vtp2:
+            return End(f"{code.code}: {payload_bytes} payload bytes")
+        # The size is that in VTP2, which the codec of a plugin cannot know.
+        why = (
+            f"{payload_bytes} bytes in a request exceed the limit of {self._payload_bytes_max}; "
+            "send less, or raise --max-request-payload-bytes"
+        )
+        return ErrorReply(code.code, code.title, why)
 
     def _check(self, request: Request) -> Action:
         command = request.command

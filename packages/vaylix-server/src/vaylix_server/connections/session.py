@@ -15,6 +15,9 @@ Gaps
 When a write of a served connection fails or has an unknown outcome, the rest of its pipeline must
 not be applied without it. So writes are refused until the session has no input left, also not in
 its socket: only what arrives after that can be a reaction to the error.
+
+On the port of a plugin only writes that were submitted already are refused. Its clients may share a
+connection among independent callers, whose input never ends, so they would be refused for ever.
 """
 
 from __future__ import annotations
