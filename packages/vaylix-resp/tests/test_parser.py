@@ -137,10 +137,10 @@ def test_one_call_decodes_a_bounded_number_of_commands():
     assert codec.receive_data(b"")[1:] == [vtp.ConnectionClosed()]
 
 
-def test_an_unknown_outcome_is_an_error_that_no_client_repeats():
+@pytest.mark.parametrize("code", ["ENG-002", "SRV-005", "SRV-035", "SRV-036"])
+def test_an_unknown_outcome_is_an_error_that_says_so_and_that_no_client_repeats(code):
     conversation = Conversation()
     (request,) = conversation.codec.receive_data(encoded("INCR k"))
-    in_doubt = vtp.error_reply(vtp.ErrorCode.ACK_TIMEOUT, n=1, mode="majority")
-    reply = conversation.codec.send_reply(request.request_id, in_doubt)
-    assert (reply[:5], reply[-11:]) == (b"-ERR ", b"[SRV-035]\r\n")
+    reply = conversation.codec.send_reply(request.request_id, vtp.ErrorReply(code, "", "why"))
+    assert reply == f"-ERR outcome unknown: why [{code}]\r\n".encode()
     assert conversation.feed(b"PING\n").output == b"+PONG\r\n"

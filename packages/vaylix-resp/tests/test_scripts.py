@@ -8,7 +8,7 @@ import hashlib
 import pytest
 
 from support.resp import Failure, serve_resp, serve_valkey
-from vaylix_protocol import Ok
+from vaylix_protocol import ErrorCode, Ok
 from vaylix_protocol.grammar import parse_command
 
 INCR = "return redis.call('incr', KEYS[1])"
@@ -165,3 +165,10 @@ async def test_scripts_can_be_disabled(tmp_path):
         client = await server.login()
         for reply in await client.ask_all("EVAL return 0", "EVALSHA x 0", "SCRIPT LOAD return"):
             assert "--resp-scripts" in reply.text
+
+
+async def test_a_script_without_keys_meets_the_rate_limit(tmp_path):
+    async with serve_resp(tmp_path, requests_per_second=0.001, request_burst=2) as server:
+        client = await server.login()
+        assert await client.ask("EVAL return 0") is None
+        assert ErrorCode.RATE_LIMITED.code in (await client.ask("EVAL return 0")).text

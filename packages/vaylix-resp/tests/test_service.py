@@ -267,7 +267,7 @@ async def test_scripts_of_a_batch_reach_their_runner_together_and_in_turn(tmp_pa
         jobs = [Command(runner.script("INCR n")) for _ in range(3)]
         jobs += [Exec([runner.script("INCR n"), call("INCR n"), runner.script("INCR n")])]
         assert await asyncio.gather(*map(bench.submit, jobs)) == [1, 2, 3, [4, 5, 6]]
-        assert runner.batches == [4, 1]
+        assert runner.batches == [3, 1, 1]
 
 
 async def test_a_slow_job_delays_only_jobs_that_write_and_name_its_keys(tmp_path):

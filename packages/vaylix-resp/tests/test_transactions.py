@@ -7,7 +7,8 @@ import pytest
 
 import vaylix_protocol as vtp
 from support.resp import NULL_ARRAY, serve_resp
-from vaylix_resp import _transaction
+from vaylix_resp import _batch, _transaction
+from vaylix_resp._scripts.runner import Scripts
 
 
 async def login_with(server, **patterns):
@@ -145,3 +146,41 @@ async def test_the_audit_log_has_the_commands_that_the_client_sent(tmp_path):
         ("INCR", "error"),
         ("EXEC", "ok"),
     ]
+
+
+async def test_a_client_whose_user_was_dropped_within_multi_can_log_in_again(tmp_path):
+    async with serve_resp(tmp_path) as server:
+        client = await login_with(server, write="*")
+        assert await client.ask_all("MULTI", "SET k v") == ["OK", "QUEUED"]
+        assert await (await server.memory.login()).ask(vtp.DropUser("ann")) == vtp.Ok()
+        assert (await client.ask("EXEC")).word == "NOAUTH"
+        assert await client.ask_all("AUTH vaylix vaylix", "GET k") == ["OK", None]
+
+
+async def test_a_transaction_ends_at_the_script_with_which_its_reply_is_too_large(
+    tmp_path, monkeypatch
+):
+    run, sources = Scripts.run, []
+
+    async def noting(self, excerpt, scripts):
+        sources.extend(script.source for _, script in scripts)
+        return await run(self, excerpt, scripts)
+
+    monkeypatch.setattr(Scripts, "run", noting)
+    monkeypatch.setattr(_batch, "REPLY_BYTES_MAX", 1000)
+    async with serve_resp(tmp_path) as server:
+        client = await server.login()
+        for source in (b"return ('x'):rep(600)", b"return {err = ('x'):rep(600)}"):
+            *_, end = await client.ask_all("MULTI", "SET k v", *[["EVAL", source, 0]] * 9, "EXEC")
+            assert "more than 1000 bytes" in end.text
+            assert (sources.count(source), await client.ask("GET k")) == (2, None)
+
+
+async def test_the_flags_that_the_manual_names_allow_a_transaction_on_many_keys(tmp_path):
+    limits = {"max_transaction_queue_len": 1003, "max_keys_per_batch": 1000}
+    async with serve_resp(tmp_path, **limits) as server:
+        client = await server.login()
+        # What Django's set_many sends.
+        store = ["MSET", *[word for key in range(1000) for word in (key, "v")]]
+        expiries = [f"EXPIRE {key} 1000" for key in range(1000)]
+        assert (await client.ask_all("MULTI", store, *expiries, "EXEC"))[-1] == ["OK", *[1] * 1000]

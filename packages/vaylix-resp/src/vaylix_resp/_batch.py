@@ -214,7 +214,7 @@ async def _read(
 async def _evaluate(jobs: Sequence[Pending], excerpt: Excerpt) -> list[list[Value] | None]:
     """Return the replies to the steps of each job; None where a watched key has changed."""
     replies: list[list[Value] | None] = []
-    # Consecutive scripts go to their runner together.
+    # Consecutive jobs that are one script each go to their runner together.
     scripts: list[tuple[Client, Script, list[Value]]] = []
     for job in jobs:
         if scripts and job.watched:
@@ -224,19 +224,29 @@ async def _evaluate(jobs: Sequence[Pending], excerpt: Excerpt) -> list[list[Valu
             continue
         values: list[Value] = []
         replies.append(values)
-        for step in job.steps:
-            if isinstance(step, Script):
-                scripts.append((job.client, step, values))
-                continue
-            if scripts:
-                await _run_scripts(scripts, excerpt)
-            values.append(excerpt.call(step.arguments) if isinstance(step, Call) else step.value)
+        if not job.is_exec and isinstance(job.steps[0], Script):
+            scripts.append((job.client, job.steps[0], values))
+            continue
+        if scripts:
+            await _run_scripts(scripts, excerpt)
+        await _evaluate_steps(job, excerpt, values)
     if scripts:
         await _run_scripts(scripts, excerpt)
-    if (size := max(map(reply_bytes, replies), default=0)) > REPLY_BYTES_MAX:
-        why = f"the reply would have {size} bytes, and may have {REPLY_BYTES_MAX}; ask for less"
-        raise _FailedError(over_quota(why))
     return replies
+
+
+async def _evaluate_steps(job: Pending, excerpt: Excerpt, values: list[Value]) -> None:
+    """Add the reply of each step. Checking their size only at the end could take gigabytes."""
+    size = 0
+    for step in job.steps:
+        if isinstance(step, Script):
+            await _run_scripts([(job.client, step, values)], excerpt)
+        else:
+            values.append(excerpt.call(step.arguments) if isinstance(step, Call) else step.value)
+        size += reply_bytes(values[-1:])
+        if size > REPLY_BYTES_MAX:
+            why = f"the reply would have more than {REPLY_BYTES_MAX} bytes; ask for less"
+            raise _FailedError(over_quota(why))
 
 
 async def _run_scripts(scripts: list[tuple[Client, Script, list[Value]]], excerpt: Excerpt) -> None:

@@ -5,14 +5,14 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol, TypeAlias
 
-from vaylix_resp._values import Encoded
+import vaylix_protocol as vtp
+from vaylix_resp._values import Encoded, Error
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    import vaylix_protocol as vtp
     from vaylix_resp._commands import DataCommand, Excerpt
-    from vaylix_resp._values import Error, Value
+    from vaylix_resp._values import Value
     from vaylix_server.wire_protocols import Client
 
 
@@ -89,6 +89,9 @@ def refusal_of(client: Client, step: Step) -> vtp.ErrorReply | None:
         for needed in step.command.needs(step.arguments):
             if (refusal := client.refusal(needed)) is not None:
                 return refusal
+    elif isinstance(step, Script) and not step.keys:
+        # The runner asks for each key. Without one, the rate limit and the audit log still count.
+        return client.refusal(vtp.Ping())
     return None
 
 
@@ -109,6 +112,8 @@ def reply_bytes(value: Value) -> int:
         return sum(map(reply_bytes, value)) + 8 * len(value)
     if isinstance(value, Encoded):
         return len(value.resp3)
+    if isinstance(value, Error):
+        return len(value.text)
     if isinstance(value, dict):
         return reply_bytes([*value, *value.values()])
     return 0

@@ -71,6 +71,9 @@ class Router:
         if not self.transaction.is_open and (found := direct(arguments)) is not None:
             return [self._outstanding.request(arguments, found)]
         if not self._client.is_authenticated:
+            if name in (b"EXEC", b"DISCARD"):
+                # Its user was dropped. AUTH is refused for as long as the transaction is open.
+                self.transaction.reset()
             _check_without_login(arguments)
         if self.transaction.takes(name):
             outcome = self.transaction.handle(arguments)

@@ -71,6 +71,8 @@ _REDIS_PREFIXES: Final = {
     "SRV-017": "NOPERM",
     "SRV-031": "WRONGPASS",
     "SRV-033": "READONLY",
+    # A write may have happened. No client library repeats a command after ERR.
+    **dict.fromkeys(("ENG-002", "SRV-005", "SRV-035", "SRV-036"), "ERR outcome unknown:"),
     "TRN-012": "ERR keys must be UTF-8; encode binary keys, for example in base64",
     "ENG-015": "ERR value is not an integer or out of range",
     "ENG-016": "ERR increment or decrement would overflow",

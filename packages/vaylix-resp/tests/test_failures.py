@@ -1,0 +1,139 @@
+"""Transactions, evaluated commands and scripts: with a data engine, on a follower, at a stop."""
+
+import asyncio
+from contextlib import asynccontextmanager, closing
+
+import pytest
+
+import vaylix_protocol as vtp
+from support.local_cluster import LocalCluster, lose_messages, until
+from support.resp import NULL_ARRAY, RespClient, RespServer
+from vaylix_replication.messages import Append, ReadIndexReply
+from vaylix_resp._scripts.runner import Scripts
+from vaylix_server import Settings
+from vaylix_server.interfaces import OutcomeUnknownError
+from vaylix_server.testing import MemoryEngine, serve_in_memory
+
+LISTEN = "resp=127.0.0.1:0"
+PASSWORD = "a-long-password-1"
+SCRIPT = ["EVAL", "return redis.call('INCR', KEYS[1])", 1, "n"]
+
+
+class Engine(MemoryEngine):
+    """Can lose its connection at a commit."""
+
+    stores_revisions = True
+    is_failing = False
+    failure_count = 0
+
+    async def meet(self, step):
+        if step == "commit" and self.is_failing:
+            self.failure_count += 1
+            raise OutcomeUnknownError("the connection was lost")
+
+
+@asynccontextmanager
+async def two_clients_of(engine, directory):
+    settings = Settings(listen=LISTEN, data_engine="in-memory", data_engine_url="unused")
+    async with serve_in_memory(directory, settings, extra_plugins=[engine]) as memory:
+        server = RespServer(memory)
+        first, second = await server.login(), await server.login()
+        with closing(first.writer), closing(second.writer):
+            yield first, second
+
+
+async def test_watch_evaluated_commands_and_scripts_work_in_front_of_a_data_engine(tmp_path):
+    engine = Engine()
+    async with two_clients_of(engine, tmp_path) as (client, other):
+        assert await client.ask_all("SET n 1 EX 1000", "APPEND n 0", SCRIPT) == ["OK", 2, 11]
+        transaction = "MULTI", "INCR n", SCRIPT, "RENAME n m", "EXEC"
+        assert await client.ask("WATCH n") == "OK"
+        assert await other.ask("INCR n") == 12
+        assert (await client.ask_all(*transaction))[-1] == NULL_ARRAY
+        assert (await client.ask_all("WATCH n", *transaction))[-1] == [13, 14, "OK"]
+        assert await client.ask("TTL m") > 0
+        assert {key: entry.value for key, entry in engine.entries.items()} == {b"m": b"14"}
+
+        await asyncio.gather(client.ask_all(*[SCRIPT] * 20), other.ask_all(*["INCR n"] * 20))
+        assert engine.entries[b"n"].value == b"40"
+
+
+@pytest.mark.parametrize(
+    "commands", [["INCR n"], ["APPEND n 1"], [SCRIPT], ["MULTI", "INCR n", "EXEC"]]
+)
+async def test_a_commit_that_a_data_engine_leaves_open_is_reported_and_not_repeated(
+    tmp_path, commands
+):
+    engine = Engine()
+    async with two_clients_of(engine, tmp_path) as (client, _):
+        engine.is_failing = True
+        *_, error = await client.ask_all(*commands)
+        assert error.text.startswith("ERR outcome unknown: ")
+        assert (error.text[-9:], engine.failure_count) == ("[SRV-005]", 1)
+
+
+async def test_a_server_that_stops_answers_the_script_that_runs(tmp_path, monkeypatch):
+    run, has_begun, goes_on = Scripts.run, asyncio.Event(), asyncio.Event()
+
+    async def held(*arguments):
+        has_begun.set()
+        await goes_on.wait()
+        return await run(*arguments)
+
+    monkeypatch.setattr(Scripts, "run", held)
+    async with serve_in_memory(tmp_path, Settings(listen=LISTEN)) as memory:
+        client = await RespServer(memory).login()
+        client.send(SCRIPT, "APPEND n 0")
+        await has_begun.wait()
+        idle = await RespServer(memory).login()
+        # The end of an idle connection shows that the stop has begun.
+        watcher = asyncio.create_task(idle.reader.read())
+        watcher.add_done_callback(lambda _: goes_on.set())
+    with closing(client.writer), closing(idle.writer):
+        assert await client.reader.read() == b":1\r\n:2\r\n"
+    async with serve_in_memory(tmp_path) as memory:
+        assert await (await memory.login()).ask(vtp.Get(b"n")) == vtp.Value(b"10")
+
+
+async def login_at(node, user, password):
+    address = node.server.listener_of("resp").address.split(":")
+    client = RespClient(*await asyncio.open_connection(*address))
+    assert await client.ask(["AUTH", user, password]) == "OK"
+    return client
+
+
+async def test_a_follower_that_lags_denies_nothing_and_then_serves_a_busy_connection(
+    tmp_path, monkeypatch
+):
+    settings = {"listen": LISTEN, "disable_auth": False, "replication_ack_timeout_ms": 1000}
+    async with LocalCluster(tmp_path, **settings) as cluster:
+        leader, follower, _ = await cluster.roles()
+        user = [vtp.CreateUser("ann", PASSWORD), vtp.CreateRole("app"), vtp.GrantRole("app", "ann")]
+        assert await leader.client.ask_all(user) == [vtp.Ok()] * 3
+        await until(lambda: knows_ann(follower))
+        ann = await login_at(follower, "ann", PASSWORD)
+        with closing(ann.writer):
+            lose_messages(monkeypatch, follower, lambda m: isinstance(m, Append | ReadIndexReply))
+            assert await leader.client.ask(vtp.GrantPermission("write", "*", "app")) == vtp.Ok()
+            _, error, end = await ann.ask_all("MULTI", "INCR n", "EXEC")
+            assert (error.word, error.text[-9:], end.word) == ("ERR", "[SRV-037]", "EXECABORT")
+            monkeypatch.undo()
+            await until(lambda: counts(ann))
+
+            # Half a command always waits, as where many callers share the connection.
+            assert await follower.ask(vtp.PauseReplication()) == vtp.Ok()
+            ann.writer.write(b"SET k 1\r\nSET k")
+            assert (await ann.receive()).text.endswith("[SRV-037]")
+            assert await follower.ask(vtp.ResumeReplication()) == vtp.Ok()
+            await cluster.roles()
+            ann.writer.write(b" 2\r\nSET k")
+            assert await ann.receive() == "OK"
+
+
+async def knows_ann(node):
+    return node.server.services.access.user("ann") is not None
+
+
+async def counts(client):
+    *_, end = await client.ask_all("MULTI", "INCR n", "EXEC")
+    return isinstance(end, list)
