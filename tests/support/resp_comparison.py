@@ -11,7 +11,7 @@ import vaylix_protocol as vtp
 import vaylix_resp
 from support.vtp2_comparison import result_of
 from vaylix_server.commands.handlers import atomic, data
-from vaylix_server.commands.translate import bounded, reply_of
+from vaylix_server.commands.translate import bounded, reply_bytes_max_of, reply_of
 from vaylix_server.connections.checked_requests import checked_request
 from vaylix_server.settings import Settings
 from vaylix_server.wire_protocols import Answer, Pause, RequestRun, ServiceContext
@@ -110,7 +110,7 @@ class Conversation:
             return b"", _REFUSAL
         command = logged = record.translate(request.command)
         if is_write(command):
-            logged = bounded(command, vtp.FRAME_BYTES_MAX)
+            logged = bounded(command, reply_bytes_max_of(vtp.FRAME_BYTES_MAX))
         checked = checked_request(request).command
         if isinstance(checked, vtp.InvalidPayload):
             return msgspec.msgpack.encode(logged), vtp.error_reply(checked.error_code)

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply
 from vaylix_server.commands.actions import Read, Submit
-from vaylix_server.commands.translate import bounded, reply_of
+from vaylix_server.commands.translate import bounded, reply_bytes_max_of, reply_of
 from vaylix_server.write.not_executed import not_executed
 from vaylix_server.write.run import Run
 
@@ -86,7 +86,7 @@ class Submission:
         if isinstance(action, Read):
             run.add_read(request.request_id, command)
         else:
-            write = bounded(command, vtp.FRAME_BYTES_MAX)
+            write = bounded(command, reply_bytes_max_of(vtp.FRAME_BYTES_MAX))
             run.add_write(request.request_id, write, request.payload_bytes)
         path.submit(run)
 
