@@ -18,6 +18,7 @@ from typing import Final
 
 import zstandard
 
+from vaylix_protocol._reply_cache import ReplyCache
 from vaylix_protocol.errors import ErrorCode, RemoteProtocolError
 
 __all__ = ["HEADERS_MAX", "PAUSE_BODIES_MAX", "WINDOW_BYTES_MAX", "Compressor", "Decompressor"]
@@ -61,9 +62,10 @@ class Compressor:
     The pause is one body, and doubles with each further failure, up to `PAUSE_BODIES_MAX`.
     """
 
-    __slots__ = ("_next_pause", "_pause_left")
+    __slots__ = ("_next_pause", "_of_replies", "_pause_left")
 
-    def __init__(self) -> None:
+    def __init__(self, *, of_replies: bool = False) -> None:
+        self._of_replies = of_replies
         self._pause_left = 0
         self._next_pause = 1
 
@@ -75,7 +77,7 @@ class Compressor:
         if self._pause_left:
             self._pause_left -= 1
             return None
-        payload = _compress(body)
+        payload = _REPLIES.compress(body) if self._of_replies else _compress(body)
         if len(payload) <= size - size // _GAIN_DIVISOR:
             self._next_pause = 1
             return payload
@@ -94,6 +96,9 @@ def _compress(body: bytes) -> bytes:
     payload = context.compress(body)
     idle.append(context)
     return payload
+
+
+_REPLIES: Final = ReplyCache(_compress)
 
 
 class Decompressor:

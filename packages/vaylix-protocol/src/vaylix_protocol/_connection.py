@@ -155,7 +155,7 @@ class Connection:
         self._settings = settings
         self._incoming = _Incoming.HELLO
         self._reader = FrameReader()
-        self._writer = FrameWriter()
+        self._writer = FrameWriter(of_replies=role is Role.SERVER)
         self._outstanding = Outstanding(settings.outstanding_max)
         self._negotiation: Negotiation | None = None
         self._said_hello = False

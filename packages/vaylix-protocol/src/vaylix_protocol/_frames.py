@@ -194,8 +194,8 @@ class FrameWriter:
 
     __slots__ = ("_compressor", "compression", "compression_threshold_bytes", "frame_bytes_max")
 
-    def __init__(self) -> None:
-        self._compressor = Compressor()
+    def __init__(self, *, of_replies: bool = False) -> None:
+        self._compressor = Compressor(of_replies=of_replies)
         self.compression = Compression.NONE
         self.compression_threshold_bytes = 0
         self.frame_bytes_max = FRAME_BYTES_MAX
