@@ -8,11 +8,11 @@ commands cost it one Python call.
 from __future__ import annotations
 
 import struct
-import zlib
 from enum import IntEnum
 from typing import Annotated, Final
 
 import msgspec
+from zlib_ng.zlib_ng import crc32
 
 __all__ = ["ENTRY_BYTES_MAX", "IDENTITY", "Batch", "BatchKind", "HardState"]
 
@@ -68,7 +68,7 @@ class Batch(msgspec.Struct, frozen=True, array_like=True, gc=False):
     ) -> Batch:
         """Make a batch and compute its checksum."""
         identity = IDENTITY.pack(first_index, count, term, kind, timestamp_ms)
-        checksum = zlib.crc32(payload, zlib.crc32(identity))
+        checksum = crc32(payload, crc32(identity))
         return cls(first_index, count, term, kind, timestamp_ms, payload, checksum)
 
     def verify(self) -> bool:
@@ -79,7 +79,7 @@ class Batch(msgspec.Struct, frozen=True, array_like=True, gc=False):
         identity = IDENTITY.pack(
             self.first_index, self.count, self.term, self.kind, self.timestamp_ms
         )
-        return zlib.crc32(self.payload, zlib.crc32(identity)) == self.checksum
+        return crc32(self.payload, crc32(identity)) == self.checksum
 
 
 class HardState(msgspec.Struct, frozen=True, gc=False):

@@ -50,12 +50,12 @@ from __future__ import annotations
 
 import struct
 from typing import TYPE_CHECKING, Final
-from zlib import crc32
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
+from zlib_ng.zlib_ng import crc32
 
 from vaylix_storage.format._batch import ENTRY_BYTES_MAX, IDENTITY, VOTE_BYTES_MAX, Batch, HardState
 from vaylix_storage.format._segment_parts import (
