@@ -69,7 +69,8 @@ async def test_old_containers_are_left_alone_during_a_snapshot(
 
 def test_what_a_backup_holds_is_collected_in_small_parts() -> None:
     """A million keys are a thousand lists: collected together, a stall of 50 ms."""
-    keyspace = Keyspace()
+    # The native table holds its sorted runs in no lists.
+    keyspace = Keyspace(native=False)
     for start in range(0, 300_000, 1000):
         keys = range(start, start + 1000)
         keyspace.apply([Set(b"%d" % key, b"v") for key in keys], 1, want_results=False)

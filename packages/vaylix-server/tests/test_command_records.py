@@ -91,6 +91,8 @@ def test_the_extensions_of_released_servers_are_listed_at_any_version():
 @pytest.fixture
 def from_next_version(monkeypatch):
     """Pretend that the next state machine version introduces three commands."""
+    # A new command is no native one at first.
+    monkeypatch.setattr("vaylix_server.vtp2.IS_NATIVE", False)
     for kind in (vtp.Incr, vtp.CreateUser, vtp.ShowLocks):
         monkeypatch.setitem(COMMANDS, kind, replace(COMMANDS[kind], since=NEXT_VERSION))
 

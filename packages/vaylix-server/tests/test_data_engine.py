@@ -340,8 +340,9 @@ async def test_maintenance_begins_when_earlier_writes_have_their_outcome(tmp_pat
             await asyncio.sleep(0)
         maintenance = asyncio.create_task(admin.ask(vtp.MaintenanceOn()))
         reader = await server.login()
-        while code_of(await reader.ask(vtp.Set(b"b", b"1"))) != "SRV-033":
+        while not server.server.services.maintenance.is_on:
             await asyncio.sleep(0)
+        assert code_of(await reader.ask(vtp.Set(b"b", b"1"))) == "SRV-033"
         assert await reader.ask(vtp.Get(b"a")) == vtp.NotFound()
         assert not maintenance.done()
         commit.set()

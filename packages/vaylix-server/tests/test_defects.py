@@ -42,6 +42,7 @@ async def test_an_exception_in_one_of_many_reads_is_its_own(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("vaylix_storage.keyspace._forms.IS_NATIVE", False)
+    monkeypatch.setattr("vaylix_server.vtp2.IS_NATIVE", False)
     usual = Table.value
 
     def value(table: Table, key: bytes, now_ms: int) -> bytes | None:
@@ -54,7 +55,6 @@ async def test_an_exception_in_one_of_many_reads_is_its_own(
 
     async with serve_in_memory(tmp_path) as server:
         client = await server.login()
-        # So large that the native module asks the table, too.
         await client.ask_all([vtp.Set(b"k", b"v"), vtp.Set(b"bad", bytes(1_000))])
         monkeypatch.setattr(Table, "value", value)
         monkeypatch.setattr(Table, "values", values)

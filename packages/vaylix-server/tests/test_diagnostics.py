@@ -110,7 +110,7 @@ async def test_each_slow_command_is_counted_once_however_it_is_served(tmp_path: 
         (session,) = server.server.services.clients.values()
         assert isinstance(session, Session)
         # Everything takes longer than this.
-        session._slow_seconds = 1e-12
+        session._latency._slow_seconds = 1e-12
         metrics = server.server.services.metrics
         reads: list[vtp.Command] = [vtp.Get(b"k%d" % number) for number in range(65)]
         write, ping = vtp.Set(b"k", b"v"), vtp.Ping()

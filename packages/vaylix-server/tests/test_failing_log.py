@@ -193,8 +193,9 @@ async def test_time_stands_still_for_a_batch_that_is_being_synced(tmp_path: Path
         for key in (b"counter", b"kept"):
             assert await writer.ask(vtp.Set(key, b"5", expiration=ttl)) == Ok()
         backend.log.go_on.clear()
-        writer.send(vtp.Incr(b"counter"))
-        writer.send(vtp.Persist(b"kept"))
+        # In one read, and so in one batch.
+        writes = {b"1" * 16: vtp.Incr(b"counter"), b"2" * 16: vtp.Persist(b"kept")}
+        writer.send_bytes(b"".join(map(writer.connection.send_request, writes, writes.values())))
         write_path = server.server.services.write_path
         while not write_path.in_flight_count:
             await asyncio.sleep(0)
