@@ -88,6 +88,7 @@ NATIVE_TESTS = (
     "packages/vaylix-resp/tests/test_native_path.py",
     "packages/vaylix-server/tests/test_vtp2_codec.py",
     "packages/vaylix-server/tests/test_native_path.py",
+    "packages/vaylix-server/tests/test_out_of_memory.py",
     "packages/vaylix-server/tests/test_pipelines.py",
     "packages/vaylix-server/tests/test_failing_log.py",
     "packages/vaylix-server/tests/test_audit.py",

@@ -121,6 +121,33 @@ async def test_unanswered_writes_of_a_session_are_bounded(tmp_path: Path) -> Non
 
 
 @replaces_methods
+async def test_unanswered_writes_keep_little_of_the_refused_requests_beside_them(
+    tmp_path: Path,
+) -> None:
+    async with serve_in_memory(tmp_path) as server:
+        client, write_path = await server.login(), server.server.services.write_path
+        submit, stalled = write_path.submit, []
+        write_path.submit = write_path.submit_single = stalled.append
+        tracemalloc.start()
+        try:
+            # One small write, and a value that is too large and compresses well.
+            pair = (vtp.Set(b"k", b"v"), vtp.Set(b"k", bytes(1_000_000)))
+            for number in range(40):
+                frames = [request_bytes(client, 2 * number + n, pair[n]) for n in range(2)]
+                client.send_bytes(b"".join(frames))
+                await turns(5)
+            kept_bytes = tracemalloc.get_traced_memory()[0]
+        finally:
+            tracemalloc.stop()
+            write_path.submit = write_path.submit_single = submit
+        for run in stalled:
+            submit(run)
+        replies = [await client.receive() for _ in range(80)]
+        assert [getattr(reply, "code", reply) for reply in replies] == [Ok(), "SRV-013"] * 40
+        assert kept_bytes < 10_000_000
+
+
+@replaces_methods
 async def test_when_the_write_path_is_full_sessions_wait_and_nothing_is_refused(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -536,3 +536,24 @@ def test_a_failed_allocation_is_an_error_that_rolls_the_transaction_back():
         assert failures > 20
         assert objects(results) == reference.apply([command], NOW, want_results=True)
         assert state_of(native, NOW) == state_of(reference, NOW)
+
+
+def test_a_failed_allocation_also_rolls_back_a_transaction_of_the_reference():
+    from vaylix_storage.keyspace.native._native import fail_allocation  # noqa: PLC0415
+
+    writes = (c.Set(b"a", b"1"), c.Set(b"b", b"2"))
+    transaction = c.Exec((*writes, c.DbSize()))
+    atomic = c.Atomic((), writes, c.Once(b"once", 1000, b"digest"))
+    for command in (transaction, c.Bounded(transaction, 2**20), atomic):
+        keyspace, results, failures = Keyspace(native=True), None, 0
+        while results is None:
+            assert keyspace.key_count(NOW) == 0
+            fail_allocation(failures)
+            try:
+                results = keyspace.apply([command], NOW, want_results=True)
+            except MemoryError:
+                failures += 1
+            finally:
+                fail_allocation(-1)
+        assert failures > 2
+        assert keyspace.values([b"a", b"b"], NOW) == [b"1", b"2"]

@@ -11,23 +11,28 @@ from typing import TYPE_CHECKING
 from vaylix_server.commands.translate import bounded, bounded_page, readable_part
 from vaylix_server.connections.admission import NativeAdmission
 from vaylix_server.connections.flow_control import (
+    KEPT_WEIGHT_BYTES,
     OUT_BYTES_MAX,
     SESSION_WEIGHT_MAX,
     WEIGHT_BYTES,
     command_weight,
 )
 from vaylix_server.wire_protocols import RequestRun
+from vaylix_server.write.not_executed import OUT_OF_MEMORY
 from vaylix_server.write.read_gate import ReadGate
 from vaylix_server.write.run import KINDS, Run
-from vaylix_storage.commands import ReadPrefix
+from vaylix_storage.commands import Exec, ReadPrefix
 from vaylix_storage.encoded import skip_command
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
+
     from vaylix_server.commands.actions import Read, Submit
     from vaylix_server.commands.audited import RequestAudit
     from vaylix_server.commands.caller import Caller
     from vaylix_server.connections.latency import Latency
     from vaylix_server.connections.replies import ReplyQueue
+    from vaylix_server.state.machine import Outcome
     from vaylix_server.write.run import RunOwner
     from vaylix_storage.encoded import Span
 
@@ -92,12 +97,12 @@ class DataPath:
         if write_count or self._must_wait():
             count = span.count
             self._open_run().hold(span, count, write_count, source, first)
-            self._charge(span.weight)
+            self._charge(max(span.weight, len(requests.commands) // KEPT_WEIGHT_BYTES))
             metrics.reads_behind_writes += count - write_count
             self.last_kind = KINDS[span.last_tag]
         else:
             self._note_reader()
-            results = span.execute(self._keyspace, now_ms, OUT_BYTES_MAX)
+            results = self._execute_reads(span, now_ms)
             count = span.count
             self._replies.put_results(source, first, span, results)
             if self.audit is not None:
@@ -108,6 +113,8 @@ class DataPath:
         if transaction_count := span.transaction_count:
             metrics.transactions_begun += transaction_count
             metrics.requests += transaction_count + span.queued_count
+            # MULTI and the queued commands count as answered at once.
+            self._latency.kind = Exec
         if first + count >= requests.count:
             return None
         return RequestRun(requests.commands, requests.count, source, first + count, span.end)
@@ -137,6 +144,12 @@ class DataPath:
         if action.watch is not None:
             action.watch(result)
         replies.put_result(request_id, command, readable_part(result, self._caller.readable))
+
+    def _execute_reads(self, span: Span, now_ms: int) -> bytes | Sequence[Outcome]:
+        try:
+            return span.execute(self._keyspace, now_ms, OUT_BYTES_MAX)
+        except MemoryError:
+            return [OUT_OF_MEMORY] * span.count
 
     def _note_reader(self) -> None:
         assert self._owner is not None

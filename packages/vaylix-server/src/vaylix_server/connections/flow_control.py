@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from vaylix_server.settings import Settings
 
 __all__ = [
+    "KEPT_WEIGHT_BYTES",
     "OUT_BYTES_MAX",
     "SESSION_WEIGHT_MAX",
     "UNAUTHENTICATED_FRAME_BYTES_MAX",
@@ -42,6 +43,9 @@ __all__ = [
 
 SESSION_WEIGHT_MAX: Final = 1024
 WEIGHT_BYTES: Final = 1024
+# Waiting commands of the native path keep all of their `RequestRun` in memory, also what was
+# refused. So they weigh at least 1 for this many of its bytes.
+KEPT_WEIGHT_BYTES: Final = 4 * WEIGHT_BYTES
 # Replies are handed to the transport at this size: it reports whether the client reads them.
 OUT_BYTES_MAX: Final = 256 * 1024
 # Before the login: enough for the hello, AUTH and PING.

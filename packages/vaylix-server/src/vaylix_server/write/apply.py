@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 from vaylix_protocol import ErrorReply
 from vaylix_server.interfaces import BuiltinAckMode
 from vaylix_server.state.maintenance import SetMaintenance
+from vaylix_server.write.not_executed import OUT_OF_MEMORY
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -70,22 +71,11 @@ class Applier:
         if change is not None:
             outcome = machine.apply_change(change)
             answered: _Answered = [(runs[0], [outcome])]
-        elif proposal.access_revision != machine.access.revision or (
-            machine.maintenance_reason is not None and proposal.batch is not None
-        ):
-            for run in runs:
-                run.spell_out()
-            answered = [
-                (
-                    run,
-                    machine.apply_checked(
-                        run.commands, [(run.principal, len(run.commands))], proposal.timestamp_ms
-                    ),
-                )
-                for run in runs
-            ]
         else:
-            answered = self._execute(runs, proposal.timestamp_ms)
+            checks_again = proposal.access_revision != machine.access.revision or (
+                machine.maintenance_reason is not None and proposal.batch is not None
+            )
+            answered = self._execute(runs, proposal.timestamp_ms, checks_again=checks_again)
         # Reads wait for the answers before them, but not for any node.
         index = 0
         if proposal.batch is not None:
@@ -135,11 +125,29 @@ class Applier:
             runs += [run for run, _ in self._unanswered.popleft()[1]]
         return runs
 
-    def _execute(self, runs: list[Run], now_ms: int) -> _Answered:
+    def _execute(self, runs: list[Run], now_ms: int, *, checks_again: bool) -> _Answered:
         keyspace, native_count = self._machine.keyspace, 0
         for run in runs:
             if run.span is not None:
                 native_count += run.count
         if native_count:
             keyspace.reclaim_for(native_count, now_ms)
-        return [(run, run.execute(keyspace, now_ms)) for run in runs]
+        answered: _Answered = []
+        for run in runs:
+            try:
+                results = (
+                    self._apply_checked(run, now_ms)
+                    if checks_again
+                    else run.execute(keyspace, now_ms)
+                )
+            except MemoryError:
+                if run.logged_count:
+                    raise
+                # The state is still what the log says.
+                results = [OUT_OF_MEMORY] * run.count
+            answered.append((run, results))
+        return answered
+
+    def _apply_checked(self, run: Run, now_ms: int) -> Sequence[Outcome]:
+        run.spell_out()
+        return self._machine.apply_checked(run.commands, [(run.principal, run.count)], now_ms)

@@ -1,4 +1,4 @@
-"""Errors for requests of served connections that have certainly not happened."""
+"""Errors for requests that have certainly not happened."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import Final
 
 from vaylix_protocol import ErrorCode, ErrorReply
 
-__all__ = ["OUT_OF_ORDER", "not_executed"]
+__all__ = ["OUT_OF_MEMORY", "OUT_OF_ORDER", "not_executed"]
 
 
 def not_executed(why: str) -> ErrorReply:
@@ -17,4 +17,10 @@ def not_executed(why: str) -> ErrorReply:
 
 OUT_OF_ORDER: Final = not_executed(
     "an earlier write of this connection has failed, or its outcome is unknown; send it again"
+)
+# For reads, whose results are copies.
+OUT_OF_MEMORY: Final = ErrorReply(
+    ErrorCode.ENGINE_UNAVAILABLE.code,
+    ErrorCode.ENGINE_UNAVAILABLE.title,
+    "the server is out of memory; read less at once, or try again later",
 )

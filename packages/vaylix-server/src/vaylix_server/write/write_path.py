@@ -492,11 +492,12 @@ class WritePath(RunPath):
         for proposal in self._in_flight:
             runs = runs + proposal.runs
         self._in_flight.clear()
-        self.failure = str(cause) or type(cause).__name__
+        text = "the server is out of memory" if isinstance(cause, MemoryError) else str(cause)
+        self.failure = text or type(cause).__name__
         self._on_failure(self.failure)
         # There will be no batch any more that could release them.
         self._fail_unanswered()
-        self._fail(runs, error_reply(ErrorCode.STORAGE_IO_FAILED, err=str(cause)))
+        self._fail(runs, error_reply(ErrorCode.STORAGE_IO_FAILED, err=text))
         self._finish(len(runs))
         self._after_batch()
 

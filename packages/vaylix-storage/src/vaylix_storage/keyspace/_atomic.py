@@ -61,7 +61,10 @@ def _recorded(
 
 
 def _run(state: KeyspaceState, command: c.Atomic, now_ms: int) -> AtomicResult | CommandFailure:
-    items = tuple([item_of(state.table, guard.key, now_ms) for guard in command.guards])
+    # The value of a key with many guards is copied once.
+    keys = [guard.key for guard in command.guards]
+    by_key = {key: item_of(state.table, key, now_ms) for key in dict.fromkeys(keys)}
+    items = tuple([by_key[key] for key in keys])
     if not all(map(_holds, command.guards, items)):
         return AtomicResult(
             now_ms, succeeded=False, revision=0, results=(), items=items, is_repeat=False

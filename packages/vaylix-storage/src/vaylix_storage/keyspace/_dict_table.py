@@ -207,6 +207,10 @@ class DictTable:
         else:
             self._journal.append(old)
 
+    @property
+    def is_journaling(self) -> bool:
+        return self._journal is not None
+
     def begin(self) -> None:
         assert self._journal is None
         self._journal = []

@@ -91,7 +91,7 @@ class Keyspace(KeyspaceState):
 
         Without `want_results` the list is empty, and no value is copied. A command that fails has
         changed nothing, and its result is a CommandFailure. Only MemoryError is raised; the
-        keyspace then holds a part of the writes.
+        keyspace then holds a part of the writes, and no part of a transaction.
         """
         self.reclaim_for(len(commands), now_ms)
         results: list[Result] = []
@@ -136,17 +136,25 @@ class Keyspace(KeyspaceState):
                     continue
             elif is_write(command):
                 self._table.next_revision(now_ms)
-            result: Result
-            if type(command) is c.Exec:
-                result = self._execute(command, now_ms, want_results=results is not None)
-            elif type(command) is c.Bounded:
-                result = self._apply_bounded(command, now_ms)
-            elif type(command) is c.Atomic:
-                result = apply_atomic(self, command, now_ms, None)
-            else:
-                result = _APPLY[type(command)](self, command, now_ms)
+            try:
+                result = self._apply_one(command, now_ms, want_results=results is not None)
+            except MemoryError:
+                # An open transaction would be visible in part, and no later one could begin.
+                self.list_bytes_left = self.list_bytes_max
+                if self._table.is_journaling:
+                    self._table.roll_back()
+                raise
             if results is not None:
                 results.append(result)
+
+    def _apply_one(self, command: c.Command, now_ms: int, *, want_results: bool) -> Result:
+        if type(command) is c.Exec:
+            return self._execute(command, now_ms, want_results=want_results)
+        if type(command) is c.Bounded:
+            return self._apply_bounded(command, now_ms)
+        if type(command) is c.Atomic:
+            return apply_atomic(self, command, now_ms, None)
+        return _APPLY[type(command)](self, command, now_ms)
 
     def enable_revisions(self) -> None:
         """Give each write from now on a revision of its own. Replicas do this at the same entry.

@@ -154,6 +154,10 @@ class Table(Protocol):
     def clear(self) -> None:
         """Remove everything. What was there is freed later, by `reclaim`, unless it is little."""
 
+    @property
+    def is_journaling(self) -> bool:
+        """Whether a transaction is open."""
+
     def begin(self) -> None:
         """Start to journal changes, so that they can be undone. Transactions do not nest."""
 

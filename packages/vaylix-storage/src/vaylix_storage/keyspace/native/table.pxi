@@ -293,6 +293,10 @@ cdef class NativeTable:
         else:
             self._retired += old.release_blocks()
 
+    @property
+    def is_journaling(self):
+        return bool(self.c.is_journaling)
+
     def begin(self):
         assert not self.c.is_journaling
         vx_begin(&self.c)
