@@ -450,6 +450,14 @@ def imports(session: nox.Session) -> None:
 
 
 @nox.session(default=False)
+def docs(session: nox.Session) -> None:
+    """Build the documentation and the API reference into site/; a broken link fails it."""
+    # The reference is read from the sources, so no package is installed or compiled.
+    _sync(session, options=("--only-group=docs",))
+    session.run("python", "scripts/build_docs.py")
+
+
+@nox.session(default=False)
 def bench(session: nox.Session) -> None:
     """Run the benchmarks of all packages, or those whose path holds a given word."""
     # Some use the pairs and disks that packages offer for tests.

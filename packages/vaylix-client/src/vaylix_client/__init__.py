@@ -3,6 +3,9 @@
 Both have one method per command with typed results, pipelines, transactions and timeouts, and
 both tell apart what was not sent, what was refused and what has an unknown outcome; see
 `vaylix_client.errors`.
+
+A command is declared once, as a static method that returns `Call[T]`. Call it on an instance: a
+client or pool returns a `T` when awaited, and a pipeline or transaction a `Pending[T]`.
 """
 
 from __future__ import annotations

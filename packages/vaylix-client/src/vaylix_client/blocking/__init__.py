@@ -1,4 +1,8 @@
-"""The blocking client, and a pool of them for threads."""
+"""The blocking client, and a pool of them for threads.
+
+A command is declared once, as a static method that returns `Call[T]`. Call it on an instance: a
+client or pool returns a `T`, and a pipeline or transaction a `Pending[T]`.
+"""
 
 from __future__ import annotations
 
