@@ -166,8 +166,8 @@ async def serve(directory: Path, name: str, *, native: bool) -> Traces:
     case, random, traces, backend = CASES[name], Random(name), Traces(), FailingBackend()
     now_ms, usual = 1_700_000_000_000, DataPath.serve
 
-    def count_and_serve(path, requests, span, time_ms):
-        rest = usual(path, requests, span, time_ms)
+    def count_and_serve(path, requests, span, *times):
+        rest = usual(path, requests, span, *times)
         traces.native_count += span.count
         return rest
 

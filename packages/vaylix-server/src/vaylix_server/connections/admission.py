@@ -52,6 +52,8 @@ class NativeAdmission:
         # `Admission.take`, and the rights for which it was made.
         self._take: Callable[[bytes, int, int, int, bool], encoded.Span | None] | None = None
         self._rights: Rights | None = None
+        # Of the last span. Each attribute of a native object is a lookup by name.
+        self.transaction_count = 0
 
     def begin(self, reply_bytes_max: int) -> None:
         """Admit commands from now on: the hello has decided how the connection is served."""
@@ -72,7 +74,9 @@ class NativeAdmission:
             return None
         refused = self._refused_kinds()
         span = take(run.commands, run.offset, weight_max, refused, reads_apart)
-        if span is not None and span.transaction_count and self._refuses_exec():
+        self.transaction_count = 0 if span is None else span.transaction_count
+        if self.transaction_count and self._refuses_exec():
+            self.transaction_count = 0
             return take(run.commands, run.offset, weight_max, refused | _TRANSACTIONS, reads_apart)
         return span
 

@@ -89,14 +89,16 @@ class DataPath:
         capacity = max(1, SESSION_WEIGHT_MAX - self._replies.weight)
         return self._admission.take(requests, capacity, reads_apart=not self._must_wait())
 
-    def serve(self, requests: RequestRun, span: Span, now_ms: int) -> RequestRun | None:
+    def serve(
+        self, requests: RequestRun, span: Span, now_ms: int, started: float
+    ) -> RequestRun | None:
         """Answer admitted commands, or make a run of them; return those that are left."""
         assert self.run is None
         metrics, source, first = self._metrics, requests.source, requests.first
         write_count = span.write_count
         if write_count or self._must_wait():
             count = span.count
-            self._open_run().hold(span, count, write_count, source, first)
+            self._open_run(started).hold(span, count, write_count, source, first)
             self._charge(max(span.weight, len(requests.commands) // KEPT_WEIGHT_BYTES))
             metrics.reads_behind_writes += count - write_count
             self.last_kind = KINDS[span.last_tag]
@@ -110,7 +112,8 @@ class DataPath:
             metrics.fast_path_reads += count
             self.last_kind = self._latency.kind = KINDS[span.last_tag]
         metrics.requests += count
-        if transaction_count := span.transaction_count:
+        # A span of reads may have shrunk since its admission.
+        if self._admission.transaction_count and (transaction_count := span.transaction_count):
             metrics.transactions_begun += transaction_count
             metrics.requests += transaction_count + span.queued_count
             # MULTI and the queued commands count as answered at once.
@@ -159,11 +162,11 @@ class DataPath:
         """Return whether a read waits: for an earlier write, or for proof that this node leads."""
         return bool(self._replies.waiting) or not self._read_gate.is_open
 
-    def _open_run(self) -> Run:
+    def _open_run(self, started: float = 0.0) -> Run:
         run = self.run
         if run is None:
             assert self._owner is not None
-            run = self.run = Run(self._owner, self._caller.principal)
+            run = self.run = Run(self._owner, self._caller.principal, started)
             run.username = self._caller.username
             run.readable = self._caller.readable
             self._replies.waiting.append(run)

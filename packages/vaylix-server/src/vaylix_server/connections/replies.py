@@ -5,8 +5,8 @@ from the first unanswered write on:
 
     [run, frame, frame, run]      a run waits for its results, a frame is ready
 
-Replies before the first run are in `out`, which is written once per callback of the loop. A run is
-settled when it is the first; its replies and the frames after it go to `out`, up to the next run.
+Replies before the first run can be sent, which happens once per callback of the loop. A run is
+settled when it is the first; its replies and the frames after it can be sent, up to the next run.
 
 A reply that is larger than the client takes becomes an error, SRV-013. Where even that is too large
 the connection ends, behind the replies before it. From then on, and once the connection is lost,
@@ -58,7 +58,9 @@ class ReplyQueue:
         self.waiting: list[Run | bytes] = []
         # Weight of the unanswered requests and the frames after them; see `flow_control`.
         self.weight = 0
-        self.out: list[bytes] = []
+        # What can be sent. Mostly that is one frame, which then needs no list.
+        self._out = b""
+        self._more_out: list[bytes] = []
         self.out_bytes = 0
         self.is_muted = False
         # The largest payload of a reply; set with the hello.
@@ -67,11 +69,17 @@ class ReplyQueue:
     def put(self, frame: bytes) -> None:
         """Add an encoded reply after all earlier ones."""
         if not self.waiting:
-            self.out.append(frame)
-            self.out_bytes += len(frame)
+            self._put_out(frame)
             return
         self.waiting.append(frame)
         self.weight += frame_weight(frame)
+
+    def _put_out(self, frame: bytes) -> None:
+        if self.out_bytes:
+            self._more_out.append(frame)
+        else:
+            self._out = frame
+        self.out_bytes += len(frame)
 
     def put_result(self, request_id: bytes, command: Command, result: Outcome) -> None:
         """Add the reply to a command; LocalProtocolError when not even SRV-013 fits."""
@@ -111,11 +119,11 @@ class ReplyQueue:
             return self._codec.send_reply(request_id, too_large)
 
     def pop_out(self) -> bytes:
-        """Return the bytes that can be sent, and empty `out`."""
-        out = self.out
-        data = out[0] if len(out) == 1 else b"".join(out)
-        out.clear()
-        self.out_bytes = 0
+        """Return the bytes that can be sent, and forget them."""
+        data, self._out, self.out_bytes = self._out, b"", 0
+        if self._more_out:
+            data = b"".join([data, *self._more_out])
+            self._more_out.clear()
         return data
 
     def settle(self, run: Run, results: Sequence[Outcome]) -> None:
@@ -130,7 +138,7 @@ class ReplyQueue:
         source, span = run.source, run.span
         try:
             if source is not None and span is not None and run.encoded_results:
-                self.out.append(self._encode_natively(source, run.first, span, run.encoded_results))
+                self._put_out(self._encode_natively(source, run.first, span, run.encoded_results))
             else:
                 self._settle_each(run, results)
         except Exception:
@@ -144,9 +152,9 @@ class ReplyQueue:
         for position, command in enumerate(run.commands):
             reply = self._reply_to(command, readable_part(results[position], run.readable))
             if source is None:
-                self.out.append(self._codec.send_reply(run.request_ids[position], reply))
+                self._put_out(self._codec.send_reply(run.request_ids[position], reply))
             else:
-                self.out.append(source.send_reply(run.first + position, reply))
+                self._put_out(source.send_reply(run.first + position, reply))
 
     def note_gap(self) -> None:
         """Mark the runs that wait: the first of them has failed."""
@@ -196,4 +204,4 @@ class ReplyQueue:
             frame = self.waiting.pop(0)
             assert isinstance(frame, bytes)
             self.weight -= frame_weight(frame)
-            self.out.append(frame)
+            self._put_out(frame)

@@ -33,7 +33,6 @@ from vaylix_server.access.authenticator import Presence
 from vaylix_server.commands.actions import Action, End, HandOver, Poll, Read, Retry, Start, Submit
 from vaylix_server.commands.audited import name_of
 from vaylix_server.commands.dispatcher import Dispatcher
-from vaylix_server.commands.handlers.prefixes import may_read
 from vaylix_server.commands.translate import reply_bytes_max_of
 from vaylix_server.connections.codec import SessionCodec, vtp2_codec
 from vaylix_server.connections.confirmed_reads import ConfirmedReads
@@ -50,6 +49,7 @@ from vaylix_server.connections.flow_control import (
 from vaylix_server.connections.handshake import Handshake
 from vaylix_server.connections.idle_timer import IdleTimer
 from vaylix_server.connections.latency import Latency
+from vaylix_server.connections.prefix_turns import PrefixTurns
 from vaylix_server.connections.replies import ReplyQueue
 from vaylix_server.connections.sender import Sender
 from vaylix_server.status.clients import ClientStatus
@@ -101,7 +101,8 @@ class Session:
         self._is_held = False
         # Events that were decoded and not yet processed, the next one last.
         self._pending: list[object] = []
-        self._is_working = False
+        # While events are processed, and whether a hold has ended behind the last of them.
+        self._is_working = self._was_released = False
         self.replies = ReplyQueue(codec, services.keyspace, services.metrics)
         audit = self._dispatcher.audit
         self._latency = Latency(services, audit)
@@ -114,8 +115,7 @@ class Session:
         self._handshake = Handshake(caller, codec, self._timer, registry)
         self._linger: asyncio.TimerHandle | None = None
         self._wait: Wait | None = None
-        # The READ PREFIX that was postponed has its turn.
-        self._has_prefix_turn = False
+        self._prefix_turns = PrefixTurns(caller)
         self.number = 0
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -141,7 +141,7 @@ class Session:
         self._hold(Hold.ENDING)
         self._close_run()
         self._pending.clear()
-        self.replies.out.clear()
+        self.replies.pop_out()
         self._timer.close()
         self._data_path.close()
         if self._wait is not None:
@@ -254,9 +254,12 @@ class Session:
 
     def _receive(self, events: Sequence[object]) -> None:
         self._timer.last_active = turn = self._loop_time()
-        if not self._is_held:
+        if not self._is_held and len(events) == 1:
+            # The usual case, for which the list of pending events would be a notable cost.
+            self._work(turn, events[0])
+        elif not self._is_held:
             self._push(events)
-            self._work(turn)
+            self._work(turn, None)
         elif not self._holds & Hold.ENDING:
             self._pending[:0] = reversed(events)
             if self._wait is not None:
@@ -267,37 +270,53 @@ class Session:
         for position in range(len(events) - 1, -1, -1):
             self._pending.append(events[position])
 
-    def _work(self, turn: float) -> None:
-        """Process pending events, then those that are still in the codec, until a hold begins."""
+    def _next_event(self) -> object | None:
+        """Return the next event, pending or still in the codec; None if there is none or a hold."""
+        while not self._is_held:
+            if self._pending:
+                return self._pending.pop()
+            if not self._codec.has_more:
+                break
+            self._push(self._events_of(b""))
+        return None
+
+    def _work(self, turn: float, event: object | None) -> None:
+        """Process `event`, unless it is None, and further ones until a hold begins."""
         if self._is_working:
+            self._was_released = True
             return
-        self._is_working, started = True, monotonic()
+        self._is_working = True
         try:
-            while not self._is_held and (self._pending or self._codec.has_more):
-                if not self._pending:
-                    self._push(self._events_of(b""))
-                self._process_pending(started, self._write_path.read_time_in(turn))
+            event = self._next_event() if event is None else event
+            while event is not None:
+                self._process(event, self._write_path.read_time_in(turn))
+                event = self._next_event() if self._was_released else None
         finally:
             self._is_working = False
 
-    def _process_pending(self, started: float, now_ms: int) -> None:
+    def _process(self, event: object | None, now_ms: int) -> None:
         """Process events at one time `now_ms`; submit their writes, and send their replies."""
-        pending, replies, is_native = self._pending, self.replies, False
+        replies, is_native, started = self.replies, False, monotonic()
         answered_count = self._latency.answered_count()
         self._caller.refresh_rights()
-        while pending and not self._is_held:
-            is_native = self._handle(pending.pop(), now_ms)
+        while event is not None:
+            is_native = self._handle(event, now_ms, started)
             if replies.weight >= SESSION_WEIGHT_MAX:
                 self._hold(Hold.IN_FLIGHT)
             if replies.out_bytes > OUT_BYTES_MAX:
                 self.write_out()
-            if (pending or self._codec.has_more) and monotonic() - started >= TURN_SECONDS:
-                self._yield_to_loop()
+            event = self._next_event()
+            if event is not None and monotonic() - started >= TURN_SECONDS:
+                self._pending.append(event)
+                self._hold(Hold.TURN)
+                self._loop.call_soon(self._release, Hold.TURN)
+                event = None
+        self._was_released = False
         if self._wait is not None:
             self._read_during(self._wait)
         self._close_run(is_last=is_native and not self._is_held)
         self._end_gap_if_drained()
-        if replies.out and is_native and not self._is_held:
+        if replies.out_bytes and is_native and not self._is_held:
             self._send_soon()
         else:
             self.write_out()
@@ -310,11 +329,11 @@ class Session:
         elif not self._outbox.holds_back(self, self.number, self._loop):
             self.write_out()
 
-    def _handle(self, event: object, now_ms: int) -> bool:
+    def _handle(self, event: object, now_ms: int, started: float) -> bool:
         """Process one event; return whether it took the native path."""
         try:
             if isinstance(event, RequestRun):
-                return self._handle_run(event, now_ms)
+                return self._handle_run(event, now_ms, started)
             if isinstance(event, Request):
                 self._handle_request(event, now_ms)
             else:
@@ -326,13 +345,13 @@ class Session:
                 self._end_after(error)
         return False
 
-    def _handle_run(self, run: RequestRun, now_ms: int) -> bool:
+    def _handle_run(self, run: RequestRun, now_ms: int, started: float) -> bool:
         span = self._data_path.admit(run)
         if span is None:
             self._push(first_as_requests(run))
             return False
         self._close_run()
-        rest = self._data_path.serve(run, span, now_ms)
+        rest = self._data_path.serve(run, span, now_ms, started)
         if rest is not None:
             self._pending.append(rest)
         return True
@@ -405,7 +424,7 @@ class Session:
     def _release(self, reason: Hold) -> None:
         self._holds &= ~reason
         self._is_held = bool(self._holds)
-        self._work(self._loop_time())
+        self._work(self._loop_time(), None)
         if not self._is_held and self._transport is not None:
             self._transport.resume_reading()
         self._note_waiting()
@@ -416,11 +435,6 @@ class Session:
             is_unread = self._holds & Hold.OUTPUT
             unread_bytes = self._transport.get_write_buffer_size() if is_unread else 0
             self._handshake.note_waiting(self, unread_bytes)
-
-    def _yield_to_loop(self) -> None:
-        if not self._is_held:
-            self._hold(Hold.TURN)
-            self._services.loop.call_soon(self._release, Hold.TURN)
 
     def pause_writing(self) -> None:
         """Process no further requests: the client does not read its replies."""
@@ -506,23 +520,14 @@ class Session:
 
     def _postpones(self, request: Request) -> bool:
         """Hold a WAIT behind earlier writes, and READ PREFIX until it has its index and turn."""
-        command, services = request.command, self._services
-        if isinstance(command, vtp.Wait):
-            if self.replies.waiting:
-                self._hold(Hold.IN_FLIGHT)
-        elif isinstance(command, vtp.ReadPrefix) and may_read(self._caller, command.prefix):
-            if not services.index.is_ready_for(command.prefix):
-                self._hold(Hold.PREFIX)
-                services.index.when_ready(partial(self._release, Hold.PREFIX))
-            elif self._has_prefix_turn:
-                self._has_prefix_turn = False
-            elif not services.prefix_reads.admit(command.prefix, self._on_prefix_turn):
-                self._hold(Hold.PREFIX)
+        command = request.command
+        if isinstance(command, vtp.Wait) and self.replies.waiting:
+            self._hold(Hold.IN_FLIGHT)
+        elif isinstance(command, vtp.ReadPrefix) and self._prefix_turns.postpones(
+            command.prefix, partial(self._release, Hold.PREFIX)
+        ):
+            self._hold(Hold.PREFIX)
         return self._is_held
-
-    def _on_prefix_turn(self) -> None:
-        self._has_prefix_turn = True
-        self._release(Hold.PREFIX)
 
     def _read_during(self, wait: Wait) -> None:
         """Read until the next request or the end of the input, and then end the WAIT."""
@@ -577,7 +582,7 @@ class Session:
 
     def write_out(self) -> None:
         """Send the replies that are ready."""
-        if self.replies.out:
+        if self.replies.out_bytes:
             data = self.replies.pop_out()
             if self._sender is not None:
                 self._sender.send(data)
@@ -590,10 +595,12 @@ class Session:
         if run.is_served and run.access_revision != self._services.access.revision:
             # It may have been admitted under rights that were outdated even then.
             run.readable = self._caller.readable_by(run.principal)
-        if self._data_path.audit is not None:
-            self._data_path.audit.settled(run, results)
         try:
-            self.replies.settle(run, results)
+            try:
+                if self._data_path.audit is not None:
+                    self._data_path.audit.settled(run, results)
+            finally:
+                self.replies.settle(run, results)
         except Exception as error:  # noqa: BLE001 - the other runs of its batch must be answered.
             self._end_after(error)
 

@@ -168,14 +168,17 @@ class Gatherer:
         count = 0
         parts: list[bytes] = []
         principals: list[tuple[Principal, int]] = []
+        principal, own_count = runs[0].principal, 0
         for run in runs:
             logged_count = run.logged_count
             if not logged_count:
                 continue
             count += logged_count
             parts.append(encode_items(run.logged) if run.span is None else run.span.logged())
-            if principals and principals[-1][0] == run.principal:
-                principals[-1] = (run.principal, principals[-1][1] + logged_count)
-            else:
-                principals.append((run.principal, logged_count))
+            if run.principal != principal and own_count:
+                principals.append((principal, own_count))
+                own_count = 0
+            principal = run.principal
+            own_count += logged_count
+        principals.append((principal, own_count))
         return count, join_payload(self._access_revision, principals, count, parts)

@@ -25,6 +25,9 @@ __all__ = ["KINDS", "FutureOwner", "Run", "RunOwner"]
 
 # The types of log commands by their tags.
 KINDS: Final[dict[object, type[object]]] = {kind.__struct_config__.tag: kind for kind in OPERATIONS}
+# Never changed. They spare a run of the native path its lists.
+_NO_IDS: Final[list[bytes]] = []
+_NO_COMMANDS: Final[list[Command]] = []
 
 
 class RunOwner(Protocol):
@@ -76,16 +79,15 @@ class Run:
         "weight",
     )
 
-    def __init__(self, owner: RunOwner, principal: Principal) -> None:
+    def __init__(self, owner: RunOwner, principal: Principal, started: float = 0.0) -> None:
         self.owner = owner
         self.principal = principal
         # For the audit log, which also names users whose rights no role gives.
         self.username: str | None = None
         # The keys that its listings may name; None if there are none.
         self.readable: KeyCover | None = None
-        self.request_ids: list[bytes] = []
-        self.commands: list[Command] = []
-        self.logged: list[Command] = self.commands
+        self.request_ids = _NO_IDS
+        self.commands = self.logged = _NO_COMMANDS
         self.span: Span | None = None
         # Copies: they are needed often, and to ask the native module is a lookup by name.
         self._span_count = self._span_write_count = 0
@@ -98,7 +100,7 @@ class Run:
         # Callbacks for the result of the command at that position.
         self.watchers: Sequence[tuple[int, Callable[[Outcome], None]]] = ()
         self.payload_bytes = 0
-        self.started = time.monotonic()
+        self.started = started or time.monotonic()
         # What the owner charges itself for the run until it is settled; its own unit.
         self.weight = 0
         # Set by `ServePath`: the state of users and roles under which it was admitted, and that a
@@ -167,8 +169,7 @@ class Run:
 
     def add_write(self, request_id: bytes, command: Command, command_bytes: int) -> None:
         """Append a command that is logged."""
-        self.request_ids.append(request_id)
-        self.commands.append(command)
+        self._append(request_id, command)
         if self.logged is not self.commands:
             self.logged.append(command)
         self.payload_bytes += command_bytes
@@ -177,6 +178,13 @@ class Run:
         """Append a command that is applied in order but not logged."""
         if self.logged is self.commands:
             self.logged = self.commands.copy()
+        self._append(request_id, command)
+
+    def _append(self, request_id: bytes, command: Command) -> None:
+        if self.commands is _NO_COMMANDS:
+            self.request_ids, self.commands = [], []
+            if self.logged is _NO_COMMANDS:
+                self.logged = self.commands
         self.request_ids.append(request_id)
         self.commands.append(command)
 

@@ -1,0 +1,40 @@
+"""When a READ PREFIX of one connection may run: it needs the index of the keys, and its turn."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING
+
+from vaylix_server.commands.handlers.prefixes import may_read
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from vaylix_server.commands.caller import Caller
+
+__all__ = ["PrefixTurns"]
+
+
+class PrefixTurns:
+    """Remembers that the request which was postponed has its turn."""
+
+    def __init__(self, caller: Caller) -> None:
+        self._caller = caller
+        self._has_turn = False
+
+    def postpones(self, prefix: bytes, resume: Callable[[], None]) -> bool:
+        """Return whether the request must wait; `resume` is then called later, to ask again."""
+        services = self._caller.services
+        if not may_read(self._caller, prefix):
+            return False
+        if not services.index.is_ready_for(prefix):
+            services.index.when_ready(resume)
+            return True
+        if self._has_turn:
+            self._has_turn = False
+            return False
+        return not services.prefix_reads.admit(prefix, partial(self._on_turn, resume))
+
+    def _on_turn(self, resume: Callable[[], None]) -> None:
+        self._has_turn = True
+        resume()
