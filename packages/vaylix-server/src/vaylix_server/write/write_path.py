@@ -6,7 +6,8 @@ Theory of operation
 Sessions submit *runs*: the commands that one connection wants applied in order, made from what
 arrived in one read. All runs of a loop turn become one batch, which is encoded, sealed, written
 and synced once. While that lasts the next runs gather; so group commit needs no timer, and the
-batches are as large as the disk is slow.
+batches are as large as the disk is slow. A small batch waits for further turns while each brings
+more of the recent writers, who would otherwise settle into two groups with a sync for each.
 
     gather            persist                   apply
     submitted runs -> batches in flight     ->  state, results, answers
@@ -41,7 +42,7 @@ import time
 from collections import deque
 from itertools import groupby
 from math import inf
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 from vaylix_protocol import ErrorCode, ErrorReply, error_reply
 from vaylix_server.write.apply import UNANSWERED_BATCHES_MAX, Applier
@@ -63,6 +64,8 @@ if TYPE_CHECKING:
 __all__ = ["WritePath"]
 
 _T = TypeVar("_T")
+# Turns of the loop that a batch may wait for further writers, each only if the last brought some.
+POLLS_MAX: Final = 8
 
 
 class WritePath(RunPath):
@@ -88,6 +91,10 @@ class WritePath(RunPath):
         self._applier = Applier(machine, ack_mode, persister)
         self._on_failure = on_failure
         self._turn_scheduled = False
+        # The runs of the last batch, and of the last two: about as many writers are active.
+        self._last_run_count = self._recent_run_count = 0
+        # How often the next batch has waited a turn, and how many runs it had then.
+        self._poll_count = self._polled_run_count = 0
         # Oldest first; each is applied once all before it are.
         self._in_flight: deque[Proposal] = deque()
         # The session that was answered without a batch since one was last begun in its turn.
@@ -350,9 +357,24 @@ class WritePath(RunPath):
                 self._in_flight.append(refused)
             self.drop_reads()
             return
-        self._begin(may_hold_loop=True, may_call_back=True)
+        if not self._polls_again():
+            self._begin(may_hold_loop=True, may_call_back=True)
         if self._gatherer.runs:
             self._schedule_turn()
+
+    def _polls_again(self) -> bool:
+        """Return whether a small batch waits a turn, since writers of the last one are arriving."""
+        gatherer = self._gatherer
+        count = len(gatherer.runs)
+        if (
+            self._polled_run_count < count < self._recent_run_count
+            and self._poll_count < POLLS_MAX
+            and gatherer.command_count < OVERLAP_COMMANDS
+        ):
+            self._polled_run_count = count
+            self._poll_count += 1
+            return True
+        return False
 
     def _with_replies(
         self, runs: list[Run], refusal: ErrorReply
@@ -375,6 +397,9 @@ class WritePath(RunPath):
         proposal = self._gatherer.propose(self._persister.position())
         if self.is_full:
             self._release_backpressure()
+        self._polled_run_count = self._poll_count = 0
+        self._recent_run_count = len(proposal.runs) + self._last_run_count
+        self._last_run_count = len(proposal.runs)
         batch = proposal.batch
         if batch is None:
             self._begin_reads(proposal)
