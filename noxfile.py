@@ -89,6 +89,8 @@ NATIVE_TESTS = (
     "packages/vaylix-server/tests/test_vtp2_codec.py",
     "packages/vaylix-server/tests/test_native_path.py",
     "packages/vaylix-server/tests/test_out_of_memory.py",
+    "packages/vaylix-server/tests/test_large_values.py",
+    "packages/vaylix-server/tests/test_sender.py",
     "packages/vaylix-server/tests/test_pipelines.py",
     "packages/vaylix-server/tests/test_failing_log.py",
     "packages/vaylix-server/tests/test_audit.py",

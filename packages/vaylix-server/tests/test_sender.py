@@ -19,8 +19,11 @@ def test_what_a_socket_takes_only_in_part_arrives_whole_and_in_order():
             sender = Sender(transport)
             with listener.accept()[0] as reader:
                 reader.settimeout(0)
-                for chunk in chunks:
-                    sender.send(chunk)
+                for number, chunk in enumerate(chunks):
+                    # Every third in parts; a large one in more than a system call takes.
+                    starts = range(0, len(chunk), 7 if len(chunk) < 100 else 25_000)
+                    parts = [memoryview(chunk)[start : start + starts.step] for start in starts]
+                    sender.send(chunk if number % 3 else [b"", *parts])
                     held_bytes.add(transport.get_write_buffer_size())
                     # The socket is writable again while the transport still holds earlier bytes.
                     received += await loop.sock_recv(reader, 200_000)

@@ -318,6 +318,21 @@ def test_a_small_span_does_not_keep_a_large_buffer():
     assert take(data).logged() is data
 
 
+def test_a_pinned_value_outlives_writes_and_its_table():
+    keyspace, value = Keyspace(), b"v" * 100
+    keyspace.apply([c.Set(b"k", value), c.Set(b"small", b"v")], NOW, want_results=False)
+    data = pack(c.Get(b"k"), c.Get(b"k"), c.Get(b"small"), c.Get(b"k"))
+    assert take(data).pin_values(keyspace, NOW, 10, 99, NO_LIMIT) == []
+    assert take(data).pin_values(keyspace, NOW, 10, 100, 100) == [value]
+    # More than an entry can count.
+    spans = [take(data) for _ in range(200)]
+    views = [view for span in spans for view in span.pin_values(keyspace, NOW, 10, 100, NO_LIMIT)]
+    assert_describes(spans[0], [c.Get(b"k")] * 2, 0)
+    keyspace.apply([c.Expire(b"k", 5), c.Set(b"k", b"w" * 100), c.Clear()], NOW, want_results=False)
+    del keyspace
+    assert views == [value] * 400
+
+
 # Execution
 
 

@@ -17,6 +17,7 @@ from vaylix_server.connections.flow_control import (
     WEIGHT_BYTES,
     command_weight,
 )
+from vaylix_server.connections.large_values import LARGE_BYTES, answer_large_gets
 from vaylix_server.wire_protocols import RequestRun
 from vaylix_server.write.not_executed import OUT_OF_MEMORY
 from vaylix_server.write.read_gate import ReadGate
@@ -33,6 +34,7 @@ if TYPE_CHECKING:
     from vaylix_server.connections.latency import Latency
     from vaylix_server.connections.replies import ReplyQueue
     from vaylix_server.state.machine import Outcome
+    from vaylix_server.wire_protocols import RunSource
     from vaylix_server.write.run import RunOwner
     from vaylix_storage.encoded import Span
 
@@ -66,6 +68,7 @@ class DataPath:
         self._metrics = services.metrics
         self._write_path = services.run_path
         self._read_gate = services.run_path.read_gate
+        self._was_large = False
         # The last run of the queue, until the session submits it.
         self.run: Run | None = None
         # The type of the last request; not the request, which can be large.
@@ -104,11 +107,8 @@ class DataPath:
             self.last_kind = KINDS[span.last_tag]
         else:
             self._note_reader()
-            results = self._execute_reads(span, now_ms)
+            self._answer(source, first, span, now_ms)
             count = span.count
-            self._replies.put_results(source, first, span, results)
-            if self.audit is not None:
-                self.audit.answered(source.request_ids(first, count), results, None)
             metrics.fast_path_reads += count
             self.last_kind = self._latency.kind = KINDS[span.last_tag]
         metrics.requests += count
@@ -148,11 +148,21 @@ class DataPath:
             action.watch(result)
         replies.put_result(request_id, command, readable_part(result, self._caller.readable))
 
-    def _execute_reads(self, span: Span, now_ms: int) -> bytes | Sequence[Outcome]:
+    def _answer(self, source: RunSource, first: int, span: Span, now_ms: int) -> None:
+        """Answer reads; the span shrinks to those whose replies are enough for one write."""
+        keyspace, replies = self._keyspace, self._replies
+        if self._was_large and answer_large_gets(keyspace, replies, source, first, span, now_ms):
+            return
+        results: bytes | Sequence[Outcome]
         try:
-            return span.execute(self._keyspace, now_ms, OUT_BYTES_MAX)
+            results = span.execute(keyspace, now_ms, OUT_BYTES_MAX)
         except MemoryError:
-            return [OUT_OF_MEMORY] * span.count
+            results = [OUT_OF_MEMORY] * span.count
+        replies.put_results(source, first, span, results)
+        if self.audit is not None:
+            self.audit.answered(source.request_ids(first, span.count), results, None)
+        else:
+            self._was_large = len(results) >= LARGE_BYTES
 
     def _note_reader(self) -> None:
         assert self._owner is not None

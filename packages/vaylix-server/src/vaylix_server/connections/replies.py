@@ -60,7 +60,8 @@ class ReplyQueue:
         self.weight = 0
         # What can be sent. Mostly that is one frame, which then needs no list.
         self._out = b""
-        self._more_out: list[bytes] = []
+        self._more_out: list[bytes | memoryview] = []
+        self._has_views = False
         self.out_bytes = 0
         self.is_muted = False
         # The largest payload of a reply; set with the hello.
@@ -80,6 +81,13 @@ class ReplyQueue:
         else:
             self._out = frame
         self.out_bytes += len(frame)
+
+    def put_parts(self, parts: list[bytes | memoryview]) -> None:
+        """Add replies in parts, which are not to be joined. No run may be waiting."""
+        for part in parts:
+            self._more_out.append(part)
+            self.out_bytes += len(part)
+            self._has_views = True
 
     def put_result(self, request_id: bytes, command: Command, result: Outcome) -> None:
         """Add the reply to a command; LocalProtocolError when not even SRV-013 fits."""
@@ -118,13 +126,14 @@ class ReplyQueue:
             too_large = ErrorReply(quota.code, quota.title, f"no reply: {error.message}")
             return self._codec.send_reply(request_id, too_large)
 
-    def pop_out(self) -> bytes:
+    def pop_out(self) -> bytes | list[bytes | memoryview]:
         """Return the bytes that can be sent, and forget them."""
         data, self._out, self.out_bytes = self._out, b"", 0
-        if self._more_out:
-            data = b"".join([data, *self._more_out])
-            self._more_out.clear()
-        return data
+        if not self._more_out:
+            return data
+        parts: list[bytes | memoryview] = [data, *self._more_out]
+        has_views, self._has_views, self._more_out = self._has_views, False, []
+        return parts if has_views else b"".join(parts)
 
     def settle(self, run: Run, results: Sequence[Outcome]) -> None:
         """Encode the replies of the first run, and release the frames after it.

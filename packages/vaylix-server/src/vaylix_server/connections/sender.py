@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from vaylix_server.vtp2 import send_nonblocking
+from vaylix_server.vtp2 import send_nonblocking, send_parts_nonblocking
 
 if TYPE_CHECKING:
     import asyncio
@@ -29,17 +29,35 @@ class Sender:
         self._descriptor: int = transport.get_extra_info("socket").fileno() if is_bare else -1
         self._may_hold_bytes = False
 
-    def send(self, data: bytes) -> None:
-        """Send `data` behind all that was sent before."""
+    def send(self, data: bytes | list[bytes | memoryview]) -> None:
+        """Send `data`, or its parts, behind all that was sent before."""
+        if not isinstance(data, bytes):
+            self._send_parts(data)
+            return
         send = self._send_nonblocking
-        if (
-            send is not None
-            and not self._transport.is_closing()
-            and not (self._may_hold_bytes and self._transport.get_write_buffer_size())
-        ):
+        if send is not None and self._is_idle():
             sent = send(self._descriptor, data)
             self._may_hold_bytes = sent < len(data)
             if not self._may_hold_bytes:
                 return
             data = data[sent:]
         self._transport.write(data)
+
+    def _send_parts(self, parts: list[bytes | memoryview]) -> None:
+        sent, rest = 0, []
+        if self._descriptor >= 0 and send_parts_nonblocking is not None and self._is_idle():
+            sent = send_parts_nonblocking(self._descriptor, parts)
+        for part in parts:
+            if sent < len(part):
+                rest.append(part[sent:])
+            sent = max(0, sent - len(part))
+        self._may_hold_bytes = bool(rest)
+        if rest:
+            self._transport.write(b"".join(rest))
+
+    def _is_idle(self) -> bool:
+        """Return whether the transport is open, and holds no earlier bytes."""
+        transport = self._transport
+        return not transport.is_closing() and not (
+            self._may_hold_bytes and transport.get_write_buffer_size()
+        )

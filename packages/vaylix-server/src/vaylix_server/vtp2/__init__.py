@@ -17,16 +17,18 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     import vaylix_protocol as vtp
-    from vaylix_server.vtp2._native import NativeCodec
+    from vaylix_server.vtp2._native import NativeCodec, Source
 
-__all__ = ["IS_NATIVE", "new_codec", "send_nonblocking"]
+__all__ = ["IS_NATIVE", "native_source", "new_codec", "send_nonblocking", "send_parts_nonblocking"]
 
 send_nonblocking: Callable[[int, bytes], int] | None = None
+send_parts_nonblocking: Callable[[int, list[bytes | memoryview]], int] | None = None
 if os.environ.get("VAYLIX_PURE", "") in ("", "0"):
     with suppress(ImportError):
         from vaylix_server.vtp2 import _native
 
         send_nonblocking = _native.send_nonblocking
+        send_parts_nonblocking = _native.send_parts_nonblocking
 
 # Runs are of no use without the native executor.
 IS_NATIVE = send_nonblocking is not None and encoded.IS_NATIVE
@@ -43,3 +45,8 @@ def new_codec(
     if not IS_NATIVE:
         return connection
     return _native.NativeCodec(connection, payload_bytes_max, compression_threshold_bytes)
+
+
+def native_source(source: object) -> Source | None:
+    """Return the source of a run if it is that of this codec."""
+    return source if IS_NATIVE and isinstance(source, _native.Source) else None

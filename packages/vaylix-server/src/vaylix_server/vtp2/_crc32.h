@@ -123,11 +123,14 @@ static void crc_prepare(void) {
 #endif
 }
 
-static inline uint32_t crc32_of(const uint8_t *at, size_t size) {
+/* Continues the checksum `crc`; 0 begins one. */
+static inline uint32_t crc32_after(uint32_t crc, const uint8_t *at, size_t size) {
 #ifdef CRC_CAN_FOLD
-    if (size >= 48 && crc_has_clmul) return ~crc_by_folding(0xFFFFFFFFu, at, size);
+    if (size >= 48 && crc_has_clmul) return ~crc_by_folding(~crc, at, size);
 #endif
-    return ~crc_by_tables(0xFFFFFFFFu, at, size);
+    return ~crc_by_tables(~crc, at, size);
 }
+
+static inline uint32_t crc32_of(const uint8_t *at, size_t size) { return crc32_after(0, at, size); }
 
 #endif

@@ -81,6 +81,7 @@ cdef extern from "_requests.h":
 cdef extern from "_replies.h":
     enum:
         REPLY_HEAD_BYTES
+        VALUE_HEAD_BYTES
 
     ctypedef struct Output:
         uint8_t *start
@@ -88,9 +89,21 @@ cdef extern from "_replies.h":
         size_t body_bytes_max
 
     void put_body(Output *output, Reader *results, const Origins *origins, size_t request)
+    void put_value_head(
+        uint8_t *head, const Origins *origins, size_t request, const uint8_t *value, size_t size
+    )
     void put_frames(Output *output, Reader *results, const Origins *origins, size_t index)
 
 cdef extern from "sys/socket.h":
+    struct iovec:
+        void *iov_base
+        size_t iov_len
+
+    struct msghdr:
+        iovec *msg_iov
+        size_t msg_iovlen
+
+    Py_ssize_t sendmsg(int descriptor, const msghdr *message, int flags)
     Py_ssize_t send(int descriptor, const void *start, size_t size, int flags)
     int MSG_DONTWAIT
     int MSG_NOSIGNAL

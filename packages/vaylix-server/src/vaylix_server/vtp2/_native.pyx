@@ -3,8 +3,9 @@
 
 from cpython.bytes cimport PyBytes_AS_STRING, PyBytes_FromStringAndSize, PyBytes_GET_SIZE
 from cpython.mem cimport PyMem_Free
+from cpython.memoryview cimport PyMemoryView_Check, PyMemoryView_GET_BUFFER
 from libc.stdint cimport uint8_t, uint32_t
-from libc.string cimport memcpy, memmove
+from libc.string cimport memcpy, memmove, memset
 cimport cython
 
 import vaylix_protocol as vtp
@@ -45,6 +46,31 @@ def send_nonblocking(int descriptor, bytes data not None, /) -> int:
     """Give a socket as much as it takes without waiting; return how much, and 0 after an error."""
     cdef int flags = MSG_DONTWAIT | MSG_NOSIGNAL
     cdef Py_ssize_t sent = send(descriptor, _start(data), PyBytes_GET_SIZE(data), flags)
+    return max(sent, 0)
+
+
+cdef const Py_buffer *_view_of(part) except NULL:
+    # `contiguous` also raises for a view that was released.
+    if not PyMemoryView_Check(part) or not part.contiguous:
+        raise TypeError("a value must be a contiguous memoryview")
+    return PyMemoryView_GET_BUFFER(part)
+
+
+def send_parts_nonblocking(int descriptor, list parts not None, /) -> int:
+    """Do the same for bytes and memoryviews, of which the first 64 count."""
+    cdef iovec[64] vectors
+    cdef msghdr message
+    cdef const Py_buffer *view
+    memset(&message, 0, sizeof(message))
+    message.msg_iov = vectors
+    for part in parts[:64]:
+        if type(part) is bytes:
+            vectors[message.msg_iovlen] = iovec(_start(part), PyBytes_GET_SIZE(part))
+        else:
+            view = _view_of(part)
+            vectors[message.msg_iovlen] = iovec(view.buf, view.len)
+        message.msg_iovlen += 1
+    cdef Py_ssize_t sent = sendmsg(descriptor, &message, MSG_DONTWAIT | MSG_NOSIGNAL)
     return max(sent, 0)
 
 

@@ -128,6 +128,21 @@ static inline void put_frame(Output *output, Reader *results, const Origins *ori
     if (output->start) frame_seal(output->start + frame_at, body_bytes, false);
 }
 
+enum { VALUE_HEAD_BYTES = HEADER_BYTES + REPLY_HEAD_BYTES + 4 };
+
+/* Writes what stands in front of `value` in its uncompressed frame. */
+static void put_value_head(uint8_t *head, const Origins *origins, size_t request,
+                           const uint8_t *value, size_t size) {
+    Output output = {head, HEADER_BYTES, 0};
+    put_bytes(&output, origins_prefix(origins, request) + 1, ID_BYTES);
+    put_number(&output, STATUS_OK, 1);
+    put_number(&output, size, 4);
+    frame_seal(head, VALUE_HEAD_BYTES - HEADER_BYTES, false);
+    uint32_t crc = (uint32_t)load_number(head + CHECKSUM_AT, 4);
+    store_number(head + LENGTH_AT, VALUE_HEAD_BYTES - HEADER_BYTES + size, 4);
+    store_number(head + CHECKSUM_AT, crc32_after(crc, value, size), 4);
+}
+
 /* The uncompressed frames for one command; for an `Exec` also those for MULTI and its queue. */
 static void put_frames(Output *output, Reader *results, const Origins *origins, size_t index) {
     size_t first = origins->firsts[index], last = origins->firsts[index + 1] - 1;

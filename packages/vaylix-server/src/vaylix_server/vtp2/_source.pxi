@@ -32,6 +32,27 @@ cdef class Source:
             parts.append(self._plain_frames(&reader, &index))
         return b"".join(parts)
 
+    @property
+    def plain_value_bytes_max(self):
+        """The largest value that a reply holds without compression."""
+        cdef size_t around = VALUE_HEAD_BYTES - HEADER_BYTES + 1
+        return max(self.codec.special_body_bytes, around) - around
+
+    def frame_values(self, size_t first, list values not None, /):
+        """Return the replies to GETs that found such values, in parts."""
+        cdef const Py_buffer *view
+        cdef size_t request
+        cdef bytes head
+        parts = []
+        for value in values:
+            self._check(first)
+            view, request = _view_of(value), self.origins.firsts[first]
+            head = _new_bytes(NULL, VALUE_HEAD_BYTES)
+            put_value_head(_start(head), &self.origins, request, <uint8_t *>view.buf, view.len)
+            parts += (head, value)
+            first += 1
+        return parts
+
     def send_reply(self, size_t index, reply, /):
         self._check(index)
         request_id = self._id(self.origins.firsts[index + 1] - 1)

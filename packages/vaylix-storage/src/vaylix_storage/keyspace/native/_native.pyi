@@ -47,6 +47,15 @@ class Span:
         After a MemoryError the table is valid, but holds only a part of the writes.
         """
 
+    def pin_values(
+        self, keyspace: Keyspace, now_ms: int, bytes_min: int, bytes_max: int, total_max: int
+    ) -> list[memoryview]:
+        """Carry out the leading GETs that find a value of such a size; return it without a copy.
+
+        It stops behind the value that reaches `total_max` in all. Unless there is none, the span
+        shrinks to them. Later writes change no view. Use and drop them on the keyspace's thread.
+        """
+
 class Admission:
     """Takes the commands that are well-formed, native, and within these limits and permissions.
 

@@ -10,7 +10,7 @@
 typedef struct vx_entry {
     uint64_t version;
     uint64_t revision : 56;
-    /* Owners beside the first: runs of an iteration. A pinned entry is replaced, never changed. */
+    /* Owners beside the first: iterations, replies. A pinned entry is replaced, never changed. */
     uint64_t pins : 8;
     /* 0 for never. */
     uint64_t expires_at_ms;

@@ -8,7 +8,11 @@ from vaylix_storage.keyspace.native.table cimport vx_table
 
 cdef extern from "command.h":
     enum:
-        TRAIT_WRITES
+        TRAIT_WRITES, TAG_GET
+
+    ctypedef struct Slice:
+        const uint8_t *data
+        size_t size
 
     ctypedef struct Reader:
         const uint8_t *at
@@ -17,6 +21,7 @@ cdef extern from "command.h":
     ctypedef struct Command:
         uint8_t tag
         uint8_t traits
+        Slice key
 
     bint mp_advance(Reader *reader, uint64_t size) noexcept
     bint mp_number(Reader *reader, size_t width, uint64_t *number) noexcept

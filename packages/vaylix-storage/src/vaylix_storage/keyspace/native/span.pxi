@@ -191,6 +191,32 @@ cdef class Span:
         self.conflict_count = run.conflict_count
         return read_results(reader_at(results, 0), []) if run.failure_count else results
 
+    def pin_values(
+        self, keyspace, uint64_t now_ms, uint64_t bytes_min, uint64_t bytes_max, uint64_t total_max
+    ):
+        cdef ex.Reader reader = self.reader()
+        cdef NativeTable table = table_of(keyspace)
+        cdef ex.Command command
+        cdef vx_key key
+        cdef vx_entry *entry
+        cdef PinnedValue pinned
+        cdef uint64_t total = 0
+        cdef list values = []
+        while total < total_max and ex.parse_command(&reader, &command):
+            if command.tag != ex.TAG_GET:
+                break
+            vx_key_init(&key, <const char *>command.key.data, <uint32_t>command.key.size)
+            entry = vx_find_live(&table.c, &key, now_ms)
+            if entry == NULL or not bytes_min <= entry.value_bytes <= bytes_max:
+                break
+            pinned = PinnedValue.__new__(PinnedValue)
+            pinned.entry = vx_entry_pin(entry)
+            values.append(memoryview(pinned))
+            total += entry.value_bytes
+        if 0 < <uint64_t>len(values) < self.totals.count:
+            ex.add_up(self.rules(), self.reader(), len(values), &self.totals)
+        return values
+
     cdef inline const ex.Rules *rules(self) except NULL:
         if self.admission is None:
             raise TypeError("a span comes from Admission.take")
@@ -202,6 +228,25 @@ cdef class Span:
         reader.at = <const uint8_t *>PyBytes_AS_STRING(self.data) + self.start
         reader.end = reader.at + self.totals.bytes
         return reader
+
+
+@cython.final
+@cython.no_gc
+@cython.internal
+cdef class PinnedValue:
+    """Keeps an entry as it is, also beyond its table, and exports its value."""
+
+    cdef vx_entry *entry
+
+    def __dealloc__(self):
+        if self.entry != NULL:
+            vx_entry_release(self.entry)
+
+    def __getbuffer__(self, Py_buffer *view, int flags):
+        if self.entry == NULL:
+            raise BufferError("a pinned value comes from Span.pin_values")
+        cdef const char *value = vx_value_of(self.entry)
+        PyBuffer_FillInfo(view, self, <void *>value, self.entry.value_bytes, 1, flags)
 
 
 cdef inline NativeTable table_of(keyspace):

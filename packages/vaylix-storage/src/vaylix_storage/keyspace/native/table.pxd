@@ -59,6 +59,8 @@ cdef extern from "table.h":
     void vx_key_init(vx_key *key, const char *bytes, uint32_t size) noexcept
     const char *vx_key_of(const vx_entry *entry) noexcept
     const char *vx_value_of(const vx_entry *entry) noexcept
+    vx_entry *vx_entry_pin(vx_entry *entry) except NULL
+    void vx_entry_release(vx_entry *entry) noexcept
     bint vx_is_dead(const vx_entry *entry, uint64_t now_ms) noexcept
 
     # Hints for many keys: first the slots of all, then the entries of all.
