@@ -134,8 +134,7 @@ class Session:
     def connection_lost(self, _exc: Exception | None) -> None:
         """Drop replies and requests that wait; submitted writes are settled all the same."""
         # Session and transport hold each other, and the garbage collector runs seldom.
-        self._transport = None
-        self._sender = None
+        self._transport = self._sender = None
         self._caller.presence = lambda: Presence.GONE
         self.replies.is_muted = True
         self._hold(Hold.ENDING)
@@ -303,7 +302,8 @@ class Session:
             is_native = self._handle(event, now_ms, started)
             if replies.weight >= SESSION_WEIGHT_MAX:
                 self._hold(Hold.IN_FLIGHT)
-            if replies.out_bytes > OUT_BYTES_MAX:
+            # Before the login the registry must see each reply that is not read.
+            if replies.out_bytes > OUT_BYTES_MAX or not self._caller.is_authenticated:
                 self.write_out()
             event = self._next_event()
             if event is not None and monotonic() - started >= TURN_SECONDS:
