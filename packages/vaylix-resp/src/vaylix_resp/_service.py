@@ -6,7 +6,7 @@ that wait meanwhile form the next batch, and a hot key pays one sync for all of 
 - A batch has jobs of one user, and takes no more once its READ begins.
 - A job that waits for one key does not hold its others, so that a slow batch delays only jobs for
   its own keys. If it has to wait a second time it holds them all, and so it cannot starve.
-- A job that cannot write waits for nobody.
+- A job that cannot write waits for no other.
 """
 
 from __future__ import annotations

@@ -171,7 +171,7 @@ class CodecClient:
             )
 
     def fail(self, error: Exception) -> None:
-        """Log a defect, and end the connection once the session is no longer at work."""
+        """Log a defect, and end the connection in a later turn of the loop."""
         self.log_defect(error)
         self._services.loop.call_soon(self._end)
 

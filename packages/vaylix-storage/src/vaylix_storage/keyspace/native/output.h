@@ -36,7 +36,7 @@ typedef struct {
      * that result is going to be replaced. */
     uint64_t reply_bytes, reply_bytes_max;
     bool is_failed;
-    /* Nobody wants the results, so all values are only counted. */
+    /* The results are not wanted, so all values are only counted. */
     bool is_discarded;
     /* The table does not change before `output_finish`. */
     bool may_borrow;
