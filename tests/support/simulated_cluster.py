@@ -50,9 +50,15 @@ BROKEN_DISK = ("ENG-002", "SRV-005")
 TIMES = Times(heartbeat_ms=300, election_min_ms=1500, election_max_ms=3000)
 
 
-class _Owner(FutureOwner):
+class _Owner:
+    """Wraps `FutureOwner`: a compiled class cannot be subclassed."""
+
+    def __init__(self):
+        self._owner = owner = FutureOwner()
+        self.outcome, self.fail, self.flush = owner.outcome, owner.fail, owner.flush
+
     def settle(self, run, results):
-        super().settle(run, results_of(run, results))
+        self._owner.settle(run, results_of(run, results))
 
 
 class Leaping(selectors.SelectSelector):
