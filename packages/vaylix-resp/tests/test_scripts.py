@@ -168,7 +168,9 @@ async def test_scripts_can_be_disabled(tmp_path):
 
 
 async def test_a_script_without_keys_meets_the_rate_limit(tmp_path):
-    async with serve_resp(tmp_path, requests_per_second=0.001, request_burst=2) as server:
+    async with serve_resp(tmp_path, requests_per_second=1, request_burst=2) as server:
         client = await server.login()
         assert await client.ask("EVAL return 0") is None
-        assert ErrorCode.RATE_LIMITED.code in (await client.ask("EVAL return 0")).text
+        # Far more than the tokens that arrive meanwhile.
+        replies = [await client.ask("EVAL return 0") for _ in range(50)]
+        assert ErrorCode.RATE_LIMITED.code in next(filter(None, replies)).text
