@@ -1,4 +1,4 @@
-"""The codec of a plugin meets every rule of the server, and its defects harm no other connection."""
+"""The codec of a plugin meets every rule of the server, and its defects harm no other client."""
 
 from __future__ import annotations
 
