@@ -1,17 +1,24 @@
 """What all tests have in common."""
 
 import asyncio
+import faulthandler
 import gc
 import inspect
+import os
 import signal
+from collections.abc import Iterator
 
 import pytest
 from hypothesis import settings
+from pytest_timeout import Settings
 
 pytest_plugins = ["support.expected_skips"]
 
 # Far more than a test takes, so that load on the machine does not fail it.
 COROUTINE_TIMEOUT_SECONDS = 200
+# For a test that has timed out to clean up.
+CLEANUP_SECONDS = 60
+STDERR = pytest.StashKey[int]()
 
 # No deadline: the machines that run this are shared, and slow moments are not failures.
 settings.register_profile("vaylix", deadline=None, max_examples=150)
@@ -21,10 +28,34 @@ settings.load_profile("vaylix")
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
+def pytest_configure(config: pytest.Config) -> None:
+    """Keep the real standard error, which is captured while tests run."""
+    config.stash[STDERR] = os.dup(2)
+
+
+def pytest_timeout_set_timer(item: pytest.Item, settings: Settings) -> None:
+    """End the process with all stacks if a test outlives the signal of pytest-timeout."""
+    seconds = settings.timeout + CLEANUP_SECONDS
+    faulthandler.dump_traceback_later(seconds, exit=True, file=item.config.stash[STDERR])
+
+
+def pytest_timeout_cancel_timer() -> None:
+    """Disarm that."""
+    faulthandler.cancel_dump_traceback_later()
+
+
 def pytest_collection_finish() -> None:
     """Keep the garbage collector from traversing all collected tests again and again."""
     gc.collect()
     gc.freeze()
+
+
+@pytest.fixture
+def collector_off() -> Iterator[None]:
+    """Disable the garbage collector: Python drops an interrupt that arrives in its callbacks."""
+    gc.disable()
+    yield
+    gc.enable()
 
 
 def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:

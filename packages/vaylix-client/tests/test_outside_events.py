@@ -108,30 +108,33 @@ class JobTimeoutError(Exception):
     """As job runners define theirs."""
 
 
+@pytest.mark.usefixtures("collector_off")
 @pytest.mark.filterwarnings("ignore:unclosed:ResourceWarning")
 @pytest.mark.parametrize("limit", [JobTimeoutError, TimeoutError, KeyboardInterrupt])
 @pytest.mark.parametrize("kind", [blocking.connect, blocking.Pool])
 def test_a_call_can_be_interrupted_anywhere(server, kind, limit):
+    raised, kept = [], []
+
     def end_the_job(number, frame):
+        raised.append(number)
         raise limit("over")
 
     before = signal.signal(signal.SIGALRM, end_the_job)
     chance = random.Random(1)
     options = {"size_max": 1} if kind is blocking.Pool else {}
-    kept = []
     try:
         with kind(server.url, call_timeout_seconds=5, **options) as client:
             for number in range(300):
                 try:
                     signal.setitimer(signal.ITIMER_REAL, chance.uniform(1e-5, 1e-3))
-                    while True:
+                    while len(raised) == number:
                         client.set("n", str(number))
                 except limit as error:
                     kept.append(error)
+                assert len(kept) == number + 1, "the interrupt was lost"
                 assert client.get("mine") == b"parent"
     finally:
         signal.signal(signal.SIGALRM, before)
-    assert len(kept) == 300
     # An interrupt between two steps can leave a socket to the garbage collector.
     kept.clear()
     gc.collect()
