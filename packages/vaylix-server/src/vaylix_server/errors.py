@@ -6,6 +6,8 @@ client. An exception of this module ends the process with one line on standard e
 
 from __future__ import annotations
 
+import errno
+
 # Not imported from `typing`: see `cli.entry`.
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -17,6 +19,7 @@ __all__ = [
     "ServerError",
     "SettingsError",
     "StartupError",
+    "bind_failure",
     "refusal",
 ]
 
@@ -46,6 +49,15 @@ class StartupError(ServerError):
 
 class PluginError(ServerError):
     """A plugin is broken, or two plugins claim the same name."""
+
+
+def bind_failure(
+    where: str, port: int, error: OSError | UnicodeError, *, flag: str, check: str
+) -> StartupError:
+    """Say why listening failed. `flag` chooses the port; `check` is what else may be wrong."""
+    in_use = isinstance(error, OSError) and error.errno == errno.EADDRINUSE
+    remedy = f"free port {port} or choose another one with {flag}" if in_use else f"check {check}"
+    return StartupError("SRV-001", "Listener Bind Failure", f"{where}: {error}", remedy)
 
 
 def refusal(error: StorageError | OSError) -> StartupError:

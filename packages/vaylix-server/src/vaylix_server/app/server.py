@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import errno
 from typing import TYPE_CHECKING, Self, cast
 
 from vaylix_server.app.composition import ENGINE_IN_CLUSTER, Composition, Foundation
@@ -24,7 +23,7 @@ from vaylix_server.connections.local_socket import open_local_socket
 from vaylix_server.connections.registry import SessionRegistry
 from vaylix_server.connections.session import Session
 from vaylix_server.connections.tls_stream import TlsInbox, TlsStream
-from vaylix_server.errors import ServerError, SettingsError, StartupError
+from vaylix_server.errors import ServerError, SettingsError, StartupError, bind_failure
 from vaylix_server.status.http import HttpListener
 from vaylix_server.system.certificates import Certificates
 from vaylix_server.telemetry.event_log import EventLog
@@ -295,16 +294,9 @@ class Server:
             raise self._listening_failure(error) from error
 
     def _listening_failure(self, error: OSError | UnicodeError) -> StartupError:
-        settings = self._settings
-        in_use = isinstance(error, OSError) and error.errno == errno.EADDRINUSE
-        return StartupError(
-            "SRV-001",
-            "Listener Bind Failure",
-            f"{settings.bind}, port {settings.port}: {error}",
-            f"free port {settings.port} or choose another one with --port"
-            if in_use
-            else f"check --bind {settings.bind} and --port {settings.port}",
-        )
+        bind, port = self._settings.bind, self._settings.port
+        check = f"--bind {bind} and --port {port}"
+        return bind_failure(f"{bind}, port {port}", port, error, flag="--port", check=check)
 
     def _make_session(self) -> asyncio.Protocol:
         return self._with_tls(Session(Caller(self.services), self.registry))

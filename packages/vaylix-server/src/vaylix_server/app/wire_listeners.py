@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import errno
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -11,7 +10,7 @@ from vaylix_server.commands.caller import Caller
 from vaylix_server.connections.checked_codec import CheckedCodec
 from vaylix_server.connections.codec_client import CodecClient
 from vaylix_server.connections.session import Session
-from vaylix_server.errors import PluginError, ServerError, StartupError
+from vaylix_server.errors import PluginError, ServerError, StartupError, bind_failure
 from vaylix_server.telemetry.event_log import trace_of
 from vaylix_server.wire_protocols import ServiceContext
 
@@ -121,12 +120,5 @@ class WireListeners:
 
 
 def _listening_failure(endpoint: Endpoint, error: OSError | UnicodeError) -> StartupError:
-    in_use = isinstance(error, OSError) and error.errno == errno.EADDRINUSE
-    return StartupError(
-        "SRV-001",
-        "Listener Bind Failure",
-        f"--listen {endpoint}: {error}",
-        f"free port {endpoint.port} or choose another one with --listen"
-        if in_use
-        else "check the host and the port of --listen",
-    )
+    check = "the host and the port of --listen"
+    return bind_failure(f"--listen {endpoint}", endpoint.port, error, flag="--listen", check=check)
