@@ -95,6 +95,23 @@ def test_a_new_cluster_is_led_by_the_node_that_is_configured_to(tmp_path: Path) 
             assert time.monotonic() < end, "another one leads"
 
 
+def test_a_new_cluster_never_asks_for_an_upgrade(tmp_path: Path) -> None:
+    add = vtp.Add(b"n", 1)
+    cluster = ClusterProcesses(tmp_path, *TIMES)
+    with cluster.start("n1"):
+        cluster.nodes["n1"].wait_until_listening()
+        with cluster.admin("n1") as client:
+            assert client.ask(add).code == "SRV-037"
+        with cluster:
+            waiting, end = set(cluster.nodes), time.monotonic() + 30
+            while waiting:
+                assert time.monotonic() < end, f"not ready: {waiting}"
+                for name in sorted(waiting):
+                    if (health := cluster.health(name))["ready"] == "true":
+                        assert "add" in health["extensions"].split(",")
+                        waiting.remove(name)
+
+
 def test_a_node_that_has_lost_its_directory_is_refused(tmp_path: Path) -> None:
     with ClusterProcesses(tmp_path, *TIMES) as cluster:
         lost = next(name for name in cluster.nodes if name != cluster.wait_for_leader())

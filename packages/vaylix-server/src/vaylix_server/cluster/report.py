@@ -94,13 +94,15 @@ class ClusterReport:
             return "upgrade_needed"
         if node.driver.is_paused:
             return "replication_paused"
+        # A new cluster logs its version behind the first entry, and lacks commands until then.
+        has_version = self._status is not None and self._status.semantics_version > 0
         if self.role != "follower":
-            return None if node.driver.is_active_leader else "election_in_progress"
+            return None if has_version and node.driver.is_active_leader else "election_in_progress"
         if self._leader is None:
             return "awaiting_leader"
         if self._is_stale:
             return "replication_stale"
-        return None if node.catch_up.is_current else "catching_up"
+        return None if has_version and node.catch_up.is_current else "catching_up"
 
     @property
     def health(self) -> str:

@@ -22,6 +22,7 @@ from vaylix_server.commands.spec import DataCommand, ServerCommand
 from vaylix_server.commands.table import COMMANDS
 from vaylix_server.limits.memory import may_grow
 from vaylix_server.state.machine import BASELINE_VERSION
+from vaylix_server.write.not_executed import VERSION_PENDING
 from vaylix_storage.commands import Atomic, Command, Ping, ReadPrefix
 from vaylix_storage.operations import is_write
 
@@ -251,8 +252,11 @@ class Dispatcher:
 
     def _refuse_version(self, request: Request, since: int) -> ErrorReply:
         """Refuse a command that a node which has not been upgraded could not decode."""
-        code = ErrorCode.UNSUPPORTED_COMMAND
+        code, cluster = ErrorCode.UNSUPPORTED_COMMAND, self._services.cluster
         active = self._services.write_path.state_machine_version
+        if cluster is not None and (active == 0 or since <= cluster.driver.logged_version):
+            # The node is starting or catching up, which needs no operator.
+            return VERSION_PENDING
         return ErrorReply(
             code.code,
             code.title,

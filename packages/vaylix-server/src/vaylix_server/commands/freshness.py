@@ -24,7 +24,7 @@ from vaylix_protocol import ErrorCode, ErrorReply, Reply, Request
 from vaylix_server.commands.actions import Action, Retry, Start, Submit
 from vaylix_server.commands.spec import DataCommand, ServerCommand
 from vaylix_server.commands.table import COMMANDS
-from vaylix_server.write.not_executed import OUT_OF_ORDER
+from vaylix_server.write.not_executed import OUT_OF_ORDER, VERSION_PENDING
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -134,7 +134,7 @@ class Freshness:
         """Return whether an entry that is not applied here yet may have ended the reason."""
         if refusal.code == _MAINTENANCE:
             return self._caller.services.maintenance.node_reason is None
-        if refusal.code == _INACTIVE:
+        if refusal.code == _INACTIVE or refusal is VERSION_PENDING:
             return _is_data(request)
         # EXEC has ended its transaction by now.
         return refusal.code == _DENIED and not isinstance(request.command, vtp.Exec)

@@ -6,7 +6,7 @@ from typing import Final
 
 from vaylix_protocol import ErrorCode, ErrorReply
 
-__all__ = ["OUT_OF_MEMORY", "OUT_OF_ORDER", "not_executed"]
+__all__ = ["OUT_OF_MEMORY", "OUT_OF_ORDER", "VERSION_PENDING", "not_executed"]
 
 
 def not_executed(why: str) -> ErrorReply:
@@ -17,6 +17,9 @@ def not_executed(why: str) -> ErrorReply:
 
 OUT_OF_ORDER: Final = not_executed(
     "an earlier write of this connection has failed, or its outcome is unknown; send it again"
+)
+VERSION_PENDING: Final = not_executed(
+    "this node has not applied the state machine version of its cluster yet; send it again"
 )
 # For reads, whose results are copies.
 OUT_OF_MEMORY: Final = ErrorReply(
