@@ -16,7 +16,6 @@ import subprocess
 import sys
 import sysconfig
 import threading
-import tomllib
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -489,10 +488,12 @@ def minimums(session: nox.Session) -> None:
     editable = [f"--editable=packages/{package}" for package in PACKAGES]
     session.install("--resolution=lowest-direct", *editable)
     # The tools of the tests as locked: a new release of one must not fail this session.
-    tools = ("hypothesis", "pytest", "pytest-timeout", "pytest-xdist", "trustme")
-    locked = tomllib.loads((ROOT / "uv.lock").read_text(encoding="utf-8"))["package"]
-    versions = {package["name"]: package["version"] for package in locked}
-    session.install(*(f"{tool}=={versions[tool]}" for tool in tools))
+    tools = Path(session.create_tmp(), "tools.txt")
+    export = ("uv", "export", "--quiet", "--locked", "--only-group=test", "--no-hashes")
+    # The packages need these, too, and have chosen their versions.
+    export += ("--prune=cryptography", "--prune=uvloop", f"--output-file={tools}")
+    session.run_install(*export, external=True)
+    session.install(f"--requirements={tools}")
     _test(session, "-m", "not long")
 
 
