@@ -65,6 +65,8 @@ class Case:
     damage: float = 0.0
     frame_limits: tuple[int, ...] = (vtp.FRAME_BYTES_MAX,)
     user: str | None = None
+    # Whether each request is sent alone, once the writes before it are answered.
+    one_by_one: bool = False
 
 
 CASES = {
@@ -74,6 +76,8 @@ CASES = {
     "patterns": Case(user="app"),
     "quotas": Case(QUOTAS, damage=0.01),
     "audited": Case(replace(OF_TEST, audit_commands=True)),
+    "one by one": Case(frame_limits=(4113, vtp.FRAME_BYTES_MAX), damage=0.01, one_by_one=True),
+    "one by one, with patterns and quotas": Case(QUOTAS, user="app", one_by_one=True),
 }
 
 
@@ -87,6 +91,7 @@ class Traces:
     counters: list[dict[str, int]] = field(default_factory=list)
     logged: list[object] = field(default_factory=list)
     native_count: int = 0
+    single_read_count: int = 0
 
 
 class Recorder(WireClient):
@@ -130,8 +135,9 @@ async def converse(server: MemoryServer, case: Case, random: Random) -> list[obj
         credentials = (case.user, PASSWORD) if case.user else (OF_TEST.user, OF_TEST.password)
         assert await client.ask(vtp.Auth(*credentials)) == vtp.Ok()
     client.received = b""
-    waits = random.random() < 0.3
-    for chunk in chunks_of(random, random_frames(random, 25, case.damage)):
+    waits = random.random() < 0.3 or case.one_by_one
+    frames = random_frames(random, 25, case.damage)
+    for chunk in frames if case.one_by_one else chunks_of(random, frames):
         client.send_bytes(chunk)
         await asyncio.sleep(0)
         if waits:
@@ -165,6 +171,12 @@ def replay(backend: FailingBackend, keyspace: Keyspace) -> list[object]:
 async def serve(directory: Path, name: str, *, native: bool) -> Traces:
     case, random, traces, backend = CASES[name], Random(name), Traces(), FailingBackend()
     now_ms, usual = 1_700_000_000_000, DataPath.serve
+    usual_single = DataPath.answer_single_read
+
+    def count_and_answer(path, *arguments):
+        is_answered = usual_single(path, *arguments)
+        traces.single_read_count += is_answered
+        return is_answered
 
     def count_and_serve(path, requests, span, *times):
         rest = usual(path, requests, span, *times)
@@ -177,6 +189,7 @@ async def serve(directory: Path, name: str, *, native: bool) -> Traces:
         patch.setattr("vaylix_storage.keyspace._forms.IS_NATIVE", native)
         patch.setattr(vtp2, "IS_NATIVE", native)
         patch.setattr(DataPath, "serve", count_and_serve)
+        patch.setattr(DataPath, "answer_single_read", count_and_answer)
         async with serve_in_memory(directory, case.settings, extra_plugins=[backend]) as server:
             services = server.server.services
             assert services.keyspace.table.is_native == native
@@ -214,5 +227,6 @@ async def test_random_damaged_and_split_frames_leave_the_same_replies_state_and_
         assert native.states[number] == python.states[number], f"connection {number}"
         assert native.counters[number] == python.counters[number], f"connection {number}"
     assert native.logged == python.logged
-    assert python.native_count == 0
+    assert python.native_count == python.single_read_count == 0
+    assert native.single_read_count > 20 or not CASES[name].one_by_one
     assert native.native_count > len(native.logged) / 2 > 50

@@ -43,7 +43,7 @@ async def ask_at_once(client: WireClient, *commands: vtp.Command) -> list[vtp.Re
 @pytest.mark.parametrize(
     "before",
     [
-        pytest.param((), id="answered at once"),
+        pytest.param((vtp.Ping(),), id="answered at once"),
         pytest.param((vtp.Del((b"missing",)), vtp.Ping()), id="behind a write"),
     ],
 )
@@ -58,6 +58,14 @@ async def test_a_read_without_memory_fails_and_the_server_goes_on(tmp_path, befo
         assert "out of memory" in refusal.message
         assert await client.ask(vtp.Set(b"other", b"1")) == vtp.Ok()
         assert await client.ask(MGET) == vtp.Strings((VALUE,) * 100)
+
+
+async def test_a_single_read_without_memory_is_tried_again(tmp_path):
+    async with serve_in_memory(tmp_path) as server:
+        client = await server.login()
+        assert await client.ask(vtp.Set(b"k", VALUE)) == vtp.Ok()
+        with failing_allocation():
+            assert await client.ask(MGET) == vtp.Strings((VALUE,) * 100)
 
 
 @pytest.mark.parametrize("after", range(3))

@@ -572,3 +572,26 @@ def test_a_failed_allocation_also_rolls_back_a_transaction_of_the_reference():
                 fail_allocation(-1)
         assert failures > 2
         assert keyspace.values([b"a", b"b"], NOW) == [b"1", b"2"]
+
+
+def test_a_single_read_is_executed_in_one_call_and_nothing_else_is():
+    (keyspace,) = keyspaces(True)
+    keyspace.apply([c.Set(b"a", b"1"), c.Set(b"a/large", b"x" * 200)], NOW, want_results=False)
+    before = state_of(keyspace, NOW)
+    limits = {"readable": ((b"a",), None), "reply_bytes_max": 100}
+    execute = encoded.Admission(**WIDE | limits).execute_single_read
+    for read in (c.Get(b"a"), c.Get(b"absent"), c.Exists(b"a"), c.MGet((b"a", b"absent"))):
+        expected = take(pack(read)).execute(keyspace, NOW)
+        assert execute(pack(read), keyspace, NOW) == (read.__struct_config__.tag, expected)
+    for other in (
+        b"",
+        pack(c.Get(b"a"))[:-1],
+        pack(c.Get(b"a"), c.Get(b"a")),
+        pack(c.Get(b"b")),
+        pack(c.Get(b"a/large")),
+        pack(c.Incr(b"a")),
+        pack(c.Read((b"a",))),
+        pack(c.Exec((c.Get(b"a"),))),
+    ):
+        assert execute(other, keyspace, NOW) is None
+    assert state_of(keyspace, NOW) == before

@@ -21,6 +21,9 @@ if TYPE_CHECKING:
     from vaylix_server.commands.audited import RequestAudit
     from vaylix_server.commands.caller import Caller
     from vaylix_server.wire_protocols import RequestRun
+    from vaylix_storage import Keyspace
+
+    _SingleRead = Callable[[bytes, Keyspace, int], tuple[int, bytes] | None]
 
 __all__ = ["NativeAdmission"]
 
@@ -49,8 +52,9 @@ class NativeAdmission:
         self._never = (_TRANSACTIONS | _NEEDS_REVISIONS) if is_special else 0
         self._has_revisions = False
         self._confirms_reads = False
-        # `Admission.take`, and the rights for which it was made.
+        # Methods of `Admission`, and the rights for which it was made.
         self._take: Callable[[bytes, int, int, int, bool], encoded.Span | None] | None = None
+        self._execute_single_read: _SingleRead | None = None
         self._rights: Rights | None = None
         # Of the last span. Each attribute of a native object is a lookup by name.
         self.transaction_count = 0
@@ -64,11 +68,8 @@ class NativeAdmission:
 
     def take(self, run: RequestRun, weight_max: int, *, reads_apart: bool) -> encoded.Span | None:
         """Return the next commands that pass, None if the first does not; see `Admission.take`."""
-        caller = self._caller
-        if not caller.has_native_path or (self._audit is not None and not self._audit.accepts_runs):
+        if not self._is_open() or (self._audit is not None and not self._audit.accepts_runs):
             return None
-        if caller.rights is not self._rights:
-            self._adopt(caller.rights)
         take = self._take
         if take is None:
             return None
@@ -79,6 +80,20 @@ class NativeAdmission:
             self.transaction_count = 0
             return take(run.commands, run.offset, weight_max, refused | _TRANSACTIONS, reads_apart)
         return span
+
+    def execute_single_read(
+        self, run: RequestRun, keyspace: Keyspace, now_ms: int
+    ) -> tuple[int, bytes] | None:
+        """Return tag and result if a whole run is one read; see `Admission.execute_single_read`."""
+        execute = self._execute_single_read if self._is_open() else None
+        return None if execute is None else execute(run.commands, keyspace, now_ms)
+
+    def _is_open(self) -> bool:
+        """Return whether the caller may use the native path, and adopt its present rights."""
+        caller = self._caller
+        if caller.has_native_path and caller.rights is not self._rights:
+            self._adopt(caller.rights)
+        return caller.has_native_path
 
     def _refused_kinds(self) -> int:
         refused, path = self._never, self._run_path
@@ -98,11 +113,11 @@ class NativeAdmission:
         return (self._caller.run_path.refusal() or self._run_path.read_gate.refusal) is not None
 
     def _adopt(self, rights: Rights | None) -> None:
-        self._rights, self._take = rights, None
+        self._rights, self._take, self._execute_single_read = rights, None, None
         if rights is None or not encoded.IS_NATIVE or self._reply_bytes_max < _REPLY_BYTES_MIN:
             return
         limits = self._services.limits
-        self._take = encoded.Admission(
+        admission = encoded.Admission(
             key_bytes_max=limits.key_bytes_max,
             value_bytes_max=limits.value_bytes_max,
             batch_keys_max=limits.batch_keys_max,
@@ -114,7 +129,8 @@ class NativeAdmission:
             writable=_cover(rights.cover(Permission.WRITE)),
             value_weight=VALUE_WEIGHT,
             weight_bytes=WEIGHT_BYTES,
-        ).take
+        )
+        self._take, self._execute_single_read = admission.take, admission.execute_single_read
 
 
 def _cover(keys: KeyCover | None) -> encoded.Cover | None:

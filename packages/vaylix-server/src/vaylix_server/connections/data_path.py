@@ -6,6 +6,7 @@ actions of the dispatcher.
 
 from __future__ import annotations
 
+from time import monotonic
 from typing import TYPE_CHECKING
 
 from vaylix_server.commands.translate import bounded, bounded_page, readable_part
@@ -121,6 +122,32 @@ class DataPath:
         if first + count >= requests.count:
             return None
         return RequestRun(requests.commands, requests.count, source, first + count, span.end)
+
+    def answer_single_read(self, requests: RequestRun, turn: float) -> bool:
+        """Do `admit` and `serve` for a new run of one read; False if that has changed nothing.
+
+        Without a pipeline their many calls into native modules cost a tenth of the rate.
+        """
+        if self.audit is not None or self._was_large or self._must_wait():
+            return False
+        started, now_ms = monotonic(), self._write_path.read_time_in(turn)
+        self._caller.refresh_rights()
+        try:
+            answer = self._admission.execute_single_read(requests, self._keyspace, now_ms)
+            if answer is None:
+                return False
+            tag, results = answer
+            frame = requests.source.send_results(0, results)
+        except Exception:  # noqa: BLE001 - a read can be repeated, and `serve` reports the error.
+            return False
+        self._note_reader()
+        self._replies.put(frame)
+        self._was_large = len(results) >= LARGE_BYTES
+        self._metrics.fast_path_reads += 1
+        self._metrics.requests += 1
+        self.last_kind = self._latency.kind = KINDS[tag]
+        self._latency.note_answered(started, 1)
+        return True
 
     def write(self, request_id: bytes, action: Submit) -> None:
         """Add a command that is logged and applied; its result becomes the reply."""

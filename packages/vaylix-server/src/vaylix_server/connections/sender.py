@@ -28,6 +28,13 @@ class Sender:
         self._send_nonblocking = send_nonblocking if is_bare else None
         self._descriptor: int = transport.get_extra_info("socket").fileno() if is_bare else -1
         self._may_hold_bytes = False
+        self._last_buffered_bytes = 0
+
+    def has_progressed(self) -> bool:
+        """Return whether the client has read some of its replies since the last call."""
+        before = self._last_buffered_bytes
+        self._last_buffered_bytes = self._transport.get_write_buffer_size()
+        return self._last_buffered_bytes < before
 
     def send(self, data: bytes | list[bytes | memoryview]) -> None:
         """Send `data`, or its parts, behind all that was sent before."""

@@ -108,7 +108,6 @@ class Session:
         self._latency = Latency(services, audit)
         self._data_path = DataPath(self, caller, self.replies, self._latency, audit)
         self._confirmed = None if services.cluster is None else ConfirmedReads(caller, self.replies)
-        self._last_buffered_bytes = 0
         self._connected_at = services.loop.time()
         # Measures the time since the last request or answer.
         self._timer = IdleTimer(services.loop, self)
@@ -209,7 +208,9 @@ class Session:
 
     def is_busy(self) -> bool:
         """Return whether the client waits for us."""
-        return bool(self.replies.waiting) or bool(self._holds & ~Hold.OUTPUT) or self._is_reading()
+        assert self._sender is not None
+        is_waiting = bool(self.replies.waiting) or bool(self._holds & ~Hold.OUTPUT)
+        return is_waiting or self._sender.has_progressed()
 
     def is_in_first_login(self) -> bool:
         """Return whether an unauthenticated client waits for its first password check."""
@@ -225,13 +226,6 @@ class Session:
             self.end("")
         else:
             self.abort()
-
-    def _is_reading(self) -> bool:
-        """Return whether the client has read some of its replies since the last call."""
-        assert self._transport is not None
-        before = self._last_buffered_bytes
-        self._last_buffered_bytes = self._transport.get_write_buffer_size()
-        return self._last_buffered_bytes < before
 
     def data_received(self, data: bytes) -> None:
         """Process the requests in `data`, or keep them for later."""
@@ -255,7 +249,11 @@ class Session:
         self._timer.last_active = turn = self._loop_time()
         if not self._is_held and len(events) == 1:
             # The usual case, for which the list of pending events would be a notable cost.
-            self._work(turn, events[0])
+            event: object | None = events[0]
+            if isinstance(event, RequestRun) and self._data_path.answer_single_read(event, turn):
+                self._send_soon()
+                event = None
+            self._work(turn, event)
         elif not self._is_held:
             self._push(events)
             self._work(turn, None)
@@ -578,7 +576,7 @@ class Session:
             write_path.submit(run)
         if write_path.is_full and not self._holds & Hold.BACKPRESSURE:
             self._hold(Hold.BACKPRESSURE)
-            write_path.when_capacity(lambda: self._release(Hold.BACKPRESSURE))
+            write_path.when_capacity(partial(self._release, Hold.BACKPRESSURE))
 
     def write_out(self) -> None:
         """Send the replies that are ready."""

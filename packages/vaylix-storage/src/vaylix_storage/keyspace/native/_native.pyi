@@ -90,6 +90,15 @@ class Admission:
         With `reads_apart`, a span that begins with a read ends in front of the first write.
         """
 
+    def execute_single_read(
+        self, commands: bytes, keyspace: Keyspace, now_ms: int, /
+    ) -> tuple[int, bytes] | None:
+        """Do `take` and `execute` in one call; return the tag of the command, and its result.
+
+        None unless `commands` is exactly one read that passes, is of no kind that `take` can
+        refuse, and does not fail.
+        """
+
 def skip_command(commands: bytes, offset: int) -> int:
     """Return the offset behind one MessagePack value; `len(commands)` if it is malformed."""
 

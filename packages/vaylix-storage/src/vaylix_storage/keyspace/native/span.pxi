@@ -7,6 +7,9 @@ cdef enum:
     PINNED_BYTES_FREE = 4096
     PINNED_FACTOR_MAX = 4
 
+cdef enum:
+    ALL_KINDS = 0xFF
+
 
 @cython.final
 @cython.no_gc_clear
@@ -51,6 +54,23 @@ cdef class Admission:
     def take(
         self,
         bytes commands not None,
+        Py_ssize_t offset,
+        int64_t weight_max,
+        unsigned refused,
+        bint reads_apart,
+    ):
+        return self._take(commands, offset, weight_max, refused, reads_apart)
+
+    def execute_single_read(self, bytes commands not None, keyspace, uint64_t now_ms, /):
+        cdef Span span = self._take(commands, 0, 1, ALL_KINDS, True)
+        if span is None or span.totals.count > 1 or span.totals.bytes < <uint64_t>len(commands):
+            return None
+        results = span._execute(keyspace, now_ms, 0)
+        return (span.totals.last_tag, results) if type(results) is bytes else None
+
+    cdef Span _take(
+        self,
+        bytes commands,
         Py_ssize_t offset,
         int64_t weight_max,
         unsigned refused,
@@ -166,6 +186,9 @@ cdef class Span:
         return decode_concatenated(items, 0, self.totals.count)
 
     def execute(self, keyspace, uint64_t now_ms, uint64_t bytes_max=0):
+        return self._execute(keyspace, now_ms, bytes_max)
+
+    cdef _execute(self, keyspace, uint64_t now_ms, uint64_t bytes_max):
         cdef const ex.Rules *rules = self.rules()
         cdef ex.Reader reader = self.reader()
         cdef NativeTable table = table_of(keyspace)
