@@ -26,6 +26,8 @@ settings.load_profile("vaylix")
 
 # A shell starts background jobs with Ctrl-C ignored, and the programs of tests would inherit that.
 signal.signal(signal.SIGINT, signal.default_int_handler)
+# Containers often set it, which hides how programs behave with the buffers that users have.
+os.environ.pop("PYTHONUNBUFFERED", None)
 
 
 def pytest_configure(config: pytest.Config) -> None:

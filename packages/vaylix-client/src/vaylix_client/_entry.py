@@ -33,13 +33,14 @@ def main() -> None:
         command.main(prog_name="vaylix-client")
     except OSError as error:
         # Click writes the help without our functions.
-        drop_output()
+        drop_output(sys.stdout)
         with suppress(OSError):
             os.write(2, f"{unwritable_output(error)}\n".encode())
         sys.exit(1)
     finally:
         # Everything is written; an interrupt now would only print a traceback.
         signal.signal(signal.SIGINT, signal.SIG_IGN)
+        drop_output(sys.stderr)
 
 
 def _end_at_once(number: int, frame: FrameType | None) -> None:

@@ -238,7 +238,7 @@ def _ask(user: str) -> str:
 
 def _report(error: ClientError, work: _Work) -> int:
     """Write one line to standard error, and return the exit code."""
-    drop_output()
+    drop_output(sys.stdout)
     if isinstance(error, StreamError):
         if not error.is_quiet:
             complain(str(error))

@@ -7,6 +7,7 @@ import io
 import os
 import sys
 from contextlib import suppress
+from typing import TextIO
 
 from vaylix_client._os_errors import describe_os_error
 from vaylix_client.errors import ClientError
@@ -70,15 +71,15 @@ def unreadable_input(error: OSError) -> StreamError:
     )
 
 
-def drop_output() -> None:
-    """Discard unwritten output; the interpreter would else try again at its exit."""
-    if sys.stdout is None:
+def drop_output(stream: TextIO | None) -> None:
+    """Discard what cannot be written; the interpreter would try again, and exit with 120."""
+    if stream is None:
         return
     with suppress(OSError, ValueError):
-        sys.stdout.flush()
+        stream.flush()
         return
     with suppress(OSError, ValueError):
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())
 
 
 def _stream_error(why: str) -> StreamError:
