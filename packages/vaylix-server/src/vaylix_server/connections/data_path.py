@@ -124,7 +124,7 @@ class DataPath:
         return RequestRun(requests.commands, requests.count, source, first + count, span.end)
 
     def answer_single_read(self, requests: RequestRun, turn: float) -> bool:
-        """Do `admit` and `serve` for a new run of one read; False if that has changed nothing.
+        """Do `admit` and `serve` for a new run of one read, or nothing: then return False.
 
         Without a pipeline their many calls into native modules cost a tenth of the rate.
         """
