@@ -119,6 +119,12 @@ def test_a_call_can_be_interrupted_anywhere(server, kind, limit):
         raised.append(number)
         raise limit("over")
 
+    # Python 3.13.0 lets an interrupt at the end of a loop escape a `try` in the same function.
+    def write_until_interrupted(client, number):
+        signal.setitimer(signal.ITIMER_REAL, chance.uniform(1e-5, 1e-3))
+        while len(raised) == number:
+            client.set("n", str(number))
+
     before = signal.signal(signal.SIGALRM, end_the_job)
     chance = random.Random(1)
     options = {"size_max": 1} if kind is blocking.Pool else {}
@@ -126,9 +132,7 @@ def test_a_call_can_be_interrupted_anywhere(server, kind, limit):
         with kind(server.url, call_timeout_seconds=5, **options) as client:
             for number in range(300):
                 try:
-                    signal.setitimer(signal.ITIMER_REAL, chance.uniform(1e-5, 1e-3))
-                    while len(raised) == number:
-                        client.set("n", str(number))
+                    write_until_interrupted(client, number)
                 except limit as error:
                     kept.append(error)
                 assert len(kept) == number + 1, "the interrupt was lost"
