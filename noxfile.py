@@ -488,7 +488,7 @@ def minimums(session: nox.Session) -> None:
     editable = [f"--editable=packages/{package}" for package in PACKAGES]
     session.install("--resolution=lowest-direct", *editable)
     # The tools of the tests as locked: a new release of one must not fail this session.
-    tools = Path(session.create_tmp(), "tools.txt")
+    tools = Path(session.virtualenv.location, "tools.txt")
     export = ("uv", "export", "--quiet", "--locked", "--only-group=test", "--no-hashes")
     # The packages need these, too, and have chosen their versions.
     export += ("--prune=cryptography", "--prune=uvloop", f"--output-file={tools}")
