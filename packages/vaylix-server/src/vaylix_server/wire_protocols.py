@@ -7,7 +7,7 @@ else: TLS, logins, permissions, limits, backpressure, the audit log, metrics and
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, Protocol, TypeAlias
 
 import msgspec
@@ -23,6 +23,7 @@ __all__ = [
     "Client",
     "Codec",
     "CodecEvent",
+    "MemoryBudget",
     "NamedRequest",
     "Pause",
     "RequestRun",
@@ -187,6 +188,36 @@ class WireSetting:
     help: str
 
 
+class MemoryBudget(Protocol):
+    """The server's bound for the memory of requests in progress, such as copies of values.
+
+    Connections and all services share it. A reservation that exceeds the whole budget is granted
+    when there is no other. So never wait for one while holding another: that can deadlock.
+    """
+
+    def try_acquire(self, size_bytes: int) -> bool:
+        """Reserve memory if that needs no waiting; return whether it is reserved."""
+
+    async def acquire(self, size_bytes: int) -> None:
+        """Reserve memory, behind all earlier calls. A cancelled call has reserved nothing."""
+
+    def release(self, size_bytes: int) -> None:
+        """Return reserved memory, at once or in parts."""
+
+
+class _UnlimitedBudget:
+    """The budget of a service that runs without a server, as in a test."""
+
+    def try_acquire(self, size_bytes: int) -> bool:  # noqa: ARG002 - the name is the protocol's.
+        return True
+
+    async def acquire(self, size_bytes: int) -> None:
+        pass
+
+    def release(self, size_bytes: int) -> None:
+        pass
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServiceContext:
     """What a service gets: the server's settings, those of its protocol by name, and the log."""
@@ -194,6 +225,7 @@ class ServiceContext:
     settings: Settings
     options: Mapping[str, str]
     warn: Callable[[str], None]
+    budget: MemoryBudget = field(default_factory=_UnlimitedBudget)
 
 
 class Service(Protocol):

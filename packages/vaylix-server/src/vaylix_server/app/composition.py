@@ -25,6 +25,7 @@ from vaylix_server.commands.services import Services
 from vaylix_server.commands.tasks import TaskRunner
 from vaylix_server.errors import SettingsError, StartupError, refusal
 from vaylix_server.interfaces import StorageRequest
+from vaylix_server.limits.budget import Budget, budget_bytes
 from vaylix_server.limits.maintenance import Maintenance
 from vaylix_server.limits.memory import MemoryLimit, container_limit, held_bytes
 from vaylix_server.limits.quotas import Limits
@@ -316,6 +317,7 @@ class Foundation:
             new_server_id=lambda: uuid7(wall_ms(), secrets.token_bytes(10)),
             maintenance=maintenance,
             memory=memory,
+            budget=Budget(budget_bytes(limit_bytes)),
             clients=self.clients,
             cluster=cluster,
             audit=audit,

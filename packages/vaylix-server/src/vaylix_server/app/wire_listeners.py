@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from vaylix_server.settings import Settings
     from vaylix_server.settings.listen import Endpoint
     from vaylix_server.telemetry.event_log import EventLog
-    from vaylix_server.wire_protocols import Service, WireProtocol
+    from vaylix_server.wire_protocols import MemoryBudget, Service, WireProtocol
 
 __all__ = ["WireListeners"]
 
@@ -66,7 +66,7 @@ class WireListeners:
             listeners.add(listener)
             self.bound.append((protocol.name, listener))
 
-    async def start(self) -> None:
+    async def start(self, budget: MemoryBudget) -> None:
         """Start the service of each protocol that is served. Raises `ServerError`."""
         for _, protocol in self._endpoints:
             name = protocol.name
@@ -74,7 +74,7 @@ class WireListeners:
                 continue
             warn = partial(self._log.warning, f"server.{name}")
             context = ServiceContext(
-                settings=self._settings, options=self._options[name], warn=warn
+                settings=self._settings, options=self._options[name], warn=warn, budget=budget
             )
             try:
                 service = protocol.new_service(context)

@@ -15,6 +15,7 @@ if TYPE_CHECKING:
     from vaylix_server.audit.trail import AuditTrail
     from vaylix_server.cluster.node import ClusterNode
     from vaylix_server.commands.tasks import TaskRunner
+    from vaylix_server.limits.budget import Budget
     from vaylix_server.limits.maintenance import Maintenance
     from vaylix_server.limits.memory import MemoryLimit
     from vaylix_server.limits.quotas import Limits
@@ -69,6 +70,7 @@ class Services:
     new_server_id: Callable[[], bytes]
     maintenance: Maintenance
     memory: MemoryLimit
+    budget: Budget
     clients: Clients
     # None where nothing is kept beyond the process, unless a path was given.
     audit: AuditTrail | None
