@@ -143,8 +143,9 @@ def describe_value(value: object) -> str:
 
 @functools.cache
 def _classes_in(path: Path) -> dict[str, ast.ClassDef]:
-    # The source of a compiled module lies beside it.
-    tree = ast.parse(path.with_name(f"{path.name.partition('.')[0]}.py").read_bytes())
+    # The source of a compiled module lies beside it; a native module has only a stub.
+    source = path.with_name(f"{path.name.partition('.')[0]}.py")
+    tree = ast.parse((source if source.exists() else source.with_suffix(".pyi")).read_bytes())
     return {node.name: node for node in tree.body if isinstance(node, ast.ClassDef)}
 
 

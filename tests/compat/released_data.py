@@ -5,6 +5,7 @@ import tarfile
 from pathlib import Path
 
 import vaylix_protocol as vtp
+from compat.write_data import ONCE_REQUESTS
 from vaylix_server.testing import WireClient
 
 RELEASES = Path(__file__).parent / "releases"
@@ -29,6 +30,13 @@ def unpack(archive: Path, target: Path) -> None:
         packed.extractall(target, filter="data")
 
 
+def _read_revisions(archive: Path) -> dict:
+    with tarfile.open(archive) as packed:
+        if "revisions.json" not in packed.getnames():
+            return {"keys": {}, "once": {}}
+        return json.load(packed.extractfile("revisions.json"))
+
+
 class Contents:
     """What the release that wrote an archive had in it."""
 
@@ -37,6 +45,11 @@ class Contents:
         self._keys = {key.encode(): entry for key, entry in recorded["keys"].items()}
         self._answers = recorded["answers"]
         self.values = {key: bytes.fromhex(entry["value"]) for key, entry in self._keys.items()}
+        timed = _read_revisions(archive)
+        self._once = {key.encode(): outcome for key, outcome in timed["once"].items()}
+        self.values |= {key: bytes.fromhex(each["record"]) for key, each in self._once.items()}
+        # Keys from before there were revisions have 1.
+        self.revisions = {key: timed["keys"].get(key.decode(), 1) for key in self._keys}
         self.passwords = recorded["passwords"]
         self.admin_password = self.passwords["vaylix"]
 
@@ -50,11 +63,24 @@ class Contents:
     async def check_no_other_keys(self, client: WireClient) -> None:
         assert dict((await client.ask(vtp.List())).pairs) == self.values
 
+    async def check_revisions(self, client: WireClient) -> None:
+        items = (await client.ask(vtp.Read(tuple(self._keys)))).items
+        assert {item.key: item.revision for item in items} == self.revisions
+
+    async def check_once_records(self, client: WireClient) -> None:
+        """A repeated request gets its recorded outcome."""
+        for key, outcome in self._once.items():
+            reply = await client.ask(ONCE_REQUESTS[key])
+            found = (reply.is_repeat, reply.revision, reply.results[0].value)
+            assert found == (True, outcome["revision"], outcome["sum"]), key
+
     async def check_versions(self, client: WireClient) -> None:
         """Write each value again on the condition of its version, so this works once."""
         for key, entry in self._keys.items():
             write = vtp.Set(key, self.values[key], keep_ttl=True, if_version=entry["version"])
             assert await client.ask(write) == vtp.Bool(value=True), key
+            (item,) = (await client.ask(vtp.Read((key,)))).items
+            assert item.revision > self.revisions[key], key
 
     async def check_access(self, client: WireClient) -> None:
         """Compare users, roles and grants."""

@@ -30,7 +30,8 @@ async def test_a_directory_has_every_key_user_and_grant(archive: Path, tmp_path:
         await contents.check_keys(client)
         await contents.check_no_other_keys(client)
         await contents.check_access(client)
-        assert {item.revision for item in (await client.ask(vtp.ReadPrefix(b""))).items} == {1}
+        await contents.check_revisions(client)
+        await contents.check_once_records(client)
     # The second start reads what the first has made of the directory.
     async with serve_in_memory(tmp_path, settings) as server:
         clients = {
@@ -38,6 +39,7 @@ async def test_a_directory_has_every_key_user_and_grant(archive: Path, tmp_path:
         }
         await contents.check_keys(clients["vaylix"])
         await contents.check_access(clients["vaylix"])
+        await contents.check_revisions(clients["vaylix"])
         await contents.check_versions(clients["vaylix"])
         assert isinstance(await clients["ann"].ask(vtp.Get(b"app:text")), vtp.Value)
         assert isinstance(await clients["ann"].ask(vtp.Set(b"app:text", b"")), vtp.ErrorReply)
@@ -68,6 +70,7 @@ async def test_a_logical_backup_restores_to_a_new_server(archive: Path, tmp_path
         assert restored == vtp.CountReply(len(contents.values))
         await contents.check_keys(client)
         await contents.check_no_other_keys(client)
+        await contents.check_once_records(client)
         await contents.check_versions(client)
 
 
@@ -124,6 +127,11 @@ async def test_a_cluster_elects_a_leader_has_everything_and_accepts_writes(
             stack.callback(clients[-1].close)
         leader = await wait_for_leader(clients)
         await contents.check_no_other_keys(leader)
+        # An older cluster first activates revisions, and changes its secret.
+        while isinstance(await leader.ask(vtp.Read((b"last",))), vtp.ErrorReply):
+            await asyncio.sleep(0.02)
+        await contents.check_revisions(leader)
+        await contents.check_once_records(leader)
         await contents.check_versions(leader)
         assert await leader.ask(vtp.Set(b"upgraded", b"yes")) == vtp.Ok()
         for client in clients:

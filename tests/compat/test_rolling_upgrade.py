@@ -1,4 +1,4 @@
-"""A cluster of the last release is upgraded node by node while a client writes.
+"""A cluster of a release is upgraded node by node while a client writes.
 
 In the middle, snapshots travel from an old node to a new one and the other way.
 """
@@ -18,7 +18,8 @@ import vaylix_protocol as vtp
 from compat.record import export, git
 from vaylix_server.testing import ClusterProcesses, SocketClient, free_ports
 
-RELEASE = "79324c418507699d39e764601490e34818e3e889"
+WITHOUT_REVISIONS = "79324c418507699d39e764601490e34818e3e889"
+RELEASES = (WITHOUT_REVISIONS, "71d06f0689028c3898748eed2ec7470296fab0ae")
 NAMES = ("n1", "n2", "n3")
 WRITES_PER_STEP = 25
 SAMPLED_KEYS = 200
@@ -36,15 +37,15 @@ def list_sources():
 
 
 @pytest.fixture
-def release(tmp_path: Path) -> Path:
+def release(commit: str, tmp_path: Path) -> Path:
     """The sources of the release."""
     try:
-        git("cat-file", "-e", RELEASE)
+        git("cat-file", "-e", commit)
     except subprocess.CalledProcessError:
         if git("rev-parse", "--is-shallow-repository").strip() != b"true":
             raise
         pytest.skip("this shallow clone lacks the release")
-    export(RELEASE, tmp_path / "release", "packages/*/src/*")
+    export(commit, tmp_path / "release", "packages/*/src/*")
     (tmp_path / "release" / "sitecustomize.py").write_text(SITECUSTOMIZE)
     return tmp_path / "release"
 
@@ -108,7 +109,8 @@ def shorten_log(client: SocketClient) -> None:
 
 
 @pytest.mark.long
-def test_no_acknowledged_write_is_lost(release: Path, tmp_path: Path) -> None:
+@pytest.mark.parametrize("commit", RELEASES, ids=lambda commit: commit[:7])
+def test_no_acknowledged_write_is_lost(commit: str, release: Path, tmp_path: Path) -> None:
     ports = dict(zip(NAMES, free_ports(len(NAMES)), strict=True))
     path = os.pathsep.join(map(str, [release, *release.glob("packages/*/src")]))
     old = ClusterProcesses(tmp_path, *SHORT_LOG, ports=ports, wrapper=("env", f"PYTHONPATH={path}"))
@@ -146,14 +148,19 @@ def test_no_acknowledged_write_is_lost(release: Path, tmp_path: Path) -> None:
             shorten_log(client)
         add_replica(new, "new-replica", leader)
         with new.admin(first) as client:
-            # The old leader knows no forwarding, and reads are current all the same.
-            assert f"the leader is {leader} at" in client.ask(vtp.Set(b"k", b"1")).message
+            forwarded = client.ask(vtp.Set(b"k", b"1"))
+            if commit == WITHOUT_REVISIONS:
+                # The old leader knows no forwarding, and reads are current all the same.
+                assert f"the leader is {leader} at" in forwarded.message
+            else:
+                assert forwarded == vtp.Ok()
             newest = writer.acknowledged[-1]
             assert client.ask(vtp.Get(newest)) == vtp.Value(newest)
             assert client.ask(vtp.PromoteFollower()) == vtp.Ok()
-            # The old nodes could not apply it.
-            assert client.ask(vtp.ClusterMaintenanceOn()).code == "SRV-016"
-            assert client.ask(vtp.Add(b"count", 1)).code == "SRV-016"
+            if commit == WITHOUT_REVISIONS:
+                # The old nodes could not apply it.
+                assert client.ask(vtp.ClusterMaintenanceOn()).code == "SRV-016"
+                assert client.ask(vtp.Add(b"count", 1)).code == "SRV-016"
             shorten_log(client)
         add_replica(old, "old-replica", first)
         writer.wait_for_more_writes()
@@ -176,7 +183,8 @@ def test_no_acknowledged_write_is_lost(release: Path, tmp_path: Path) -> None:
             items = read_items(client, read)
         revisions = [item.revision for item in items]
         later = revisions[revisions.count(1) :]
-        assert revisions[0] == 1 < later[0]
+        assert (revisions[0] == 1) == (commit == WITHOUT_REVISIONS)
+        assert later[0] > 1
         assert later == sorted(set(later))
         for name in new.nodes:
             with new.admin(name) as client:

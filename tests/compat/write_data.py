@@ -16,6 +16,7 @@ from vaylix_server.testing import ClusterProcesses, ServerProcess, SocketClient,
 
 POSTGRES_FIXTURES = Path(__file__).parents[2] / "packages/vaylix-postgres/tests/conftest.py"
 CENTURY = vtp.Expiration(vtp.TimeUnit.SECONDS, 100 * 365 * 24 * 3600)
+CENTURY_MS = CENTURY.amount * 1000
 # That of `ClusterProcesses`.
 ADMIN_PASSWORD = "secret"
 PASSWORDS = {
@@ -31,6 +32,14 @@ ACCESS_QUERIES = (
     "show grants for role reader",
     "show grants for role writer",
 )
+# The tests repeat these, and a record matches only the same request: never change one.
+ONCE_REQUESTS = {
+    key: vtp.Atomic((), (command,), vtp.Once(key, CENTURY_MS))
+    for key, command in (
+        (b"once:early", vtp.Add(b"sum", 5, CENTURY_MS)),
+        (b"once:late", vtp.Add(b"sum", 2)),
+    )
+}
 
 # Where there is a snapshot, it holds these.
 EARLY_WRITES = [
@@ -42,6 +51,7 @@ EARLY_WRITES = [
     vtp.Set(b"expiring", b"early", expiration=CENTURY),
     vtp.Set(b"persisted", b"kept", expiration=CENTURY),
     vtp.Incr(b"counter"),
+    ONCE_REQUESTS[b"once:early"],
     vtp.CreateUser("ann", "first-password-1"),
     vtp.CreateUser("dropped", "first-password-1"),
     vtp.CreateRole("reader"),
@@ -61,6 +71,12 @@ LATE_WRITES = [
     vtp.GetDel(b"taken"),
     vtp.Rename(b"old name", b"new name"),
     *(vtp.Multi(), vtp.Incr(b"counter"), vtp.Incr(b"counter"), vtp.Decr(b"counter"), vtp.Exec()),
+    ONCE_REQUESTS[b"once:late"],
+    vtp.Atomic(
+        (vtp.RevisionGuard(b"guarded", 0), vtp.ValueGuard(b"app:text", b"v3")),
+        (vtp.Set(b"guarded", b"held"), vtp.ExpireMs(b"guarded", CENTURY_MS)),
+    ),
+    vtp.Atomic((vtp.RevisionGuard(b"guarded", 0),), (vtp.Set(b"guarded", b"not applied"),)),
     vtp.AlterUserPassword("ann", PASSWORDS["ann"]),
     vtp.CreateUser("žofie", PASSWORDS["žofie"]),
     vtp.CreateRole("writer"),
@@ -80,16 +96,32 @@ def ask(client: SocketClient, command: vtp.Command) -> vtp.Reply:
     return reply
 
 
-def write(client: SocketClient, *, has_snapshot: bool) -> None:
+def write(client: SocketClient, root: Path, *, has_snapshot: bool) -> None:
+    """Also note in `revisions.json` what depends on the time, and so differs between archives."""
+    keys, once = set(), {}
     for command in [*EARLY_WRITES, *[vtp.Save()] * has_snapshot, *LATE_WRITES]:
-        ask(client, command)
+        reply = ask(client, command)
+        if isinstance(command, vtp.Atomic) and command.once is not None:
+            record = ask(client, vtp.Get(command.once.key)).data
+            once[command.once.key.decode()] = {
+                "record": record.hex(),
+                "revision": reply.revision,
+                "sum": reply.results[0].value,
+            }
+    cursor = None
+    while cursor != 0:
+        page = ask(client, vtp.Scan(cursor or 0, None, 100))
+        cursor, keys = page.cursor, keys | set(page.keys)
+    items = ask(client, vtp.Read(tuple(sorted(keys)))).items
+    revisions = {item.key.decode(): item.revision for item in items if item.value is not None}
+    (root / "revisions.json").write_text(json.dumps({"keys": revisions, "once": once}))
 
 
 def write_with_server(root: Path, *flags: str, has_snapshot: bool, is_killed: bool) -> None:
     with ServerProcess(root / "data", f"--password={ADMIN_PASSWORD}", *flags) as server:
         with server.client() as client:
             client.login(password=ADMIN_PASSWORD)
-            write(client, has_snapshot=has_snapshot)
+            write(client, root, has_snapshot=has_snapshot)
         if is_killed:
             server.kill()
 
@@ -110,7 +142,7 @@ def stopped(root: Path) -> None:
         server.client() as client,
     ):
         client.login(password=ADMIN_PASSWORD)
-        write(client, has_snapshot=True)
+        write(client, root, has_snapshot=True)
         ask(client, vtp.BackupTo("backup.json"))
 
 
@@ -123,7 +155,7 @@ def cluster(root: Path) -> None:
         for name in followers:
             nodes.wait_until_current(name)
         with nodes.admin(leader) as client:
-            write(client, has_snapshot=True)
+            write(client, root, has_snapshot=True)
         nodes.nodes[followers[0]].stop()
         nodes.nodes[leader].kill()
         nodes.nodes[followers[1]].kill()
@@ -152,7 +184,7 @@ def postgres(root: Path) -> None:
 def observe_contents(root: Path) -> dict[str, object]:
     """Return what this release answers after the writes, without a restart in between."""
     with ServerProcess(root / "data") as server, server.admin() as client:
-        write(client, has_snapshot=False)
+        write(client, root, has_snapshot=False)
         backup = json.loads(ask(client, vtp.Backup()).data)
         values = dict(ask(client, vtp.List()).pairs)
         answers = {query: ask(client, vtp.parse_command(query)).pairs for query in ACCESS_QUERIES}

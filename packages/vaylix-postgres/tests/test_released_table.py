@@ -36,4 +36,6 @@ async def test_every_key_and_user_is_there(
         client = await server.login()
         await contents.check_keys(client)
         await contents.check_access(client)
+        await contents.check_revisions(client)
+        await contents.check_once_records(client)
         await contents.check_versions(client)
