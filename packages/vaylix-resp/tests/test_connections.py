@@ -121,8 +121,6 @@ async def test_what_is_missing_here_has_a_clear_error(tmp_path):
             ("SELECT 1", "database 0 only"),
             ("CONFIG SET save 1", "Vaylix has CONFIG GET"),
             ("CLIENT MAINT_NOTIFICATIONS on", "unknown subcommand"),
-            ([b"SET", b"\xff", b"v"], "keys must be UTF-8"),
-            ([b"MGET", b"k", b"\xff"], "keys must be UTF-8"),
         ]:
             reply = await client.ask(command)
             assert (reply.word, why in reply.text) == ("ERR", True), reply

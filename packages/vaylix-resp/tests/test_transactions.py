@@ -26,7 +26,7 @@ async def test_a_failing_command_leaves_the_others_and_a_refused_one_aborts_all(
         client = await server.login()
         *_, replies = await client.ask_all("MULTI", "SET a x", "INCR a", "SET b 1", "EXEC")
         assert (replies[0], replies[1].word, replies[2]) == ("OK", "ERR", "OK")
-        refused = ["KEYS *", "SCAN 0", "DBSIZE", "FLUSHDB", "FLUSHALL", "GET", ["GET", b"\xff"]]
+        refused = ["KEYS *", "SCAN 0", "DBSIZE", "FLUSHDB", "FLUSHALL", "GET"]
         for command in refused:
             _, _, error, _, end = await client.ask_all("MULTI", "DEL a", command, "DEL b", "EXEC")
             assert (error.word, end.word) == ("ERR", "EXECABORT")

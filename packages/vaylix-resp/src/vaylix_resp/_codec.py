@@ -60,7 +60,7 @@ class RespCodec:
         self._payload_bytes_max = service.settings.max_request_payload_bytes
         self._parser = Parser(vtp.FRAME_BYTES_MAX)
         self._outstanding = outstanding = Outstanding(service.settings, client)
-        connection = Connection(client, service.settings)
+        self._connection = connection = Connection(client, service.settings)
         self._router = Router(connection, outstanding, service.jobs, service.scripts)
         self._decoder = new_decoder(outstanding, self._payload_bytes_max)
         # The same while no input waits, and frequent commands may become runs; otherwise None.
@@ -140,7 +140,7 @@ class RespCodec:
         """Add events until one must be the last; return whether more input is needed."""
         parser, decoder = self._parser, self._usable_decoder()
         for _ in range(1 if self.one_at_a_time else MESSAGES_PER_CALL_MAX):
-            if decoder is not None and not self._router.transaction.is_open:
+            if decoder is not None and self._usable_decoder() is not None:
                 run = decoder.take(parser.data, parser.offset) if parser.is_at_command() else None
                 if run is not None:
                     parser.offset = decoder.end
@@ -161,6 +161,8 @@ class RespCodec:
     def _usable_decoder(self) -> Decoder | None:
         decoder = self._decoder
         if decoder is None or self.one_at_a_time or self._router.transaction.is_open:
+            return None
+        if self._connection.database:
             return None
         decoder.version = self._outstanding.version
         return decoder if self._client.accepts_runs else None

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 import vaylix_protocol as vtp
 from vaylix_resp._batch import audited
 from vaylix_resp._commands import find_command
+from vaylix_resp._databases import with_stored_keys
 from vaylix_resp._direct import direct
 from vaylix_resp._jobs import Call, Command, Fixed
 from vaylix_resp._keyless import (
@@ -55,7 +56,7 @@ class Router:
         """Return the events of a command. Nothing may follow a `Pause` until it has ended."""
         name = arguments[0].upper()
         try:
-            return self._route(name, arguments)
+            return self._route(name, with_stored_keys(self._connection.database, arguments))
         except Error as error:
             self.transaction.abort()
             self._client.record(known_name(name), audited(error))

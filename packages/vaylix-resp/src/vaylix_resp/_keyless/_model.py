@@ -29,6 +29,7 @@ class Connection:
     settings: Settings
     version: int = 2
     name: bytes | None = None
+    database: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -50,6 +50,41 @@ cdef inline bint read_argument(Input* source, Argument* argument) noexcept:
     return read_line_end(source)
 
 
+cdef inline bint is_plain_key(Argument key) noexcept:
+    """Return whether database 0 certainly stores a key as it is; see `_databases.py`."""
+    cdef size_t position
+    cdef uint8_t bits = 0
+    if key.size > 3 and key.data[0] == c'@' and key.data[1] == c'd' and key.data[2] == c'b':
+        return False
+    for position in range(key.size):
+        bits |= key.data[position]
+    return bits < 0x80 or is_text_without_escape(key.data, key.data + key.size)
+
+
+cdef bint is_text_without_escape(const uint8_t* at, const uint8_t* end) noexcept:
+    """Return whether the bytes are valid UTF-8 without U+241B."""
+    cdef uint32_t point, point_min
+    cdef int following
+    while at != end:
+        point = at[0]
+        at += 1
+        if point < 0x80:
+            continue
+        if not 0xC0 <= point < 0xF8:
+            return False
+        following = 1 if point < 0xE0 else 2 if point < 0xF0 else 3
+        point_min = 0x80 if following == 1 else 0x800 if following == 2 else 0x10000
+        point &= 0x3F >> following
+        for _ in range(following):
+            if at == end or at[0] & 0xC0 != 0x80:
+                return False
+            point = point << 6 | at[0] & 0x3F
+            at += 1
+        if not point_min <= point <= 0x10FFFF or 0xD800 <= point <= 0xDFFF or point == 0x241B:
+            return False
+    return True
+
+
 cdef inline bint is_word(Argument argument, const char* word) noexcept:
     """Compare with a word of capital letters, whatever the case."""
     cdef size_t position

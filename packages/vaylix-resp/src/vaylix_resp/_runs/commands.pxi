@@ -83,6 +83,8 @@ cdef int take_command(Input* source, Output* out) except -1:
     for position in range(count):
         if not read_argument(source, &operands[position]):
             return NOT_TAKEN
+    if not is_plain_key(operands[0]):
+        return NOT_TAKEN
     if count == 1:
         return take_unary(out, name, operands[0])
     if is_word(name, "SET"):
@@ -99,7 +101,7 @@ cdef int take_keys(Input* source, Output* out, size_t count, uint8_t tag) except
     begin(out, tag, 1)
     pack_array(out, count)
     for _ in range(count):
-        if not read_argument(source, &key):
+        if not read_argument(source, &key) or not is_plain_key(key):
             return NOT_TAKEN
         pack(out, key)
     return PLAIN
@@ -112,7 +114,9 @@ cdef int take_pairs(Input* source, Output* out, size_t count) except -1:
     begin(out, TAG_MSET, 1)
     pack_array(out, count // 2)
     for _ in range(count // 2):
-        if not read_argument(source, &key) or not read_argument(source, &value):
+        if not read_argument(source, &key) or not is_plain_key(key):
+            return NOT_TAKEN
+        if not read_argument(source, &value):
             return NOT_TAKEN
         pack_array(out, 2)
         pack(out, key)
