@@ -14,6 +14,7 @@ from libc.stdint cimport (
     UINT32_MAX,
     int64_t,
     uint8_t,
+    uint32_t,
     uint64_t,
 )
 from libc.string cimport memcpy, strlen
