@@ -7,11 +7,13 @@ import tracemalloc
 import pytest
 
 import vaylix_protocol as vtp
-from support.resp import encoded
+from support.resp import encoded, serve_resp
 from support.resp_comparison import PROTOCOL, Conversation, new_service, split
-from vaylix_resp._codec import MESSAGES_PER_CALL_MAX
+from vaylix_resp._codec import MESSAGES_PER_CALL_MAX, STEPS_PER_CALL_MAX
 from vaylix_resp._parser import ARGUMENTS_MAX, LINE_BYTES_MAX, Parser, split_inline
 from vaylix_server.testing import CODEC_CHECKS, CodecUnderTest
+
+IGNORED = (b"\n", b" \r\n", b"*0\r\n", b"*-1\r\n")
 
 
 @pytest.mark.parametrize("check", CODEC_CHECKS)
@@ -21,9 +23,19 @@ async def test_the_codec_keeps_the_rules_of_the_server(check):
         return encoded(["GET", command.key] if is_get else ["SET", command.key, command.value])
 
     service = new_service()
-    await check(
-        CodecUnderTest(new_codec=lambda client: PROTOCOL.new_codec(client, service), encode=encode)
+    tested = CodecUnderTest(
+        new_codec=lambda client: PROTOCOL.new_codec(client, service), encode=encode, ignored=IGNORED
     )
+    await check(tested)
+
+
+@pytest.mark.parametrize("ignored", IGNORED)
+async def test_a_command_behind_ignored_input_is_answered(tmp_path, ignored):
+    async with serve_resp(tmp_path) as server:
+        client = server.connect()
+        for command, reply in (("AUTH vaylix", "OK"), ("PING", "PONG")):
+            client.writer.write(ignored * 2 * MESSAGES_PER_CALL_MAX + encoded(command))
+            assert await client.receive() == reply
 
 
 def test_the_plugin_loads_nothing_until_it_is_asked_to_listen():
@@ -132,9 +144,28 @@ def test_input_that_trickles_in_is_not_copied_again_and_again(stream):
 
 def test_one_call_decodes_a_bounded_number_of_commands():
     codec = Conversation().codec
-    assert len(codec.receive_data(b"PING\n" * (MESSAGES_PER_CALL_MAX + 1))) == MESSAGES_PER_CALL_MAX
+    events = codec.receive_data(b"GET k\n" * (MESSAGES_PER_CALL_MAX + 1))
+    assert len(events) == MESSAGES_PER_CALL_MAX
     assert (codec.has_more, codec.receive_eof()) == (True, [])
     assert codec.receive_data(b"")[1:] == [vtp.ConnectionClosed()]
+
+
+@pytest.mark.parametrize(
+    "command", [b"PING\n", b"MGET" + b" k" * STEPS_PER_CALL_MAX + b"\n"], ids=["answered", "long"]
+)
+def test_a_call_ends_after_a_command_that_may_be_expensive(command):
+    codec = Conversation().codec
+    assert (len(codec.receive_data(command * 2)), codec.has_more) == (1, True)
+
+
+def test_a_command_with_many_arguments_is_parsed_in_several_calls():
+    codec, count = Conversation().codec, 3 * STEPS_PER_CALL_MAX
+    stream = encoded(["MGET", *["k"] * count])
+    assert [codec.receive_data(data) for data in (stream, b"", b"")] == [[], [], []]
+    assert codec.has_more
+    assert codec.buffered_bytes > len(stream) + 32 * (count - 10)
+    (request,) = codec.receive_data(b"")
+    assert (request.command, codec.has_more) == (vtp.MGet((b"k",) * count), False)
 
 
 @pytest.mark.parametrize("code", ["ENG-002", "SRV-005", "SRV-035", "SRV-036"])

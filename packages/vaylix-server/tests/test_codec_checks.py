@@ -87,10 +87,29 @@ class TrustsInput(LineCodec):
         return super().decode(words)
 
 
-DEFECTS = ForgetsInput, DecodesAll, HasNoLimit, NeverEnds, NumbersReplies, DropsErrors, TrustsInput
+class StopsAtEmptyLines(LineCodec):
+    has_more = False
+
+    def receive_data(self, data):
+        self.buffer += data
+        if not self.buffer.startswith(b"\n"):
+            return super().receive_data(b"")
+        del self.buffer[0]
+        return []
+
+
+class SkipsAllAtOnce(LineCodec):
+    def receive_data(self, data):
+        return super().receive_data(data)[:0]
+
+
+DEFECTS = (
+    *(ForgetsInput, DecodesAll, HasNoLimit, NeverEnds, NumbersReplies, DropsErrors, TrustsInput),
+    *(StopsAtEmptyLines, SkipsAllAtOnce),
+)
 
 
 @pytest.mark.parametrize(("check", "codec"), list(zip(CODEC_CHECKS, DEFECTS, strict=True)))
 async def test_each_check_finds_its_defect(check, codec) -> None:
     with pytest.raises(AssertionError):
-        await check(CodecUnderTest(new_codec=codec, encode=line_of))
+        await check(CodecUnderTest(new_codec=codec, encode=line_of, ignored=(b"\n",)))

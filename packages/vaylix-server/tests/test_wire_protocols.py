@@ -330,6 +330,39 @@ async def test_an_exception_in_any_member_spares_the_rest_of_the_batch(tmp_path,
         assert "ValueError: a defect" in served.server.output.getvalue()
 
 
+class Skipping(AppendingCodec):
+    """Skips one dot in each call, and has no event for it."""
+
+    @property
+    def has_more(self):
+        return self.buffer.startswith(b".") or super().has_more
+
+    def receive_data(self, data):
+        self.buffer += data
+        if not self.buffer.startswith(b"."):
+            return super().receive_data(b"")
+        del self.buffer[0]
+        return []
+
+
+async def test_decoding_goes_on_in_turns_while_a_codec_returns_no_event(tmp_path, monkeypatch):
+    monkeypatch.setattr("vaylix_server.connections.session.TURN_SECONDS", 0.0)
+    async with serve(tmp_path, Skipping, disable_auth=True) as served:
+        slow, other = served.connect(), served.connect()
+        assert await slow.ask("GET k") == ["NONE"]
+        slow.send("." * 1000 + "SET k v")
+        assert await other.ask("GET k") == ["NONE"]
+        assert await slow.receive() == "OK"
+
+
+async def test_a_codec_that_has_more_for_ever_ends_its_connection(tmp_path) -> None:
+    endless = type("Endless", (AppendingCodec,), {"has_more": True})
+    async with serve(tmp_path, endless, disable_auth=True) as served:
+        assert await served.connect().ask("SET k v", "") == ["OK", "use"]
+        assert await served.opened[0].reader.read() == b""
+        assert "has_more stays set" in served.server.output.getvalue()
+
+
 async def test_no_reply_follows_one_that_could_not_be_encoded(tmp_path) -> None:
     class Failing(AppendingCodec):
         def send_reply(self, request_id, reply):

@@ -1,6 +1,9 @@
 """One connection of a Redis client without I/O, and what all connections share.
 
 Decoding stops at a `Pause`, since its command may change how the next ones are read and answered.
+
+The server can serve other clients only between two calls. So a call ends after a bounded number of
+messages and arguments, and after an `Answer`, whose cost does not follow from its input.
 """
 
 from __future__ import annotations
@@ -29,6 +32,8 @@ if TYPE_CHECKING:
 
 # Commands and runs of one call. The rest waits as input, where backpressure reaches it.
 MESSAGES_PER_CALL_MAX: Final = 64
+# The steps of the parser in one call: about a millisecond.
+STEPS_PER_CALL_MAX: Final = 1024
 # A web page can make a browser send these to any port, with commands in the body.
 _HTTP_WORDS: Final = (b"POST", b"HOST:")
 
@@ -139,7 +144,8 @@ class RespCodec:
     def _decode_messages(self, events: list[CodecEvent]) -> bool:
         """Add events until one must be the last; return whether more input is needed."""
         parser, decoder = self._parser, self._usable_decoder()
-        for _ in range(1 if self.one_at_a_time else MESSAGES_PER_CALL_MAX):
+        parser.steps_left = STEPS_PER_CALL_MAX
+        for _ in range(MESSAGES_PER_CALL_MAX):
             if decoder is not None and self._usable_decoder() is not None:
                 run = decoder.take(parser.data, parser.offset) if parser.is_at_command() else None
                 if run is not None:
@@ -148,10 +154,11 @@ class RespCodec:
                     continue
             arguments = parser.next_command()
             if arguments is None:
-                return True
-            if arguments:
-                events += self._events_of(arguments)
-            if self._has_stopped():
+                return parser.steps_left > 0
+            if not arguments:
+                continue
+            events += self._events_of(arguments)
+            if self.one_at_a_time or self._has_stopped() or isinstance(events[-1], Answer):
                 break
         return False
 

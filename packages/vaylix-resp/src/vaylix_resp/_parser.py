@@ -1,18 +1,22 @@
 """Splits the input of a connection into commands, multibulk or inline, as Redis does.
 
 Memory grows with the bytes that have arrived, never with a length that is announced. Each byte is
-copied and searched a fixed number of times, however the input is split.
+copied and searched a fixed number of times, however the input is split. Parsing can stop after any
+argument, so a command with very many of them does not occupy the event loop.
 """
 
 from __future__ import annotations
 
 import re
+import sys
 from typing import Final
 
 ARGUMENTS_MAX: Final = 1024 * 1024
 # HELLO with all its options has seven.
 ARGUMENTS_BEFORE_LOGIN_MAX: Final = 10
 LINE_BYTES_MAX: Final = 64 * 1024
+# The memory of a parsed argument beyond its bytes: the object, and its place in the list.
+_ARGUMENT_OVERHEAD_BYTES: Final = 41
 
 _ARRAY: Final = ord("*")
 _BULK: Final = ord("$")
@@ -38,6 +42,8 @@ class Parser:
         self.is_before_login = False
         self.data = b""
         self.offset = 0
+        # Each command and each argument takes a step. Without steps, `next_command` returns None.
+        self.steps_left = sys.maxsize
         # Input behind `data`. It is joined to it only when that completes a line or a bulk string.
         self._later = bytearray()
         self._later_has_line_end = False
@@ -51,8 +57,9 @@ class Parser:
 
     @property
     def buffered_bytes(self) -> int:
-        """How much input has not been returned as a command."""
-        return len(self.data) - self.offset + len(self._later) + self._message_bytes
+        """The memory of the input that has not been returned as a command."""
+        parsed_bytes = self._message_bytes + _ARGUMENT_OVERHEAD_BYTES * len(self._arguments)
+        return len(self.data) - self.offset + len(self._later) + parsed_bytes
 
     def is_at_command(self) -> bool:
         """Return whether a command, complete or not, begins at `data[offset]`."""
@@ -76,25 +83,34 @@ class Parser:
             self.data, self.offset = self.data[self.offset :], 0
 
     def next_command(self) -> list[bytes] | None:
-        """Return the next command, which may be empty; None if it is incomplete.
+        """Return the next command, which may be empty; None if input or steps have run out.
 
         Raises MalformedInput.
         """
         if not self._missing:
-            if not self.is_at_command():
+            if self.steps_left <= 0 or not self.is_at_command():
                 return None
+            self.steps_left -= 1
             if self.data[self.offset] != _ARRAY:
-                line = self._line("too big inline request")
-                return None if line is None else split_inline(line)
+                return self._inline_command()
             line = self._line("too big mbulk count string")
             if line is None:
                 return None
             self._begin_command(line)
         while self._missing:
-            if not self._take_argument():
+            if self.steps_left <= 0 or not self._take_argument():
                 return None
+            self.steps_left -= 1
         arguments, self._arguments, self._message_bytes = self._arguments, [], 0
         return arguments
+
+    def _inline_command(self) -> list[bytes] | None:
+        line = self._line("too big inline request")
+        if line is None:
+            return None
+        # Each byte may be a quote or an escape.
+        self.steps_left -= len(line) // 2
+        return split_inline(line)
 
     def _begin_command(self, line: bytes) -> None:
         count = _length(line)

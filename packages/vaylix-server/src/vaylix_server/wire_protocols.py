@@ -109,7 +109,7 @@ class Codec(Protocol):
 
     @property
     def has_more(self) -> bool:
-        """Whether `receive_data(b"")` may return further events without further input."""
+        """Whether input waits that `receive_data(b"")` would decode, with or without events."""
 
     @property
     def buffered_bytes(self) -> int:
@@ -119,7 +119,11 @@ class Codec(Protocol):
         """Accept no larger message than this from now on."""
 
     def receive_data(self, data: bytes) -> Sequence[CodecEvent]:
-        """Return the events that `data` completes, in order."""
+        """Return the events that `data` completes, in order.
+
+        Other clients are served only between calls. So after about a millisecond of work, a call
+        leaves the rest of the input undecoded and sets `has_more`, even if it has no event yet.
+        """
 
     def receive_eof(self) -> Sequence[CodecEvent]:
         """Return what follows from the end of the input; with `has_more`, nothing does yet."""

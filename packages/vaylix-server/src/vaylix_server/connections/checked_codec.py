@@ -51,6 +51,8 @@ class CheckedCodec:
         self._client = client
         self._one_at_a_time = False
         self._has_said_hello = False
+        # The calls without input and events since the last other one, and the most that may follow.
+        self._empty_call_count = self._empty_calls_max = 0
         # No further input is decoded; no further reply is encoded.
         self._has_ended = False
         self.is_muted = False
@@ -101,6 +103,10 @@ class CheckedCodec:
             return [ConnectionClosed()]
         try:
             events = self._checked(self._codec.receive_data(data))
+            if data or events:
+                self._empty_call_count = 0
+            else:
+                self._check_progress()
         except Exception as error:  # noqa: BLE001 - as above.
             events = [self._close_after(error)]
         if self._has_said_hello:
@@ -158,6 +164,14 @@ class CheckedCodec:
         self._has_ended = True
         self._client.log_defect(error)
         return ConnectionClosed()
+
+    def _check_progress(self) -> None:
+        """Raise if the session would call the codec for ever: each call must decode a byte."""
+        if not self._empty_call_count:
+            self._empty_calls_max = self.buffered_bytes + 1
+        self._empty_call_count += 1
+        if self._empty_call_count > self._empty_calls_max and self.has_more:
+            raise RuntimeError("has_more stays set, but no input is decoded")
 
     def _checked(self, events: Sequence[object]) -> list[CodecEvent]:
         checked: list[CodecEvent] = []

@@ -72,6 +72,8 @@ LINGER_SECONDS = 10.0
 # How long a session may occupy the loop, except for a single long command. Tests shorten it, too.
 TURN_SECONDS = 0.005
 _IN_DOUBT: Final = vtp.ErrorCode.ACK_TIMEOUT.code
+# Stands for a call of the codec that returned no event, so that the turn limit applies to it.
+_NO_EVENT: Final = object()
 
 
 class Session:
@@ -233,7 +235,7 @@ class Session:
             self._confirmed.on_input()
         self._caller.received_count += 1
         events = self._events_of(data)
-        if events:
+        if events or self._codec.has_more:
             self._receive(events)
         if not self._caller.is_authenticated:
             self._note_waiting()
@@ -269,13 +271,9 @@ class Session:
 
     def _next_event(self) -> object | None:
         """Return the next event, pending or still in the codec; None if there is none or a hold."""
-        while not self._is_held:
-            if self._pending:
-                return self._pending.pop()
-            if not self._codec.has_more:
-                break
-            self._push(self._events_of(b""))
-        return None
+        if not self._is_held and not self._pending and self._codec.has_more:
+            self._push(self._events_of(b"") or (_NO_EVENT,))
+        return None if self._is_held or not self._pending else self._pending.pop()
 
     def _work(self, turn: float, event: object | None) -> None:
         """Process `event`, unless it is None, and further ones until a hold begins."""
@@ -334,7 +332,7 @@ class Session:
                 return self._handle_run(event, now_ms, started)
             if isinstance(event, Request):
                 self._handle_request(event, now_ms)
-            else:
+            elif event is not _NO_EVENT:
                 self._handle_other(event)
         except Exception as error:  # noqa: BLE001 - a defect, or no memory: it must spare others.
             if isinstance(event, Request) and not isinstance(error, LocalProtocolError):

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import time
 from collections import deque
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
@@ -33,6 +34,9 @@ _DAMAGED_INPUTS: Final = 400
 _CALLS_MAX: Final = 10_000
 _PAUSE_SECONDS_MAX: Final = 30
 _INPUT_BYTES_MAX: Final = 1024
+# One read of a socket, and the processor time that one call may spend on it.
+_READ_BYTES: Final = 256 * 1024
+_CALL_SECONDS_MAX: Final = 0.02
 _REFUSAL: Final = error_reply(ErrorCode.PERMISSION_DENIED)
 _COMMANDS: Final[tuple[vtp.Get | vtp.Set, ...]] = (
     vtp.Set(b"first", b"1"),
@@ -44,10 +48,14 @@ _COMMANDS: Final[tuple[vtp.Get | vtp.Set, ...]] = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class CodecUnderTest:
-    """A codec for a client that has logged in, and the bytes of a GET or of a plain SET."""
+    """A codec for a client that has logged in, and the bytes of a GET or of a plain SET.
+
+    `ignored` has one message of each kind that the protocol skips, such as an empty line.
+    """
 
     new_codec: Callable[[Client], Codec]
     encode: Callable[[vtp.Get | vtp.Set], bytes]
+    ignored: tuple[bytes, ...] = ()
 
 
 CodecCheck = Callable[[CodecUnderTest], Awaitable[None]]
@@ -104,6 +112,13 @@ class _Session:
                 return
             await self.take(self.codec.receive_data(b""))
         raise AssertionError("has_more stays set without further input")
+
+    def assert_drained(self) -> None:
+        """Check that `has_more` was not cleared early: the server would wait for more input."""
+        if not self.has_ended:
+            before = self.codec.buffered_bytes
+            is_drained = not self.codec.receive_data(b"") and self.codec.buffered_bytes == before
+            assert is_drained, "has_more is not set while input waits that can be decoded"
 
     async def take(self, events: Sequence[CodecEvent]) -> None:
         pending = deque(events)
@@ -247,6 +262,36 @@ async def check_survives_damaged_input(tested: CodecUnderTest) -> None:
             raise AssertionError(f"the input {bytes(data)!r} raises {error!r}") from error
 
 
+async def check_decodes_behind_ignored_input(tested: CodecUnderTest) -> None:
+    """Input that yields no request does not keep the requests behind it waiting."""
+    for is_one_at_a_time in (False, True):
+        # Whatever a protocol makes of line ends and zeros, it may not stop at them.
+        for filler in (*tested.ignored, b"\n", b"\r\n", b"\0"):
+            for count in (1, 2000):
+                session = _Session(tested)
+                session.codec.one_at_a_time = is_one_at_a_time
+                await session.feed(filler * count + _pipeline(tested))
+                session.assert_drained()
+                if filler in tested.ignored:
+                    assert session.commands == list(_COMMANDS), f"{filler!r} hides requests"
+
+
+async def check_skips_ignored_input_in_short_calls(tested: CodecUnderTest) -> None:
+    """Send a whole read of it: the server can serve other clients only between two calls."""
+
+    def seconds_for(data: bytes) -> float:
+        codec = _Session(tested).codec
+        started = time.thread_time()
+        codec.receive_data(data)
+        return time.thread_time() - started
+
+    for filler in tested.ignored:
+        data = filler * (_READ_BYTES // len(filler))
+        # A garbage collection may fall into one attempt.
+        is_short = any(seconds_for(data) <= _CALL_SECONDS_MAX for _ in range(3))
+        assert is_short, f"one call spends too long on {filler!r}; it must stop and set has_more"
+
+
 CODEC_CHECKS: Final[tuple[CodecCheck, ...]] = (
     check_decodes_however_input_is_split,
     check_decodes_one_at_a_time,
@@ -255,4 +300,6 @@ CODEC_CHECKS: Final[tuple[CodecCheck, ...]] = (
     check_replies_in_any_order,
     check_encodes_every_error,
     check_survives_damaged_input,
+    check_decodes_behind_ignored_input,
+    check_skips_ignored_input_in_short_calls,
 )
