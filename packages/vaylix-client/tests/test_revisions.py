@@ -13,6 +13,7 @@ import pytest
 
 from support.client_kinds import call, commit, following, kinds, opened
 from vaylix_client import (
+    MISSING,
     Client,
     InvalidCallError,
     Item,
@@ -382,6 +383,41 @@ async def test_concurrent_updates_all_count_and_keep_the_expiry(kind):
         assert sorted(int(item.value) for item in items) == list(range(1, 13))
         last = max(items, key=lambda item: item.revision)
         assert (last, last.ttl) == (await call(client.read, "k"), 60)
+
+
+@kinds
+async def test_an_update_can_set_a_lifetime_and_delete_its_key(kind):
+    async with ToyServer() as server, opened(kind, server.url) as client:
+        for seconds in (60, 1.5):
+            item = await call(client.update, "k", increment, ex=seconds)
+            assert (item, item.ttl) == (await call(client.read, "k"), seconds)
+        with pytest.raises(InvalidCallError, match="ex"):
+            await call(client.update, "k", increment, ex=0)
+        for _ in range(2):
+            assert await call(client.update, "k", lambda _: MISSING) == Item("k", None, 0)
+            assert not server.store.values
+
+
+async def test_an_update_deletes_only_the_value_that_it_has_seen():
+    def change(old):
+        if old == b"old":
+            server.store.apply(Set(b"k", b"new"))
+            return MISSING
+        return old
+
+    async with ToyServer() as server, await connect(server.url) as client:
+        await client.set("k", "old")
+        assert (await client.update("k", change)).value == await client.get("k") == b"new"
+
+
+async def test_a_delete_or_a_new_lifetime_is_sent_again_after_a_lost_request():
+    async with ToyServer() as server, await connect(server.url) as client:
+        await client.set("k", "7")
+        server.faults = Faults(server, Fault.DROP)
+        assert (await client.update("k", lambda old: old, ex=9)).ttl == await client.ttl("k") == 9
+        server.faults = Faults(server, Fault.DROP)
+        await client.update("k", lambda _: MISSING)
+        assert not server.store.values
 
 
 @kinds

@@ -90,7 +90,7 @@ class Missing(Enum):
 
 
 MISSING: Final = Missing.MISSING
-"""What `ttl()` returns for a key that does not exist."""
+"""What `ttl()` returns for a key that does not exist. In `update()` it deletes the key."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,22 +10,22 @@ from collections.abc import Coroutine
 from math import inf
 from typing import TYPE_CHECKING, Final, TypeVar
 
-from vaylix_client._arguments import to_bytes
+from vaylix_client._arguments import positive_lifetime_ms, to_bytes
 from vaylix_client._atomic import OnceCall, atomic_call, conflict
-from vaylix_client._call import Call
+from vaylix_client._call import MISSING, Call, Missing
 from vaylix_client._item import Item
 from vaylix_client._read_commands import ReadCommands
 from vaylix_client._retry import backoff_seconds
 from vaylix_client._session import not_sent_after
 from vaylix_client._steps import Pause, is_transient, send
 from vaylix_client.errors import ClientError, ConflictError, NotSentError, OutcomeUnknownError
-from vaylix_protocol import Atomic, RevisionGuard, Set
+from vaylix_protocol import Atomic, Del, Expiration, RevisionGuard, Set, TimeUnit
 from vaylix_protocol import Item as WireItem
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from vaylix_client._arguments import Key, Value
+    from vaylix_client._arguments import Key, Lifetime, Value
     from vaylix_client._steps import Runtime, Steps
     from vaylix_protocol import AtomicResult, Once
 
@@ -66,26 +66,33 @@ def checked(call: Call[AtomicResult]) -> Steps[AtomicResult]:
 
 
 def update(
-    runtime: Runtime, key: Key, change: Callable[[bytes | None], Value], once: Once | None
+    runtime: Runtime,
+    key: Key,
+    change: Callable[[bytes | None], Value | Missing],
+    ex: Lifetime | None,
+    once: Once | None,
 ) -> Steps[Item]:
     """Read, change and write a key until no other write comes between; return the new item."""
     name, deadline, conflicts = to_bytes(key), runtime.deadline(), 0
+    expiration = None
+    if ex is not None:
+        expiration = Expiration(TimeUnit.MILLISECONDS, positive_lifetime_ms(ex, "ex"))
     while True:
         item = yield from _read(runtime, name, deadline)
-        value = _new_value(change(item.value))
+        write = _write_of(name, change(item.value), expiration)
         # A once key answers a request that has failed with that failure, even if the key is as
         # expected again. Naming the guard twice makes the next request a different one.
         copies = 1 if once is None else 1 + conflicts % 2
         guards = [RevisionGuard(name, item.revision, item.expires_at_ms)] * copies
-        call = atomic_call(guards, [Set(name, value, keep_ttl=True)], once)
+        call = atomic_call(guards, [write], once)
         try:
             result = yield from _send_again_if_unsent(runtime, call)
         except OutcomeUnknownError as unknown:
             if once is not None:
                 raise
-            return (yield from _settle_update(runtime, item, value, unknown))
+            return (yield from _settle_update(runtime, item, write, unknown))
         if result.succeeded:
-            return _written(item, value, result)
+            return _written(item, write, result)
         if runtime.now() >= deadline:
             raise conflict(result)
         longest = _CONFLICT_PAUSE_SECONDS_MIN * 2 ** min(conflicts, _CONFLICT_DOUBLINGS_MAX)
@@ -93,23 +100,27 @@ def update(
         yield Pause(runtime.random() * longest)
 
 
-def _new_value(returned: object) -> bytes:
+def _write_of(key: bytes, returned: object, expiration: Expiration | None) -> Set | Del:
     if isinstance(returned, str | bytes):
-        return to_bytes(returned)
+        return Set(key, to_bytes(returned), expiration=expiration, keep_ttl=expiration is None)
+    # Not `None`: a function that lacks its `return` must not delete data.
+    if returned is MISSING:
+        return Del((key,))
     if isinstance(returned, Coroutine):
         returned.close()
         raise TypeError("the change of update() must be a plain function, not async")
     raise TypeError(
-        f"the change of update() must return str or bytes, not {type(returned).__name__}"
+        f"the change of update() must return str or bytes, not {type(returned).__name__}; "
+        "return vaylix_client.MISSING to delete the key"
     )
 
 
 def _settle_update(
-    runtime: Runtime, item: Item, value: bytes, unknown: OutcomeUnknownError
+    runtime: Runtime, item: Item, write: Set | Del, unknown: OutcomeUnknownError
 ) -> Steps[Item]:
     """Finish an update whose answer was lost, or raise if nothing can show whether it was applied.
 
-    All attempts write the same value under the guard of one revision, which never comes back. So at
+    All attempts send the same write under the guard of one revision, which never comes back. So at
     most one of them is applied, however late it arrives.
     """
     if item.value is None:
@@ -120,23 +131,27 @@ def _settle_update(
     name = item.guard.key
     while True:
         guard = RevisionGuard(name, item.revision, item.expires_at_ms)
-        call = atomic_call([guard], [Set(name, value, keep_ttl=True)])
+        call = atomic_call([guard], [write])
         result = yield from _repeat(runtime, call, unknown, ends_at)
         if result.succeeded:
-            return _written(item, value, result)
+            return _written(item, write, result)
         if result.items[0].revision != item.revision:
             break
         # Only the expiry has changed.
         item = Item.of(result.items[0], result.now_ms)
-    if value == item.value:
-        # Applied or not, an update that keeps the value holds as of its read.
+    if write == Set(name, item.value, keep_ttl=True):
+        # Applied or not, an update that changes nothing holds as of its read.
         return item
     why = f"the key has changed, perhaps by this update; {_USE_ONCE}"
     raise _still_unknown(unknown, why) from None
 
 
-def _written(old: Item, value: bytes, result: AtomicResult) -> Item:
-    new = WireItem(old.guard.key, value, result.revision, old.expires_at_ms)
+def _written(old: Item, write: Set | Del, result: AtomicResult) -> Item:
+    if isinstance(write, Del):
+        return Item(old.key, None, 0)
+    expiration = write.expiration
+    expires_at_ms = old.expires_at_ms if expiration is None else result.now_ms + expiration.amount
+    new = WireItem(write.key, write.value, result.revision, expires_at_ms)
     return Item.of(new, result.now_ms)
 
 

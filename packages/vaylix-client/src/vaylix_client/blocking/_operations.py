@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Generator
 
     from vaylix_client._arguments import Key, Lifetime, Value
-    from vaylix_client._call import Call
+    from vaylix_client._call import Call, Missing
     from vaylix_client._item import Item
     from vaylix_client._settings import Settings
     from vaylix_client._steps import Steps
@@ -46,19 +46,23 @@ class BlockingOperations(BlockingExecutor):
     def update(
         self,
         key: Key,
-        change: Callable[[bytes | None], Value],
+        change: Callable[[bytes | None], Value | Missing],
         *,
+        ex: Lifetime | None = None,
         once: Key | None = None,
         once_ttl: Lifetime = ONCE_SECONDS,
     ) -> Item:
-        """Write `change(old value or None)`, keep the expiry, and return the new item.
+        """Write `change(old value or None)`, and return the new item.
+
+        If `change` returns `MISSING`, the key is deleted. It keeps its expiry, unless `ex` gives it
+        a new lifetime in seconds.
 
         After a conflict `change` is called again, until the call timeout ends with `ConflictError`.
         It is applied at most once, and sent again after a lost answer. If the key has been written
         by then, or was absent, that ends with `OutcomeUnknownError`, unless `once` is given as for
         `add`.
         """
-        steps = _writes.update(self._runtime(), key, change, once_of(once, once_ttl))
+        steps = _writes.update(self._runtime(), key, change, ex, once_of(once, once_ttl))
         return self._run(steps)
 
     def lock(
