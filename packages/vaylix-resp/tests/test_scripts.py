@@ -64,6 +64,11 @@ global = 1
 return (
 return {redis.sha1hex(''), redis.sha1hex(12)}
 redis.log(redis.LOG_WARNING, 'text') return redis.replicate_commands()
+return {redis.REDIS_VERSION, redis.REDIS_VERSION_NUM, redis.REPL_ALL, redis.REPL_REPLICA}
+redis.set_repl(redis.REPL_NONE) redis.set_repl(redis.REPL_ALL) return redis.call('del', KEYS[1])
+return redis.set_repl()
+return redis.set_repl(4)
+return redis.set_repl(-1)
 math.randomseed(1) return math.random(5, 5)
 return {('%5.2f'):format(1/3), table.concat({1, 2}, '-'), tostring(1e15), math.floor(-0.5)}
 return cjson.encode({1, 'a/"\n\0\127\195\188', 1.5, 1e20, true, cjson.null, {}, {k = {1}}})
@@ -120,6 +125,30 @@ async def test_scripts_reply_and_write_as_in_valkey(tmp_path, version):
             commands = (command, *state) if "a" in command[3:4] else (command,)
             replies = [await client.ask_all(*commands) for client in (ours, theirs)]
             assert comparable(replies[0]) == comparable(replies[1]), (command, replies)
+
+
+async def test_scripts_pass_numbers_to_commands_in_the_notation_of_valkey(tmp_path):
+    source = """local texts = {}
+        for _, text in ipairs(ARGV) do
+            local number = tonumber(text)
+            texts[#texts + 1] = {redis.call('echo', number), {double = number}}
+        end
+        return texts"""
+    # Valkey prints a needless digit for a few other numbers, such as 1e23.
+    numbers = [
+        *(
+            f"{digits}e{power}"
+            for digits in (1, -15, 12345, 1234567891)
+            for power in range(-18, 10)
+        ),
+        *(1 / 3, 1 / 3000, 0.1 + 0.2, 2**62, 2**62 + 1024, 2**70, 2**80, 1e19, 1e100, 5e-324),
+        *("inf", "-inf"),
+    ]
+    async with serve_valkey() as valkey, serve_resp(tmp_path) as server:
+        command = ["EVAL", source, 0, *map(str, numbers)]
+        expected = await (await valkey.connect()).ask(command)
+        assert len(expected) == len(numbers)
+        assert await (await server.login()).ask(command) == expected
 
 
 async def test_scripts_of_many_clients_on_one_key_each_run_once(tmp_path):

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import math
 import os
+from decimal import Decimal
 from importlib.resources import files
 from typing import TYPE_CHECKING, Any, Final, NoReturn
 
 from lupa import lua51  # type: ignore[import-untyped]
 
+from vaylix_resp._keyless import REDIS_VERSION
 from vaylix_resp._scripts.cache import digest_of
 from vaylix_resp._scripts.messages import MEMORY_BYTES_MAX, REPLY_BYTES_MAX, TOKENS_MAX, Token
 from vaylix_resp._values import Error, Status, Value
@@ -47,10 +50,12 @@ class Interpreter:
         self._compile, self._run = self._lua.execute(
             (home / "sandbox.lua").read_bytes(),
             self._host_call,
+            _number_text,
             digest_of,
             lambda: int.from_bytes(os.urandom(4)) >> 1,
             self._lua.execute((home / "cjson.lua").read_bytes(), name="@cjson"),
             TOKENS_MAX,
+            REDIS_VERSION.encode(),
             name="@sandbox",
         )
         self._functions: dict[bytes, object] = {}
@@ -73,45 +78,69 @@ class Interpreter:
     def run(self, function: object, keys: list[bytes], arguments: list[bytes]) -> list[Token]:
         """Return a script's reply; raises the `Error` that ended it, LimitError or MemoryError."""
         table = self._lua.table_from
-        kind, result = self._run(function, table(keys), table(arguments))
-        if kind == b"reply":
+        kind, result = self._run(function, table(keys), table(arguments) if arguments else None)
+        if kind == b"integer":
+            return [(b":", _integer(result))]
+        if kind == b"string":
+            _check_reply(len(result))
+            return [(b"$", result)]
+        if kind == b"tokens":
             return _tokens(result)
         if kind == b"memory":
             raise MemoryError
         text = result[:4096].decode(errors="replace")
         raise Error(text) if kind == b"error" else LimitError(text)
 
-    def _host_call(self, *arguments: bytes | float) -> tuple[bytes, object]:
+    def _host_call(self, *arguments: bytes) -> tuple[bytes, object]:
         try:
-            return self._for_lua(self._call([_argument(each) for each in arguments]))
+            return self._for_lua(self._call(list(arguments)))
         except LimitError as error:
             return b"violation", str(error).encode()
         except MemoryError:
             return b"memory", None
 
     def _for_lua(self, value: Value) -> tuple[bytes, object]:
-        # If Lua ran out of memory within lupa, the worker would hang until its timer ends it.
-        parts = value if isinstance(value, list) else (value,)
-        size = sum([len(part) for part in parts if isinstance(part, bytes)])
-        if self._lua.get_memory_used() + size > MEMORY_BYTES_MAX - _RESERVED_BYTES:
-            raise MemoryError
+        self._check_memory(len(value) if isinstance(value, bytes) else 0)
+        if isinstance(value, (bytes, int)):
+            return b"plain", value
         if value is None:
             return b"null", None
-        if isinstance(value, bytes | int):
-            return b"plain", value
         if isinstance(value, Status):
             return b"ok", value.text.encode()
         if isinstance(value, Error):
             return b"err", value.text.encode(errors="replace")
         # No command for scripts has a deeper reply.
         assert isinstance(value, list)
+        self._check_memory(sum([len(part) for part in value if isinstance(part, bytes)]))
         return b"array", self._lua.table_from(value, {b"n": len(value)})
 
+    def _check_memory(self, size: int) -> None:
+        # If Lua ran out of memory within lupa, the worker would hang until its timer ends it.
+        if self._lua.get_memory_used() + size > MEMORY_BYTES_MAX - _RESERVED_BYTES:
+            raise MemoryError
 
-def _argument(value: bytes | float) -> bytes:
-    if isinstance(value, bytes):
-        return value
-    return b"%d" % value if abs(value) <= 2**62 and value % 1 == 0 else repr(float(value)).encode()
+
+def _number_text(number: float) -> bytes:
+    """Return a number as Redis passes it to a command: the fewest digits, in its notation."""
+    if abs(number) <= 2**62 and number % 1 == 0:
+        return b"%d" % number
+    if not math.isfinite(number):
+        return b"%f" % number
+    shortest = Decimal(repr(float(number))).normalize()
+    places, magnitude = len(shortest.as_tuple().digits), shortest.adjusted()
+    decimals = places - 1 - magnitude
+    is_plain = -8 < decimals < 7 or (decimals > 0 and abs(magnitude) < 4)
+    return format(shortest, "f" if is_plain else "e").encode()
+
+
+def _integer(number: float) -> int:
+    """Return what Redis's cast gives on x86-64, also for NaN."""
+    return int(number) if abs(number) < 2**63 else _INTEGER_MIN
+
+
+def _check_reply(size: int) -> None:
+    if size > REPLY_BYTES_MAX:
+        raise LimitError(f"ERR the reply is larger than {REPLY_BYTES_MAX} bytes")
 
 
 def _tokens(table: Any) -> list[Token]:  # noqa: ANN401
@@ -121,12 +150,8 @@ def _tokens(table: Any) -> list[Token]:  # noqa: ANN401
         kind, content = table[index], table[index + 1]
         if isinstance(content, bytes):
             size += len(content)
-            if size > REPLY_BYTES_MAX:
-                raise LimitError(f"ERR the reply is larger than {REPLY_BYTES_MAX} bytes")
-        elif kind == b",":
-            content = _argument(content)
+            _check_reply(size)
         else:
-            # What Redis's cast gives on x86-64, also for NaN.
-            content = int(content) if abs(content) < 2**63 else _INTEGER_MIN
+            content = _integer(content)
         tokens.append((kind, content))
     return tokens

@@ -3,10 +3,10 @@
 -- Each run has its own globals and its own read-only views of the libraries, so that even rawset
 -- leaves nothing behind. Functions of the host stay in upvalues, which no script can reach.
 
-local host_call, host_sha1, host_seed, cjson, MAX_TOKENS = ...
+local host_call, host_number, host_sha1, host_seed, cjson, MAX_TOKENS, REDIS_VERSION = ...
 
 local error, type, rawget, select, pcall, next = error, type, rawget, select, pcall, next
-local setmetatable, tostring = setmetatable, tostring
+local setmetatable, setfenv, tostring, unpack = setmetatable, setfenv, tostring, unpack
 
 -- The state of the current run.
 local version, is_seeded, is_violated
@@ -56,11 +56,13 @@ local function protected_call(...)
   end
   for index = 1, count do
     local kind = type(arguments[index])
-    if kind ~= "string" and kind ~= "number" then
+    if kind == "number" then
+      arguments[index] = host_number(arguments[index])
+    elseif kind ~= "string" then
       return { err = "ERR Command arguments must be strings or integers" }
     end
   end
-  return to_lua(host_call(...))
+  return to_lua(host_call(unpack(arguments, 1, count)))
 end
 
 local function error_text(value)
@@ -68,8 +70,11 @@ local function error_text(value)
   return type(text) == "string" and text
 end
 
+local major, minor, patch = REDIS_VERSION:match("(%d+)%.(%d+)%.(%d+)")
+
 local redis = {
   pcall = protected_call,
+  REDIS_VERSION = REDIS_VERSION, REDIS_VERSION_NUM = major * 0x10000 + minor * 0x100 + patch,
   LOG_DEBUG = 0, LOG_VERBOSE = 1, LOG_NOTICE = 2, LOG_WARNING = 3,
   REPL_NONE = 0, REPL_AOF = 1, REPL_SLAVE = 2, REPL_REPLICA = 2, REPL_ALL = 3,
 }
@@ -119,6 +124,15 @@ end
 -- Only the effects of a script are ever replicated.
 function redis.replicate_commands()
   return true
+end
+
+-- Every write is replicated, whatever the flags say: the nodes of a cluster must not differ.
+function redis.set_repl(...)
+  if select("#", ...) ~= 1 then error({ err = "ERR redis.set_repl() requires one argument." }) end
+  local flags = tonumber((...)) or 0
+  if not (flags > -1 and flags < 4) then
+    error({ err = "ERR Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE." })
+  end
 end
 
 -- The generator belongs to the process, so each run that uses it seeds it first.
@@ -216,7 +230,7 @@ local function flatten(result)
     if depth > MAX_DEPTH then violation("the reply is nested too deeply") end
     if field(value, "err", "string") then return add("-", value.err) end
     if field(value, "ok", "string") then return add("+", value.ok) end
-    if field(value, "double", "number") then return add(",", value.double) end
+    if field(value, "double", "number") then return add(",", host_number(value.double)) end
     if field(value, "big_number", "string") then return add("(", value.big_number) end
     local text = field(value, "verbatim_string", "table")
     if text and field(text, "format", "string") and field(text, "string", "string") then
@@ -259,19 +273,25 @@ local function compile(source)
   return loadstring(source, "@user_script")
 end
 
+-- The usual replies need no table of tokens.
 local function evaluate(script)
-  return flatten((script()))
+  local result = script()
+  local kind = type(result)
+  if kind == "number" then return "integer", result end
+  if kind == "string" then return "string", result end
+  return "tokens", flatten(result)
 end
 
 local NO_GLOBALS = {}
 
--- Returns "reply" and tokens, or "error", "violation" or "memory" and a message.
+-- Returns "integer", "string" or "tokens" and the reply; or "error", "violation" or "memory" and a
+-- message. An empty list of arguments may be nil.
 local function run(script, keys, arguments)
   version, is_seeded, is_violated = 2, false, false
-  setfenv(script, setmetatable({ KEYS = keys, ARGV = arguments }, globals_metatable))
-  local succeeded, result = pcall(evaluate, script)
+  setfenv(script, setmetatable({ KEYS = keys, ARGV = arguments or {} }, globals_metatable))
+  local succeeded, result, reply = pcall(evaluate, script)
   setfenv(script, NO_GLOBALS)
-  if succeeded then return "reply", result end
+  if succeeded then return result, reply end
   if result == NO_MEMORY then return "memory", result end
   local message = error_text(result)
   if not message then
