@@ -57,9 +57,11 @@ def is_ours(cls: type) -> bool:
 def literal(value: object) -> str:
     if isinstance(value, enum.Enum):
         return literal(value.value)
+    if isinstance(value, int) and not isinstance(value, bool):
+        return repr(int(value))
     if type(value) is tuple and not value:
         return "()"
-    return repr(value) if type(value) in (type(None), bool, int, float, str, bytes) else OPAQUE
+    return repr(value) if type(value) in (type(None), bool, float, str, bytes) else OPAQUE
 
 
 class _Verbatim(str):

@@ -17,6 +17,7 @@ from vaylix_server.cluster.forwarding.wiring import Forwarding
 from vaylix_server.cluster.network.wire import Forward, ForwardReply, encode_frame
 from vaylix_server.limits.maintenance import Maintenance
 from vaylix_server.limits.memory import MemoryLimit
+from vaylix_server.limits.quotas import Limits
 from vaylix_server.settings import Settings
 from vaylix_server.telemetry.metrics import Metrics
 from vaylix_server.write.not_executed import OUT_OF_ORDER
@@ -93,7 +94,7 @@ class Serving:
             write_path=node.path,
             confirmer=ReadConfirmer(node.path, driver.read_index, timeout_seconds=3),
             admission=LeaderAdmission(
-                settings,
+                Limits.of(settings),
                 access=node.machine.access,
                 maintenance=Maintenance(None),
                 memory=MemoryLimit(None, node.machine.keyspace, node.problems, int),

@@ -25,9 +25,21 @@ def vaylix_wire_protocols() -> list[WireProtocol]:
         default="on",
         help="Whether Redis clients may run Lua scripts.",
     )
+    # Cache libraries store whole pages, and name all their keys in one command or transaction.
+    limits = {
+        "max_request_payload_bytes": 8 * 1024**2,
+        "max_value_bytes": 4 * 1024**2,
+        "max_keys_per_batch": 10_000,
+        # It counts MULTI, too.
+        "max_transaction_queue_len": 10_001,
+    }
     return [
         WireProtocol(
-            name="resp", new_codec=_new_codec, settings=(scripts,), new_service=_new_service
+            name="resp",
+            new_codec=_new_codec,
+            settings=(scripts,),
+            new_service=_new_service,
+            default_limits=limits,
         )
     ]
 

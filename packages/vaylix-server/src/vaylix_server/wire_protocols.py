@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Protocol, TypeAlias
 import msgspec
 
 from vaylix_protocol import ConnectionBroken, ConnectionClosed, Request
+from vaylix_server.settings.limits import check_default_limits
 
 if TYPE_CHECKING:
     from vaylix_protocol import Atomic, Command, ErrorReply, Read, Reply
@@ -247,9 +248,17 @@ class WireProtocol:
     """A protocol that `--listen NAME=HOST:PORT` serves beside VTP2, linearizably on every node.
 
     `new_codec` is called for each connection, with what `new_service` has returned, or None.
+
+    `default_limits` hold on its ports unless the operator sets them. It may name the settings
+    `max_request_payload_bytes`, `max_value_bytes`, `max_keys_per_batch` and
+    `max_transaction_queue_len`. The service finds the limits in effect in its `settings`.
     """
 
     name: str
     new_codec: Callable[[Client, Service | None], Codec]
     settings: tuple[WireSetting, ...] = ()
     new_service: Callable[[ServiceContext], Service] | None = None
+    default_limits: Mapping[str, int] = field(default_factory=dict, hash=False)
+
+    def __post_init__(self) -> None:
+        check_default_limits(self.default_limits)

@@ -121,6 +121,8 @@ class Foundation:
     clients: Clients
     # None where this server keeps the keys itself.
     data_engine: DataEngine | None
+    # Of all installed protocols, since other nodes may serve those that this one does not.
+    highest_limits: Limits
 
     def open(self, opened: AsyncExitStack) -> Composition:
         """Open the storage, rebuild the state from its log, and wire everything together.
@@ -211,6 +213,7 @@ class Foundation:
                 machine=machine,
                 maintenance=maintenance,
                 memory=memory,
+                limits=self.highest_limits,
                 events=Events(self.log, audit),
                 metrics=self.metrics,
                 problems=self.problems,

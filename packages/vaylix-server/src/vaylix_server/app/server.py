@@ -88,6 +88,7 @@ class Server:
             on_failure=self._report_failure,
             clients=self.registry.members,
             data_engine=_choose_engine(settings, plugins),
+            highest_limits=self._wire.highest_limits,
         )
         self._composition: Composition | None = None
         self._listener: Listeners | None = None

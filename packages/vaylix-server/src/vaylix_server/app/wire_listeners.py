@@ -11,6 +11,7 @@ from vaylix_server.connections.checked_codec import CheckedCodec
 from vaylix_server.connections.codec_client import CodecClient
 from vaylix_server.connections.session import Session
 from vaylix_server.errors import PluginError, ServerError, StartupError, bind_failure
+from vaylix_server.limits.quotas import Limits
 from vaylix_server.telemetry.event_log import trace_of
 from vaylix_server.wire_protocols import ServiceContext
 
@@ -34,7 +35,12 @@ class WireListeners:
     """`bind`, `start`, then `stop`. Raises `SettingsError` for what no plugin provides."""
 
     def __init__(self, settings: Settings, plugins: Plugins, log: EventLog) -> None:
-        self._settings = settings
+        # With the limits of each protocol.
+        self._settings = {
+            name: settings.with_defaults(protocol.default_limits)
+            for name, protocol in plugins.wire_protocols.items()
+        }
+        self.highest_limits = Limits.of(settings, *self._settings.values())
         self._log = log
         self._endpoints = [(each, plugins.wire_protocol(each.name)) for each in settings.endpoints]
         self._options = plugins.wire_options(settings)
@@ -74,7 +80,7 @@ class WireListeners:
                 continue
             warn = partial(self._log.warning, f"server.{name}")
             context = ServiceContext(
-                settings=self._settings, options=self._options[name], warn=warn, budget=budget
+                settings=self._settings[name], options=self._options[name], warn=warn, budget=budget
             )
             try:
                 service = protocol.new_service(context)
@@ -106,7 +112,7 @@ class WireListeners:
         self, protocol: WireProtocol, services: Services, registry: SessionRegistry
     ) -> Session | None:
         """Return the session of a new connection; None if the plugin has failed."""
-        caller = Caller(services)
+        caller = Caller(services, Limits.of(self._settings[protocol.name]))
         caller.speaks_vtp2 = False
         # Its clients know nothing of leaders.
         caller.set_served(is_served=True)

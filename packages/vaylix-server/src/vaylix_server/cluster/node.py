@@ -69,6 +69,7 @@ if TYPE_CHECKING:
     from vaylix_server.cluster.raft.driver import Driver
     from vaylix_server.limits.maintenance import Maintenance
     from vaylix_server.limits.memory import MemoryLimit
+    from vaylix_server.limits.quotas import Limits
     from vaylix_server.settings import Settings
     from vaylix_server.state.machine import StateMachine
     from vaylix_server.telemetry.metrics import Metrics
@@ -93,6 +94,7 @@ class Host:
     machine: StateMachine
     maintenance: Maintenance
     memory: MemoryLimit
+    limits: Limits
     events: Events
     problems: Problems
     metrics: Metrics
@@ -202,7 +204,7 @@ class ClusterNode:
             write_path=host.write_path,
             confirmer=self.confirmer,
             admission=LeaderAdmission(
-                settings,
+                host.limits,
                 access=host.access,
                 maintenance=host.maintenance,
                 memory=host.memory,

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from vaylix_server.access import KeyCover, Principal
     from vaylix_server.commands.services import Services
     from vaylix_server.commands.transaction import Transaction
+    from vaylix_server.limits.quotas import Limits
     from vaylix_server.write.run_path import RunPath
 
 __all__ = ["Caller"]
@@ -33,8 +34,10 @@ class Caller:
     requests, few checks can fail for them, and the native path makes those: `has_native_path`.
     """
 
-    def __init__(self, services: Services) -> None:
+    def __init__(self, services: Services, limits: Limits | None = None) -> None:
         self.services = services
+        # Those of its port.
+        self.limits = limits or services.limits
         self._access = services.access
         # Set by the session: the address without its port and with it, the number of the
         # connection, and whether the client still waits.

@@ -40,7 +40,7 @@ class Dispatcher:
         self._caller = caller
         self._services = services = caller.services
         self._has_engine = services.engine is not None
-        self._payload_bytes_max = services.settings.max_request_payload_bytes
+        self._payload_bytes_max = caller.limits.request_bytes_max
         self._freshness = Freshness(caller)
         self._bucket = caller.bucket
         # Set for the readiness probe, whose login may take the only token. Anybody can claim to be
@@ -154,7 +154,7 @@ class Dispatcher:
     ) -> ErrorReply | None:
         """Check a log command, as it is checked again at apply; `granted` is what needs rights."""
         services, caller = self._services, self._caller
-        refusal = services.limits.refuse(command) or self._refuse_session(
+        refusal = caller.limits.refuse(command) or self._refuse_session(
             needs_login=not isinstance(command, Ping)
         )
         if refusal is not None:
@@ -178,7 +178,7 @@ class Dispatcher:
     def _decide_server(
         self, record: ServerCommand, command: vtp.Command, request: Request
     ) -> Action:
-        if not record.fits(command, self._services.limits):
+        if not record.fits(command, self._caller.limits):
             return error_reply(ErrorCode.QUOTA_EXCEEDED)
         if not isinstance(command, vtp.Auth):
             refusal = self._refuse_session(

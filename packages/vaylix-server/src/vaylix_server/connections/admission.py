@@ -116,14 +116,14 @@ class NativeAdmission:
         self._rights, self._take, self._execute_single_read = rights, None, None
         if rights is None or not encoded.IS_NATIVE or self._reply_bytes_max < _REPLY_BYTES_MIN:
             return
-        limits = self._services.limits
+        limits = self._caller.limits
         admission = encoded.Admission(
             key_bytes_max=limits.key_bytes_max,
             value_bytes_max=limits.value_bytes_max,
             batch_keys_max=limits.batch_keys_max,
             queue_max=limits.atomic_commands_max,
             guards_max=GUARDS_MAX,
-            command_bytes_max=self._services.settings.max_request_payload_bytes,
+            command_bytes_max=limits.request_bytes_max,
             reply_bytes_max=self._reply_bytes_max,
             readable=_cover(rights.cover(Permission.READ)),
             writable=_cover(rights.cover(Permission.WRITE)),

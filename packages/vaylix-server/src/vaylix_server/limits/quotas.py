@@ -23,15 +23,17 @@ class Limits:
     value_bytes_max: int
     batch_keys_max: int
     atomic_commands_max: int
+    request_bytes_max: int
 
     @classmethod
-    def of(cls, settings: Settings) -> Limits:
-        """Return the limits of the settings."""
+    def of(cls, *ports: Settings) -> Limits:
+        """Return the limits of a port; for several ports, the highest of each."""
         return cls(
-            settings.max_key_bytes,
-            settings.max_value_bytes,
-            settings.max_keys_per_batch,
-            settings.max_transaction_queue_len,
+            max([int(each.max_key_bytes) for each in ports]),
+            max([int(each.max_value_bytes) for each in ports]),
+            max([int(each.max_keys_per_batch) for each in ports]),
+            max([int(each.max_transaction_queue_len) for each in ports]),
+            max([int(each.max_request_payload_bytes) for each in ports]),
         )
 
     def refuse(self, command: log.Command) -> ErrorReply | None:

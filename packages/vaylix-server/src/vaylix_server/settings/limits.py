@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, fields, replace
+from typing import TYPE_CHECKING, Self
 
 from vaylix_server.errors import SettingsError
 from vaylix_server.settings.kinds import (
@@ -12,7 +13,16 @@ from vaylix_server.settings.kinds import (
     setting,
 )
 
-__all__ = ["Limits"]
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+__all__ = ["Limits", "check_default_limits"]
+
+
+class _Default(int):
+    """A limit that the operator has not set. A wire protocol may have another on its port."""
+
+    __slots__ = ()
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -20,7 +30,7 @@ class Limits:
     """Request, memory and rate limits."""
 
     max_request_payload_bytes: int = field(
-        default=1_048_576,
+        default=_Default(1_048_576),
         metadata=setting(
             Number(1, 8_388_608),
             "Maximum size of a request payload; a larger one closes the connection.",
@@ -31,15 +41,15 @@ class Limits:
         metadata=setting(Number(1, 65_535), "Maximum length of a key, name or pattern."),
     )
     max_value_bytes: int = field(
-        default=262_144,
+        default=_Default(262_144),
         metadata=setting(Number(1, 8_388_608), "Maximum length of a value, password or path."),
     )
     max_keys_per_batch: int = field(
-        default=256,
+        default=_Default(256),
         metadata=setting(Number(1, 65_535), "Maximum number of keys in one MGET, DEL or MSET."),
     )
     max_transaction_queue_len: int = field(
-        default=128,
+        default=_Default(128),
         metadata=setting(
             Number(2, 65_536), "Maximum number of commands in a transaction, counting MULTI."
         ),
@@ -74,7 +84,23 @@ class Limits:
         """Capacity of the token bucket, in requests."""
         return self.request_burst or 2 * (self.requests_per_second or 1)
 
+    def with_defaults(self, limits: Mapping[str, int]) -> Self:
+        """Return the settings with these limits in place of those that the operator has not set."""
+        unset = {name: limits[name] for name in limits if type(getattr(self, name)) is _Default}
+        return replace(self, **unset)
+
     def check(self) -> None:
         """Refuse settings that contradict each other."""
         if self.request_burst is not None and self.requests_per_second is None:
             raise SettingsError("--request-burst requires --requests-per-second")
+
+
+def check_default_limits(limits: Mapping[str, int]) -> None:
+    """Raise ValueError unless a wire protocol may have these defaults."""
+    kinds = {
+        one.name: one.metadata["kind"] for one in fields(Limits) if type(one.default) is _Default
+    }
+    for name, limit in limits.items():
+        if name not in kinds:
+            raise ValueError(f"default_limits names {name}, and may name {', '.join(kinds)}")
+        kinds[name].parse(str(limit))

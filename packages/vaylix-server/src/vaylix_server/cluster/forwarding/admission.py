@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING
 
 from vaylix_protocol import ErrorCode, ErrorReply, error_reply
 from vaylix_server.limits.memory import MemoryLimit, may_grow
-from vaylix_server.limits.quotas import Limits
 from vaylix_storage.commands import Bounded, Exec
 from vaylix_storage.operations import is_write
 
@@ -18,38 +17,36 @@ if TYPE_CHECKING:
     from vaylix_server.cluster.forwarding.codec import ForwardedRun
     from vaylix_server.cluster.network.wire import Quotas
     from vaylix_server.limits.maintenance import Maintenance
-    from vaylix_server.settings import Settings
+    from vaylix_server.limits.quotas import Limits
     from vaylix_server.write.write_path import WritePath
     from vaylix_storage.commands import Command
 
-__all__ = ["LeaderAdmission", "quotas_of"]
-
-
-def quotas_of(settings: Settings) -> Quotas:
-    """Return the quotas that the sessions of a node enforce."""
-    return (
-        settings.max_key_bytes,
-        settings.max_value_bytes,
-        settings.max_keys_per_batch,
-        settings.max_transaction_queue_len,
-    )
+__all__ = ["LeaderAdmission"]
 
 
 class LeaderAdmission:
-    """Refuses what the sessions of this node would refuse. Used on the loop's thread only."""
+    """Refuses what the sessions of this node would refuse. Used on the loop's thread only.
+
+    A forwarded command does not name its port, so `limits` are the highest of all protocols.
+    """
 
     def __init__(
         self,
-        settings: Settings,
+        limits: Limits,
         *,
         access: AccessState,
         maintenance: Maintenance,
         memory: MemoryLimit,
         write_path: WritePath,
     ) -> None:
-        self._quotas = quotas_of(settings)
-        self._limits = Limits.of(settings)
-        self._queue_max = settings.max_transaction_queue_len
+        self._limits = limits
+        # No session of this node admits more.
+        self.quotas: Quotas = (
+            limits.key_bytes_max,
+            limits.value_bytes_max,
+            limits.batch_keys_max,
+            limits.atomic_commands_max,
+        )
         self._access = access
         self._maintenance = maintenance
         self._memory = memory
@@ -61,7 +58,7 @@ class LeaderAdmission:
             not self._maintenance.is_on
             and not self._memory.is_full
             and self._write_path.data_refusal is None
-            and all(theirs <= own for theirs, own in zip(checked, self._quotas, strict=True))
+            and all(theirs <= own for theirs, own in zip(checked, self.quotas, strict=True))
         )
 
     def refuse_run(self, run: ForwardedRun) -> ErrorReply | None:
@@ -76,7 +73,7 @@ class LeaderAdmission:
         """Return the refusal of one command, if there is one."""
         inner = command.command if isinstance(command, Bounded) else command
         parts = inner.commands if isinstance(inner, Exec) else (inner,)
-        if isinstance(inner, Exec) and len(parts) >= self._queue_max:
+        if isinstance(inner, Exec) and len(parts) >= self._limits.atomic_commands_max:
             return error_reply(ErrorCode.QUOTA_EXCEEDED)
         for part in parts:
             if (refusal := self._limits.refuse(part)) is not None:

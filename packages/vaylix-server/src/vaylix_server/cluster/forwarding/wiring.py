@@ -5,7 +5,6 @@ from __future__ import annotations
 import secrets
 from typing import TYPE_CHECKING
 
-from vaylix_server.cluster.forwarding.admission import quotas_of
 from vaylix_server.cluster.forwarding.forwarder import Forwarder
 from vaylix_server.cluster.forwarding.receiver import Receiver
 from vaylix_server.cluster.forwarding.sender import Sender
@@ -41,7 +40,7 @@ class Forwarding:
         timeout_seconds = settings.replication_ack_timeout_ms / 1000
         sender = Sender(
             source=secrets.randbits(63),
-            quotas=quotas_of(settings),
+            quotas=admission.quotas,
             send=links.forward,
             metrics=metrics,
             timeout_seconds=timeout_seconds,

@@ -1,0 +1,71 @@
+"""Where the Redis port has other defaults than VTP2: limits of size, and the lockout."""
+
+import asyncio
+import os
+
+import pytest
+
+import vaylix_protocol as vtp
+from support.local_cluster import LocalCluster
+from support.resp import RespClient, serve_resp
+from vaylix_server import Settings
+from vaylix_server.settings import settings_from_text
+from vaylix_server.testing import serve_in_memory
+from vaylix_server.wire_protocols import WireProtocol
+
+LARGEST = os.urandom(4 * 1024**2)
+KEYS = [f"key:{number}" for number in range(10_000)]
+
+
+async def test_the_port_takes_large_values_and_many_keys_and_vtp2_does_not(tmp_path):
+    async with serve_resp(tmp_path) as server:
+        redis, own = await server.login(), await server.memory.login()
+        assert await redis.ask(["SET", "page", LARGEST]) == "OK"
+        assert "--max-value-bytes" in (await redis.ask(["SET", "page", LARGEST + b"!"])).text
+        assert await redis.ask(["MSET", *(word for key in KEYS for word in (key, "x"))]) == "OK"
+        assert await redis.ask(["MGET", *KEYS]) == [b"x"] * len(KEYS)
+        assert "--max-keys-per-batch" in (await redis.ask(["DEL", "page", *KEYS])).text
+        assert await redis.ask(["DEL", *KEYS]) == len(KEYS)
+
+        assert (await own.ask(vtp.Set(b"page", bytes(256 * 1024 + 1)))).code == "SRV-013"
+        assert (await own.ask(vtp.MGet((b"page",) * 257))).code == "SRV-013"
+
+
+async def test_vtp2_reads_backs_up_and_restores_the_largest_value(tmp_path):
+    async with serve_resp(tmp_path) as server:
+        redis, own = await server.login(), await server.memory.login()
+        assert await redis.ask(["SET", "page", LARGEST]) == "OK"
+        assert await own.ask(vtp.Get(b"page")) == vtp.Value(LARGEST)
+        assert (await own.ask(vtp.ReadPrefix(b"p"))).items[0].value == LARGEST
+        assert not isinstance(await own.ask(vtp.BackupTo("dump.json")), vtp.ErrorReply)
+        assert await redis.ask("DEL page") == 1
+        assert await own.ask(vtp.RestoreFrom("dump.json")) == vtp.CountReply(1)
+    # Also without the Redis port.
+    async with serve_in_memory(tmp_path) as server:
+        assert await (await server.login()).ask(vtp.Get(b"page")) == vtp.Value(LARGEST)
+
+
+async def test_a_flag_holds_on_the_port_even_with_the_default_of_vtp2(tmp_path):
+    limit = settings_from_text({"max_value_bytes": str(Settings().max_value_bytes)}, {})
+    async with serve_resp(tmp_path, max_value_bytes=limit.max_value_bytes) as server:
+        redis = await server.login()
+        assert "--max-value-bytes" in (await redis.ask(["SET", "k", bytes(256 * 1024 + 1)])).text
+        assert await redis.ask(["DEL", *KEYS]) == 0
+
+
+async def test_a_leader_takes_the_large_writes_of_a_followers_port(tmp_path):
+    async with LocalCluster(tmp_path, listen="resp=127.0.0.1:0") as cluster:
+        _, follower, _ = await cluster.roles()
+        port = int(follower.server.listener_of("resp").address.rpartition(":")[2])
+        redis = RespClient(*await asyncio.open_connection("127.0.0.1", port))
+        try:
+            assert await redis.ask(["SET", "page", LARGEST]) == "OK"
+            assert await redis.ask(["DEL", "page", *KEYS[1:]]) == 1
+        finally:
+            redis.writer.close()
+
+
+@pytest.mark.parametrize("limits", [{"max_key_bytes": 2048}, {"max_value_bytes": 2**30}])
+def test_a_protocol_cannot_declare_a_limit_that_no_flag_could_set(limits):
+    with pytest.raises(ValueError, match=r"may name|expected"):
+        WireProtocol(name="other", new_codec=object, default_limits=limits)
