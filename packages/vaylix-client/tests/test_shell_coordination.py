@@ -154,6 +154,49 @@ def test_the_command_does_not_run_without_the_lock(server, client, tmp_path):
     assert attempt("--context", "prod") == (4, "the context prod is read_only; nothing was sent\n")
 
 
+@pytest.fixture
+def lock(client, monkeypatch):
+    with client.lock("job") as held:
+        monkeypatch.setenv("VAYLIX_LOCK_NAME", "job")
+        monkeypatch.setenv("VAYLIX_LOCK_TOKEN", str(held.token))
+        yield held
+
+
+def test_a_fenced_write_is_applied_only_with_the_token_of_the_holder(client, lock, monkeypatch):
+    assert run("--fenced", stdin="set k 1\nincr k\nget k\n").stdout.count("\n2\n") == 1
+    assert run("--fenced", "getdel", "absent").exit_code == 5
+    monkeypatch.setenv("VAYLIX_LOCK_TOKEN", str(lock.token + 1))
+    for result in (run("--fenced", "del", "k"), run("--fenced", stdin="del k\n")):
+        assert result.exit_code == 76
+        assert "the write was not applied" in result.stderr
+    assert (run("--fenced", "get", "k").stdout, client.get("k")) == ("2\n", b"2")
+
+
+@pytest.mark.usefixtures("lock")
+@pytest.mark.parametrize("script", ["clear", "multi\ndel k\nexec"])
+def test_a_write_that_cannot_be_fenced_is_not_sent(client, script):
+    client.set("k", "1")
+    result = run("--fenced", stdin=script)
+    assert (result.exit_code, client.get("k")) == (1, b"1")
+    assert "name their keys" in result.stderr
+
+
+@pytest.mark.parametrize(
+    ("token", "words", "text"),
+    [
+        *((token, "--fenced del k", "positive number") for token in ("", "0", "-1", "x", "9" * 20)),
+        ("1", "del k --fenced", "before the command"),
+        ("1", "--fenced lock job -- true", "not to lock"),
+    ],
+)
+def test_a_fence_that_would_guard_nothing_is_wrong_usage(server, monkeypatch, token, words, text):
+    monkeypatch.setenv("VAYLIX_LOCK_NAME", "job")
+    monkeypatch.setenv("VAYLIX_LOCK_TOKEN", token)
+    result = run(*words.split())
+    assert (result.exit_code, server.received) == (2, [])
+    assert text in result.stderr
+
+
 @pytest.mark.long
 class TestProcesses:
     @pytest.fixture(autouse=True)

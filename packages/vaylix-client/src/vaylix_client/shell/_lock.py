@@ -12,6 +12,7 @@ from vaylix_client import _lock_clock as clock
 from vaylix_client.errors import server_error
 from vaylix_client.shell._connection import ShellConnection
 from vaylix_client.shell._exit_codes import DENIED
+from vaylix_client.shell._fence import NAME_VARIABLE, TOKEN_VARIABLE
 from vaylix_client.shell._job import run_job
 from vaylix_protocol import ErrorReply
 
@@ -44,7 +45,7 @@ def run_locked(
             lease = lock._acquired()  # noqa: SLF001 - the same family of classes
             return run_job(
                 request.command,
-                {**os.environ, "VAYLIX_LOCK_TOKEN": str(lock.token)},
+                {**os.environ, NAME_VARIABLE: request.name, TOKEN_VARIABLE: str(lock.token)},
                 lambda: -inf if lease.is_lost(clock.now()) else lease.valid_until,
                 request.grace,
             )

@@ -15,10 +15,11 @@ import click
 from msgspec.structs import replace
 
 from vaylix_client.contexts import reads_only
-from vaylix_client.errors import ClientError, InvalidCallError, server_error
+from vaylix_client.errors import ClientError, InvalidCallError, LockLostError, server_error
 from vaylix_client.shell._confirmation import destroys_all_keys, question
 from vaylix_client.shell._connection import ShellConnection, underlying_error
 from vaylix_client.shell._exit_codes import DENIED, NOT_FOUND, REFUSED, USAGE, exit_code_of
+from vaylix_client.shell._fence import exchange_fenced
 from vaylix_client.shell._input import InputInterruptedError, UnreadableLineError
 from vaylix_client.shell._own_commands import EXPLANATIONS, OVERVIEW, parse_watch
 from vaylix_client.shell._screen import as_reply
@@ -26,6 +27,7 @@ from vaylix_client.shell._streams import StreamError
 from vaylix_client.shell._transaction import TransactionGuard
 from vaylix_client.shell._watch import show_states
 from vaylix_protocol import (
+    Auth,
     BackupVerify,
     ClusterRemove,
     CommandError,
@@ -54,7 +56,7 @@ if TYPE_CHECKING:
     from vaylix_client.shell._flags import ShellSettings
     from vaylix_client.shell._input import LineInput
     from vaylix_client.shell._screen import Screen
-    from vaylix_protocol import Command, Reply
+    from vaylix_protocol import Command, Reply, RevisionGuard
 
 __all__ = ["run_shell"]
 
@@ -77,14 +79,16 @@ def run_shell(
     ask: Callable[[str], str] | None = None,
     *,
     value: bytes | None = None,
+    fence: RevisionGuard | None = None,
 ) -> int:
     """Run one session and return the exit code.
 
     `ask` gets the password of a user from the person at the terminal. `value` replaces that of
-    SET and SETNX. Raise `ClientError` when the connection or a standard stream fails.
+    SET and SETNX. `fence` guards every write. Raise `ClientError` when the connection or a standard
+    stream fails.
     """
     connection = ShellConnection(settings, screen, ask)
-    shell = _Shell(settings, lines, screen, connection, value)
+    shell = _Shell(settings, lines, screen, connection, value, fence)
     try:
         shell.run()
     except _EndOfSessionError as end:
@@ -101,7 +105,9 @@ class _Shell:
         screen: Screen,
         connection: ShellConnection,
         value: bytes | None,
+        fence: RevisionGuard | None,
     ) -> None:
+        self._fence = fence
         self._value = value
         self._settings = settings
         self._lines = lines
@@ -214,7 +220,13 @@ class _Shell:
             if self._transaction.skips(command):
                 self._skip(command)
                 return
-            if self._transaction.is_open:
+            if (
+                self._fence is not None
+                and not reads_only(command)
+                and not isinstance(command, Auth)
+            ):
+                reply = exchange_fenced(self._fence, command, self._connection.exchange_at_leader)
+            elif self._transaction.is_open:
                 reply = self._connection.exchange(command)
             else:
                 reply = self._connection.exchange_at_leader(command)
@@ -224,6 +236,8 @@ class _Shell:
             is_large = error.code == ErrorCode.FRAME_TOO_LARGE.code
             text = str(error) + _remedy(command, is_large=is_large)
             self._refuse_line(line, text, REFUSED, as_reply(error))
+        except LockLostError as error:
+            self._refuse(self._located(line, str(error)), exit_code_of(error), as_reply(error))
         except ClientError as error:
             if not self._lines.is_interactive:
                 raise

@@ -17,6 +17,7 @@ from vaylix_client.contexts import read_contexts
 from vaylix_client.errors import ClientError, unusable_file
 from vaylix_client.shell._connection import underlying_error
 from vaylix_client.shell._exit_codes import exit_code_of
+from vaylix_client.shell._fence import fence_of
 from vaylix_client.shell._flags import Flags, ShellSettings, shell_settings
 from vaylix_client.shell._input import GivenInput, PipedInput, ends_lines_with_cr
 from vaylix_client.shell._loop import run_shell
@@ -35,6 +36,7 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
     from vaylix_client.shell._input import LineInput
+    from vaylix_protocol import RevisionGuard
 
 __all__ = ["main"]
 
@@ -52,11 +54,12 @@ Examples:
   vaylix-client add visits 5 ex 60       add to a number
   vaylix-client watch --prefix config/   the state after each change
   vaylix-client lock daily -- ./job.sh   a command under a lock; see: vaylix-client help lock
+  vaylix-client --fenced set report ok   in that command: write only while the lock is held
 
 \b
 Exit codes of a single command, of -c and with --fail: 1 refused, 2 usage, 3 server not reached,
 4 denied, 5 not found, 9 outcome unknown. Of lock also: the command's, 75 not acquired, 76 lost.
-Else 0, also when commands were refused, and 1 without a connection.
+With --fenced also 76. Else 0, also when commands were refused, and 1 without a connection.
 
 \b
 Environment: VAYLIX_URL, VAYLIX_USER, VAYLIX_PASSWORD, VAYLIX_PASSWORD_FILE.
@@ -75,6 +78,7 @@ class _Work:
     is_quiet: bool
     is_strict: bool
     lock: LockRequest | None
+    fence: RevisionGuard | None
 
 
 @click.command(
@@ -121,6 +125,13 @@ class _Work:
 @click.option("--value-file", metavar="PATH", help="The value of `set KEY`; - is standard input.")
 @click.option("-q", "--quiet", "is_quiet", is_flag=True, help="Print results and nothing else.")
 @click.option("--fail", "is_strict", is_flag=True, help="Stop at the first refused line.")
+@click.option(
+    "--fenced",
+    "is_fenced",
+    is_flag=True,
+    help="Write only while the lock in VAYLIX_LOCK_NAME has the token in VAYLIX_LOCK_TOKEN. "
+    "Implies --fail.",
+)
 @click.version_option(package_name="vaylix-client", message="%(prog)s %(version)s")
 def main(
     *,
@@ -131,6 +142,7 @@ def main(
     ssl: str,
     is_quiet: bool,
     is_strict: bool,
+    is_fenced: bool,
     **flags: str | int | bool | None,
 ) -> None:
     """Talk to a Vaylix server: at a prompt, with one command, or with lines of a file or pipe."""
@@ -142,14 +154,21 @@ def main(
     if asks_for_help(words):
         words = ("help", words[0])
     is_given = bool(words or commands)
+    lock = parse_lock(words[1:]) if words and words[0].lower() == "lock" else None
+    if is_fenced and lock is not None:
+        raise click.UsageError("--fenced belongs to the writes of the job, not to lock")
+    if "--fenced" in words and lock is None:
+        # As an operand it would leave the write unguarded.
+        raise click.UsageError("--fenced goes before the command")
     work = _Work(
         words=words if value_file is None else with_empty_value(words),
         commands=commands,
         file=file,
         value_file=value_file,
         is_quiet=is_quiet or is_given or file is not None,
-        is_strict=is_strict or is_given,
-        lock=parse_lock(words[1:]) if words and words[0].lower() == "lock" else None,
+        is_strict=is_strict or is_given or is_fenced,
+        lock=lock,
+        fence=fence_of(os.environ) if is_fenced else None,
     )
     sys.exit(_run(Flags(ssl=ssl == "true", **flags), work))  # type: ignore[arg-type] # by click
 
@@ -174,7 +193,7 @@ def _run(flags: Flags, work: _Work) -> int:
             return run_locked(settings, screen, ask, work.lock)
         value = None if work.value_file is None else read_value(work.value_file)
         with _lines(work, settings) as lines:
-            return run_shell(settings, lines, screen, ask, value=value)
+            return run_shell(settings, lines, screen, ask, value=value, fence=work.fence)
     except ClientError as error:
         if screen is not None:
             with suppress(StreamError):

@@ -44,6 +44,7 @@ watch {WATCH_OPERANDS}
     "lock": f"""\
 {_LOCK_USAGE}
   Run a command while holding a lock, with its token in VAYLIX_LOCK_TOKEN. Not at the prompt.
+  In the command, vaylix-client --fenced writes only while the lock is held.
   The exit code is the command's, 75 if the lock was not acquired, and 76 if it was lost.
     --ttl <seconds>    how long the lock lasts without a renewal; default {DEFAULT_TTL_SECONDS}
     --wait <seconds>   how long to wait for it; 0 tries once; default: no limit

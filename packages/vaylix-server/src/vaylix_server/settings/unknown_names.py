@@ -18,6 +18,7 @@ _OTHER_NAMES: Final = (
     "build_cache",
     "config",
     "git_sha",
+    "lock_name",
     "lock_token",
     "new_storage_key",
     "pure",
