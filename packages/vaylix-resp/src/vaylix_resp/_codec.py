@@ -169,8 +169,7 @@ class RespCodec:
         decoder = self._decoder
         if decoder is None or self.one_at_a_time or self._router.transaction.is_open:
             return None
-        if self._connection.database:
-            return None
+        decoder.select(self._connection.database)
         decoder.version = self._outstanding.version
         return decoder if self._client.accepts_runs else None
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 import vaylix_protocol as vtp
+from vaylix_resp._databases import with_stored_keys
 from vaylix_resp._direct import direct, value_of
 from vaylix_resp._parser import Parser
 from vaylix_resp._sizes import explained, payload_bytes
@@ -59,24 +60,26 @@ class Outstanding:
             return b""
         return self._encode(*waiting, reply)
 
-    def request_of(self, message: bytes) -> vtp.Request:
+    def request_of(self, database: int, message: bytes) -> vtp.Request:
         """Return the request for a command that the native decoder has taken."""
-        return self.request(*_read_again(message))
+        return self.request(*_read_again(database, message))
 
-    def send_reply_to(self, message: bytes, reply: vtp.Reply) -> bytes:
+    def send_reply_to(self, database: int, message: bytes, reply: vtp.Reply) -> bytes:
         """Return the bytes of the reply to a command that the native decoder has taken."""
-        arguments, (_, shape) = _read_again(message)
+        arguments, (_, shape) = _read_again(database, message)
         return self._encode(arguments, shape, reply)
 
     def _encode(self, arguments: list[bytes], shape: Shape, reply: vtp.Reply) -> bytes:
         return encode(explained(value_of(reply, shape), arguments, self._settings), self.version)
 
 
-def _read_again(message: bytes) -> tuple[list[bytes], Direct]:
+def _read_again(database: int, message: bytes) -> tuple[list[bytes], Direct]:
+    """Parse a command in the database of its run; a later SELECT may be decoded by now."""
     parser = Parser(len(message))
     parser.feed(message)
     arguments = parser.next_command()
-    found = direct(arguments) if arguments else None
-    assert arguments is not None
+    assert arguments
+    arguments = with_stored_keys(database, arguments)
+    found = direct(arguments)
     assert found is not None
     return arguments, found

@@ -20,6 +20,7 @@ from libc.stdint cimport (
 from libc.string cimport memcpy, strlen
 
 from vaylix_protocol import FRAME_BYTES_MAX
+from vaylix_resp._databases import PREFIXES
 from vaylix_server import wire_protocols
 
 include "output.pxi"
@@ -49,7 +50,9 @@ cdef class Source:
     cdef size_t start
     cdef Taken* taken
     cdef size_t count
+    # As they were when the run was decoded.
     cdef int version
+    cdef int database
 
     def __dealloc__(self):
         PyMem_Free(self.taken)
@@ -71,10 +74,10 @@ cdef class Source:
             close_output(&out)
 
     def send_reply(self, size_t index, reply):
-        return self.outstanding.send_reply_to(self.message(index), reply)
+        return self.outstanding.send_reply_to(self.database, self.message(index), reply)
 
     def requests(self, size_t index):
-        return [self.outstanding.request_of(self.message(index))]
+        return [self.outstanding.request_of(self.database, self.message(index))]
 
     def request_ids(self, size_t first, size_t count):
         cdef size_t index
@@ -108,28 +111,39 @@ cdef class Decoder:
     cdef object outstanding
     cdef public size_t message_bytes_max
     cdef public int version
+    cdef int database
+    cdef bytes prefix
     cdef readonly size_t end
 
     def __init__(self, outstanding, size_t message_bytes_max):
         self.outstanding = outstanding
         self.message_bytes_max = message_bytes_max
         self.version = 2
+        self.select(0)
+
+    cpdef select(self, int database):
+        self.prefix = PREFIXES[database]
+        self.database = database
 
     def take(self, bytes data not None, size_t offset):
         cdef const uint8_t* base = <const uint8_t*>PyBytes_AS_STRING(data)
-        cdef size_t size = len(data), end = offset, count = 0, packed
+        cdef size_t size = len(data), end = offset, count = 0, packed, payload_bytes
         cdef Taken taken[COMMANDS_MAX]
         cdef Input source
         cdef Output out
         cdef int kind
+        out.prefix = <const uint8_t*>PyBytes_AS_STRING(self.prefix)
+        out.prefix_size = len(self.prefix)
         open_output(&out)
         try:
             while end < size and count < COMMANDS_MAX:
                 source.at = base + end
                 source.end = source.at + min(size - end, self.message_bytes_max)
-                packed = out.size
+                packed, out.added_bytes = out.size, 0
                 kind = take_command(&source, &out)
-                if kind == NOT_TAKEN:
+                # Prefixes count against the limit.
+                payload_bytes = source.at - (base + end) + out.added_bytes
+                if kind == NOT_TAKEN or payload_bytes > self.message_bytes_max:
                     out.size = packed
                     break
                 end = source.at - base
@@ -154,4 +168,5 @@ cdef class Decoder:
         source.data = data
         source.start = start
         source.version = self.version
+        source.database = self.database
         return source

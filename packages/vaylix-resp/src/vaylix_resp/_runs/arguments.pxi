@@ -51,7 +51,7 @@ cdef inline bint read_argument(Input* source, Argument* argument) noexcept:
 
 
 cdef inline bint is_plain_key(Argument key) noexcept:
-    """Return whether database 0 certainly stores a key as it is; see `_databases.py`."""
+    """Return whether a key certainly needs no escape in any database; see `_databases.py`."""
     cdef size_t position
     cdef uint8_t bits = 0
     if key.size > 3 and key.data[0] == c'@' and key.data[1] == c'd' and key.data[2] == c'b':

@@ -53,12 +53,22 @@ cdef inline int begin(Output* out, uint8_t tag, size_t field_count) except -1:
 
 
 cdef inline int pack(Output* out, Argument argument) except -1:
-    return pack_bytes(out, argument.data, argument.size)
+    begin_bytes(out, argument.size)
+    return put(out, argument.data, argument.size)
+
+
+cdef inline int pack_key(Output* out, Argument key) except -1:
+    """Pack a key that `is_plain_key`, behind the prefix of its database."""
+    begin_bytes(out, out.prefix_size + key.size)
+    if out.prefix_size:
+        put(out, out.prefix, out.prefix_size)
+        out.added_bytes += out.prefix_size
+    return put(out, key.data, key.size)
 
 
 cdef inline int begin_on_key(Output* out, uint8_t tag, size_t field_count, Argument key) except -1:
     begin(out, tag, field_count)
-    return pack(out, key)
+    return pack_key(out, key)
 
 
 cdef inline int pack_ttl(Output* out, int64_t ttl_ms) except -1:
@@ -103,7 +113,7 @@ cdef int take_keys(Input* source, Output* out, size_t count, uint8_t tag) except
     for _ in range(count):
         if not read_argument(source, &key) or not is_plain_key(key):
             return NOT_TAKEN
-        pack(out, key)
+        pack_key(out, key)
     return PLAIN
 
 
@@ -119,7 +129,7 @@ cdef int take_pairs(Input* source, Output* out, size_t count) except -1:
         if not read_argument(source, &value):
             return NOT_TAKEN
         pack_array(out, 2)
-        pack(out, key)
+        pack_key(out, key)
         pack(out, value)
     return PLAIN
 
@@ -146,7 +156,7 @@ cdef int take_unary(Output* out, Argument name, Argument key) except -1:
     if is_word(name, "TTL") or is_word(name, "PTTL"):
         begin(out, TAG_READ, 1)
         pack_array(out, 1)
-        pack(out, key)
+        pack_key(out, key)
         return TTL if name.size == 3 else PTTL
     return NOT_TAKEN
 
@@ -280,7 +290,7 @@ cdef int pack_delete_if_equal(Output* out, Argument key, Argument value) except 
     pack_array(out, 1)
     begin(out, TAG_DEL, 1)
     pack_array(out, 1)
-    pack(out, key)
+    pack_key(out, key)
     pack_nil(out)
     pack_int(out, REPLY_BYTES_MAX)
     return ATOMIC

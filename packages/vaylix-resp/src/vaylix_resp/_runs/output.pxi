@@ -7,6 +7,10 @@ cdef struct Output:
     uint8_t* data
     size_t size
     size_t capacity
+    # What `pack_key` puts before each key, and how many bytes it has added that way.
+    const uint8_t* prefix
+    size_t prefix_size
+    size_t added_bytes
     uint8_t inline_data[INLINE_BYTES]
 
 
@@ -94,11 +98,9 @@ cdef inline int pack_array(Output* out, size_t count) except -1:
     return put_marked(out, 0xDC, count, 2)
 
 
-cdef inline int pack_bytes(Output* out, const uint8_t* data, size_t size) except -1:
+cdef inline int begin_bytes(Output* out, size_t size) except -1:
     if size <= UINT8_MAX:
-        put_marked(out, 0xC4, size, 1)
-    elif size <= UINT16_MAX:
-        put_marked(out, 0xC5, size, 2)
-    else:
-        put_marked(out, 0xC6, size, 4)
-    return put(out, data, size)
+        return put_marked(out, 0xC4, size, 1)
+    if size <= UINT16_MAX:
+        return put_marked(out, 0xC5, size, 2)
+    return put_marked(out, 0xC6, size, 4)
