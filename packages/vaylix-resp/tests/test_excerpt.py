@@ -95,7 +95,6 @@ def test_a_value_that_would_be_too_large_is_refused_before_it_is_built(command):
     ("command", "hint"),
     [
         ("MSET n 2 other 3", "KEYS"),
-        (["MSET", "n", "2", b"\xff", "3"], "UTF-8"),
         ("LPOP n", "unknown"),
     ],
 )

@@ -11,7 +11,6 @@ if nothing lay between it and the read. Without writes they take effect at the r
 from __future__ import annotations
 
 import asyncio
-import re
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
@@ -34,8 +33,7 @@ WRITTEN_BYTES_MAX = 15 * 1024 * 1024
 REPLY_BYTES_MAX = 16 * 1024 * 1024
 
 _TOO_LARGE: Final = frozenset((ErrorCode.QUOTA_EXCEEDED.code, ErrorCode.FRAME_TOO_LARGE.code))
-_CODE: Final = re.compile(r"\[([A-Z]{3}-[0-9]{3})\]$")
-_CODES: Final = frozenset(code.code for code in ErrorCode)
+_INVALID_COMMAND: Final = ErrorReply(ErrorCode.INVALID_OPTION.code, "", "")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -135,12 +133,7 @@ class Pending:
 
 def audited(value: Value) -> ErrorReply | None:
     """Return the failure that the audit log shows for a reply; it keeps only the code."""
-    if not isinstance(value, Error):
-        return None
-    # A script chooses the text of its errors, and must not invent codes.
-    named = _CODE.search(value.text)
-    code = named[1] if named and named[1] in _CODES else ErrorCode.INVALID_OPTION.code
-    return ErrorReply(code, "", "")
+    return value.refusal or _INVALID_COMMAND if isinstance(value, Error) else None
 
 
 class _FailedError(Exception):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Protocol, TypeAlias
+from typing import TYPE_CHECKING, Final, Protocol, TypeAlias
 
 import vaylix_protocol as vtp
 from vaylix_resp._values import Encoded, Error
@@ -14,6 +14,9 @@ if TYPE_CHECKING:
     from vaylix_resp._commands import DataCommand, Excerpt
     from vaylix_resp._values import Value
     from vaylix_server.wire_protocols import Client
+
+# The runner's reply for a script that it has skipped.
+ABANDONED: Final = Error("ERR the script did not run, since its connection or its login has ended")
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,9 +92,13 @@ def refusal_of(client: Client, step: Step) -> vtp.ErrorReply | None:
         for needed in step.command.needs(step.arguments):
             if (refusal := client.refusal(needed)) is not None:
                 return refusal
-    elif isinstance(step, Script) and not step.keys:
-        # The runner asks for each key. Without one, the rate limit and the audit log still count.
-        return client.refusal(vtp.Ping())
+    elif isinstance(step, Script):
+        for key in dict.fromkeys(step.keys):
+            refusal = client.refusal(vtp.Get(key))
+            if refusal is not None and client.refusal(vtp.Del((key,))) is not None:
+                return refusal
+        # Without a key, the rate limit and the audit log still count.
+        return None if step.keys else client.refusal(vtp.Ping())
     return None
 
 

@@ -10,9 +10,9 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 import vaylix_protocol as vtp
-from vaylix_protocol import ErrorReply
+from vaylix_protocol import ErrorCode, ErrorReply
 from vaylix_resp._batch import audited, over_quota
-from vaylix_resp._commands import check_keys, find_command
+from vaylix_resp._commands import find_command
 from vaylix_resp._jobs import Call, Exec, Fixed, refusal_of, size_of
 from vaylix_resp._values import OK, QUEUED, Error, error_of
 
@@ -32,6 +32,8 @@ TRANSACTION_COMMANDS: Final = {b"MULTI": 1, b"EXEC": 1, b"DISCARD": 1, b"WATCH":
 # Not Final: a test lowers it.
 QUEUED_BYTES_MAX = 15 * 1024 * 1024
 
+# The objects of a step or of a watched key.
+_ENTRY_BYTES: Final = 400
 # These act at once, also within MULTI.
 _NEVER_QUEUED: Final = frozenset((b"QUIT", b"RESET"))
 _ON_ALL_KEYS: Final = frozenset((b"KEYS", b"SCAN", b"DBSIZE", b"FLUSHDB", b"FLUSHALL"))
@@ -56,7 +58,14 @@ class Transaction:
         self._queued_bytes = 0
         self._is_aborted = False
         self._watched: dict[bytes, vtp.RevisionGuard] = {}
+        self._watched_bytes = 0
         self._has_watch_failed = False
+
+    @property
+    def queued_bytes(self) -> int:
+        """About how much memory the queue and the watched keys take."""
+        entries = len(self._steps) + len(self._watched)
+        return self._queued_bytes + self._watched_bytes + _ENTRY_BYTES * entries
 
     def takes(self, name: bytes) -> bool:
         """Return whether a command, by its name in upper case, is one for `handle` now."""
@@ -83,7 +92,7 @@ class Transaction:
     def reset(self) -> None:
         """Discard the transaction, and watch nothing."""
         self.is_open = self._is_aborted = self._has_watch_failed = False
-        self._steps, self._queued_bytes, self._watched = [], 0, {}
+        self._steps, self._queued_bytes, self._watched, self._watched_bytes = [], 0, {}, 0
 
     def _handle(self, name: bytes, arguments: list[bytes]) -> Value | Deferred:
         arity = TRANSACTION_COMMANDS.get(name)
@@ -115,10 +124,11 @@ class Transaction:
 
     def _step(self, name: bytes, arguments: list[bytes]) -> Step:
         if name in _ON_ALL_KEYS:
-            raise Error(
-                f"ERR Command '{name.decode().lower()}' not allowed inside a transaction, which "
-                "works on named keys; send it outside of MULTI [ENG-017]"
+            why = (
+                f"Command '{name.decode().lower()}' not allowed inside a transaction, which works "
+                "on named keys; send it outside of MULTI"
             )
+            raise error_of(ErrorReply(ErrorCode.ENG_017.code, ErrorCode.ENG_017.title, why))
         command = find_command(arguments)
         return self._step_of(arguments) if command is None else Call(command, arguments)
 
@@ -173,18 +183,13 @@ class Transaction:
             for item in reply.items:
                 guard = vtp.RevisionGuard(item.key, item.revision, item.expires_at_ms)
                 self._watched.setdefault(item.key, guard)
+            self._watched_bytes = sum(map(len, self._watched))
             self._has_watch_failed = had_failed
             self._client.record("WATCH")
             done(OK)
 
         # A client that sends EXEC without waiting for this reply must not write unguarded.
         had_failed, self._has_watch_failed = self._has_watch_failed, True
-        try:
-            check_keys(keys)
-        except Error as error:
-            self._client.record("WATCH", audited(error))
-            done(error)
-            return
         read = vtp.Read(tuple(dict.fromkeys(keys)))
         keys_max = min(self._service.limits.keys_max, vtp.GUARDS_MAX)
         if len(self._watched.keys() | read.keys) > keys_max:

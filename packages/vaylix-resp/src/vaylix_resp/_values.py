@@ -36,11 +36,15 @@ class Encoded:
 
 
 class Error(Exception):
-    """An error reply, raised or returned. `text` begins with Redis's word, such as `ERR`."""
+    """An error reply, raised or returned. `text` begins with Redis's word, such as `ERR`.
 
-    def __init__(self, text: str) -> None:
+    The audit log takes its code from `refusal`, and never from the text, which a script can choose.
+    """
+
+    def __init__(self, text: str, refusal: ErrorReply | None = None) -> None:
         super().__init__(text)
         self.text = text
+        self.refusal = refusal
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, Error) and other.text == self.text
@@ -92,10 +96,10 @@ def error_of(reply: ErrorReply) -> Error:
     if code == "SRV-013" and _MEMORY_LIMIT in reply.message:
         prefix = "OOM"
     if reply.message == _SOME_QUOTA:
-        return Error(f"ERR {_SOME_QUOTA}; send less, or raise {_QUOTA_FLAGS} [{code}]")
+        return Error(f"ERR {_SOME_QUOTA}; send less, or raise {_QUOTA_FLAGS} [{code}]", reply)
     if code in _WITHOUT_MESSAGE:
-        return Error(f"{prefix} [{code}]")
-    return Error(f"{prefix} {reply.message} [{code}]")
+        return Error(f"{prefix} [{code}]", reply)
+    return Error(f"{prefix} {reply.message} [{code}]", reply)
 
 
 def encode(value: Value, version: int) -> bytes:  # noqa: C901 - one branch for each type

@@ -1,5 +1,6 @@
 """The string and key commands with Redis's meaning. Pure: the script worker imports it, too."""
 
+from vaylix_resp._commands._entries import Entries, Entry
 from vaylix_resp._commands._excerpt import Excerpt
 from vaylix_resp._commands._numbers import parse_integer
 from vaylix_resp._commands._strings import wrong_arity
@@ -8,6 +9,8 @@ from vaylix_resp._commands._table import COMMANDS, DataCommand, check_keys, find
 __all__ = [
     "COMMANDS",
     "DataCommand",
+    "Entries",
+    "Entry",
     "Excerpt",
     "check_keys",
     "find_command",

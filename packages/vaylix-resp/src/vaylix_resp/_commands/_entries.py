@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from vaylix_resp._values import Error
+from vaylix_protocol import ErrorCode, ErrorReply
+from vaylix_resp._values import error_of
 
 
 class Entry(NamedTuple):
@@ -17,8 +18,6 @@ class Entry(NamedTuple):
 class Entries:
     """What commands work on. A command that raises `Error` has changed nothing before."""
 
-    __slots__ = ("changed", "current", "now_ms", "observed", "replaced", "value_bytes_max")
-
     def __init__(
         self, current: dict[bytes, Entry | None], now_ms: int, value_bytes_max: int
     ) -> None:
@@ -30,6 +29,8 @@ class Entries:
         # Keys that were written or deleted; `changed` also has those with a new expiry.
         self.replaced: set[bytes] = set()
         self.changed: set[bytes] = set()
+        # Of the values of the keys in `replaced`.
+        self.written_bytes = 0
 
     def get(self, key: bytes) -> Entry | None:
         """Return the entry of a key, None if it is absent."""
@@ -83,12 +84,18 @@ class Entries:
     def check_size(self, value_bytes: int) -> None:
         """Raise `Error` if a value of this size may not be stored."""
         if value_bytes > self.value_bytes_max:
-            raise Error(
-                f"ERR string exceeds maximum allowed size: it would have {value_bytes} bytes, and "
-                f"may have {self.value_bytes_max}; raise --max-value-bytes [SRV-013]"
+            code = ErrorCode.QUOTA_EXCEEDED
+            why = (
+                f"string exceeds maximum allowed size: it would have {value_bytes} bytes, and "
+                f"may have {self.value_bytes_max}; raise --max-value-bytes"
             )
+            raise error_of(ErrorReply(code.code, code.title, why))
 
     def _replace(self, key: bytes, entry: Entry | None) -> None:
+        if key in self.replaced and (previous := self.current[key]) is not None:
+            self.written_bytes -= len(previous.value)
+        if entry is not None:
+            self.written_bytes += len(entry.value)
         self.current[key] = entry
         self.replaced.add(key)
         self.changed.add(key)

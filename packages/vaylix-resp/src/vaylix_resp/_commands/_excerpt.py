@@ -12,6 +12,7 @@ from vaylix_resp._values import Error
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
+    from vaylix_resp._commands._table import DataCommand
     from vaylix_resp._values import Value
 
 _QUOTED_BYTES_MAX: Final = 128
@@ -23,6 +24,7 @@ class Savepoint(NamedTuple):
     current: dict[bytes, Entry | None]
     replaced: set[bytes]
     changed: set[bytes]
+    written_bytes: int
 
 
 class Excerpt:
@@ -39,6 +41,18 @@ class Excerpt:
             for key, item in self._stored.items()
         }
         self._entries = Entries(current, now_ms, value_bytes_max)
+
+    @property
+    def written_bytes(self) -> int:
+        """The size of the values that the commands have stored."""
+        return self._entries.written_bytes
+
+    def evaluate(self, command: DataCommand, arguments: Sequence[bytes]) -> Value:
+        """Do the same as `call` for valid arguments whose keys are in the excerpt."""
+        try:
+            return command.evaluate(self._entries, arguments)
+        except Error as error:
+            return error.with_traceback(None)
 
     def call(self, arguments: Sequence[bytes]) -> Value:
         """Return the reply to a command, name first. One that is an `Error` changed nothing."""
@@ -82,12 +96,17 @@ class Excerpt:
     def savepoint(self) -> Savepoint:
         """Return the present state, for one `roll_back`."""
         entries = self._entries
-        return Savepoint(entries.current.copy(), entries.replaced.copy(), entries.changed.copy())
+        return Savepoint(
+            entries.current.copy(),
+            entries.replaced.copy(),
+            entries.changed.copy(),
+            entries.written_bytes,
+        )
 
     def roll_back(self, savepoint: Savepoint) -> None:
         """Undo the writes since a savepoint. What was read stays guarded."""
         entries = self._entries
-        entries.current, entries.replaced, entries.changed = savepoint
+        entries.current, entries.replaced, entries.changed, entries.written_bytes = savepoint
 
     def guards(self) -> tuple[vtp.RevisionGuard, ...]:
         """Return a guard on revision and expiry of each stored entry that a command has read."""

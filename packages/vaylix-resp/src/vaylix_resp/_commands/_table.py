@@ -20,6 +20,16 @@ if TYPE_CHECKING:
 
 _Needs: TypeAlias = "Callable[[Sequence[bytes]], tuple[vtp.Command, ...]]"
 
+_WITHOUT_VALUES: Final = frozenset(
+    (
+        *("SETNX", "SETEX", "PSETEX", "MSET", "MSETNX", "DEL", "UNLINK", "EXISTS", "TOUCH", "TYPE"),
+        *("EXPIRE", "PEXPIRE", "EXPIREAT", "PEXPIREAT", "PERSIST"),
+        *("TTL", "PTTL", "EXPIRETIME", "PEXPIRETIME"),
+    )
+)
+_WITH_DESTINATION: Final = frozenset(("RENAME", "RENAMENX", "COPY"))
+_VALUE_OPTIONS: Final = frozenset((b"GET", b"IFEQ"))
+
 
 @dataclass(frozen=True, slots=True)
 class DataCommand:
@@ -56,18 +66,24 @@ class DataCommand:
             )
         return self.name in ("SETEX", "PSETEX", "MSET")
 
+    def value_keys(self, arguments: Sequence[bytes]) -> Sequence[bytes]:
+        """Return the keys whose stored values it uses. Of the others it needs only the expiry."""
+        if self.name in _WITHOUT_VALUES:
+            return ()
+        if self.name == "SET" and _VALUE_OPTIONS.isdisjoint(map(bytes.upper, arguments[3:])):
+            return ()
+        return arguments[1:2] if self.name in _WITH_DESTINATION else self.keys(arguments)
+
 
 def find_command(arguments: Sequence[bytes]) -> DataCommand | None:
     """Return the command that the first argument names in any case; None if it is not in the table.
 
-    Raises `Error` for a wrong number of arguments, and for a key that is not UTF-8.
+    Raises `Error` for a wrong number of arguments.
     """
     command = COMMANDS.get(arguments[0].upper())
-    if command is not None:
-        if len(arguments) != command.arity and not 0 < -command.arity <= len(arguments):
-            raise strings.wrong_arity(command.name)
-        check_keys(command.keys(arguments))
-    return command
+    if command is None or len(arguments) == command.arity or 0 < -command.arity <= len(arguments):
+        return command
+    raise strings.wrong_arity(command.name)
 
 
 def check_keys(names: Iterable[bytes]) -> None:
