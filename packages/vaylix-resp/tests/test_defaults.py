@@ -1,6 +1,7 @@
 """Where the Redis port has other defaults than VTP2: limits of size, and the lockout."""
 
 import asyncio
+import json
 import os
 
 import pytest
@@ -69,3 +70,20 @@ async def test_a_leader_takes_the_large_writes_of_a_followers_port(tmp_path):
 def test_a_protocol_cannot_declare_a_limit_that_no_flag_could_set(limits):
     with pytest.raises(ValueError, match=r"may name|expected"):
         WireProtocol(name="other", new_codec=object, default_limits=limits)
+
+
+async def test_one_outdated_password_locks_nobody_out_and_is_audited_each_time(tmp_path):
+    async with serve_resp(tmp_path, auth_failure_limit=2) as server:
+        # Beyond the limit for the name from any address, too.
+        for _ in range(7):
+            assert (await server.connect().ask("AUTH outdated")).word == "WRONGPASS"
+        await server.login()
+    events = map(json.loads, (tmp_path / "data" / "audit.log").read_text().splitlines())
+    assert [event.get("error_code") for event in events].count("SRV-008") == 7
+
+
+async def test_different_wrong_passwords_lock_the_user_out(tmp_path):
+    async with serve_resp(tmp_path, auth_failure_limit=3) as server:
+        for password in ("first", "second", "first", "third"):
+            assert (await server.connect().ask(["AUTH", password])).word == "WRONGPASS"
+        assert "SRV-031" in (await server.connect().ask("AUTH vaylix")).text

@@ -4,9 +4,16 @@ from __future__ import annotations
 
 import pytest
 
-from vaylix_server.access.lockout import LockoutPolicy, LockoutTable
+from vaylix_server.access.lockout import GUESSES_MAX, LockoutPolicy, LockoutTable
 from vaylix_server.limits.rate_limit import TokenBucket
 from vaylix_server.write.sync_gate import SyncGate
+
+
+def test_a_record_keeps_a_bounded_number_of_guesses() -> None:
+    table = LockoutTable(LockoutPolicy(failures_max=GUESSES_MAX + 2))
+    for number in (*range(GUESSES_MAX + 1), 1):
+        assert table.record_failure("ann", "10.0.0.1", 1, bytes([number])) is None
+    assert table.record_failure("ann", "10.0.0.1", 1, bytes([0])) == "10.0.0.1"
 
 
 def test_the_bucket_starts_full_and_refuses_the_next() -> None:

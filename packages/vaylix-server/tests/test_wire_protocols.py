@@ -87,7 +87,7 @@ async def test_a_login_is_needed_and_failures_lock_it(tmp_path) -> None:
         client = await served.login()
         assert await client.ask("LOGOUT", "GET k", "APPEND k v") == ["OK", NO_LOGIN, NO_LOGIN]
         assert (await submitted(served.plugin.clients[0], vtp.Read((b"k",)))).code == NO_LOGIN
-        await client.ask("LOGIN vaylix wrong", "LOGIN vaylix wrong")
+        await client.ask("LOGIN vaylix wrong", "LOGIN vaylix other")
         assert await client.ask(LOGIN) == [vtp.ErrorCode.LOCKED_OUT.code]
 
 

@@ -66,6 +66,7 @@ class _Check(NamedTuple):
     password: str
     client: LoginClient
     done: Callable[[ErrorReply | None], None]
+    counts_repeats: bool
 
 
 class Authenticator:
@@ -104,10 +105,13 @@ class Authenticator:
         password: str,
         client: LoginClient,
         done: Callable[[ErrorReply | None], None],
+        *,
+        counts_repeats: bool = True,
     ) -> None:
         """Call `done` later, on the loop: with None on success, else with the refusal.
 
-        It is not called for a client that has gone.
+        It is not called for a client that has gone. Without `counts_repeats`, one wrong password
+        counts once towards a lockout, however often it is sent.
         """
         interim = self._access.interim_admin
         if interim is not None and self._access.is_empty and username != interim[0]:
@@ -121,7 +125,7 @@ class Authenticator:
             refusal = error_reply(ErrorCode.LOCKED_OUT, username=username)
             self._loop.call_soon(done, refusal)
             return
-        self._waiting.append(_Check(username, password, client, done))
+        self._waiting.append(_Check(username, password, client, done, counts_repeats))
         self._start_checks()
 
     def locked_count(self) -> int:
@@ -207,12 +211,11 @@ class Authenticator:
             self._waiting.appendleft(check)
         else:
             accepted = matches and user is not None and not user.disabled
-            check.done(
-                self._record_attempt(check.username, check.client.address, accepted=accepted)
-            )
+            check.done(self._record_attempt(check, phc, accepted=accepted))
         self._start_checks()
 
-    def _record_attempt(self, username: str, address: str, *, accepted: bool) -> ErrorReply | None:
+    def _record_attempt(self, check: _Check, phc: str, *, accepted: bool) -> ErrorReply | None:
+        username, address = check.username, check.client.address
         if self._lockouts.is_locked(username, address, self._now_ms()):
             # Guesses that were queued together must not get past the lock that one of them set.
             self._metrics.auth_locked_attempts += 1
@@ -222,7 +225,8 @@ class Authenticator:
             self._metrics.auth_successes += 1
             return None
         self._metrics.auth_failures += 1
-        locked = self._lockouts.record_failure(username, address, self._now_ms())
+        guess = None if check.counts_repeats else self._verified.digest(check.password, phc)
+        locked = self._lockouts.record_failure(username, address, self._now_ms(), guess)
         if locked is not None:
             self._metrics.auth_locked_attempts += 1
             end = datetime.now(UTC) + timedelta(seconds=self._lockouts.policy.lockout_seconds)

@@ -3,6 +3,9 @@
 A failure counts twice: for the user name and the address together, and for the user name alone,
 with three times the limit. The port is no part of the address, since each connection has another.
 
+A failure may name its guess, by a digest of the password. The same guess again counts no more: it
+tells an attacker nothing new, and comes from clients that reconnect with an outdated password.
+
 The table is bounded. When it is full, the record that was changed longest ago is dropped. An
 attacker who fills it with names has to pay for a password verification with each.
 """
@@ -15,6 +18,8 @@ from dataclasses import dataclass
 __all__ = ["LockoutPolicy", "LockoutTable"]
 
 NAME_SCOPE_FACTOR = 3
+# The latest ones that a record keeps.
+GUESSES_MAX = 16
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -33,6 +38,7 @@ class _Record:
     failures: int = 0
     # Locked up to and including this time; 0 means not locked.
     locked_until_ms: int = 0
+    guesses: tuple[bytes, ...] = ()
 
 
 class LockoutTable:
@@ -47,12 +53,14 @@ class LockoutTable:
         keys = _scopes(username, address)
         return any(self._is_active(self._records.get(key), now_ms) for key in keys)
 
-    def record_failure(self, username: str, address: str, now_ms: int) -> str | None:
+    def record_failure(
+        self, username: str, address: str, now_ms: int, guess: bytes | None = None
+    ) -> str | None:
         """Count a failed attempt; return the address it has locked the user out from, if any."""
         limit = self.policy.failures_max
         by_address, by_name = _scopes(username, address)
-        locked = self._count(by_address, limit, now_ms)
-        locked_name = self._count(by_name, max(1, NAME_SCOPE_FACTOR * limit), now_ms)
+        locked = self._count(by_address, limit, now_ms, guess)
+        locked_name = self._count(by_name, max(1, NAME_SCOPE_FACTOR * limit), now_ms, guess)
         if locked_name:
             return "any address"
         return address if locked else None
@@ -79,7 +87,7 @@ class LockoutTable:
         """Return how many records are locked at `now_ms`."""
         return sum(self._is_active(record, now_ms) for record in self._records.values())
 
-    def _count(self, key: tuple[str, str], limit: int, now_ms: int) -> bool:
+    def _count(self, key: tuple[str, str], limit: int, now_ms: int, guess: bytes | None) -> bool:
         record = self._records.pop(key, None)
         window_ms = self.policy.window_seconds * 1000
         if record is None or now_ms - record.first_failure_ms > window_ms:
@@ -87,6 +95,10 @@ class LockoutTable:
         self._records[key] = record
         while len(self._records) > self.policy.records_max:
             self._records.popitem(last=False)
+        if guess is not None:
+            if guess in record.guesses:
+                return False
+            record.guesses = (guess, *record.guesses)[:GUESSES_MAX]
         record.failures += 1
         if record.failures < limit:
             return False

@@ -27,7 +27,7 @@ class VerifiedPasswords:
 
     def remember(self, username: str, password: str, phc: str) -> None:
         """Record that `password` matches the stored hash `phc`."""
-        self._digests[username] = self._digest(password, phc)
+        self._digests[username] = self.digest(password, phc)
         self._digests.move_to_end(username)
         if len(self._digests) > self._users_max:
             self._digests.popitem(last=False)
@@ -35,11 +35,12 @@ class VerifiedPasswords:
     def matches(self, username: str, password: str, phc: str) -> bool:
         """Return whether that was recorded; it takes as long for a user without an entry."""
         known = self._digests.get(username, b"")
-        if not hmac.compare_digest(known, self._digest(password, phc)):
+        if not hmac.compare_digest(known, self.digest(password, phc)):
             return False
         self._digests.move_to_end(username)
         return True
 
-    def _digest(self, password: str, phc: str) -> bytes:
+    def digest(self, password: str, phc: str) -> bytes:
+        """Return a keyed hash that is equal only for the same password and stored hash."""
         text = f"{len(phc)}:{phc}{password}"
         return hashlib.blake2b(text.encode(), key=self._key, digest_size=32).digest()

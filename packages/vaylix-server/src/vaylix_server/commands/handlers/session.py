@@ -50,7 +50,10 @@ def _auth(caller: Caller, request: Request) -> Action:
                 caller.log_in(username)
             answer(vtp.Ok() if refusal is None else refusal)
 
-        services.authenticator.authenticate(username, password, caller, finish)
+        # The contract of VTP2 counts each failure.
+        services.authenticator.authenticate(
+            username, password, caller, finish, counts_repeats=caller.speaks_vtp2
+        )
 
     return Start(begin)
 
