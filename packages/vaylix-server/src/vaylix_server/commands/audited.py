@@ -212,12 +212,11 @@ class RequestAudit:
 
         return record_and_answer
 
-    def slow(self, kind: type[object], seconds: float, count: int) -> None:
+    def slow(self, opcode: str, seconds: float, count: int) -> None:
         """Record `count` requests that were answered together, and too late.
 
-        `kind` is the type of the last one.
+        `opcode` is the name of the last one.
         """
-        opcode = name_of(kind)
         latency_ms = round(seconds * 1000)
         details = {
             "latency_ms": str(latency_ms),

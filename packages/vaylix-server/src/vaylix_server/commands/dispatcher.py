@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, cast
 from uuid import UUID
 
 import vaylix_protocol as vtp
+from vaylix_audit import NIL_REQUEST
 from vaylix_protocol import ErrorCode, ErrorReply, InvalidPayload, Request, error_reply
 from vaylix_server.access import Permission, may_apply
 from vaylix_server.commands.actions import Action, End
@@ -22,6 +23,7 @@ from vaylix_server.commands.spec import DataCommand, ServerCommand
 from vaylix_server.commands.table import COMMANDS
 from vaylix_server.limits.memory import may_grow
 from vaylix_server.state.machine import BASELINE_VERSION
+from vaylix_server.wire_protocols import NamedRequest
 from vaylix_server.write.not_executed import VERSION_PENDING
 from vaylix_storage.commands import Atomic, Command, Ping, ReadPrefix
 from vaylix_storage.operations import is_write
@@ -90,9 +92,12 @@ class Dispatcher:
         return refusal or handle(self._caller, command, request.payload_bytes)
 
     def record(self, name: str, refusal: ErrorReply | None) -> None:
-        """Count and audit a command."""
+        """Count, log and audit a command."""
         metrics = self._services.metrics
+        if self._services.settings.log_requests:
+            self._log_request(NIL_REQUEST.bytes, name)
         metrics.requests += 1
+        metrics.plugin_requests += 1
         metrics.error_replies += refusal is not None
         if self._bucket is not None:
             self._bucket.take(self._services.loop.time())
@@ -111,7 +116,8 @@ class Dispatcher:
             return self._refuse_size(request.payload_bytes)
         services.metrics.requests += 1
         if services.settings.log_requests:
-            self._log_request(request)
+            name = request.name if isinstance(request, NamedRequest) else None
+            self._log_request(request.request_id, name or type(request.command).__name__)
         if self._caller.is_served:
             return self._freshness.decide(request, self._check)
         return self._check(request)
@@ -264,11 +270,10 @@ class Dispatcher:
             f"cluster is at version {active}; finish upgrading all nodes, then try again",
         )
 
-    def _log_request(self, request: Request) -> None:
+    def _log_request(self, request_id: bytes, name: str) -> None:
         self._services.log.info(
             "server.connection",
-            f"{self._caller.label} request_id={UUID(bytes=request.request_id)} "
-            f"opcode={type(request.command).__name__}",
+            f"{self._caller.label} request_id={UUID(bytes=request_id)} opcode={name}",
         )
 
 

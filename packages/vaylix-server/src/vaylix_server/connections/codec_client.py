@@ -7,6 +7,7 @@ that may be obsolete becomes SRV-037. See `commands.freshness` for the same rule
 
 from __future__ import annotations
 
+from time import monotonic
 from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
@@ -14,6 +15,7 @@ from vaylix_protocol import ErrorReply, InvalidPayload, Request, error_reply
 from vaylix_server.commands.dispatcher import Dispatcher
 from vaylix_server.commands.submission import Submission
 from vaylix_server.connections.checked_requests import NO_ID, checked_command, checked_name
+from vaylix_server.connections.latency import Latency
 from vaylix_server.telemetry.event_log import trace_of
 from vaylix_server.write.not_executed import not_executed
 from vaylix_server.write.run import FutureOwner
@@ -40,6 +42,10 @@ class CodecClient:
         self._services = caller.services
         self._protocol = protocol
         self._dispatcher = Dispatcher(caller)
+        self._latency = Latency(caller.services, self._dispatcher.audit)
+        # When the current `Pause` began, and the commands that are answered at its end.
+        self._paused_at: float | None = None
+        self._recorded: list[str] = []
         # The rights under which `refusal` has admitted the commands that are in progress.
         self._admitted_rights: Rights | None = None
         # Why this node could not confirm, for the current `Pause`, that it is current.
@@ -120,6 +126,10 @@ class CodecClient:
         """See `Client`."""
         self._caller.last_name = name = checked_name(name)
         self._dispatcher.record(name, refusal)
+        if self._paused_at is None:
+            self._latency.note_named(monotonic(), [name])
+        else:
+            self._recorded.append(name)
 
     def _confirm_login_soon(self) -> None:
         """Let a later command pass, also if the codec asks outside of a `Pause`."""
@@ -139,6 +149,7 @@ class CodecClient:
     def when_current(self, begin: Callable[[], None]) -> None:
         """Call `begin`, at once or later, when `refusal` can be believed."""
         caller, cluster = self._caller, self._services.cluster
+        self._paused_at = monotonic()
         if cluster is None or caller.rights is None:
             begin()
             return
@@ -157,8 +168,11 @@ class CodecClient:
         forwarder.confirm(FutureOwner(), confirmed, is_brief=True)
 
     def end_pause(self) -> None:
-        """Forget what held for the commands of a `Pause`."""
-        self._doubt = self._admitted_rights = None
+        """Measure the commands of a `Pause`, and forget what held for them."""
+        if self._paused_at is not None and self._recorded:
+            self._latency.note_named(self._paused_at, self._recorded)
+            self._recorded = []
+        self._doubt = self._admitted_rights = self._paused_at = None
 
     def log_defect(self, error: Exception) -> None:
         """Log the first defect of the plugin on this connection."""

@@ -5,9 +5,13 @@ The time of all requests that are answered together counts for each of them.
 
 from __future__ import annotations
 
+from collections import Counter
+
 # Not the time of the loop, which does not advance during a callback.
 from time import monotonic
 from typing import TYPE_CHECKING
+
+from vaylix_server.commands.audited import name_of
 
 if TYPE_CHECKING:
     from vaylix_server.commands.audited import RequestAudit
@@ -31,7 +35,7 @@ class Latency:
 
     def answered_count(self) -> int:
         """Return a number that grows by each request that is answered at once."""
-        return self._metrics.requests - self.deferred_count
+        return self._metrics.requests - self._metrics.plugin_requests - self.deferred_count
 
     def note_answered(self, started: float, count: int) -> None:
         """Record requests that were answered without a run."""
@@ -42,7 +46,7 @@ class Latency:
         if histograms is not None:
             histograms.note_requests(kind, seconds, count)
         if 0 < self._slow_seconds <= seconds:
-            self._note_slow(kind, seconds, count)
+            self._note_slow(name_of(kind), seconds, count)
 
     def note_settled(self, run: Run) -> None:
         """Record the commands of a run."""
@@ -54,9 +58,18 @@ class Latency:
             for kind, count in run.kinds().items():
                 histograms.note_requests(kind, seconds, count)
         if 0 < self._slow_seconds <= seconds:
-            self._note_slow(run.last_kind, seconds, run.count)
+            self._note_slow(name_of(run.last_kind), seconds, run.count)
 
-    def _note_slow(self, kind: type[object], seconds: float, count: int) -> None:
+    def note_named(self, started: float, names: list[str]) -> None:
+        """Record commands that the plugin of a wire protocol has answered together."""
+        histograms, seconds = self._metrics.histograms, monotonic() - started
+        if histograms is not None:
+            for name, count in Counter(names).items():
+                histograms.of_command(name).observe(seconds, count)
+        if 0 < self._slow_seconds <= seconds:
+            self._note_slow(names[-1], seconds, len(names))
+
+    def _note_slow(self, name: str, seconds: float, count: int) -> None:
         self._metrics.slow_commands += count
         if self._audit is not None:
-            self._audit.slow(kind, seconds, count)
+            self._audit.slow(name, seconds, count)

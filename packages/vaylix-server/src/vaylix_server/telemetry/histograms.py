@@ -17,6 +17,8 @@ _SECONDS: Final[tuple[float, ...]] = (
     *(0.25, 0.5, 1.0, 2.5, 5.0, 10.0),
 )
 _COMMANDS: Final[tuple[float, ...]] = (*(2.0**power for power in range(11)), 4096.0)
+# A plugin chooses the names of its commands; further ones share a histogram.
+NAMES_MAX: Final = 256
 
 
 class Histogram:
@@ -53,6 +55,14 @@ class Histograms:
         """Count requests of one type that were answered together."""
         histogram = self._by_kind.get(kind)
         if histogram is None:
-            name = kind.__name__.lower()
-            histogram = self._by_kind[kind] = self.requests.setdefault(name, Histogram(_SECONDS))
+            histogram = self._by_kind[kind] = self.of_command(kind.__name__)
         histogram.observe(seconds, count)
+
+    def of_command(self, name: str) -> Histogram:
+        """Return the histogram for the requests of this name, in any case."""
+        name = name.lower()
+        if name not in self.requests and len(self.requests) >= NAMES_MAX:
+            name = "other"
+        if name not in self.requests:
+            self.requests[name] = Histogram(_SECONDS)
+        return self.requests[name]

@@ -326,6 +326,7 @@ class Metrics:
         "disk_total_bytes",
         "error_replies",
         "histograms",
+        "plugin_requests",
     )
 
     def __init__(self) -> None:
@@ -333,6 +334,8 @@ class Metrics:
         self.connections_active = 0
         self.connections_completed = 0
         self.requests = 0
+        # Those of them that a wire protocol has answered itself.
+        self.plugin_requests = 0
         self.auth_successes = 0
         self.auth_failures = 0
         self.auth_locked_attempts = 0

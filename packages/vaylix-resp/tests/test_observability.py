@@ -1,0 +1,50 @@
+"""Commands that the plugin answers itself are logged, timed and counted like all others."""
+
+import json
+import re
+
+from support.resp import serve_resp
+from vaylix_server.telemetry.histograms import NAMES_MAX, Histograms
+
+SCRIPT = ["EVAL", "return redis.call('incr', KEYS[1])", 1, "n"]
+COMMANDS = ("GET k", "APPEND k v", SCRIPT, "MULTI", "SET k 1", "STRLEN k", "STRLEN k", "EXEC")
+
+
+async def test_the_request_log_names_each_command(tmp_path):
+    async with serve_resp(tmp_path, log_requests=True) as server:
+        await (await server.login()).ask_all(*COMMANDS)
+        names = re.findall(r"opcode=(\w+)", server.memory.output.getvalue())
+    assert names == ["AUTH", "GET", "APPEND", "EVAL", "MULTI", "SET", "STRLEN", "STRLEN", "EXEC"]
+
+
+async def test_each_command_is_in_the_histogram_of_its_name_once(tmp_path):
+    async with serve_resp(tmp_path, http_bind="127.0.0.1:0") as server:
+        await (await server.login()).ask_all(*COMMANDS)
+        histograms = server.memory.server.services.metrics.histograms.requests
+        counts = {name: sum(histogram.counts) for name, histogram in histograms.items()}
+    once = dict.fromkeys(("auth", "get", "append", "eval", "multi", "set", "exec"), 1)
+    assert counts == {**once, "strlen": 2}
+
+
+def test_a_plugin_cannot_make_histograms_without_bound():
+    histograms = Histograms()
+    for number in range(NAMES_MAX + 5):
+        histograms.of_command(f"name{number}").observe(0)
+    assert len(histograms.requests) == NAMES_MAX + 1
+    assert sum(histograms.requests["other"].counts) == 5
+
+
+async def test_a_slow_script_or_transaction_is_one_slow_command(tmp_path):
+    slow = ["EVAL", "for i = 1, 3e6 do end", 0]
+    async with serve_resp(tmp_path, slow_command_threshold_ms=1) as server:
+        client = await server.login()
+        await client.ask(slow)
+        await client.ask_all("MULTI", slow, "APPEND k v", "EXEC")
+    events = map(json.loads, (tmp_path / "data" / "audit.log").read_text().splitlines())
+    found = [event["details"] for event in events if event.get("event_type") == "slow_command"]
+    assert [
+        (each["opcode"], each.get("commands")) for each in found if each["opcode"][0] == "E"
+    ] == [
+        ("EVAL", None),
+        ("EXEC", "3"),
+    ]
