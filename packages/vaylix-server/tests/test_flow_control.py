@@ -46,6 +46,10 @@ def session_of(server: MemoryServer) -> Session:
     return max(sessions(server), key=lambda session: session.number)
 
 
+def unauthenticated_bytes(server: MemoryServer) -> int:
+    return server.server.services.budget.unauthenticated.total_bytes
+
+
 async def turns(count: int) -> None:
     """Let the loop turn a few times, so that everything that is ready happens."""
     for _ in range(count):
@@ -358,12 +362,12 @@ def request_bytes(client: WireClient, number: int, command: vtp.Command) -> byte
 async def test_what_is_half_sent_without_a_login_is_bounded_for_all_together(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("vaylix_server.connections.registry.WAITING_BYTES_MAX", 30_000)
+    monkeypatch.setattr("vaylix_server.limits.budget.UNAUTHENTICATED_BYTES_MAX", 30_000)
     large = vtp.Set(b"k", random.Random(1).randbytes(16_000))
     settings = Settings(disable_compression=True)
     async with serve_in_memory(tmp_path, settings) as server:
         user = await server.login()
-        # What users send is theirs to send, and is not counted.
+        # What users send does not count here.
         whole = request_bytes(user, 1, large)
         user.send_bytes(whole[:-1])
         clients = [await server.handshake() for _ in range(3)]
@@ -383,7 +387,7 @@ async def test_what_is_half_sent_without_a_login_is_bounded_for_all_together(
         for client in (clients[0], clients[2]):
             client.close()
         await turns(20)
-        assert server.server.registry.waiting_bytes == 0
+        assert unauthenticated_bytes(server) == 0
 
 
 async def test_a_request_behind_a_login_counts_until_that_succeeds(tmp_path: Path) -> None:
@@ -393,7 +397,7 @@ async def test_a_request_behind_a_login_counts_until_that_succeeds(tmp_path: Pat
         whole = request_bytes(client, 2, vtp.Set(b"k", bytes(100_000)))
         client.send_bytes(login + whole[:-1])
         assert await client.receive() == Ok()
-        assert server.server.registry.waiting_bytes == 0
+        assert unauthenticated_bytes(server) == 0
         client.send_bytes(whole[-1:])
         assert await client.receive() == Ok()
 
@@ -442,20 +446,20 @@ async def test_what_waits_behind_a_login_is_not_expanded_and_answered_in_order(
         finally:
             tracemalloc.stop()
         waiting = sum(len(frame) for stream in streams for frame in stream[1:])
-        assert server.server.registry.waiting_bytes == waiting
+        assert unauthenticated_bytes(server) == waiting
         assert held_bytes < 20 * waiting < 1 << 20
         proceed.set()
         for client in clients:
             replies = [await client.receive() for _ in pipeline]
             assert replies == [Ok()] * 4 + [Value(b"v"), Value(b"PONG")]
-        assert server.server.registry.waiting_bytes == 0
+        assert unauthenticated_bytes(server) == 0
 
 
 @pytest.mark.parametrize("password", ["vaylix", "wrong"])
 async def test_what_waits_behind_a_login_is_bounded_for_all_together(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, password: str
 ) -> None:
-    monkeypatch.setattr("vaylix_server.connections.registry.WAITING_BYTES_MAX", 1_000_000)
+    monkeypatch.setattr("vaylix_server.limits.budget.UNAUTHENTICATED_BYTES_MAX", 1_000_000)
     async with serve_in_memory(tmp_path) as server, slow_logins(monkeypatch) as proceed:
         clients = [await server.handshake() for _ in range(3)]
         for client, size in zip(clients, (300_000, 500_000, 250_000), strict=True):
@@ -478,14 +482,14 @@ async def test_what_waits_behind_a_login_is_bounded_for_all_together(
             else:
                 assert all(isinstance(reply, vtp.ErrorReply) for reply in replies)
         assert server.output.getvalue().count("too much buffered data without a login") == 1
-        assert server.server.registry.waiting_bytes == 0
+        assert unauthenticated_bytes(server) == 0
 
 
 async def test_answers_that_are_not_read_count_without_a_login(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A client may compress what it sends and have its answers at full length."""
-    monkeypatch.setattr("vaylix_server.connections.registry.WAITING_BYTES_MAX", 230_000)
+    monkeypatch.setattr("vaylix_server.limits.budget.UNAUTHENTICATED_BYTES_MAX", 230_000)
     plain = ConnectionSettings(compression=vtp.Compression.NONE)
     async with serve_in_memory(tmp_path) as server:
         compressing, reader = await server.handshake(), await server.handshake(plain)
@@ -498,14 +502,13 @@ async def test_answers_that_are_not_read_count_without_a_login(
             # Once more than 64 KiB are not read, nothing of what stands behind is taken out.
             client.send_bytes(ping * 100)
         await clients[1].closed.wait()
-        registry = server.server.registry
-        assert 5 * (15_000 + 15_500) < registry.waiting_bytes < 5 * 31_000 + 200 * 100
+        assert 5 * (15_000 + 15_500) < unauthenticated_bytes(server) < 5 * 31_000 + 200 * 100
         # Whoever reads its answers is none of them.
         assert await reader.ask(vtp.Ping(bytes(15_000))) == Value(bytes(15_000))
         for client in (clients[0], clients[2]):
             client.close()
         await turns(20)
-        assert registry.waiting_bytes == 0
+        assert unauthenticated_bytes(server) == 0
 
 
 async def test_what_waits_behind_a_login_is_answered_before_a_stop_and_an_end(

@@ -183,7 +183,7 @@ async def test_a_monitor_keeps_the_frame_limit(tmp_path: Path) -> None:
 async def test_monitors_share_the_memory_limit(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("vaylix_server.connections.registry.WAITING_BYTES_MAX", 3000)
+    monkeypatch.setattr("vaylix_server.limits.budget.UNAUTHENTICATED_BYTES_MAX", 3000)
     settings = Settings(handshake_timeout_seconds=3600)
     async with serve_in_memory(tmp_path, settings) as server, asyncio.timeout(10):
         large, small = await monitor_of(server), await monitor_of(server)

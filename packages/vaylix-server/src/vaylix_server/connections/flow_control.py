@@ -14,8 +14,10 @@ import select
 import socket
 from typing import TYPE_CHECKING, Final
 
+from vaylix_protocol import Request
 from vaylix_server.access.authenticator import Presence
 from vaylix_server.access.passwords import CREDENTIALS_BYTES_MAX
+from vaylix_server.wire_protocols import Answer, RequestRun
 from vaylix_storage import commands as log
 from vaylix_storage.operations import OPERATIONS
 
@@ -29,10 +31,12 @@ __all__ = [
     "OUT_BYTES_MAX",
     "SESSION_WEIGHT_MAX",
     "UNAUTHENTICATED_FRAME_BYTES_MAX",
+    "UNMEASURED_BYTES_MAX",
     "VALUE_WEIGHT",
     "WEIGHT_BYTES",
     "Hold",
     "command_weight",
+    "event_bytes",
     "frame_weight",
     "has_input",
     "peer_of",
@@ -50,6 +54,11 @@ KEPT_WEIGHT_BYTES: Final = 4 * WEIGHT_BYTES
 OUT_BYTES_MAX: Final = 256 * 1024
 # Before the login: enough for the hello, AUTH and PING.
 UNAUTHENTICATED_FRAME_BYTES_MAX: Final = CREDENTIALS_BYTES_MAX + 1024
+# A read up to this size that is one `RequestRun` is not reported to the memory budget. It can leave
+# no more than its own size in the codec.
+UNMEASURED_BYTES_MAX: Final = 4096
+# About what the objects of a decoded request take beside its payload.
+_EVENT_BYTES: Final = 256
 # Weight of a command that returns a value.
 VALUE_WEIGHT: Final = 16
 _VALUES_MAX: Final = {kind: each.returns.values_max for kind, each in OPERATIONS.items()}
@@ -83,6 +92,8 @@ class Hold(enum.Flag):
     WAIT = enum.auto()
     # The codec has asked for a `Pause`.
     CODEC = enum.auto()
+    # Evicted connections have not freed their memory yet.
+    MEMORY = enum.auto()
     # The connection is being closed, or is lost.
     ENDING = enum.auto()
 
@@ -150,6 +161,15 @@ def command_weight(command: log.Command) -> int:
     if values is None:
         return SESSION_WEIGHT_MAX
     return VALUE_WEIGHT * (values if isinstance(values, int) else values(command)) or 1
+
+
+def event_bytes(event: object) -> int:
+    """Return about how much memory a decoded event takes."""
+    if isinstance(event, RequestRun):
+        return _EVENT_BYTES + len(event.commands)
+    if isinstance(event, Request):
+        return _EVENT_BYTES + event.payload_bytes
+    return _EVENT_BYTES + (len(event.data) if isinstance(event, Answer) else 0)
 
 
 def frame_weight(frame: bytes) -> int:

@@ -1,7 +1,7 @@
 """The hello of a connection, and its limits until the login.
 
 Until a client has logged in, one request at a time is decoded. The rest waits as received, still
-compressed, and the registry limits it for all such clients together.
+compressed, and the memory budget limits it for all such clients together.
 
 The handshake timeout is a deadline for the login, which refused commands and failed logins do not
 extend. An answered PING replaces it with the idle timeout, since monitors never log in. They keep
@@ -77,15 +77,10 @@ class Handshake:
         if self._timer.is_deadline and self._registry.has_slot(member):
             self._lift_deadline()
 
-    def note_waiting(self, member: Member, unread_bytes: int) -> None:
-        """Report to the registry how many bytes wait for a client without a login."""
-        waiting_bytes = 0
-        if not self._caller.is_authenticated:
-            if not self._codec.one_at_a_time:
-                # Its user was dropped, or it has logged out.
-                self._limit(member)
-            waiting_bytes = self._codec.buffered_bytes + unread_bytes
-        self._registry.note_waiting(member, waiting_bytes)
+    def note_logout(self, member: Member) -> None:
+        """Limit a client without a login again, if its user was dropped or it has logged out."""
+        if not self._codec.one_at_a_time:
+            self._limit(member)
 
     def _limit(self, member: Member) -> None:
         self._codec.one_at_a_time = True

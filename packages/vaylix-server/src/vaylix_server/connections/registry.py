@@ -15,9 +15,6 @@ __all__ = ["Member", "SessionRegistry"]
 
 # Connections beyond the slots that may wait for their hello or their refusal.
 BEYOND_SLOTS_MAX = 64
-# Memory for all connections without a login together: incomplete requests, requests that wait for
-# the login, and replies that are not read. Hundreds of large frames would take gigabytes.
-WAITING_BYTES_MAX = 32 * 1024 * 1024
 
 
 class Member(OpenConnection, Protocol):
@@ -51,10 +48,6 @@ class SessionRegistry:
         self._admitted: set[Member] = set()
         # Members without a login, oldest first.
         self._unauthenticated: dict[Member, None] = {}
-        # Bytes that wait for each member without a login.
-        self._waiting: dict[Member, int] = {}
-        # Their sum.
-        self.waiting_bytes = 0
         self._all_gone = asyncio.Event()
         self._all_gone.set()
         self._stopping = False
@@ -104,24 +97,8 @@ class SessionRegistry:
         """Let a connection keep its slot."""
         self._unauthenticated.pop(member, None)
 
-    def note_waiting(self, member: Member, size: int) -> None:
-        """Note how many bytes wait for a connection without a login; 0 once it has one.
-
-        When all of them together exceed the limit, the connection with most is closed.
-        """
-        self.waiting_bytes += size - self._waiting.pop(member, 0)
-        if size:
-            self._waiting[member] = size
-        if self.waiting_bytes > WAITING_BYTES_MAX:
-            largest = max(self._waiting, key=self._waiting.__getitem__)
-            # Deducted now: the loss of the connection is noticed only after others were read.
-            self.waiting_bytes -= self._waiting.pop(largest)
-            largest.end("evicted: too much buffered data without a login")
-            largest.abort()
-
     def remove(self, member: Member) -> None:
         """Forget a connection that has been lost."""
-        self.note_waiting(member, 0)
         self._metrics.connections_active -= 1
         self._metrics.connections_completed += 1
         self.members.pop(member.number, None)

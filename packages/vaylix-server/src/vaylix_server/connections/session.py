@@ -7,7 +7,7 @@ A session processes no requests while any reason in `Hold` exists. Events that i
 not processed wait in `_pending`. Reading is paused meanwhile, so these come from a few reads at
 most. Thus a client that does not read, sends half a request or sends nothing takes a bounded amount
 of memory and delays no other client. A client that asks for much work at once does not either: the
-loop serves others between its commands.
+loop serves others between its commands. The memory budget bounds the sum over all sessions.
 
 Gaps
 ----
@@ -40,7 +40,9 @@ from vaylix_server.connections.data_path import DataPath, first_as_requests
 from vaylix_server.connections.flow_control import (
     OUT_BYTES_MAX,
     SESSION_WEIGHT_MAX,
+    UNMEASURED_BYTES_MAX,
     Hold,
+    event_bytes,
     has_input,
     peer_of,
     presence_of,
@@ -92,6 +94,11 @@ class Session:
         self._outbox = registry.outbox
         self._loop_time = services.loop.time
         self._registry = registry
+        self._budget = services.budget
+        # What the budget knows of this session, and the size of `_pending` since the last decoding.
+        self._reported_bytes = 0
+        self._pending_bytes = 0
+        self._is_evicted = False
         self._codec = codec = vtp2_codec(services) if codec is None else codec
         self._decode = codec.receive_data
         self._transport: asyncio.Transport | None = None
@@ -151,6 +158,7 @@ class Session:
             self._confirmed.close()
         if self._linger is not None:
             self._linger.cancel()
+        self._budget.note_buffers(self, 0)
         self._registry.remove(self)
 
     def eof_received(self) -> bool:
@@ -185,6 +193,22 @@ class Session:
         """Close at once."""
         if self._transport is not None:
             self._transport.abort()
+
+    def evict(self, reason: str) -> None:
+        """Close at once to free memory; tell the client why, if its protocol allows that."""
+        self._is_evicted = True
+        self._services.metrics.connections_evicted += 1
+        transport, code = self._transport, vtp.ErrorCode.QUOTA_EXCEEDED
+        # The error would be taken for the reply to a request that is still in progress.
+        is_answered = not (self.replies.waiting or self._holds & (Hold.BARRIER | Hold.CODEC))
+        can_send = is_answered and transport is not None and not transport.get_write_buffer_size()
+        # VTP2 has no reply without the id of a request.
+        if can_send and not (self._caller.speaks_vtp2 or self._holds & Hold.ENDING):
+            refusal = ErrorReply(code.code, code.title, f"connection closed: {reason}")
+            self.replies.put(self._codec.reject(refusal))
+        self.end(f"evicted: {reason}")
+        if transport is not None and (not can_send or self._holds & Hold.OUTPUT):
+            transport.abort()
 
     def _close_when_answered(self) -> None:
         answered = self.replies.is_muted or not self.replies.waiting
@@ -234,13 +258,19 @@ class Session:
         if self._confirmed is not None:
             self._confirmed.on_input()
         self._caller.received_count += 1
+        if self._budget.is_draining and not self._holds & Hold.MEMORY:
+            self._hold(Hold.MEMORY)
+            self._budget.when_drained(partial(self._release, Hold.MEMORY))
         events = self._events_of(data)
         if events or self._codec.has_more:
             self._receive(events)
-        if not self._caller.is_authenticated:
-            self._note_waiting()
+        is_small = len(events) == 1 and len(data) <= UNMEASURED_BYTES_MAX
+        is_usual = is_small and isinstance(events[0], RequestRun) and not self._is_held
+        if not is_usual or self._reported_bytes or not self._caller.is_authenticated:
+            self._report_buffers()
 
     def _events_of(self, data: bytes) -> Sequence[object]:
+        self._pending_bytes = 0
         try:
             return self._decode(data)
         except MemoryError as error:
@@ -423,14 +453,28 @@ class Session:
         self._work(self._loop_time(), None)
         if not self._is_held and self._transport is not None:
             self._transport.resume_reading()
-        self._note_waiting()
+        self._report_buffers()
 
-    def _note_waiting(self) -> None:
-        if self._transport is not None:
-            # Below the high-water mark, unread output is not reported.
-            is_unread = self._holds & Hold.OUTPUT
-            unread_bytes = self._transport.get_write_buffer_size() if is_unread else 0
-            self._handshake.note_waiting(self, unread_bytes)
+    def _report_buffers(self) -> None:
+        """Tell the memory budget what this session holds; that may evict any session."""
+        transport, caller = self._transport, self._caller
+        if transport is None or self._is_evicted:
+            return
+        if not caller.is_authenticated:
+            self._handshake.note_logout(self)
+        if not self._pending:
+            self._pending_bytes = 0
+        elif not self._pending_bytes:
+            self._pending_bytes = sum(map(event_bytes, self._pending))
+        size = self._codec.buffered_bytes + self._pending_bytes
+        if caller.transaction is not None:
+            size += caller.transaction.held_bytes
+        # Below the high-water mark, unread output is not reported.
+        if self._is_held and self._holds & Hold.OUTPUT:
+            size += transport.get_write_buffer_size()
+        if size or self._reported_bytes:
+            self._reported_bytes = size
+            self._budget.note_buffers(self, size, has_login=caller.is_authenticated)
 
     def pause_writing(self) -> None:
         """Process no further requests: the client does not read its replies."""
@@ -582,6 +626,8 @@ class Session:
             data = self.replies.pop_out()
             if self._sender is not None:
                 self._sender.send(data)
+                if self._is_held and self._holds & Hold.OUTPUT:
+                    self._report_buffers()
 
     # Called by the write path.
 

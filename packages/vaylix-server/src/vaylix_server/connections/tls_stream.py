@@ -25,6 +25,8 @@ __all__ = ["TlsInbox", "TlsStream"]
 
 # Bytes that one TLS record can hold; OpenSSL reads and writes one at a time.
 RECORD_BYTES_MAX: Final = 16_384
+# A `MemoryBIO` never shrinks, so a large reply passes through it in parts of this size.
+_PART_BYTES: Final = 16 * RECORD_BYTES_MAX
 
 
 class TlsInbox(TurnQueue["TlsStream"]):
@@ -163,11 +165,12 @@ class TlsStream:
         if self._is_mute:
             return
         write = self._encrypt
-        sent = write(data)
+        sent = write(data) if len(data) <= _PART_BYTES else 0
         if sent < len(data):
             rest = memoryview(data)[sent:]
             while rest:
-                rest = rest[write(rest) :]
+                rest = rest[write(rest[:_PART_BYTES]) :]
+                self.send_records()
         later = self._inbox.outbox.encrypted
         if later is None:
             self.send_records()

@@ -271,6 +271,13 @@ _OPTIONAL: Final = (
         "Connections in a WAIT now.",
     ),
     MetricSpec(
+        "connections_evicted",
+        "vaylix.server.connection.memory.evicted.count",
+        _COUNTER,
+        "{connection}",
+        "Connections closed because their buffers exceeded the memory budget.",
+    ),
+    MetricSpec(
         "forwards_sent",
         "vaylix.server.forward.sent.count",
         _COUNTER,
@@ -365,6 +372,7 @@ class Metrics:
         self.atomic_conflicts = 0
         self.atomic_repeats = 0
         self.connections_waiting = 0
+        self.connections_evicted = 0
         self.forwards_sent = 0
         self.forward_batches = 0
         self.forwards_unknown = 0
