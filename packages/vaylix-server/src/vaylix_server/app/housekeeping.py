@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from vaylix_server.limits.allocator import Trimmer
+
 if TYPE_CHECKING:
     import asyncio
 
@@ -30,6 +32,7 @@ class Housekeeping:
         self._next_sweep_at = services.loop.time() + (self._sweep_interval or 0)
         self._next_cluster_tick_at = 0.0
         self._handle: asyncio.TimerHandle | None = None
+        self._trimmer = Trimmer()
         self._histograms = services.metrics.histograms
 
     def start(self) -> None:
@@ -40,6 +43,8 @@ class Housekeeping:
         has_more = self._remove_expired_keys()
         self._services.snapshotter.poll()
         self._tick_cluster()
+        if self._services.memory.is_low:
+            self._trimmer.trim_if_due(self._services.loop.time())
         self._services.memory.poll()
         self._services.waits.poll()
         self._services.diagnostics.usage.poll()

@@ -3,6 +3,10 @@
 The memory that the process holds is compared, since it also has buffers and dumps. But it shrinks
 late or never when keys are removed: what they took is used again for new ones. So while the limit
 is reached, the data may grow back to what it was when that happened, and no further.
+
+Values of another size may not fit into the freed blocks. The process then rises although the data
+is smaller than before, so growth is refused as well. It gets another try when the process has
+shrunk again, or a quarter of the data is removed. With less, each try could add to the process.
 """
 
 from __future__ import annotations
@@ -29,6 +33,9 @@ __all__ = ["MemoryLimit", "container_limit", "held_bytes", "may_grow"]
 _CONTAINER_SHARE: Final = 0.9
 _WARNING_SHARE: Final = 0.9
 _RECOVERED_SHARE: Final = 0.85
+# Above the limit, the process may vary by this share of it without counting as rising.
+_NOISE_SHARE: Final = 0.02
+_RETRY_SHARE: Final = 0.75
 _PROBLEM: Final = "memory_low"
 _PAGE_BYTES: Final = os.sysconf("SC_PAGE_SIZE")
 
@@ -56,7 +63,13 @@ class MemoryLimit:
         self._held = held
         # How large the data was when the limit was reached.
         self._ceiling: int | None = None
+        # Above the limit: the size of the process that counts as risen, and the size of the data
+        # when it was last seen below that.
+        self._held_max = 0.0
+        self._fitting_bytes = 0
         self.is_full = False
+        # Whether the process is close to the limit or above it.
+        self.is_low = False
 
     def poll(self) -> None:
         """Compare the memory of the process with the limit."""
@@ -66,12 +79,9 @@ class MemoryLimit:
         data_bytes = table.content_bytes + ENTRY_OVERHEAD_BYTES * table.entry_count
         if table.index is not None:
             data_bytes += INDEX_BYTES_PER_KEY * table.entry_count
-        if held < self._limit_bytes:
-            self._ceiling = None
-        elif self._ceiling is None:
-            self._ceiling = data_bytes
-        self.is_full = self._ceiling is not None and data_bytes >= self._ceiling
-        if held >= _WARNING_SHARE * self._limit_bytes:
+        self.is_full = self._is_full(self._limit_bytes, held, data_bytes)
+        self.is_low = held >= _WARNING_SHARE * self._limit_bytes
+        if self.is_low:
             self._problems.report(
                 _PROBLEM,
                 f"the process holds {held} of {self._limit_bytes} bytes; at the limit no key is "
@@ -79,6 +89,21 @@ class MemoryLimit:
             )
         elif held < _RECOVERED_SHARE * self._limit_bytes:
             self._problems.resolve(_PROBLEM)
+
+    def _is_full(self, limit_bytes: int, held: int, data_bytes: int) -> bool:
+        if held < limit_bytes:
+            self._ceiling = None
+            return False
+        if self._ceiling is None:
+            self._ceiling = data_bytes
+        is_at_ceiling = data_bytes >= self._ceiling
+        has_shrunk = self.is_full and data_bytes <= _RETRY_SHARE * self._fitting_bytes
+        if is_at_ceiling or has_shrunk:
+            self._held_max = held + _NOISE_SHARE * limit_bytes
+        if held > self._held_max:
+            return True
+        self._fitting_bytes = data_bytes
+        return is_at_ceiling
 
     def refuse(self) -> ErrorReply:
         """Return the answer to a command that would let the data grow."""
