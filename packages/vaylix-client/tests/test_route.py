@@ -31,14 +31,6 @@ def hosts(route):
     return [node.host for node in route.candidates()]
 
 
-def test_all_nodes_are_tried_in_order_with_a_share_of_the_time():
-    route = Route(resolve(URL, {"connect_timeout_seconds": 9.0}))
-    nodes = [route.limited(node, 9.0) for node in route.candidates()]
-    assert [node.tls_name for node in nodes] == ["n1", "n2", "::1"]
-    assert {node.connect_timeout_seconds for node in nodes} == {3.0}
-    assert route.limited(nodes[0], 0.2).connect_timeout_seconds == 0.2
-
-
 def test_the_known_leader_is_tried_first_unless_its_connection_is_being_replaced():
     route = Route(resolve(URL, {}))
     assert route.accepts(route.nodes[1], NodeStatus("leader", 1, None))
@@ -48,28 +40,23 @@ def test_the_known_leader_is_tried_first_unless_its_connection_is_being_replaced
 
 def test_a_refused_write_goes_on_to_the_leader_for_as_long_as_a_connection_may_take():
     route = Route(resolve(URL, {"connect_timeout_seconds": 9.0}))
-    assert route.pause_seconds(refusal("; the leader is b at [::1]:3"), 0.0) is not None
+    assert route.redirects(refusal("; the leader is b at [::1]:3"), 0.0)
     assert hosts(route) == ["::1", "n1", "n2"]
-    assert route.pause_seconds(refusal("; there is no leader now"), 8.9) is not None
-    assert route.pause_seconds(refusal(), 9.0) is None
+    assert route.redirects(refusal("; there is no leader now"), 8.9)
+    assert not route.redirects(refusal(), 9.0)
 
 
 @pytest.mark.parametrize(("address", "more"), [("n4:4", ["n4"]), ("n4:99999", []), ("[:4", [])])
 def test_a_leader_outside_the_url_is_tried_last(address, more):
     route = Route(resolve(URL, {}))
-    route.pause_seconds(refusal(f"; the leader is d at {address}"), 0.0)
+    route.redirects(refusal(f"; the leader is d at {address}"), 0.0)
     assert hosts(route) == ["n1", "n2", "::1", *more]
-
-
-def test_an_attempt_in_the_last_moment_does_not_decide_the_error():
-    route = Route(resolve(URL, {"connect_timeout_seconds": 9.0}))
-    assert [route.is_time_enough(seconds) for seconds in (9.0, 0.5, 0.001)] == [True, True, False]
 
 
 def test_a_url_with_one_host_is_taken_as_it_is():
     route = Route(resolve("vaylix://n1", {}))
     assert route.is_single
-    assert route.pause_seconds(refusal("; the leader is b at n2:9173"), 0.0) is None
+    assert not route.redirects(refusal("; the leader is b at n2:9173"), 0.0)
 
 
 def test_a_node_accepts_writes_unless_it_says_otherwise():

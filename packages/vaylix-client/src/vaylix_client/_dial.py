@@ -3,12 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import socket
+import time
+from contextlib import ExitStack
+from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Final
 
+from vaylix_client._forks import random_fraction
 from vaylix_client._leader_watch import LeaderWatch
 from vaylix_client._link import Link
-from vaylix_client._route import PAUSE_SECONDS, NodeStatus, Route, concerns_one_node
+from vaylix_client._route import NodeStatus, Route
+from vaylix_client._search import Attempt, Search
 from vaylix_client._session import Cause
 from vaylix_client._wire import (
     add_login_hint,
@@ -18,6 +24,7 @@ from vaylix_client._wire import (
     login_failure,
     new_connection,
     new_request_ids,
+    rotated,
     tls_context,
 )
 from vaylix_client.errors import ClientError
@@ -25,10 +32,12 @@ from vaylix_protocol import Auth, Health
 
 if TYPE_CHECKING:
     import ssl
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
+    from vaylix_client._logins import Login
     from vaylix_client._session import Outcome
     from vaylix_client._settings import Settings
+    from vaylix_client._wire import Address
     from vaylix_protocol import Reply
 
 __all__ = ["dial", "dial_leader"]
@@ -36,66 +45,90 @@ __all__ = ["dial", "dial_leader"]
 _GIVEN_UP: Final = Cause.io_error("given up while connecting")
 
 
-async def dial(settings: Settings, login: tuple[str, str] | None) -> Link:
-    """Return a connection that is ready for calls.
+async def dial(
+    settings: Settings, login: Login, hello_seconds: float = inf, number: int = 0
+) -> Link:
+    """Return a connection that is ready for calls. `Attempt` explains the last two arguments.
 
     Raise `ConnectError`, a `ServerError` when the login is refused, `InvalidCallError` when it
     cannot be put on the wire, and `ConfigurationError` for unusable names and files.
     """
     context = None if settings.tls is None else tls_context(settings.tls)
+    seconds = settings.connect_timeout_seconds
+    deadline = asyncio.get_running_loop().time() + seconds
+    link = Link(settings, new_connection(settings), new_request_ids())
     try:
-        async with asyncio.timeout(settings.connect_timeout_seconds):
-            return await _open(settings, login, context)
+        try:
+            async with asyncio.timeout(min(hello_seconds, seconds)):
+                await _connect(link, settings, context, number)
+                await link.close_with_loop()
+                _check(await link.ready, settings)
+            if login is not None:
+                async with asyncio.timeout_at(deadline):
+                    await _log_in(link, login)
+        except BaseException:
+            link.abort(_GIVEN_UP)
+            raise
     except ClientError as error:
         add_login_hint(error, settings, login)
         raise
     except (OSError, ValueError) as error:
         raise dial_error(error, settings) from error
+    return link
 
 
 async def dial_leader(
     route: Route,
-    login: tuple[str, str] | None,
+    login: Login,
     left_address: str | None,
     node_seconds: Callable[[], float] = lambda: inf,
+    deadline: float = inf,
+    *,
+    is_background: bool = True,
 ) -> Link:
     """Return a connection to the one server of a route, or to the node that leads the cluster.
 
     `left_address` is that of the connection that it replaces. `node_seconds` says how long the
-    caller can wait for the next node of a cluster. Raise the same as `dial`.
+    caller can wait for one attempt, and `deadline` is a monotonic time that ends all of them.
+    Only a call of the application may repeat a refused login. Raise the same as `dial`.
     """
+    search = Search(
+        route, login, node_seconds, deadline, now=time.monotonic, random=random_fraction
+    )
+    for step in search.steps(left_address, is_background=is_background):
+        if not isinstance(step, Attempt):
+            await asyncio.sleep(step.seconds)
+            continue
+        try:
+            link = await _try(route, step, login)
+        except ClientError as error:
+            search.on_failure(error)
+            continue
+        if link is not None:
+            search.on_success()
+            return link
+    raise search.failure
+
+
+async def _try(route: Route, attempt: Attempt, login: Login) -> Link | None:
+    """Return the connection of an attempt, or `None` if its node does not lead."""
     if route.is_single:
-        return await dial(route.only, login)
-    loop = asyncio.get_running_loop()
-    deadline = loop.time() + route.connect_seconds
-    failure: ClientError = route.no_leader()
-    while loop.time() < deadline:
-        for node in route.candidates(left_address):
-            if (left := deadline - loop.time()) <= 0:
-                break
-            try:
-                limited = route.limited(node, left, node_seconds())
-                link, health = await _dial_for_health(limited, login)
-            except ClientError as error:
-                if not concerns_one_node(error):
-                    raise
-                if route.is_time_enough(left):
-                    failure = error
-                continue
-            status = NodeStatus.of(health)
-            if route.accepts(node, status):
-                link.watch_leader(LeaderWatch(route, node, status, login), _health_of)
-                return link
-            await link.close()
-        await asyncio.sleep(PAUSE_SECONDS)
-    raise failure
+        return await dial(attempt.limited, login, attempt.hello_seconds, attempt.number)
+    link, health = await _dial_for_health(attempt.limited, login, attempt.number)
+    status = NodeStatus.of(health)
+    if not route.accepts(attempt.node, status):
+        await link.close()
+        return None
+    link.watch_leader(LeaderWatch(route, attempt.node, status, login), _health_of)
+    return link
 
 
-async def _dial_for_health(settings: Settings, login: tuple[str, str] | None) -> tuple[Link, Reply]:
-    """Return a connection and its answer to HEALTH. Raise `ClientError`."""
-    link = await dial(settings, login)
+async def _dial_for_health(settings: Settings, login: Login, number: int = 0) -> tuple[Link, Reply]:
+    """Return a connection and its answer to HEALTH, within one timeout. Raise `ClientError`."""
+    deadline = asyncio.get_running_loop().time() + settings.connect_timeout_seconds
+    link = await dial(settings, login, number=number)
     try:
-        async with asyncio.timeout(settings.connect_timeout_seconds):
+        async with asyncio.timeout_at(deadline):
             health = await link.exchange(Health(), reads_only=True)
     except TimeoutError as error:
         health = dial_error(error, settings)
@@ -108,7 +141,7 @@ async def _dial_for_health(settings: Settings, login: tuple[str, str] | None) ->
     return link, health
 
 
-async def _health_of(node: Settings, login: tuple[str, str] | None) -> Outcome:
+async def _health_of(node: Settings, login: Login) -> Outcome:
     try:
         link, health = await _dial_for_health(node, login)
     except ClientError as error:
@@ -117,30 +150,38 @@ async def _health_of(node: Settings, login: tuple[str, str] | None) -> Outcome:
     return health
 
 
-async def _open(
-    settings: Settings, login: tuple[str, str] | None, context: ssl.SSLContext | None
-) -> Link:
-    link = Link(settings, new_connection(settings), new_request_ids())
-    try:
-        loop = asyncio.get_running_loop()
-        if settings.socket_path is None:
-            await loop.create_connection(
-                lambda: link,
-                settings.host,
-                settings.port,
-                ssl=context,
-                server_hostname=None if context is None else settings.tls_name,
-            )
-        else:
-            await loop.create_unix_connection(lambda: link, settings.socket_path)
-        await link.close_with_loop()
-        _check(await link.ready, settings)
-        if login is not None:
-            await _log_in(link, login)
-    except BaseException:
-        link.abort(_GIVEN_UP)
-        raise
-    return link
+async def _connect(
+    link: Link, settings: Settings, context: ssl.SSLContext | None, number: int
+) -> None:
+    loop = asyncio.get_running_loop()
+    if settings.socket_path is not None:
+        await loop.create_unix_connection(lambda: link, settings.socket_path)
+        return
+    name = None if context is None else settings.tls_name
+    connect = partial(loop.create_connection, lambda: link, ssl=context, server_hostname=name)
+    if number == 0:
+        await connect(settings.host, settings.port)
+        return
+    # The loop would begin at the same address again, which may be that of a node that hangs.
+    found = await loop.getaddrinfo(settings.host, settings.port, type=socket.SOCK_STREAM)
+    await connect(sock=await _connected_socket(rotated(found, number)))
+
+
+async def _connected_socket(addresses: Sequence[Address]) -> socket.socket:
+    """Try the addresses in turn. Raise the error of the last one."""
+    failure = OSError("the name of the host has no address")
+    for family, kind, protocol, _, address in addresses:
+        with ExitStack() as unless_connected:
+            try:
+                sock = unless_connected.enter_context(socket.socket(family, kind, protocol))
+                sock.setblocking(False)  # noqa: FBT003 - the name of the method says what it means
+                await asyncio.get_running_loop().sock_connect(sock, address)
+            except OSError as error:
+                failure = error
+                continue
+            unless_connected.pop_all()
+            return sock
+    raise failure
 
 
 def _check(failure: Cause | None, settings: Settings) -> None:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_client._route import NodeStatus, concerns_one_node
 from vaylix_client._session import Cause
-from vaylix_client.errors import ClientError
+from vaylix_client.errors import AuthenticationError, ClientError
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -75,15 +75,19 @@ class LeaderWatch:
     def nodes_to_ask(self) -> Iterator[Settings]:
         """Yield the nodes of a round, while their answers can still decide something."""
         for node in self._others:
+            if self._route.logins.is_refused(self.login):
+                return
             if self._others and not self.is_replaced:
                 seconds = min(_ASK_SECONDS, node.connect_timeout_seconds)
                 yield replace(node, connect_timeout_seconds=seconds)
 
-    def on_health(self, node: Settings, health: Outcome) -> None:
+    def on_health(self, node: Settings, health: Outcome, now: float) -> None:
         """Handle what another node answers to HEALTH, or why it does not."""
+        if isinstance(health, AuthenticationError):
+            self._route.logins.on_refusal(self.login, health, now)
+            return
         if isinstance(health, ClientError):
             if not concerns_one_node(health):
-                # Such as a password that was changed since: repeating it would lock the user out.
                 self._others = []
             return
         other = NodeStatus.of(health)

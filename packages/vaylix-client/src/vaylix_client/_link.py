@@ -8,16 +8,19 @@ says that its buffer is full, requests stay in the session as "not sent".
 from __future__ import annotations
 
 import asyncio
+import os
 import socket
+import time
 from contextlib import suppress
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, Final, cast
 
 from vaylix_client._gate import Gate
 from vaylix_client._leader_watch import REPLACED
 from vaylix_client._os_errors import describe_os_error
 from vaylix_client._request_limit import depends_on_server
-from vaylix_client._session import Cause, Session
+from vaylix_client._session import Cause, Session, time_limit
 from vaylix_client._watchdog import Watchdog
 from vaylix_client.errors import ClientError
 from vaylix_protocol import Health, Info
@@ -52,11 +55,25 @@ class _Waiter:
         self.is_counted = is_counted
 
 
+class _Deadline:
+    """When the time of a call is over, by the clock of the loop, and how long it was."""
+
+    __slots__ = ("at", "seconds")
+
+    def __init__(self, at: float, seconds: float) -> None:
+        self.at = at
+        self.seconds = seconds
+
+    def cause(self) -> Cause:
+        return Cause.timeout(self.seconds)
+
+
 class Link(asyncio.Protocol):
     """Belongs to one event loop. Create it through `_dial.dial`."""
 
     def __init__(self, settings: Settings, connection: Connection, ids: RequestIds) -> None:
         self._loop = asyncio.get_running_loop()
+        self._pid = os.getpid()
         self._call_seconds = settings.call_timeout_seconds
         self._late_seconds = settings.late_reply_seconds
         self._session: Session[_Waiter] = Session(connection, ids)
@@ -83,8 +100,8 @@ class Link(asyncio.Protocol):
 
     @property
     def is_of_this_loop(self) -> bool:
-        """Whether the running event loop made the connection."""
-        return self._loop is asyncio.get_running_loop()
+        """Whether the running event loop of this process made the connection."""
+        return self._loop is asyncio.get_running_loop() and self._pid == os.getpid()
 
     async def close_with_loop(self) -> None:
         """Have the connection closed when the event loop shuts down.
@@ -103,11 +120,16 @@ class Link(asyncio.Protocol):
         if self._watchdog is not None:
             self._watchdog.watch.login = login
 
-    async def exchange(self, command: Command, *, reads_only: bool) -> Outcome:
-        """Send one command and return its outcome. Errors are returned, not raised."""
+    async def exchange(self, command: Command, *, reads_only: bool, latest: float = inf) -> Outcome:
+        """Send one command and return its outcome. Errors are returned, not raised.
+
+        Nothing is sent or waited for after the monotonic time `latest`.
+        """
         if depends_on_server((command,)) and self._session.must_probe((command,)):
-            await self._probe_server()
-        deadline = self._deadline()
+            await self._probe_server(latest)
+        deadline = self._deadline(latest)
+        if deadline is not None and deadline.seconds <= 0:
+            return deadline.cause().not_sent()
         if not self._gate.try_enter():
             refusal = await self._admit(self._gate.enter(), deadline)
             if refusal is not None:
@@ -156,14 +178,15 @@ class Link(asyncio.Protocol):
         self._transaction_tasks.add(task)
         task.add_done_callback(self._transaction_tasks.discard)
         try:
-            seconds = None if deadline is None else max(0.0, deadline - self._loop.time())
+            seconds = None if deadline is None else max(0.0, deadline.at - self._loop.time())
             await asyncio.wait({task}, timeout=seconds)
         finally:
             if not task.done():
                 plan.abandon()
                 self._loop.call_later(self._late_seconds, self._give_up_on, task)
         if not task.done():
-            return plan.interruption(self._timeout_cause())
+            assert deadline is not None
+            return plan.interruption(deadline.cause())
         assert plan.outcome is not None, "the task of a transaction was cancelled"
         return plan.outcome
 
@@ -183,7 +206,10 @@ class Link(asyncio.Protocol):
             self._transport.abort()
 
     def abort(self, cause: Cause) -> None:
-        """Give the connection up at once."""
+        """Give the connection up at once. A forked process leaves it to its parent."""
+        if self._pid != os.getpid():
+            # Closing would end the TLS session, and change what the loop of the parent waits for.
+            return
         self._end(cause)
         if self._transport is not None:
             self._transport.abort()
@@ -242,33 +268,33 @@ class Link(asyncio.Protocol):
         finally:
             self.abort(Cause.io_error("its event loop has ended"))
 
-    async def _probe_server(self) -> None:
+    async def _probe_server(self, latest: float = inf) -> None:
         # One for all calls that wait, and in a task, so that none of them can cancel it.
         if self._probe is None or self._probe.done():
             self._probe = self._loop.create_task(self._ask_for_limits())
-        await asyncio.shield(self._probe)
+        await asyncio.wait({self._probe}, timeout=time_limit(None, latest - time.monotonic()))
 
     async def _ask_for_limits(self) -> None:
         info = await self.exchange(Info(), reads_only=True)
         self._session.set_server_limits(info, await self.exchange(Health(), reads_only=True))
 
-    def _deadline(self) -> float | None:
-        return None if self._call_seconds is None else self._loop.time() + self._call_seconds
-
-    def _timeout_cause(self) -> Cause:
-        assert self._call_seconds is not None
-        return Cause.timeout(self._call_seconds)
+    def _deadline(self, latest: float = inf) -> _Deadline | None:
+        seconds = self._call_seconds
+        if latest != inf:
+            seconds = time_limit(seconds, latest - time.monotonic())
+        return None if seconds is None else _Deadline(self._loop.time() + seconds, seconds)
 
     async def _admit(
-        self, waiting: Coroutine[None, None, None], deadline: float | None
+        self, waiting: Coroutine[None, None, None], deadline: _Deadline | None
     ) -> ClientError | None:
         try:
-            async with asyncio.timeout_at(deadline):
+            async with asyncio.timeout_at(None if deadline is None else deadline.at):
                 await waiting
         except ClientError as refusal:
             return refusal
         except TimeoutError:
-            return self._timeout_cause().not_sent()
+            assert deadline is not None
+            return deadline.cause().not_sent()
         return None
 
     def _submit(
@@ -295,11 +321,13 @@ class Link(asyncio.Protocol):
                 self._transport.write(output)
         self._deliver()
 
-    async def _outcome(self, ticket: Ticket[_Waiter], deadline: float | None) -> Outcome:
+    async def _outcome(self, ticket: Ticket[_Waiter], deadline: _Deadline | None) -> Outcome:
         future = ticket.waiter.future
         if future.done():
             return future.result()
-        timer = None if deadline is None else self._loop.call_at(deadline, self._expire, ticket)
+        timer = None
+        if deadline is not None:
+            timer = self._loop.call_at(deadline.at, self._expire, ticket, deadline)
         try:
             return await future
         except BaseException:
@@ -309,9 +337,9 @@ class Link(asyncio.Protocol):
             if timer is not None:
                 timer.cancel()
 
-    def _expire(self, ticket: Ticket[_Waiter]) -> None:
+    def _expire(self, ticket: Ticket[_Waiter], deadline: _Deadline) -> None:
         if not ticket.waiter.future.done():
-            interruption = self._session.interruption(ticket, self._timeout_cause())
+            interruption = self._session.interruption(ticket, deadline.cause())
             ticket.waiter.future.set_result(interruption)
             self._abandon(ticket)
 

@@ -13,9 +13,9 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass, replace
-from math import inf
 from typing import TYPE_CHECKING, Final
 
+from vaylix_client._logins import RefusedLogins
 from vaylix_client.errors import ConnectError, NotLeaderError, NotSentError, OutcomeUnknownError
 from vaylix_client.url import split_address
 from vaylix_protocol import Entries, ErrorCode
@@ -27,11 +27,8 @@ if TYPE_CHECKING:
     from vaylix_client.errors import ClientError
     from vaylix_protocol import Reply
 
-__all__ = ["PAUSE_SECONDS", "NodeStatus", "Route", "concerns_one_node", "named_leader"]
+__all__ = ["NodeStatus", "Route", "concerns_one_node", "named_leader"]
 
-# Between two rounds through all nodes, and before a call is repeated.
-PAUSE_SECONDS: Final = 0.05
-_SHARE_SECONDS_MIN: Final = 0.5
 _LEADER: Final = re.compile(r"the leader is .+ at (\S+:\d+)")
 # From a follower that would forward the request, and cannot.
 _CUT_OFF: Final = re.compile(r"the request was not executed: .*use another node")
@@ -76,6 +73,9 @@ class Route:
         self.nodes = [_node_at(settings, host, port) for host, port in addresses]
         # How often an unresponsive leader was found replaced, and the address of the latest.
         self.replaced = (0, "")
+        # The monotonic time at which a search first found no leader, until one finds it.
+        self.leaderless_since: float | None = None
+        self.logins = RefusedLogins()
         self._leader: Settings | None = None
 
     @property
@@ -86,6 +86,7 @@ class Route:
     def branch(self, settings: Settings) -> Route:
         """Return a route for connections with other timeouts, which begins at the same leader."""
         route = Route(settings)
+        route.logins = self.logins
         leader = self._leader
         route.note_leader(None if leader is None else leader.address)
         return route
@@ -105,16 +106,6 @@ class Route:
         if leader is not None and leader not in self.nodes:
             yield leader
 
-    def limited(self, node: Settings, seconds: float, share_max: float = inf) -> Settings:
-        """Give a node its share of the time that is left, so that it cannot hold up the others."""
-        share = min(self.connect_seconds / len(self.nodes), share_max)
-        share = min(seconds, max(_SHARE_SECONDS_MIN, share))
-        return replace(node, connect_timeout_seconds=max(0.001, share), reads_at_leader=True)
-
-    def is_time_enough(self, seconds: float) -> bool:
-        """Whether a failure within that time says more than that the time was over."""
-        return seconds >= min(_SHARE_SECONDS_MIN, self.connect_seconds / 2)
-
     def note_leader(self, address: str | None) -> None:
         """Record where a node says that the leader is, if it says so."""
         self._leader = _node_of(address, self.only) or self._leader
@@ -129,14 +120,12 @@ class Route:
             self.note_leader(status.leader_address)
         return is_kept
 
-    def pause_seconds(self, error: ClientError, waited_seconds: float) -> float | None:
-        """Return how long to wait before a call is repeated at the leader; `None` lets it fail."""
-        if self.is_single or not isinstance(error, NotLeaderError):
-            return None
-        if waited_seconds >= self.connect_seconds:
-            return None
+    def redirects(self, error: NotLeaderError, waited_seconds: float) -> bool:
+        """Return whether a refused call is repeated at the leader, and record where that is."""
+        if self.is_single or waited_seconds >= self.connect_seconds:
+            return False
         self.note_refusal(error)
-        return PAUSE_SECONDS
+        return True
 
     def is_cut_off(self, error: NotLeaderError) -> bool:
         """Return whether the only address should be dialed again: it may lead to other nodes."""

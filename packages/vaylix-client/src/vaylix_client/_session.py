@@ -31,6 +31,7 @@ import struct
 from collections import OrderedDict, deque
 from dataclasses import dataclass
 from enum import Enum
+from math import inf
 from typing import TYPE_CHECKING, Generic, TypeAlias, TypeVar
 
 from vaylix_client._request_limit import COORDINATION, extensions, request_limit
@@ -64,7 +65,7 @@ if TYPE_CHECKING:
     from vaylix_client._ids import RequestIds
     from vaylix_protocol import Command, Connection, Event, RemoteProtocolError
 
-__all__ = ["Cause", "Outcome", "Session", "Ticket", "TicketState", "not_sent_after"]
+__all__ = ["Cause", "Outcome", "Session", "Ticket", "TicketState", "not_sent_after", "time_limit"]
 
 W = TypeVar("W")
 
@@ -153,7 +154,7 @@ class Cause:
     def timeout(cls, seconds: float) -> Cause:
         """Say that the time of the call ran out."""
         code = ErrorCode.TRANSPORT_IO_FAILED
-        message = in_transport(code.message(err=f"no reply within {seconds:g} s"))
+        message = in_transport(code.message(err=f"no reply within {round(seconds, 3):g} s"))
         return cls(code.code, code.title, message, timed_out=True)
 
     def not_connected(self) -> ConnectError:
@@ -171,6 +172,13 @@ class Cause:
         return error_class(
             self.code, self.name, f"{self.message} (outcome unknown)", retryable=reads_only
         )
+
+
+def time_limit(call_seconds: float | None, left_seconds: float) -> float | None:
+    """Return the timeout of a call, or the time left until its deadline if that is shorter."""
+    if left_seconds == inf:
+        return call_seconds
+    return max(0.0, min(left_seconds, inf if call_seconds is None else call_seconds))
 
 
 def not_sent_after(error: ClientError) -> NotSentError:

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from math import inf
 from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar
 
+from vaylix_client._retry import backoff_seconds
 from vaylix_client.errors import (
     AuthenticationError,
     ClientError,
@@ -89,6 +90,10 @@ class Runtime:
     def deadline(self) -> float:
         """Return when the timeout of an operation that begins now ends."""
         return inf if self.timeout_seconds is None else self.now() + self.timeout_seconds
+
+    def backoff(self, attempts: int) -> float:
+        """Return the seconds to pause after that many failed attempts."""
+        return backoff_seconds(attempts, self.random())
 
 
 class Operation(Generic[T]):

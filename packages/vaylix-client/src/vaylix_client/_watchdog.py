@@ -59,7 +59,8 @@ class Watchdog:
 
     async def _ask_others(self, due_at: float) -> None:
         for node in self.watch.nodes_to_ask():
-            self.watch.on_health(node, await self._ask(node, self.watch.login))
+            health = await self._ask(node, self.watch.login)
+            self.watch.on_health(node, health, self._loop.time())
         self.task = None
         # Otherwise the node has answered meanwhile.
         if self.watch.due_at == due_at:

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import os
 import secrets
+import socket
 import ssl
 import time
 from functools import cache
 from importlib.metadata import version
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeAlias
 
 from vaylix_client._call import nothing
 from vaylix_client._ids import RequestIds
@@ -37,21 +38,34 @@ from vaylix_protocol import (
 from vaylix_protocol.text_files import marked_encoding
 
 if TYPE_CHECKING:
+    from collections.abc import Sequence
     from os import PathLike
 
     from vaylix_client._session import Cause, Outcome
     from vaylix_client._settings import Settings, TlsSettings
 
 __all__ = [
+    "Address",
     "add_login_hint",
     "check_login",
     "dial_error",
     "hello_error",
+    "is_dial_timeout",
     "is_login_decided",
     "login_failure",
     "new_connection",
     "new_request_ids",
+    "rotated",
     "tls_context",
+]
+
+# Family, kind and protocol for `socket.socket`, the canonical name (unused), and the address.
+Address: TypeAlias = tuple[
+    socket.AddressFamily,
+    socket.SocketKind,
+    int,
+    str,
+    tuple[str, int] | tuple[str, int, int, int] | tuple[int, bytes],
 ]
 
 _CLIENT_NAME = "vaylix-client"
@@ -102,6 +116,12 @@ def new_request_ids() -> RequestIds:
     return RequestIds(lambda: time.time_ns() // 1_000_000, secrets.randbits(73))
 
 
+def rotated(addresses: Sequence[Address], attempts: int) -> list[Address]:
+    """Return the addresses of a name in the order for the dial that follows so many attempts."""
+    first = attempts % (len(addresses) or 1)
+    return [*addresses[first:], *addresses[:first]]
+
+
 def check_login(outcome: Outcome) -> None:
     """Raise the error that the outcome of an AUTH is or stands for, if it does."""
     if isinstance(outcome, ClientError):
@@ -150,7 +170,8 @@ def dial_error(error: OSError | ValueError, settings: Settings) -> ClientError:
     if isinstance(error, ssl.SSLError):
         return transport_error(describe_os_error(error))
     if isinstance(error, TimeoutError) and error.errno is None:
-        return transport_error(f"not connected within {settings.connect_timeout_seconds:g} s")
+        seconds = round(settings.connect_timeout_seconds, 3)
+        return transport_error(f"not connected within {seconds:g} s")
     if isinstance(error, ConnectionResetError | ConnectionAbortedError):
         return transport_error(describe_os_error(error))
     if isinstance(error, OSError):
@@ -159,6 +180,11 @@ def dial_error(error: OSError | ValueError, settings: Settings) -> ClientError:
             remedy = "only root and the user of the server may use its local socket"
         return connect_error(settings.address, describe_os_error(error), remedy)
     return url_error("invalid host name" if settings.tls is None else "invalid TLS server name")
+
+
+def is_dial_timeout(error: ClientError) -> bool:
+    """Whether a dial has failed because its time was over."""
+    return isinstance(error.__cause__, TimeoutError) and error.__cause__.errno is None
 
 
 def tls_context(tls: TlsSettings) -> ssl.SSLContext:

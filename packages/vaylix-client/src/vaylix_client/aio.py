@@ -6,6 +6,7 @@ import asyncio
 import time
 from abc import abstractmethod
 from copy import copy
+from math import inf
 from typing import TYPE_CHECKING, Self, TypeVar
 from weakref import WeakMethod
 
@@ -16,14 +17,14 @@ from vaylix_client._batch import Batch, PipelineCommands, TransactionCommands
 from vaylix_client._client_state import ClientState
 from vaylix_client._data_commands import DataCommands
 from vaylix_client._dial import dial_leader
-from vaylix_client._forks import watch_forks
+from vaylix_client._forks import check_fork, random_fraction, watch_forks
 from vaylix_client._leader_watch import REPLACED
 from vaylix_client._link import Link
 from vaylix_client._lock_keeper import LockKeeper
 from vaylix_client._operations import AsyncOperations
 from vaylix_client._read_commands import ReadCommands
-from vaylix_client._retry import retry_pause_seconds
-from vaylix_client._session import Cause
+from vaylix_client._retry import backoff_seconds, election_pause_seconds, is_repeated
+from vaylix_client._session import Cause, time_limit
 from vaylix_client._settings import ConnectOptions, Settings, resolve
 from vaylix_client._watch_connections import WatchConnections
 from vaylix_client._wire import check_login, is_login_decided
@@ -196,11 +197,11 @@ class _PendingDial:
         is_of_this_loop = self.task.get_loop() is asyncio.get_running_loop()
         return self.task.done() or self.task.cancelling() > 0 or not is_of_this_loop
 
-    async def wait(self) -> None:
-        """Wait for the end. The last caller to give up cancels the attempt."""
+    async def wait(self, seconds: float | None) -> None:
+        """Wait for the end, at most `seconds`. The last caller to give up cancels the attempt."""
         self._waiter_count += 1
         try:
-            await asyncio.wait({self.task})
+            await asyncio.wait({self.task}, timeout=seconds)
         finally:
             self._waiter_count -= 1
             if self._waiter_count == 0:
@@ -240,6 +241,7 @@ class Client(ClientState[Link], AsyncCommands):
 
     async def close(self) -> None:
         """Close the connection. Calls without an answer end as interrupted; later ones too."""
+        check_fork()
         try:
             await self._lock_keeper.close()
         finally:
@@ -281,6 +283,7 @@ class Client(ClientState[Link], AsyncCommands):
                 link.abort(Cause.io_error("a login was interrupted"))
             raise
         self._login = self._lock_keeper.login = (user, password)
+        self._route.logins.on_success(self._login)
         link.note_login(self._login)
         await self._watch_connections.close()
 
@@ -292,22 +295,28 @@ class Client(ClientState[Link], AsyncCommands):
         """
         if isinstance(call, OnceCall):
             return await self._run(_writes.exactly_once(self._runtime(), call))
+        return await self._execute_until(call, inf)
+
+    async def _execute_until(self, call: Call[T], deadline: float) -> T:
         attempts, failed_at = 0, 0.0
         while True:
             attempts += 1
             link: Link | None = None
             try:
-                link = self._usable_link() or await self._connected()
-                outcome = await link.exchange(call.command, reads_only=call.reads_only)
-                return call.result(outcome)
-            except NotLeaderError as error:
-                failed_at = failed_at or time.monotonic()
-                pause = self._leave(link, error, time.monotonic() - failed_at)
-                if pause is None or self._is_closed:
-                    raise
+                link = self._usable_link() or await self._connected(deadline)
+                return call.result(
+                    await link.exchange(call.command, reads_only=call.reads_only, latest=deadline)
+                )
             except ClientError as error:
-                pause = retry_pause_seconds(call, error, attempts, self._settings.retry_reads)
-                if pause is None or self._is_closed:
+                now = time.monotonic()
+                if isinstance(error, NotLeaderError):
+                    failed_at = failed_at or now
+                    is_again = self._leave(link, error, now - failed_at)
+                    pause = election_pause_seconds(now - failed_at, random_fraction())
+                else:
+                    is_again = is_repeated(call, error, attempts, self._settings.retry_reads)
+                    pause = backoff_seconds(attempts, random_fraction())
+                if not is_again or self._is_closed or now + pause >= deadline:
                     raise
             await asyncio.sleep(pause)
 
@@ -317,28 +326,25 @@ class Client(ClientState[Link], AsyncCommands):
         client._login = self._login
         return client
 
-    def _leave(
-        self, link: Link | None, error: NotLeaderError, waited_seconds: float = 0.0
-    ) -> float | None:
-        """Redirect to the leader of a cluster; return the pause before a call is repeated there.
+    def _leave(self, link: Link | None, error: NotLeaderError, waited_seconds: float = 0.0) -> bool:
+        """Redirect to the leader of a cluster; return whether a call is repeated there.
 
         Other calls may still get their answers from the old one.
         """
-        pause = self._route.pause_seconds(error, waited_seconds)
-        is_leaving = pause is not None or self._route.is_cut_off(error)
+        is_redirected = self._route.redirects(error, waited_seconds)
+        is_leaving = is_redirected or self._route.is_cut_off(error)
         if is_leaving and link is not None and self._link is link:
             self._link = None
             cause = Cause.io_error("its node does not lead the cluster any more")
             asyncio.get_running_loop().call_later(_LEAVE_SECONDS, link.abort, cause)
-        return pause
+        return is_redirected
 
     def _usable_link(self) -> Link | None:
         link = self._link
-        if link is None or self._is_inherited or not (link.is_usable and link.is_of_this_loop):
-            return None
-        return link
+        return link if link is not None and link.is_usable and link.is_of_this_loop else None
 
-    async def _connected(self) -> Link:
+    async def _connected(self, deadline: float = inf) -> Link:
+        check_fork()
         self._check_open()
         if self._is_inherited:
             raise Cause.io_error(
@@ -350,8 +356,12 @@ class Client(ClientState[Link], AsyncCommands):
         if self._dialling is None or self._dialling.is_over:
             self._dialling = _PendingDial(asyncio.create_task(self._dial()))
         dialling = self._dialling
-        await dialling.wait()
+        seconds = time_limit(None, deadline - time.monotonic())
+        await dialling.wait(seconds)
         self._check_open()
+        if not dialling.task.done():
+            assert seconds is not None
+            raise Cause.timeout(seconds).not_sent()
         outcome = dialling.task.result()
         if isinstance(outcome, ClientError):
             # Each caller its own copy: an exception collects the traceback of each place that
@@ -364,7 +374,7 @@ class Client(ClientState[Link], AsyncCommands):
             # It is still open if another client of the pool has found its node replaced.
             self._link.abort(REPLACED)
         try:
-            link = await dial_leader(self._route, self._login, self._address)
+            link = await dial_leader(self._route, self._login, self._address, is_background=False)
         except ClientError as error:
             return error
         self._link, self._address = link, link.address

@@ -6,18 +6,20 @@ import asyncio
 import time
 from collections import deque
 from contextlib import asynccontextmanager
+from math import inf
 from typing import TYPE_CHECKING, Self, TypeVar
 
-from vaylix_client._forks import watch_forks
+from vaylix_client._forks import check_fork, watch_forks
 from vaylix_client._lock_keeper import LockKeeper
 from vaylix_client._route import Route
-from vaylix_client._session import Cause
+from vaylix_client._session import Cause, time_limit
 from vaylix_client._settings import ConnectOptions, resolve
 from vaylix_client.aio import AsyncCommands, Client, Pipeline, Transaction
 from vaylix_client.errors import ClientError, configuration_error
 
 if TYPE_CHECKING:
     from collections.abc import AsyncIterator
+    from contextlib import AbstractAsyncContextManager
     from types import TracebackType
     from typing import Unpack
 
@@ -84,10 +86,12 @@ class Pool(AsyncCommands):
     @property
     def size(self) -> int:
         """How many clients there are, idle and lent."""
+        check_fork()
         return len(self._idle) + len(self._lent)
 
     async def close(self) -> None:
         """Close all connections, the ones that are lent too, and refuse all calls."""
+        check_fork()
         try:
             await self._lock_keeper.close()
         finally:
@@ -105,10 +109,15 @@ class Pool(AsyncCommands):
         self._start_empty()
         self._watch_connections.after_fork()
 
-    @asynccontextmanager
-    async def acquire(self) -> AsyncIterator[Client]:
+    def acquire(self) -> AbstractAsyncContextManager[Client]:
         """Borrow a client: `async with pool.acquire() as client:`."""
-        loop, seconds = asyncio.get_running_loop(), self._settings.call_timeout_seconds
+        return self._borrow(inf)
+
+    @asynccontextmanager
+    async def _borrow(self, deadline: float) -> AsyncIterator[Client]:
+        check_fork()
+        loop = asyncio.get_running_loop()
+        seconds = time_limit(self._settings.call_timeout_seconds, deadline - time.monotonic())
         if self._loop is not loop:
             # The connections of another loop have ended with it.
             self._loop = loop
@@ -121,7 +130,7 @@ class Pool(AsyncCommands):
             assert seconds is not None
             raise Cause.timeout(seconds).not_sent() from None
         try:
-            client = await self._checkout()
+            client = await self._checkout(deadline)
             try:
                 yield client
             finally:
@@ -134,6 +143,10 @@ class Pool(AsyncCommands):
         async with self.acquire() as client:
             return await client.execute(call)
 
+    async def _execute_until(self, call: Call[T], deadline: float) -> T:
+        async with self._borrow(deadline) as client:
+            return await client._execute_until(call, deadline)  # noqa: SLF001 - one family
+
     async def _run_pipeline(self, pipeline: Pipeline) -> None:
         async with self.acquire() as client:
             await client._run_pipeline(pipeline)  # noqa: SLF001 - the same family of classes
@@ -142,14 +155,14 @@ class Pool(AsyncCommands):
         async with self.acquire() as client:
             await client._run_transaction(transaction)  # noqa: SLF001 - as above
 
-    async def _checkout(self) -> Client:
+    async def _checkout(self, deadline: float) -> Client:
         self._check_open()
         # The one that was used last is the one most likely to be alive.
         client, idle_since = self._idle.pop() if self._idle else (self._new_client(), None)
         self._lent.add(client)
         try:
             if idle_since is not None and self._is_stale(idle_since) and client.is_connected:
-                client = await self._checked(client)
+                client = await self._checked(client, deadline)
                 # The pool may have been closed meanwhile.
                 self._check_open()
         except BaseException:
@@ -172,9 +185,10 @@ class Pool(AsyncCommands):
     def _is_stale(self, idle_since: float) -> bool:
         return time.monotonic() - idle_since >= self._idle_check_seconds
 
-    async def _checked(self, client: Client) -> Client:
+    async def _checked(self, client: Client, deadline: float) -> Client:
+        seconds = min(_HEALTH_CHECK_SECONDS, (deadline - time.monotonic()) / 2)
         try:
-            async with asyncio.timeout(_HEALTH_CHECK_SECONDS):
+            async with asyncio.timeout(seconds):
                 await client.ping()
         except (ClientError, TimeoutError):
             self._lent.discard(client)

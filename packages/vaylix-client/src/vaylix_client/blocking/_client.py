@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from abc import abstractmethod
+from math import inf
 from typing import TYPE_CHECKING, Self, TypeVar
 from weakref import WeakMethod
 
@@ -13,10 +14,10 @@ from vaylix_client._atomic import ONCE_SECONDS, OnceCall, once_of
 from vaylix_client._batch import Batch, PipelineCommands, TransactionCommands
 from vaylix_client._client_state import ClientState
 from vaylix_client._data_commands import DataCommands
-from vaylix_client._forks import watch_forks
+from vaylix_client._forks import check_fork, random_fraction, watch_forks
 from vaylix_client._read_commands import ReadCommands
-from vaylix_client._retry import retry_pause_seconds
-from vaylix_client._session import Cause
+from vaylix_client._retry import backoff_seconds, election_pause_seconds, is_repeated
+from vaylix_client._session import Cause, time_limit
 from vaylix_client._settings import ConnectOptions, Settings, resolve
 from vaylix_client._wire import check_login, is_login_decided
 from vaylix_client.blocking._dial import dial_leader
@@ -204,6 +205,7 @@ class Client(ClientState[SocketLink], BlockingCommands):
 
     def close(self) -> None:
         """Close the connection, after the call that another thread may have on it."""
+        check_fork()
         self._is_closed = True
         self._lock_keeper.close()
         self._watch_connections.close()
@@ -213,7 +215,6 @@ class Client(ClientState[SocketLink], BlockingCommands):
 
     def after_fork(self) -> None:
         """Leave the connection to the parent. Called in a child process."""
-        self._semaphore.after_fork()
         self._drop("it belongs to the parent process")
 
     def auth(self, user: str, password: str) -> None:
@@ -233,6 +234,7 @@ class Client(ClientState[SocketLink], BlockingCommands):
                     link.abort(Cause.io_error("a login was interrupted"))
                 raise
             self._login = self._lock_keeper.login = (user, password)
+            self._route.logins.on_success(self._login)
             link.note_login(self._login)
 
         self._exclusively(log_in)
@@ -247,55 +249,65 @@ class Client(ClientState[SocketLink], BlockingCommands):
         if isinstance(call, OnceCall):
             result: T = self._run(_writes.exactly_once(self._runtime(), call))
             return result
-        return self._execute_until(call, None)
+        return self._execute_until(call, inf)
 
-    def _execute_until(self, call: Call[T], deadline: float | None) -> T:
+    def _execute_until(self, call: Call[T], deadline: float) -> T:
         attempts, failed_at = 0, 0.0
         while True:
             attempts += 1
             try:
                 return call.result(self._exchange_all([call], deadline)[0])
-            except NotLeaderError as error:
-                failed_at = failed_at or time.monotonic()
-                pause = self._leave(error, time.monotonic() - failed_at)
-                if pause is None or self._is_closed:
-                    raise
             except ClientError as error:
-                pause = retry_pause_seconds(call, error, attempts, self._settings.retry_reads)
-                if pause is None or self._is_closed:
+                now = time.monotonic()
+                if isinstance(error, NotLeaderError):
+                    failed_at = failed_at or now
+                    is_again = self._leave(error, now - failed_at, deadline)
+                    pause = election_pause_seconds(now - failed_at, random_fraction())
+                else:
+                    is_again = is_repeated(call, error, attempts, self._settings.retry_reads)
+                    pause = backoff_seconds(attempts, random_fraction())
+                if not is_again or self._is_closed or now + pause >= deadline:
                     raise
             time.sleep(pause)
 
-    def _exchange_all(
-        self, calls: Sequence[Call[object]], deadline: float | None = None
-    ) -> list[Outcome]:
+    def _exchange_all(self, calls: Sequence[Call[object]], deadline: float = inf) -> list[Outcome]:
         return self._exclusively(
-            lambda seconds: self._connected().exchange_all(calls, seconds, deadline)
+            lambda seconds: self._connected(deadline).exchange_all(calls, seconds, deadline),
+            deadline,
         )
 
-    def _exclusively(self, use: Callable[[float | None], T], *, waits_forever: bool = False) -> T:
+    def _exclusively(
+        self,
+        use: Callable[[float | None], T],
+        deadline: float = inf,
+        *,
+        waits_forever: bool = False,
+    ) -> T:
         """Call `use` while no other thread has the connection, with the seconds that remain."""
         seconds = None if waits_forever else self._settings.call_timeout_seconds
         started = time.monotonic()
         waiter = Waiter()
         try:
-            if not self._semaphore.acquire(waiter, seconds):
-                assert seconds is not None
-                raise Cause.timeout(seconds).not_sent()
+            limit = time_limit(seconds, deadline - started)
+            if not self._semaphore.acquire(waiter, limit):
+                assert limit is not None
+                raise Cause.timeout(limit).not_sent()
             waited = time.monotonic() - started
             return use(None if seconds is None else max(0.0, seconds - waited))
         finally:
             waiter.is_over = True
             self._semaphore.wake()
 
-    def _connected(self) -> SocketLink:
+    def _connected(self, deadline: float = inf) -> SocketLink:
         self._check_open()
         if self._link is not None:
             # A server that went away meanwhile is noticed before anything is sent to it.
             self._link.poll()
             if self._link.is_usable:
                 return self._link
-        self._link = dial_leader(self._route, self._login, self._address)
+        self._link = dial_leader(
+            self._route, self._login, self._address, deadline=deadline, is_background=False
+        )
         self._address = self._link.address
         return self._link
 
@@ -305,12 +317,16 @@ class Client(ClientState[SocketLink], BlockingCommands):
         client._login = self._login
         return client
 
-    def _leave(self, error: NotLeaderError, waited_seconds: float = 0.0) -> float | None:
-        """Redirect to the leader of a cluster; return the pause before a call is repeated there."""
-        pause = self._route.pause_seconds(error, waited_seconds)
-        if pause is not None or self._route.is_cut_off(error):
-            self._exclusively(lambda _: self._drop("its node does not lead the cluster any more"))
-        return pause
+    def _leave(
+        self, error: NotLeaderError, waited_seconds: float = 0.0, deadline: float = inf
+    ) -> bool:
+        """Redirect to the leader of a cluster; return whether a call is repeated there."""
+        is_redirected = self._route.redirects(error, waited_seconds)
+        if is_redirected or self._route.is_cut_off(error):
+            self._exclusively(
+                lambda _: self._drop("its node does not lead the cluster any more"), deadline
+            )
+        return is_redirected
 
     def _interrupt(self) -> None:
         """Close, and end the call that another thread may have on the connection."""

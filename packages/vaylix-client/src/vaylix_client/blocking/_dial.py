@@ -7,9 +7,11 @@ import time
 from math import inf
 from typing import TYPE_CHECKING, Final
 
+from vaylix_client._forks import random_fraction
 from vaylix_client._leader_watch import LeaderWatch
 from vaylix_client._os_errors import is_from_system
-from vaylix_client._route import PAUSE_SECONDS, NodeStatus, Route, concerns_one_node
+from vaylix_client._route import NodeStatus, Route
+from vaylix_client._search import Attempt, Search
 from vaylix_client._session import Cause
 from vaylix_client._wire import (
     add_login_hint,
@@ -17,6 +19,7 @@ from vaylix_client._wire import (
     dial_error,
     hello_error,
     login_failure,
+    rotated,
     tls_context,
 )
 from vaylix_client.blocking._link import RawCommand, SocketLink
@@ -27,6 +30,7 @@ from vaylix_protocol import Auth, Health
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from vaylix_client._logins import Login
     from vaylix_client._session import Outcome
     from vaylix_client._settings import Settings
     from vaylix_protocol import Reply
@@ -38,15 +42,18 @@ _CLOCK_SECONDS: Final = 0.01
 _GIVEN_UP: Final = Cause.io_error("given up while connecting")
 
 
-def dial(settings: Settings, login: tuple[str, str] | None) -> SocketLink:
-    """Return a connection that is ready for calls: name, TCP, TLS, hello, login in one timeout.
+def dial(
+    settings: Settings, login: Login, hello_seconds: float = inf, number: int = 0
+) -> SocketLink:
+    """Return a connection that is ready for calls. `Attempt` explains the last two arguments.
 
     Raise `ConnectError`, a `ServerError` when the login is refused, `InvalidCallError` when it
     cannot be put on the wire, and `ConfigurationError` for unusable names and files.
     """
-    deadline = time.monotonic() + settings.connect_timeout_seconds
+    started = time.monotonic()
+    deadline = started + min(hello_seconds, settings.connect_timeout_seconds)
     try:
-        sock = _open_socket(settings, deadline)
+        sock = _open_socket(settings, deadline, number)
         try:
             link = SocketLink(sock, settings)
         except BaseException:
@@ -54,6 +61,7 @@ def dial(settings: Settings, login: tuple[str, str] | None) -> SocketLink:
             raise
         try:
             _shake_hands(link, settings, deadline)
+            deadline = started + settings.connect_timeout_seconds
             if login is not None:
                 _log_in(link, login, deadline)
         except BaseException:
@@ -71,45 +79,55 @@ def dial(settings: Settings, login: tuple[str, str] | None) -> SocketLink:
 
 def dial_leader(
     route: Route,
-    login: tuple[str, str] | None,
+    login: Login,
     left_address: str | None,
     node_seconds: Callable[[], float] = lambda: inf,
+    deadline: float = inf,
+    *,
+    is_background: bool = True,
 ) -> SocketLink:
     """Return a connection to the one server of a route, or to the node that leads the cluster.
 
     `left_address` is that of the connection that it replaces. `node_seconds` says how long the
-    caller can wait for the next node of a cluster. Raise the same as `dial`.
+    caller can wait for one attempt, and `deadline` is a monotonic time that ends all of them.
+    Only a call of the application may repeat a refused login. Raise the same as `dial`.
     """
+    search = Search(
+        route, login, node_seconds, deadline, now=time.monotonic, random=random_fraction
+    )
+    for step in search.steps(left_address, is_background=is_background):
+        if not isinstance(step, Attempt):
+            time.sleep(step.seconds)
+            continue
+        try:
+            link = _try(route, step, login)
+        except ClientError as error:
+            search.on_failure(error)
+            continue
+        if link is not None:
+            search.on_success()
+            return link
+    raise search.failure
+
+
+def _try(route: Route, attempt: Attempt, login: Login) -> SocketLink | None:
+    """Return the connection of an attempt, or `None` if its node does not lead."""
     if route.is_single:
-        return dial(route.only, login)
-    deadline = time.monotonic() + route.connect_seconds
-    failure: ClientError = route.no_leader()
-    while time.monotonic() < deadline:
-        for node in route.candidates(left_address):
-            if (left := deadline - time.monotonic()) <= 0:
-                break
-            try:
-                limited = route.limited(node, left, node_seconds())
-                link, health = _dial_for_health(limited, login)
-            except ClientError as error:
-                if not concerns_one_node(error):
-                    raise
-                if route.is_time_enough(left):
-                    failure = error
-                continue
-            status = NodeStatus.of(health)
-            if route.accepts(node, status):
-                link.watch_leader(LeaderWatch(route, node, status, login), _health_of)
-                return link
-            link.abort(_GIVEN_UP)
-        time.sleep(PAUSE_SECONDS)
-    raise failure
+        return dial(attempt.limited, login, attempt.hello_seconds, attempt.number)
+    link, health = _dial_for_health(attempt.limited, login, attempt.number)
+    status = NodeStatus.of(health)
+    if not route.accepts(attempt.node, status):
+        link.abort(_GIVEN_UP)
+        return None
+    link.watch_leader(LeaderWatch(route, attempt.node, status, login), _health_of)
+    return link
 
 
-def _dial_for_health(settings: Settings, login: tuple[str, str] | None) -> tuple[SocketLink, Reply]:
-    """Return a connection and its answer to HEALTH. Raise `ClientError`."""
-    link = dial(settings, login)
-    (health,) = link.exchange_all([RawCommand(Health())], settings.connect_timeout_seconds)
+def _dial_for_health(settings: Settings, login: Login, number: int = 0) -> tuple[SocketLink, Reply]:
+    """Return a connection and its answer to HEALTH, within one timeout. Raise `ClientError`."""
+    deadline = time.monotonic() + settings.connect_timeout_seconds
+    link = dial(settings, login, number=number)
+    (health,) = link.exchange_all([RawCommand(Health())], max(0.0, deadline - time.monotonic()))
     if isinstance(health, ClientError):
         link.abort(_GIVEN_UP)
         is_late = isinstance(health, CallTimeoutError)
@@ -117,7 +135,7 @@ def _dial_for_health(settings: Settings, login: tuple[str, str] | None) -> tuple
     return link, health
 
 
-def _health_of(node: Settings, login: tuple[str, str] | None) -> Outcome:
+def _health_of(node: Settings, login: Login) -> Outcome:
     try:
         link, health = _dial_for_health(node, login)
     except ClientError as error:
@@ -135,11 +153,11 @@ def _is_interruption(error: Exception, deadline: float) -> bool:
     )
 
 
-def _open_socket(settings: Settings, deadline: float) -> socket.socket:
+def _open_socket(settings: Settings, deadline: float, number: int) -> socket.socket:
     if settings.socket_path is not None:
         return _local_socket(settings.socket_path, deadline)
     context = None if settings.tls is None else tls_context(settings.tls)
-    sock = _connected_socket(settings.host, settings.port, deadline)
+    sock = _connected_socket(settings.host, settings.port, deadline, number)
     try:
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if context is not None:
@@ -165,14 +183,14 @@ def _local_socket(path: str, deadline: float) -> socket.socket:
     return sock
 
 
-def _connected_socket(host: str, port: int, deadline: float) -> socket.socket:
+def _connected_socket(host: str, port: int, deadline: float, number: int) -> socket.socket:
     """Try the addresses of the host in turn. Raise the error of the last one.
 
     Each may take its share of the time that is left, so that one that does not answer neither
     holds up the caller beyond the deadline nor keeps the others from being tried.
     """
     failure: OSError | None = None
-    addresses = look_up(host, port, max(0.0, deadline - time.monotonic()))
+    addresses = rotated(look_up(host, port, max(0.0, deadline - time.monotonic())), number)
     for tried, (family, kind, protocol, _, address) in enumerate(addresses):
         left_seconds = deadline - time.monotonic()
         if left_seconds <= 0:

@@ -2,23 +2,26 @@
 
 The socket does not block; waiting happens in one place, for reading and writing together. So a
 large pipeline cannot lock up with a server that stops reading until its replies are read.
+
+No selector is kept: a forked process would share it, and gevent or eventlet could not replace it.
 """
 
 from __future__ import annotations
 
-import selectors
+import os
+import select
 import socket
 import ssl
 import time
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from math import inf
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, cast
 
 from vaylix_client._leader_watch import REPLACED
 from vaylix_client._os_errors import describe_os_error, is_from_system
 from vaylix_client._request_limit import depends_on_server
-from vaylix_client._session import Cause, Session
+from vaylix_client._session import Cause, Session, time_limit
 from vaylix_client._wire import new_connection, new_request_ids
 from vaylix_protocol import Health, Info
 
@@ -67,15 +70,13 @@ class SocketLink:
 
     def __init__(self, sock: socket.socket, settings: Settings) -> None:
         self._socket = sock
-        self._tls = sock if isinstance(sock, ssl.SSLSocket) else None
+        self._pid = os.getpid()
+        self._tls = None if settings.tls is None else cast("ssl.SSLSocket", sock)
         self._in_flight_max = settings.in_flight_max
         self._late_seconds = settings.late_reply_seconds
         self._call_seconds = settings.call_timeout_seconds
         self._session: Session[_Slot] = Session(new_connection(settings), new_request_ids())
         self._output = memoryview(self._session.hello())
-        self._selector = selectors.DefaultSelector()
-        self._selector.register(sock, selectors.EVENT_READ)
-        self._events = selectors.EVENT_READ
         # Stays true when an exception from outside ends an exchange at any point.
         self._is_amid_exchange = False
         self._watch: LeaderWatch | None = None
@@ -134,7 +135,7 @@ class SocketLink:
         self,
         calls: Sequence[Call[object] | RawCommand],
         seconds: float | None,
-        latest: float | None = None,
+        latest: float = inf,
     ) -> list[Outcome]:
         """Send many commands, at most `in_flight_max` ahead of their replies; return outcomes.
 
@@ -145,10 +146,10 @@ class SocketLink:
         commands = [call.command for call in calls]
         if depends_on_server(commands) and self._session.must_probe(commands):
             self._probe_server(seconds, latest)
-        if latest is not None:
-            seconds = min(latest - time.monotonic(), inf if seconds is None else seconds)
-            if seconds <= 0:
-                return [self._timeout_cause(0).not_sent() for _ in calls]
+        is_cut_short = latest - time.monotonic() < (inf if seconds is None else seconds)
+        seconds = time_limit(seconds, latest - time.monotonic())
+        if is_cut_short and not seconds:
+            return [Cause.timeout(0).not_sent() for _ in calls]
         deadline = None if seconds is None else time.monotonic() + seconds
         tickets: list[Ticket[_Slot]] = []
         self._is_amid_exchange = True
@@ -157,7 +158,8 @@ class SocketLink:
                 outcomes = [_outcome(ticket) for ticket in tickets]
             else:
                 assert seconds is not None
-                outcomes = self._timed_out(calls, tickets, self._timeout_cause(seconds))
+                cause = Cause.timeout(seconds) if is_cut_short else self._timeout_cause(seconds)
+                outcomes = self._timed_out(calls, tickets, cause)
         except BaseException:
             self.abort(Cause.io_error("interrupted"))
             raise
@@ -193,16 +195,17 @@ class SocketLink:
         self._session.lose(cause)
         self._deliver()
         self._output = memoryview(b"")
-        self._selector.close()
         self._socket.close()
 
     def shut_down(self) -> None:
         """End the connection from another thread; the one that uses it sees the end of input."""
-        with suppress(OSError):
-            # Not the method of a TLS socket, which drops state that the other thread uses.
-            socket.socket.shutdown(self._socket, socket.SHUT_RDWR)
+        if self._pid != os.getpid():
+            return
+        # Not the method of a TLS socket, which drops state that the other thread uses.
+        with suppress(OSError), socket.socket(fileno=os.dup(self._socket.fileno())) as duplicate:
+            duplicate.shutdown(socket.SHUT_RDWR)
 
-    def _probe_server(self, seconds: float | None, latest: float | None = None) -> None:
+    def _probe_server(self, seconds: float | None, latest: float = inf) -> None:
         probes = [RawCommand(Info()), RawCommand(Health())]
         info, health = self.exchange_all(probes, seconds, latest)
         self._session.set_server_limits(info, health)
@@ -275,23 +278,31 @@ class SocketLink:
             seconds = min(node.connect_timeout_seconds, inf if deadline is None else deadline - now)
             if seconds <= 0 or self._wait(now):
                 break
-            watch.on_health(node, ask(replace(node, connect_timeout_seconds=seconds), watch.login))
+            health = ask(replace(node, connect_timeout_seconds=seconds), watch.login)
+            watch.on_health(node, health, time.monotonic())
         watch.on_round_end(time.monotonic())
         if watch.is_replaced and not self._wait(time.monotonic()):
             self.abort(REPLACED)
 
     def _wait(self, deadline: float | None) -> bool:
-        if self._tls is not None and self._tls.pending():
+        if self._leave_to_parent() or (self._tls is not None and self._tls.pending()):
             return True
-        events = selectors.EVENT_READ | (selectors.EVENT_WRITE if self._output else 0)
-        if self._events != events:
-            self._selector.modify(self._socket, events)
-            self._events = events
-        if deadline is None:
-            return bool(self._selector.select())
-        return bool(self._selector.select(max(0.0, deadline - time.monotonic())))
+        seconds = None if deadline is None else max(0.0, deadline - time.monotonic())
+        return _is_ready(self._socket.fileno(), seconds, is_writing=bool(self._output))
+
+    def _leave_to_parent(self) -> bool:
+        """In a forked process, close the copy of the socket and return true.
+
+        Asked before each use, since a greenlet goes on with its exchange in the child, too.
+        """
+        if self._pid == os.getpid():
+            return False
+        self.abort(Cause.io_error("it belongs to the parent process"))
+        return True
 
     def _write(self) -> None:
+        if self._leave_to_parent():
+            return
         try:
             while self._output or (self._session.is_ready and self._session.has_waiting):
                 if not self._output:
@@ -309,6 +320,8 @@ class SocketLink:
             self.abort(Cause.io_error(describe_os_error(error)))
 
     def _read(self) -> None:
+        if self._leave_to_parent():
+            return
         try:
             data = self._socket.recv(_READ_BYTES)
         except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
@@ -332,6 +345,16 @@ class SocketLink:
     def _deliver(self) -> None:
         for slot, outcome in self._session.pop_settled():
             slot.outcome = outcome
+
+
+def _is_ready(descriptor: int, seconds: float | None, *, is_writing: bool) -> bool:
+    """Wait until a socket has input or, with `is_writing`, takes output; false after `seconds`."""
+    # eventlet removes `poll`. Its `select` is not limited to descriptors below 1024.
+    if not hasattr(select, "poll"):
+        return any(select.select([descriptor], [descriptor] if is_writing else [], [], seconds))
+    poll = select.poll()
+    poll.register(descriptor, select.POLLIN | (select.POLLOUT if is_writing else 0))
+    return bool(poll.poll(None if seconds is None else seconds * 1000))
 
 
 def _outcome(ticket: Ticket[_Slot]) -> Outcome:

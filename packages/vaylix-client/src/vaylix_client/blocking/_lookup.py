@@ -10,21 +10,14 @@ import os
 import socket
 import threading
 from concurrent.futures import Future
-from typing import TYPE_CHECKING, TypeAlias
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-__all__ = ["Address", "look_up"]
+    from vaylix_client._wire import Address
 
-# Family, kind and protocol for `socket.socket`, the canonical name (unused), and the address.
-Address: TypeAlias = tuple[
-    socket.AddressFamily,
-    socket.SocketKind,
-    int,
-    str,
-    tuple[str, int] | tuple[str, int, int, int] | tuple[int, bytes],
-]
+__all__ = ["look_up"]
 
 
 def look_up(host: str, port: int, seconds: float) -> Sequence[Address]:

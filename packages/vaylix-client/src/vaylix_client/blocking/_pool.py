@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import time
 from collections import deque
 from contextlib import contextmanager
+from math import inf
 from typing import TYPE_CHECKING, Self, TypeVar
 
-from vaylix_client._forks import watch_forks
+from vaylix_client._forks import check_fork
 from vaylix_client._route import Route
-from vaylix_client._session import Cause
+from vaylix_client._session import Cause, time_limit
 from vaylix_client._settings import ConnectOptions, resolve
 from vaylix_client.blocking._client import BlockingCommands, Client, Pipeline, Transaction
 from vaylix_client.blocking._lock_keeper import LockKeeper
@@ -53,7 +55,6 @@ class Pool(BlockingCommands):
         self._is_closed = False
         self._watch_connections = self._new_watch_connections()
         self._lock_keeper = LockKeeper(self._route, self._settings.login)
-        watch_forks(self)
 
     def __enter__(self) -> Self:
         return self
@@ -68,6 +69,7 @@ class Pool(BlockingCommands):
 
     def close(self) -> None:
         """Close idle connections now and the ones that are lent when they come back."""
+        check_fork()
         self._is_closed = True
         self._lock_keeper.close()
         self._watch_connections.close()
@@ -97,14 +99,14 @@ class Pool(BlockingCommands):
         return self._lend(lambda client: client.execute(call))
 
     def _execute_until(self, call: Call[T], deadline: float) -> T:
-        return self._lend(lambda client: client._execute_until(call, deadline))  # noqa: SLF001
+        return self._lend(lambda client: client._execute_until(call, deadline), deadline)  # noqa: SLF001
 
-    def _lend(self, use: Callable[[Client], T]) -> T:
+    def _lend(self, use: Callable[[Client], T], deadline: float = inf) -> T:
         # As `acquire`, which an exception from outside can leave between its generator and its
         # `with` block; the permit is then released only with the traceback.
         waiter = Waiter()
         try:
-            client = self._checkout(waiter)
+            client = self._checkout(waiter, deadline)
             try:
                 return use(client)
             finally:
@@ -119,8 +121,8 @@ class Pool(BlockingCommands):
     def _run_transaction(self, transaction: Transaction) -> None:
         self._lend(lambda client: client._run_transaction(transaction))  # noqa: SLF001 - as above
 
-    def _checkout(self, waiter: Waiter) -> Client:
-        seconds = self._settings.call_timeout_seconds
+    def _checkout(self, waiter: Waiter, deadline: float = inf) -> Client:
+        seconds = time_limit(self._settings.call_timeout_seconds, deadline - time.monotonic())
         if not self._semaphore.acquire(waiter, seconds):
             assert seconds is not None
             raise Cause.timeout(seconds).not_sent()

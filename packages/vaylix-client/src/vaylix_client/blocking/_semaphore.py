@@ -15,10 +15,11 @@ change of the queue is one atomic operation of a dict.
 
 from __future__ import annotations
 
-import threading
+import queue
 import time
 from contextlib import suppress
-from queue import Empty, SimpleQueue
+
+from vaylix_client._forks import check_fork, watch_forks
 
 __all__ = ["FairSemaphore", "Waiter"]
 
@@ -29,13 +30,13 @@ _POLL_SECONDS = 1.0
 class Waiter:
     """One request for a permit. Set `is_over` first of all in a `finally`, then call `wake`."""
 
-    __slots__ = ("is_over", "thread_id", "wakeup")
+    __slots__ = ("is_over", "wakeup")
 
     def __init__(self) -> None:
         self.is_over = False
-        self.thread_id = threading.get_ident()
-        # Gets an item when the waiter may hold a permit.
-        self.wakeup: SimpleQueue[None] = SimpleQueue()
+        # Gets an item when the waiter may hold a permit. The class is looked up now, since gevent
+        # and eventlet may have replaced it after the import.
+        self.wakeup: queue.SimpleQueue[None] = queue.SimpleQueue()
 
 
 class FairSemaphore:
@@ -45,9 +46,11 @@ class FairSemaphore:
         assert count >= 1
         self._count = count
         self._queue: dict[Waiter, None] = {}
+        watch_forks(self)
 
     def acquire(self, waiter: Waiter, seconds: float | None) -> bool:
         """Join the queue; wait for at most `seconds`, and return whether there was a permit."""
+        check_fork()
         self._queue[waiter] = None
         if len(self._queue) <= self._count:
             return True
@@ -56,7 +59,7 @@ class FairSemaphore:
             left = _POLL_SECONDS if deadline is None else deadline - time.monotonic()
             if left <= 0:
                 return False
-            with suppress(Empty):
+            with suppress(queue.Empty):
                 waiter.wakeup.get(timeout=min(left, _POLL_SECONDS))
         return True
 
@@ -72,9 +75,8 @@ class FairSemaphore:
                     waiter.wakeup.put(None)
 
     def after_fork(self) -> None:
-        """Forget the threads that exist in the parent only."""
-        thread_id = threading.get_ident()
-        self._queue = {waiter: None for waiter in self._queue if waiter.thread_id == thread_id}
+        """Free the permits of the parent's threads."""
+        self._queue = {}
 
     def _holders(self) -> list[Waiter]:
         waiting = []

@@ -6,7 +6,9 @@ import time
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
-from vaylix_client._route import PAUSE_SECONDS, named_leader
+from vaylix_client._forks import random_fraction
+from vaylix_client._retry import election_pause_seconds
+from vaylix_client._route import named_leader
 from vaylix_client._session import Cause
 from vaylix_client._settings import Settings
 from vaylix_client.blocking import Client
@@ -139,17 +141,17 @@ class ShellConnection:
         It has certainly not happened then. An election is waited for as long as a connection.
         """
         nodes = self._settings.connections
-        end = time.monotonic() + nodes[0].connect_timeout_seconds
+        started = time.monotonic()
         reply = self.exchange(command)
         while (
             len(nodes) > 1
             and isinstance(reply, ErrorReply)
             and reply.code == ErrorCode.NOT_LEADER.code
-            and time.monotonic() < end
+            and time.monotonic() < started + nodes[0].connect_timeout_seconds
         ):
             leader = named_leader(reply.message, nodes[0])
             if leader is None or not self._move_to(leader):
-                time.sleep(PAUSE_SECONDS)
+                time.sleep(election_pause_seconds(time.monotonic() - started, random_fraction()))
             reply = self.exchange(command)
         return reply
 

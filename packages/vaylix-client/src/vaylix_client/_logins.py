@@ -1,0 +1,70 @@
+"""Keeps a client or pool from repeating a refused login until the server locks its user out. Pure.
+
+By default five failures within five minutes lock a user out for fifteen, also with the right
+password. Open connections outlast a change of the password, so an application may run on for long.
+
+1. A background task never repeats a refused login.
+2. A call of the application repeats it once, and from then on once in two minutes. Other calls
+   that need a new connection get the error of the last attempt.
+3. A login that succeeds ends both rules.
+
+Threads share this without a lock: a lost update costs an attempt.
+"""
+
+from __future__ import annotations
+
+from copy import copy
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+if TYPE_CHECKING:
+    from vaylix_client.errors import AuthenticationError
+
+__all__ = ["Login", "RefusedLogins"]
+
+# User and password, or `None` for a connection that does not log in.
+Login: TypeAlias = tuple[str, str] | None
+
+REPEAT_SECONDS = 120.0
+_NOT_REPEATED: Final = "the login was not tried again, since failed logins lock the user out"
+
+
+@dataclass(slots=True, repr=False)
+class _Refusal:
+    login: Login
+    error: AuthenticationError
+    repeat_at: float
+
+
+class RefusedLogins:
+    """See the rules above. It remembers the latest refusal; times are monotonic seconds."""
+
+    def __init__(self) -> None:
+        self._latest: _Refusal | None = None
+
+    def is_refused(self, login: Login) -> bool:
+        """Whether the latest attempt with this login was refused."""
+        return self._refusal_of(login) is not None
+
+    def check(self, login: Login, now: float, *, is_background: bool) -> None:
+        """Raise the `AuthenticationError` of a login that must not be tried now."""
+        refusal = self._refusal_of(login)
+        if refusal is not None and (is_background or now < refusal.repeat_at):
+            error = copy(refusal.error)
+            error.hint = "; ".join(filter(None, (error.hint, _NOT_REPEATED)))
+            raise error
+
+    def on_refusal(self, login: Login, error: AuthenticationError, now: float) -> None:
+        """Record that a server has refused a login."""
+        repeat_at = now + REPEAT_SECONDS if self.is_refused(login) else now
+        # A copy has no traceback, which would keep the frames of the caller alive.
+        self._latest = _Refusal(login, copy(error), repeat_at)
+
+    def on_success(self, login: Login) -> None:
+        """Record that a server has accepted a login."""
+        if self.is_refused(login):
+            self._latest = None
+
+    def _refusal_of(self, login: Login) -> _Refusal | None:
+        latest = self._latest
+        return latest if latest is not None and latest.login == login else None
