@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 from vaylix_storage.commands import (
     U64_MAX,
     Add,
+    AdvanceRevisions,
     Atomic,
     Bounded,
     Clear,
@@ -93,6 +94,7 @@ GOLDEN: list[tuple[Command, str]] = [
         "9342c40269649294c4016bc40176cfffffffffffffffff0094c4016cc40001cd05dc",
     ),
     (RestoreCommit(b"id", 2), "9343c402696402"),
+    (AdvanceRevisions(5), "924605"),
 ]
 
 

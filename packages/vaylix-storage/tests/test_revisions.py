@@ -181,3 +181,19 @@ def test_a_snapshot_carries_revisions_and_the_counter(last: c.Command) -> None:
 def test_a_snapshot_with_impossible_revisions_is_corrupt(chunks: list[object]) -> None:
     with pytest.raises(CorruptionError, match=r"revision|does not hold entries"):
         loaded_from([msgspec.msgpack.encode(chunk) for chunk in chunks])
+
+
+def test_advanced_revisions_go_on_with_the_time_also_after_a_snapshot(keyspace: Keyspace) -> None:
+    run(keyspace, c.AdvanceRevisions(500), c.AdvanceRevisions(200), c.Set(b"a", b"", EXPIRING))
+    assert keyspace.ttl(b"a", NOW) == 1
+    installed = Keyspace()
+    installed.replace_with(loaded_from(chunks_of(KeyspaceDump(keyspace.begin_iteration()))))
+    for each in keyspace, installed:
+        run(each, c.Set(b"b", b""), now_ms=NOW + 1)
+        assert revisions(each) == {b"a": FLOOR + 700 * 1024, b"b": FLOOR + 701 * 1024}
+
+
+def test_revisions_stay_exact_as_floats_after_any_advance(keyspace: Keyspace) -> None:
+    advance = c.AdvanceRevisions(c.U64_MAX)
+    run(keyspace, advance, advance, c.Set(b"a", b""), c.Set(b"b", b""), now_ms=c.U64_MAX)
+    assert revisions(keyspace) == {b"a": 2**53 - 2**49 + 1, b"b": 2**53 - 2**49 + 2}

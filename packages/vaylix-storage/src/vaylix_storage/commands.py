@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 __all__ = [
     "U64_MAX",
     "Add",
+    "AdvanceRevisions",
     "Atomic",
     "AtomicPart",
     "Bounded",
@@ -264,13 +265,15 @@ class Read(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=41):
 class ReadPrefix(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=42):
     """Read a page of the sorted items below a literal prefix. It is never logged.
 
-    The page ends before an item, other than its first, that would exceed `reply_bytes_max`.
+    The page ends before an item, other than its first, that would exceed `reply_bytes_max`. With
+    `known`, the digests of an earlier result, the result is `Changes` of the whole prefix instead.
     """
 
     prefix: bytes
     after: bytes | None = None
     count: Unsigned | None = None
     reply_bytes_max: Unsigned | None = None
+    known: tuple[Unsigned, ...] | None = None
 
 
 # The commands on named keys.
@@ -360,6 +363,12 @@ class RestoreCommit(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=
     chunk_count: Unsigned
 
 
+class AdvanceRevisions(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=70):
+    """Give all later writes the revisions of a time that is `ms` later. Expiry is not affected."""
+
+    ms: Unsigned
+
+
 # The writes whose result can have any size.
 ReturningWrite: TypeAlias = Set | GetDel | GetEx | Exec | Atomic
 
@@ -376,7 +385,9 @@ class Bounded(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=68):
 
 
 RestoreCommand: TypeAlias = RestoreBegin | RestoreChunk | RestoreCommit
-Command: TypeAlias = SimpleCommand | Read | ReadPrefix | Exec | Atomic | RestoreCommand | Bounded
+Command: TypeAlias = (
+    SimpleCommand | Read | ReadPrefix | Exec | Atomic | RestoreCommand | AdvanceRevisions | Bounded
+)
 
 _ENCODER: Final = msgspec.msgpack.Encoder()
 _DECODER: Final = msgspec.msgpack.Decoder(list[Command])

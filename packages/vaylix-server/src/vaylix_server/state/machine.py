@@ -56,7 +56,8 @@ __all__ = [
 # Version 3 has a principal for the user with the empty name.
 # Version 4 adds maintenance of the whole cluster, and changes of the cluster secret.
 # Version 5 adds revisions, and the commands READ, WAIT, ATOMIC and ADD.
-SEMANTICS_VERSION = 5
+# Version 6 adds `AdvanceRevisions`.
+SEMANTICS_VERSION = 6
 # Every server that can be a member of a cluster supports this version, so its commands are admitted
 # even while the log still names an older one, or none yet.
 BASELINE_VERSION: Final = 2

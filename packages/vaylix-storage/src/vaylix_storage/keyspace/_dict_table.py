@@ -12,6 +12,7 @@ from vaylix_storage.keyspace._entry import RevisedEntry, is_dead, make_entry
 from vaylix_storage.keyspace._expiry import ExpiryIndex
 from vaylix_storage.keyspace._orders import KeyOrders, crowd_keys_for
 from vaylix_storage.keyspace._shard_iterator import ShardIterator
+from vaylix_storage.keyspace._summary import compare_groups, summarize
 from vaylix_storage.keyspace._table import (
     BUSY,
     FUTURE_REVISION,
@@ -19,6 +20,7 @@ from vaylix_storage.keyspace._table import (
     MISPLACED_KEY,
     REVISIONS_PER_MS,
     SHARD_COUNT,
+    revision_time_ms,
     shard_of,
 )
 
@@ -30,8 +32,6 @@ if TYPE_CHECKING:
 
 __all__ = ["DictTable"]
 
-# From here on, in the year 2213, time is no floor: 2**50 writes remain below `REVISION_MAX`.
-_FLOOR_MS_MAX: Final = (2**53 - 2**50) // REVISIONS_PER_MS
 # A keyspace this small is cleared in place, which is cheaper than new shards.
 _CLEAR_IN_PLACE_KEYS_MAX: Final = 4096
 _DECODER: Final = msgspec.msgpack.Decoder(dict[bytes, RevisedEntry])
@@ -58,6 +58,7 @@ class DictTable:
     def __init__(self) -> None:
         self.revision = 1
         self.has_revisions = False
+        self.revision_lead_ms = 0
         self.changed: list[bytes] | None = None
         self.expired_count = 0
         self.generation = 0
@@ -105,6 +106,14 @@ class DictTable:
         entry = self.find(key, now_ms)
         return None if entry is None else (entry.revision, entry.expires_at_ms)
 
+    def summarize(self, keys: list[bytes], now_ms: int) -> tuple[int, int, int]:
+        return summarize(self.stamp, keys, now_ms)
+
+    def compare_groups(
+        self, keys: list[bytes], now_ms: int, known: set[int]
+    ) -> tuple[int, int, set[int], dict[int, list[bytes]]]:
+        return compare_groups(self.stamp, keys, now_ms, known)
+
     def next_version(self, key: bytes, now_ms: int) -> int:
         entry = self.find(key, now_ms)
         return 1 if entry is None else min(entry.version + 1, U64_MAX)
@@ -141,7 +150,8 @@ class DictTable:
 
     def next_revision(self, now_ms: int) -> int:
         if self.has_revisions:
-            self.revision = max(min(now_ms, _FLOOR_MS_MAX) * REVISIONS_PER_MS, self.revision + 1)
+            least = revision_time_ms(now_ms, self.revision_lead_ms) * REVISIONS_PER_MS
+            self.revision = max(least, self.revision + 1)
         return self.revision
 
     def put(self, key: bytes, entry: Entry) -> None:

@@ -339,7 +339,9 @@ class Keyspace(KeyspaceState):
         For a snapshot (`KeyspaceDump`) or a backup (`SortedIterator`). One at a time;
         StorageBusyError otherwise.
         """
-        return self._table.begin_iteration()
+        iterator = self._table.begin_iteration()
+        iterator.revision_lead_ms = self._table.revision_lead_ms
+        return iterator
 
     def abandon_iteration(self) -> None:
         """End an iteration that an interrupt has left without an owner, if there is one."""
@@ -358,6 +360,7 @@ class Keyspace(KeyspaceState):
         self.drop_restore()
         self._table.replace_with(other.table)
         self._table.revision = other.table.revision
+        self._table.revision_lead_ms = other.table.revision_lead_ms
         self._table.has_revisions = other.table.has_revisions
         self.restore, other.restore = other.restore, None
 

@@ -8,6 +8,7 @@ The maps are the work of the table: the native one makes no object for a key.
 
 In a keyspace with revisions, the first chunk is the counter, a MessagePack integer, and a revision
 above 1 is the fourth field of its entry. Without, the section is what earlier releases can read.
+While the revision clock has a lead, the first chunk is a map of counter and lead instead.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ import msgspec
 
 from vaylix_storage.errors import CorruptionError
 from vaylix_storage.keyspace._entry import REVISION_MAX
-from vaylix_storage.keyspace._table import MALFORMED, SHARD_COUNT
+from vaylix_storage.keyspace._table import MALFORMED, REVISION_TIME_MS_MAX, SHARD_COUNT
 
 if TYPE_CHECKING:
     from vaylix_storage.keyspace._keyspace import Keyspace
@@ -36,9 +37,16 @@ _REVISION_BYTES: Final = 9
 _ShardIndex = Annotated[int, msgspec.Meta(ge=0, lt=SHARD_COUNT)]
 _Counter = Annotated[int, msgspec.Meta(ge=1, le=REVISION_MAX)]
 _Shards = list[tuple[_ShardIndex, msgspec.Raw]]
+
+
+class _Revisions(msgspec.Struct, frozen=True):
+    counter: _Counter
+    lead_ms: Annotated[int, msgspec.Meta(ge=0, le=REVISION_TIME_MS_MAX)]
+
+
 _ENCODER: Final = msgspec.msgpack.Encoder()
-_DECODER: Final[msgspec.msgpack.Decoder[int | _Shards]] = msgspec.msgpack.Decoder(
-    _Counter | _Shards
+_DECODER: Final[msgspec.msgpack.Decoder[int | _Revisions | _Shards]] = msgspec.msgpack.Decoder(
+    _Counter | _Revisions | _Shards
 )
 
 
@@ -63,7 +71,8 @@ class KeyspaceDump:
         """Return a chunk and the number of its keys; None at the end."""
         if self._counter:
             counter, self._counter = self._counter, 0
-            return _ENCODER.encode(counter), 0
+            lead_ms = self._iterator.revision_lead_ms
+            return _ENCODER.encode(_Revisions(counter, lead_ms) if lead_ms else counter), 0
         shards: list[tuple[int, object]] = []
         held_bytes = key_count = 0
         while held_bytes < self._chunk_bytes and key_count < _CHUNK_KEYS:
@@ -119,9 +128,12 @@ def load_keyspace_chunk(keyspace: Keyspace, plain: bytes) -> int:
     except msgspec.MsgspecError as error:
         raise CorruptionError(f"{MALFORMED}: {error}") from error
     if isinstance(shards, int):
+        shards = _Revisions(shards, 0)
+    if isinstance(shards, _Revisions):
         if table.entry_count:
             raise CorruptionError("the revision counter is not the first chunk of its section")
-        table.revision, table.has_revisions = shards, True
+        table.revision, table.has_revisions = shards.counter, True
+        table.revision_lead_ms = shards.lead_ms
         return 0
     count_before = table.entry_count
     for shard_index, encoded in shards:

@@ -357,6 +357,11 @@ _RECORDS: Final[tuple[Operation[Any], ...]] = (
         access=Access.RESTORE, writes=True, grows=True, can_fail=True, since=1,
         value_keys=_nothing,
     ),
+    Operation(
+        c.AdvanceRevisions, semantics.advance_revisions, operands=_NO_KEYS, returns=_SCALAR,
+        access=Access.RESTORE, writes=True, grows=False, can_fail=False, since=6,
+        value_keys=_nothing,
+    ),
     # Containers. Permissions, quotas and the memory limit apply to the commands in them.
     Operation(
         c.Exec, None, operands=_OF_PARTS, returns=_RESULTS,

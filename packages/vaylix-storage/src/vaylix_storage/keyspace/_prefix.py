@@ -1,4 +1,4 @@
-"""Pages and tags of the keys that begin with a literal prefix.
+"""Pages, changes and tags of the keys that begin with a literal prefix.
 
 With a complete index (`Table.build_index`) they cost their own keys and a search, and without one a
 pass over all keys. The answers are the same.
@@ -7,14 +7,15 @@ pass over all keys. The answers are the same.
 from __future__ import annotations
 
 from bisect import bisect_left
-from itertools import chain
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from vaylix_storage.keyspace._results import (
     PREFIX_KEYS_MAX,
+    Changes,
     Item,
     ItemPage,
     Tag,
+    group_bytes,
     item_bytes,
     reply_bytes,
 )
@@ -22,35 +23,28 @@ from vaylix_storage.keyspace._sorted_set import BLOCK_ITEMS_MAX
 from vaylix_storage.keyspace._table import SHARD_COUNT
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterator
 
     from vaylix_storage import commands as c
     from vaylix_storage.keyspace._table import Table
 
-__all__ = ["indexed_count", "key_tag", "prefix_page", "prefix_tag"]
-
-_NO_TAG: Final[tuple[Tag | None, int]] = (None, 0)
+__all__ = ["indexed_count", "key_tag", "prefix_changes", "prefix_page", "prefix_tag"]
 
 
 def key_tag(table: Table, key: bytes, now_ms: int) -> tuple[Tag | None, int]:
     """Return the tag of a key, and when it expires; 0 for never."""
-    return _tag_of(table, [[key]], now_ms)
+    stamp = table.stamp(key, now_ms)
+    return (Tag(0, 0), 0) if stamp is None else (Tag(stamp[0], 1), stamp[1])
 
 
 def prefix_tag(table: Table, prefix: bytes, now_ms: int) -> tuple[Tag | None, int]:
     """Return the tag of a prefix, None if it has too many keys, and when the first one expires."""
-    # Counted first, so that the pages of a large prefix look up no keys for a tag that it lacks.
-    blocks = _blocks(table, prefix, prefix)
-    counted: list[list[bytes]] = []
-    count = 0
-    for keys in blocks:
-        counted.append(keys)
-        count += len(keys)
-        if count > 2 * PREFIX_KEYS_MAX:
-            break
-    if count > PREFIX_KEYS_MAX and count - table.due_count(now_ms) > PREFIX_KEYS_MAX:
-        return _NO_TAG
-    return _tag_of(table, chain(counted, blocks), now_ms)
+    keys = _keys_for_tag(table, prefix, now_ms)
+    if keys is not None:
+        highest, count, first_expiry_ms = table.summarize(keys, now_ms)
+        if count <= PREFIX_KEYS_MAX:
+            return Tag(highest, count), first_expiry_ms
+    return None, 0
 
 
 def indexed_count(table: Table, prefix: bytes, count_max: int) -> int:
@@ -85,22 +79,41 @@ def prefix_page(table: Table, command: c.ReadPrefix, now_ms: int) -> ItemPage:
     return ItemPage(now_ms, tuple(items), has_more=False, tag=tag)
 
 
-def _tag_of(table: Table, blocks: Iterable[list[bytes]], now_ms: int) -> tuple[Tag | None, int]:
-    highest = count = first_expiry_ms = 0
-    for keys in blocks:
-        for key in keys:
-            stamp = table.stamp(key, now_ms)
-            if stamp is None:
-                continue
-            revision, expires_at_ms = stamp
-            if expires_at_ms and not 0 < first_expiry_ms <= expires_at_ms:
-                first_expiry_ms = expires_at_ms
-            count += 1
-            if revision > highest:  # noqa: PLR1730 - a call of `max` would be slower.
-                highest = revision
-        if count > PREFIX_KEYS_MAX:
-            return _NO_TAG
-    return Tag(highest, count), first_expiry_ms
+def prefix_changes(table: Table, command: c.ReadPrefix, now_ms: int) -> Changes:
+    """Return the groups whose digests the reader does not know, as many as its reply holds."""
+    too_many = Changes(now_ms, (), (), has_more=False, tag=None)
+    keys = _keys_for_tag(table, command.prefix, now_ms)
+    if keys is None:
+        return too_many
+    highest, count, gone, unknown = table.compare_groups(keys, now_ms, set(command.known or ()))
+    if count > PREFIX_KEYS_MAX:
+        return too_many
+    head = Changes(now_ms, tuple(sorted(gone)), (), has_more=False, tag=Tag(highest, count))
+    size_bytes, bytes_max = reply_bytes(head), command.reply_bytes_max
+    groups: list[tuple[int, tuple[Item, ...]]] = []
+    for digest, members in unknown.items():
+        items: list[Item] = []
+        size_bytes += group_bytes(())
+        for key in members:
+            entry = table.find(key, now_ms)
+            assert entry is not None
+            items.append(Item(key, entry.value, entry.revision, entry.expires_at_ms))
+            size_bytes += item_bytes(items[-1])
+            if bytes_max is not None and size_bytes > bytes_max:
+                return Changes(now_ms, head.gone, tuple(groups), has_more=True, tag=head.tag)
+        groups.append((digest, tuple(items)))
+    return Changes(now_ms, head.gone, tuple(groups), has_more=False, tag=head.tag)
+
+
+def _keys_for_tag(table: Table, prefix: bytes, now_ms: int) -> list[bytes] | None:
+    """Return the keys of a prefix, dead ones included; None if too many of them must be alive."""
+    count_max = PREFIX_KEYS_MAX + table.due_count(now_ms)
+    keys: list[bytes] = []
+    for block in _blocks(table, prefix, prefix):
+        keys += block
+        if len(keys) > count_max:
+            return None
+    return keys
 
 
 def _blocks(table: Table, prefix: bytes, start: bytes) -> Iterator[list[bytes]]:

@@ -11,6 +11,7 @@
 | ENTRIES of LIST | `list` of (key, value) |
 | EXEC | `ExecResult` |
 | SUM, ITEMS, ITEM_PAGE, ATOMIC_RESULT | `Sum`, `Items`, `ItemPage`, `AtomicResult` |
+| CHANGES | `Changes` |
 | ERROR | `CommandFailure` |
 """
 
@@ -26,6 +27,7 @@ __all__ = [
     "PREFIX_KEYS_MAX",
     "Answer",
     "AtomicResult",
+    "Changes",
     "CommandFailure",
     "ExecResult",
     "FailureCode",
@@ -156,6 +158,20 @@ class ItemPage(msgspec.Struct, frozen=True, gc=False):
     tag: Tag | None
 
 
+class Changes(msgspec.Struct, frozen=True, gc=False):
+    """How a prefix differs from the groups of keys that a reader knows by their digests.
+
+    `gone` are the known digests that no group has now. `groups` are digest and items of the others;
+    with `has_more` some did not fit. A prefix with too many keys has neither these nor a `tag`.
+    """
+
+    now_ms: int
+    gone: tuple[int, ...]
+    groups: tuple[tuple[int, tuple[Item, ...]], ...]
+    has_more: bool
+    tag: Tag | None
+
+
 SimpleResult: TypeAlias = (
     Answer
     | bytes
@@ -167,6 +183,7 @@ SimpleResult: TypeAlias = (
     | Sum
     | Items
     | ItemPage
+    | Changes
     | CommandFailure
 )
 
@@ -229,6 +246,9 @@ def _extension_bytes(result: Result) -> int:
         return 8 + _items_bytes(result.items)
     if isinstance(result, ItemPage):
         return 8 + _items_bytes(result.items) + (2 if result.tag is None else 14)
+    if isinstance(result, Changes):
+        groups = sum(group_bytes(items) for _, items in result.groups)
+        return 12 + 8 * len(result.gone) + groups + (2 if result.tag is None else 14)
     if isinstance(result, AtomicResult):
         parts = sum(1 + reply_bytes(part) for part in result.results)
         return 20 + parts + _items_bytes(result.items)
@@ -239,6 +259,11 @@ def item_bytes(item: Item) -> int:
     """Return what an item takes of a reply: key, optional value, revision and expiry."""
     value = 0 if item.value is None else _VALUE_OVERHEAD_BYTES + len(item.value)
     return _KEY_OVERHEAD_BYTES + len(item.key) + 1 + value + 16
+
+
+def group_bytes(items: tuple[Item, ...]) -> int:
+    """Return what a group of `Changes` takes of a reply: its digest and its items."""
+    return 8 + _items_bytes(items)
 
 
 def _items_bytes(items: tuple[Item, ...]) -> int:

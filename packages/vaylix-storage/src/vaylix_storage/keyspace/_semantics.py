@@ -10,10 +10,11 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_storage import commands as c
 from vaylix_storage.keyspace._entry import Entry, make_entry
-from vaylix_storage.keyspace._prefix import prefix_page
+from vaylix_storage.keyspace._prefix import prefix_changes, prefix_page
 from vaylix_storage.keyspace._restore import Restore
 from vaylix_storage.keyspace._results import (
     Answer,
+    Changes,
     CommandFailure,
     FailureCode,
     Item,
@@ -24,7 +25,7 @@ from vaylix_storage.keyspace._results import (
     Sum,
 )
 from vaylix_storage.keyspace._scan import VISITS_MAX, scan_page
-from vaylix_storage.keyspace._table import SHARD_COUNT, Table
+from vaylix_storage.keyspace._table import REVISION_TIME_MS_MAX, SHARD_COUNT, Table
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -318,8 +319,10 @@ def item_of(table: Table, key: bytes, now_ms: int) -> Item:
     return Item(key, entry.value, entry.revision, entry.expires_at_ms)
 
 
-def read_prefix(state: KeyspaceState, command: c.ReadPrefix, now_ms: int) -> ItemPage:
-    """READ PREFIX."""
+def read_prefix(state: KeyspaceState, command: c.ReadPrefix, now_ms: int) -> ItemPage | Changes:
+    """READ PREFIX and READ CHANGES."""
+    if command.known is not None:
+        return prefix_changes(state.table, command, now_ms)
     return prefix_page(state.table, command, now_ms)
 
 
@@ -402,6 +405,13 @@ def too_large(size: int, bytes_max: int) -> CommandFailure:
 def ping(_state: KeyspaceState, command: c.Ping, _now_ms: int) -> bytes:
     """PING."""
     return command.message
+
+
+def advance_revisions(state: KeyspaceState, command: c.AdvanceRevisions, _now_ms: int) -> Answer:
+    """Put the revision clock further ahead of the time."""
+    table = state.table
+    table.revision_lead_ms = min(table.revision_lead_ms + command.ms, REVISION_TIME_MS_MAX)
+    return Answer.OK
 
 
 def begin_restore(state: KeyspaceState, command: c.RestoreBegin, now_ms: int) -> Answer:

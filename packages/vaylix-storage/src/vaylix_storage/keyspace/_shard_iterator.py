@@ -33,7 +33,7 @@ class ShardIterator:
     then each write does a little more work. Coming to the end closes it, too.
     """
 
-    __slots__ = ("_before", "_end", "_rest", "_view", "revision", "shard_index")
+    __slots__ = ("_before", "_end", "_rest", "_view", "revision", "revision_lead_ms", "shard_index")
 
     def __init__(
         self,
@@ -50,6 +50,7 @@ class ShardIterator:
         self._rest: list[tuple[bytes, Entry]] = []
         # The revision counter at the beginning; 0 if the table had no revisions.
         self.revision = revision
+        self.revision_lead_ms = 0
         # Number of the shard that was returned last.
         self.shard_index = -1
 

@@ -24,10 +24,12 @@ __all__ = [
     "MALFORMED",
     "MISPLACED_KEY",
     "REVISIONS_PER_MS",
+    "REVISION_TIME_MS_MAX",
     "SHARD_BITS",
     "SHARD_COUNT",
     "SHARD_SHIFT",
     "Table",
+    "revision_time_ms",
     "shard_of",
 ]
 
@@ -36,6 +38,10 @@ SHARD_COUNT: Final = 1 << SHARD_BITS
 SHARD_SHIFT: Final = 32 - SHARD_BITS
 
 REVISIONS_PER_MS: Final = 1024
+# The time counts up to the year 2213, and with a lead up to 2231. At least 2**49 writes then remain
+# below `REVISION_MAX`.
+_TIME_MS_MAX: Final = (2**53 - 2**50) // REVISIONS_PER_MS
+REVISION_TIME_MS_MAX: Final = (2**53 - 2**49) // REVISIONS_PER_MS
 
 BUSY: Final = "another iteration over this keyspace has not ended yet"
 # What `Table.adopt` can find.
@@ -49,6 +55,11 @@ def shard_of(key: bytes) -> int:
     return crc32(key) >> SHARD_SHIFT
 
 
+def revision_time_ms(now_ms: int, lead_ms: int) -> int:
+    """Return the revision clock. No write gets a revision below it times `REVISIONS_PER_MS`."""
+    return min(min(now_ms, _TIME_MS_MAX) + lead_ms, REVISION_TIME_MS_MAX)
+
+
 class Table(Protocol):
     """Key to entry, dead entries included until they are reclaimed. At time 0 none is dead."""
 
@@ -56,6 +67,8 @@ class Table(Protocol):
     # `has_revisions`.
     revision: int
     has_revisions: bool
+    # How far the revision clock is ahead of the time; see `revision_time_ms`.
+    revision_lead_ms: int
     # While its owner sets a list, and empties it: the keys that commands stored or dropped.
     changed: list[bytes] | None
 
@@ -103,6 +116,18 @@ class Table(Protocol):
     def stamp(self, key: bytes, now_ms: int) -> tuple[int, int] | None:
         """Return revision and expiry of a key that is alive at `now_ms`; no value is copied."""
 
+    def summarize(self, keys: list[bytes], now_ms: int) -> tuple[int, int, int]:
+        """Return the highest revision, the number and the first expiry of the live keys."""
+
+    def compare_groups(
+        self, keys: list[bytes], now_ms: int, known: set[int]
+    ) -> tuple[int, int, set[int], dict[int, list[bytes]]]:
+        """Compare the groups of the live keys (see `_summary`) with the digests in `known`.
+
+        Returns the highest revision, the number of live keys, the known digests that no group has,
+        and the keys of each group whose digest is not known.
+        """
+
     def next_version(self, key: bytes, now_ms: int) -> int:
         """Return the version that a write gives to a key."""
 
@@ -139,7 +164,7 @@ class Table(Protocol):
     def next_revision(self, now_ms: int) -> int:
         """Advance `revision` for a command that can write, and return it.
 
-        The time is a floor, so that revisions also grow when a database goes back to a backup.
+        The revision clock is a floor, so revisions also grow after a return to a backup.
         """
 
     def put(self, key: bytes, entry: Entry) -> None:

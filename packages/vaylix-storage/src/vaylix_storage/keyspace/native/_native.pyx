@@ -4,5 +4,6 @@
 from vaylix_storage.keyspace.native.table cimport *
 
 include "table.pxi"
+include "summary.pxi"
 include "iteration.pxi"
 include "executor.pxi"

@@ -10,6 +10,7 @@
 #include "shard.h"
 
 #define VX_REVISIONS_PER_MS 1024
+#define VX_LED_MS_MAX (((UINT64_C(1) << 53) - (UINT64_C(1) << 49)) / VX_REVISIONS_PER_MS)
 #define VX_FLOOR_MS_MAX (((UINT64_C(1) << 53) - (UINT64_C(1) << 50)) / VX_REVISIONS_PER_MS)
 /* A journal that has grown beyond this is freed at the end of its transaction. */
 #define VX_KEPT_RECORDS_MAX 1024
@@ -51,6 +52,7 @@ typedef struct {
 typedef struct {
     vx_contents *contents;
     uint64_t revision;
+    uint64_t revision_lead_ms;
     int has_revisions;
     uint64_t expired_count;
     uint64_t generation;
@@ -116,7 +118,8 @@ static inline uint64_t vx_live_count(const vx_table *table, uint64_t now_ms) {
 
 static inline uint64_t vx_next_revision(vx_table *table, uint64_t now_ms) {
     if (table->has_revisions) {
-        uint64_t least = (now_ms < VX_FLOOR_MS_MAX ? now_ms : VX_FLOOR_MS_MAX) * VX_REVISIONS_PER_MS;
+        uint64_t ms = (now_ms < VX_FLOOR_MS_MAX ? now_ms : VX_FLOOR_MS_MAX) + table->revision_lead_ms;
+        uint64_t least = (ms < VX_LED_MS_MAX ? ms : VX_LED_MS_MAX) * VX_REVISIONS_PER_MS;
         table->revision = least > table->revision ? least : table->revision + 1;
     }
     return table->revision;

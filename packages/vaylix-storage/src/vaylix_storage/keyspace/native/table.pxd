@@ -42,6 +42,7 @@ cdef extern from "table.h":
 
     ctypedef struct vx_table:
         uint64_t revision
+        uint64_t revision_lead_ms
         bint has_revisions
         bint is_journaling
         # The rest is for `NativeTable`.

@@ -151,6 +151,14 @@ cdef class NativeTable:
         self.c.revision = revision
 
     @property
+    def revision_lead_ms(self):
+        return self.c.revision_lead_ms
+
+    @revision_lead_ms.setter
+    def revision_lead_ms(self, uint64_t lead_ms):
+        self.c.revision_lead_ms = lead_ms
+
+    @property
     def has_revisions(self):
         return self.c.has_revisions
 
@@ -202,6 +210,13 @@ cdef class NativeTable:
     def stamp(self, bytes key, now_ms):
         cdef vx_entry *entry = self._find(key, _moment(now_ms))
         return None if entry == NULL else (entry.revision, entry.expires_at_ms)
+
+    def summarize(self, list keys not None, now_ms):
+        cdef _Summary summary = _summarize(&self.c, keys, _moment(now_ms), NULL, NULL)
+        return summary.highest, summary.count, summary.first_expiry_ms
+
+    def compare_groups(self, list keys not None, now_ms, set known not None):
+        return _compare_groups(&self.c, keys, _moment(now_ms), known)
 
     def next_version(self, bytes key, now_ms):
         return self._next_version(key, _moment(now_ms))
