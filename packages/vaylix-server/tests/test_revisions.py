@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import json
 import shutil
+import time
 from dataclasses import replace
 from pathlib import Path
 
 import msgspec
+import pytest
 from click.testing import CliRunner
 
 import vaylix_protocol as vtp
@@ -18,6 +21,7 @@ from vaylix_server.cli.tools.storage import storage as storage_tool
 from vaylix_server.testing import serve_in_memory
 
 FORMAT_3 = Path(__file__).parents[2] / "vaylix-storage/tests/data/format3/b_snapshot_and_wal"
+DAY_MS = 86_400_000
 KEYS = tuple(b"%d" % number for number in range(7))
 # Runs of plain requests, which may take a native path, between commands that take every other.
 WRITES = (
@@ -156,3 +160,134 @@ async def test_a_forged_once_record_gets_a_reply(tmp_path) -> None:
             await client.ask(vtp.Set(b"done", head + msgspec.msgpack.encode(result)))
             reply = await client.ask(request)
             assert reply.code == "ENG-018" if isinstance(reply, vtp.ErrorReply) else reply.is_repeat
+
+
+@pytest.fixture
+def ahead_ms(monkeypatch) -> list[int]:
+    """How far the wall clock of servers is ahead."""
+    ahead = [0]
+    monkeypatch.setattr(
+        "vaylix_server.app.composition.wall_ms", lambda: time.time_ns() // 1_000_000 + ahead[0]
+    )
+    return ahead
+
+
+async def restore(client, dump: vtp.Value) -> None:
+    assert isinstance(await client.ask(vtp.Restore(dump.data.decode())), vtp.CountReply)
+
+
+async def last_entry(client) -> int:
+    return int(dict((await client.ask(vtp.Info())).pairs)[b"storage.last_applied_sequence"])
+
+
+async def recover(directory: Path, target: Path, point: int) -> None:
+    await asyncio.to_thread(target.mkdir)
+    paths = f"--source-dir={directory}/data", f"--target-dir={target}/data"
+    await run_tool(pitr_tool, "restore", *paths, f"--to-sequence={point}")
+
+
+def dump_ahead(ahead_ms: int) -> vtp.Value:
+    now_ms = time.time_ns() // 1_000_000
+    header = {"version": 2, "created_at_ms": now_ms, "source_engine_version": 3}
+    rest = {"source_sequence": 1, "source_revision": (now_ms + ahead_ms) * 1024, "entries": []}
+    return vtp.Value(json.dumps(header | rest).encode())
+
+
+@pytest.mark.parametrize("is_corrected", [True, False], ids=["clock corrected", "clock ahead"])
+@pytest.mark.parametrize("offset_ms", [DAY_MS, 2**44], ids=["a day", "centuries"])
+async def test_revisions_grow_from_a_log_that_is_ahead_through_its_dump_and_the_next(
+    tmp_path, ahead_ms, offset_ms, is_corrected
+) -> None:
+    ahead_ms[0] = offset_ms
+    async with serve_in_memory(tmp_path / "old") as server:
+        client = await server.login()
+        seen = [await write(client)]
+        ahead_ms[0] = 0 if is_corrected else offset_ms
+        dump = await client.ask(vtp.Backup())
+        if is_corrected:
+            seen.append(await write(client))
+    ahead_ms[0] = 0
+    for name in "new", "newer":
+        async with serve_in_memory(tmp_path / name) as server:
+            client = await server.login()
+            await restore(client, dump)
+            seen.append((await client.ask(vtp.Read((b"k",)))).items[0].revision)
+        async with serve_in_memory(tmp_path / name) as server:
+            client = await server.login()
+            dump = await client.ask(vtp.Backup())
+            seen.append(await write(client))
+            assert b"clock_offset_ms" not in dict((await client.ask(vtp.Health())).pairs)
+    assert seen == sorted(set(seen))
+
+
+async def test_with_a_right_clock_a_dump_has_the_fields_of_earlier_releases(tmp_path) -> None:
+    async with serve_in_memory(tmp_path) as server:
+        client = await server.login()
+        assert "source_revision" not in json.loads((await client.ask(vtp.Backup())).data)
+
+
+async def test_a_dump_with_an_impossible_revision_is_refused(tmp_path) -> None:
+    async with serve_in_memory(tmp_path) as server:
+        client = await server.login()
+        refusal = await client.ask(vtp.Restore(dump_ahead(2**44).data.decode()))
+        assert "`source_revision` is out of range" in refusal.message
+
+
+async def test_a_dump_that_is_ahead_is_refused_until_all_nodes_are_upgraded(
+    tmp_path, monkeypatch
+) -> None:
+    monkeypatch.setattr("vaylix_server.state.recovery.SEMANTICS_VERSION", 5)
+    async with serve_in_memory(tmp_path) as server:
+        client = await server.login()
+        revision = await write(client)
+        refusal = await client.ask(vtp.Restore(dump_ahead(DAY_MS).data.decode()))
+        assert "finish upgrading all nodes" in refusal.message
+        assert (await client.ask(vtp.Read((b"k",)))).items[0].revision == revision
+        await restore(client, dump_ahead(500))
+
+
+async def test_a_recovery_to_a_point_before_a_wrong_time_gives_higher_revisions(
+    tmp_path, ahead_ms
+) -> None:
+    async with serve_in_memory(tmp_path / "old") as server:
+        point = await last_entry(await server.login())
+    ahead_ms[0] = DAY_MS
+    async with serve_in_memory(tmp_path / "old") as server:
+        lost = await write(await server.login())
+    ahead_ms[0] = 0
+    await recover(tmp_path / "old", tmp_path / "new", point)
+    async with serve_in_memory(tmp_path / "new") as server:
+        client = await server.login()
+        assert await write(client) > lost
+        now_ms = (await client.ask(vtp.Read((b"k",)))).now_ms
+        assert now_ms < time.time() * 1000 + DAY_MS / 2
+
+
+@pytest.mark.parametrize("is_restore_kept", [True, False])
+async def test_a_recovery_around_the_restore_of_a_dump_that_is_ahead_gives_higher_revisions(
+    tmp_path, is_restore_kept
+) -> None:
+    async with serve_in_memory(tmp_path / "old") as server:
+        client = await server.login()
+        before = await last_entry(client)
+        await restore(client, dump_ahead(DAY_MS))
+        point = await last_entry(client) if is_restore_kept else before
+        lost = [await write(client) for _ in range(3)][-1]
+    await recover(tmp_path / "old", tmp_path / "new", point)
+    async with serve_in_memory(tmp_path / "new") as server:
+        assert await write(await server.login()) > lost
+
+
+async def test_all_nodes_advance_their_revisions_with_a_restore(tmp_path) -> None:
+    async with LocalCluster(tmp_path) as cluster:
+        leader, *followers = await cluster.roles()
+        dump = dump_ahead(DAY_MS)
+
+        async def is_restored() -> bool:
+            return isinstance(await leader.ask(vtp.Restore(dump.data.decode())), vtp.CountReply)
+
+        await until(is_restored)
+        revision = await write(leader)
+        assert revision > json.loads(dump.data)["source_revision"]
+        for node in followers:
+            assert (await node.ask(vtp.Read((b"k",)))).items[0].revision == revision

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from pathlib import Path
 
 import pytest
@@ -39,3 +40,16 @@ def test_the_beginning_is_a_point_too_and_what_never_was_is_none(tmp_path: Path)
     with pytest.raises(RestorePointError):
         Store.restore_to_point(source, tmp_path / "never", sequence=last + 1)
     assert not (tmp_path / "never").exists()
+
+
+@pytest.mark.parametrize("sequence", [0, 1])
+def test_revisions_grow_past_those_of_a_clock_that_was_ahead(tmp_path: Path, sequence: int) -> None:
+    source, target = tmp_path / "data", tmp_path / "restored"
+    Store.open(source).close()
+    with Store.open(source, now_ms=lambda: int(time.time() + 86_400) * 1000) as store:
+        store.set(b"k", b"v")
+        lost = store.read(b"k").revision
+    assert Store.restore_to_point(source, target, sequence=sequence) == sequence
+    with Store.open(target) as store:
+        store.set(b"k", b"other")
+        assert store.read(b"k").revision > lost

@@ -178,3 +178,25 @@ def test_the_first_write_to_a_released_directory_has_a_revision(
         assert store.read(b"k") == StoreItem(b"k", b"new", NOW * 1024, None)
         with pytest.raises(ConflictError):
             set_if_unchanged(store, b"stale", old)
+
+
+@pytest.mark.parametrize("is_dumped_while_ahead", [True, False])
+@pytest.mark.parametrize("ahead_ms", [86_400_000, 2**44])
+def test_revisions_grow_from_a_store_whose_clock_was_ahead_to_one_with_its_dump(
+    ahead_ms: int, *, is_dumped_while_ahead: bool
+) -> None:
+    vfs, dump, clock = MemoryVfs(), Path("/dump.json"), [NOW + ahead_ms]
+    with Store.open(Path("/old"), vfs=vfs, now_ms=lambda: clock[0]) as old:
+        for _ in range(3):
+            old.set(b"k", b"v")
+        clock[0] = clock[0] if is_dumped_while_ahead else NOW
+        old.backup(dump)
+        seen = [old.read(b"k").revision]
+    with open_store(vfs) as new:
+        new.restore_backup(dump)
+        seen.append(new.read(b"k").revision)
+        new.snapshot()
+    with open_store(vfs) as new:
+        new.set(b"k", b"w")
+        seen.append(new.read(b"k").revision)
+    assert seen == sorted(set(seen))

@@ -16,6 +16,7 @@ import msgspec
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply, Reply, error_reply
+from vaylix_server.system.clock import REPORTED_OFFSET_MS
 from vaylix_server.write.run import FutureOwner, Run
 from vaylix_storage import CommandFailure
 from vaylix_storage.logical_backup import (
@@ -27,8 +28,11 @@ from vaylix_storage.logical_backup import (
     check_document,
     parse_document,
     restore_batches,
+    revision_advance,
     verify_document,
+    with_revision,
 )
+from vaylix_storage.operations import OPERATIONS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
@@ -152,6 +156,7 @@ class Backups:
     def _begin_dump(self) -> tuple[DocumentWriter, Generator[bytes, None, None]]:
         machine, now_ms = self._machine, self._write_path.read_time_ms()
         header = BackupHeader(created_at_ms=self._wall_ms(), source_sequence=machine.last_applied)
+        header = with_revision(header, machine.keyspace, now_ms)
         if (reason := self.stale_reason()) is not None:
             name = reason.partition(":")[0]
             warning = f"this backup may be old: its node was not up to date with a leader ({name})"
@@ -222,7 +227,9 @@ class Backups:
                     limits=_LIMITS,
                 )
             )
-            result: Outcome = 0
+            result = await self._advance_revisions(document.header, principal)
+            if isinstance(result, ErrorReply):
+                return result
             for commands in batches:
                 result = await self._submit(commands, principal)
                 if isinstance(result, ErrorReply):
@@ -232,6 +239,26 @@ class Backups:
                     return error_reply(ErrorCode.INVALID_STORAGE_OPERATION, detail=detail)
         assert isinstance(result, int)
         return vtp.CountReply(result)
+
+    async def _advance_revisions(self, header: BackupHeader, principal: Principal) -> Outcome:
+        """Put the revisions of this log above those of the dump's source, unless they are."""
+        keyspace, now_ms = self._machine.keyspace, self._write_path.read_time_ms()
+        advance = revision_advance(header, keyspace, now_ms=now_ms, wall_ms=self._wall_ms())
+        if advance is None:
+            return 0
+        since, active = OPERATIONS[type(advance)].since, self._machine.semantics_version
+        if since <= active:
+            return await self._submit([advance], principal)
+        if advance.ms <= REPORTED_OFFSET_MS:
+            # Clocks that are right differ by that much.
+            return 0
+        code = ErrorCode.UNSUPPORTED_COMMAND
+        why = (
+            f"the revisions of this dump are {advance.ms // 1000} s ahead; keeping them from going "
+            f"back needs state machine version {since}, and the cluster is at version {active}; "
+            f"finish upgrading all nodes, then try again"
+        )
+        return ErrorReply(code.code, code.title, why)
 
     async def _refuse_reading(self, command: vtp.Command) -> ErrorReply | None:
         """Refuse a file for which there is no memory: its text is held beside its entries."""

@@ -78,6 +78,8 @@ class BackupHeader(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     """Everything in a document but its entries; `source_sequence` is an index of the log.
 
     `warning` is what its writer wants a reader to know, such as that the data may be old.
+    `source_revision` is at or above all revisions of the source. It is left out where the time says
+    as much.
     """
 
     version: int = VERSION_WRITTEN
@@ -85,6 +87,7 @@ class BackupHeader(msgspec.Struct, frozen=True, gc=False, kw_only=True):
     source_engine_version: int = SOURCE_ENGINE_VERSION
     source_sequence: int
     warning: str | UnsetType = UNSET
+    source_revision: int | UnsetType = UNSET
 
 
 class BackupDocument(msgspec.Struct, frozen=True):

@@ -26,6 +26,7 @@ from vaylix_storage.errors import (
     BackupVerificationError,
     BackupVersionError,
 )
+from vaylix_storage.keyspace._entry import REVISION_MAX
 from vaylix_storage.logical_backup._document import (
     BackupDocument,
     BackupEntry,
@@ -49,6 +50,7 @@ _HEADER_NAMES: Final = (
     "created_at_ms",
     "source_engine_version",
     "source_sequence",
+    "source_revision",
     "entries",
 )
 _ENTRY_NAMES: Final = {
@@ -62,7 +64,8 @@ _WRITTEN_HEAD: Final = re.compile(
     rb'"source_engine_version":(0|[1-9][0-9]{0,9}),'
     rb'"source_sequence":(0|[1-9][0-9]{0,19}),'
     # Printable ASCII that needs no escape.
-    rb'(?:"warning":"([ !#-\[\]-~]{1,1000})",)?"entries":\['
+    rb'(?:"warning":"([ !#-\[\]-~]{1,1000})",)?'
+    rb'(?:"source_revision":(0|[1-9][0-9]{0,19}),)?"entries":\['
 )
 _WRITTEN_TAIL: Final = b"]}"
 # Inside a string the second quote would be escaped, so in JSON this is always between two objects.
@@ -196,10 +199,11 @@ def _read_written(data: bytes) -> BackupDocument | None:
         source_engine_version=int(head[2]),
         source_sequence=int(head[3]),
         warning=msgspec.UNSET if head[4] is None else head[4].decode(),
+        source_revision=msgspec.UNSET if head[5] is None else int(head[5]),
     )
     if max(header.created_at_ms, header.source_sequence) > U64_MAX:
         return None
-    if header.source_engine_version > U32_MAX:
+    if header.source_engine_version > U32_MAX or (header.source_revision or 0) > REVISION_MAX:
         return None
     entries: list[BackupEntry] = []
     start, end = head.end(), len(data) - len(_WRITTEN_TAIL)
@@ -248,12 +252,14 @@ def _version(fields: Fields) -> int:
 def _header(fields: Fields) -> tuple[BackupHeader, list[JsonValue]]:
     """Read the header, version included, and the entries as they are."""
     fields.require_once(_HEADER_NAMES)
+    revision = fields.number_or_none("source_revision", REVISION_MAX)
     header = BackupHeader(
         version=_version(fields),
         created_at_ms=fields.number("created_at_ms"),
         source_engine_version=fields.number("source_engine_version", U32_MAX),
         source_sequence=fields.number("source_sequence"),
         warning=fields.text_or_none("warning") or msgspec.UNSET,
+        source_revision=msgspec.UNSET if revision is None else revision,
     )
     return header, fields.array("entries")
 

@@ -138,10 +138,10 @@ class Fields:
             raise JsonError(f"field `{name}` is out of range")
         return value
 
-    def number_or_none(self, name: str) -> int | None:
+    def number_or_none(self, name: str, maximum: int = U64_MAX) -> int | None:
         """Return an unsigned whole number, or None where it is null or missing."""
         given = any(found == name and value is not None for found, value in self._object.pairs)
-        return self.number(name) if given else None
+        return self.number(name, maximum) if given else None
 
     def array(self, name: str) -> list[JsonValue]:
         """Return an array."""

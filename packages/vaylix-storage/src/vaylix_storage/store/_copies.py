@@ -18,14 +18,15 @@ from vaylix_storage.logical_backup import (
     SortedIterator,
     backup_chunks,
     restore_batches,
+    revision_advance,
+    with_revision,
 )
 from vaylix_storage.store._arguments import check_backup_path
 from vaylix_storage.store._lock import CallLock
 from vaylix_storage.store._state import (
     KEYSPACE_SECTION,
-    MARKER,
-    MARKER_WITHOUT_REVISIONS,
     STORE_SECTION,
+    marker_of,
 )
 
 if TYPE_CHECKING:
@@ -87,8 +88,7 @@ class Copies:
         writer = core.engine.create_snapshot(meta)
         # An open iterator has no owner: this thread has the iteration lock.
         core.keyspace.abandon_iteration()
-        marker = MARKER if core.keyspace.table.has_revisions else MARKER_WITHOUT_REVISIONS
-        return writer, marker, KeyspaceDump(core.keyspace.begin_iteration())
+        return writer, marker_of(core.keyspace), KeyspaceDump(core.keyspace.begin_iteration())
 
     def _write_snapshot(self, writer: SnapshotWriter, marker: bytes, dump: KeyspaceDump) -> None:
         """Write and commit a snapshot; takes the lock for each step."""
@@ -126,6 +126,7 @@ class Copies:
         core.check_usable()
         now_ms = core.read_time()
         header = BackupHeader(created_at_ms=now_ms, source_sequence=core.last_index)
+        header = with_revision(header, core.keyspace, now_ms)
         writer = DocumentWriter(header, core.engine.directory.identity.node_id)
         core.keyspace.abandon_iteration()
         return writer, SortedIterator(core.keyspace.begin_iteration(), now_ms)
@@ -139,6 +140,11 @@ class Copies:
             now_ms = self._core.write_time()
             restore_id = os.urandom(_RESTORE_ID_BYTES)
             parts = list(restore_batches(document, now_ms=now_ms, restore_id=restore_id))
+            keyspace = self._core.keyspace
+            if advance := revision_advance(
+                document.header, keyspace, now_ms=now_ms, wall_ms=now_ms
+            ):
+                parts[0].insert(0, advance)
             return cast("int", self._core.log_and_apply(parts, now_ms)[-1])
 
         return self._lock.run(replace_all)

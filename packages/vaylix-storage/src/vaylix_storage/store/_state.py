@@ -3,6 +3,7 @@
 The first entry of the log of a store is a marker, and the first section of each of its snapshots is
 one, too. A server writes neither. The marker names the state machine version; version 2 has
 revisions. A directory of version 1 stays as it is until its next write, which a marker precedes.
+Only a snapshot whose revision clock has a lead is of version 3.
 """
 
 from __future__ import annotations
@@ -17,9 +18,10 @@ from vaylix_storage.errors import CommandEncodingError, CorruptionError, Foreign
 from vaylix_storage.format._batch import ENTRY_BYTES_MAX, BatchKind
 from vaylix_storage.keyspace._keyspace import Keyspace
 from vaylix_storage.keyspace._keyspace_snapshot import KeyspaceLoader
+from vaylix_storage.offline.pitr._discarded_revisions import advance_past
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Iterable, Sequence
     from pathlib import Path
 
     from vaylix_storage.commands import Command
@@ -35,13 +37,37 @@ __all__ = [
     "STORE_SECTION",
     "encode_for_log",
     "load",
+    "marker_of",
+    "recovery_epilogue",
 ]
 
 # A kind of batch that servers do not have; the payload gives the state machine version.
 MARKER_KIND: Final = 64
 MARKER: Final = msgspec.msgpack.encode(["vaylix store", 2])
 MARKER_WITHOUT_REVISIONS: Final = msgspec.msgpack.encode(["vaylix store", 1])
+_MARKER_WITH_LEAD: Final = msgspec.msgpack.encode(["vaylix store", 3])
 STORE_SECTION: Final = "store"
+
+
+def marker_of(keyspace: Keyspace) -> bytes:
+    """Return the marker of a snapshot: that of the oldest version that can hold the keyspace."""
+    if keyspace.table.revision_lead_ms:
+        return _MARKER_WITH_LEAD
+    return MARKER if keyspace.table.has_revisions else MARKER_WITHOUT_REVISIONS
+
+
+def recovery_epilogue(discarded: Iterable[Batch], *, now_ms: int) -> list[tuple[int, bytes]]:
+    """Return the entries that keep the revisions of a recovered store above the discarded ones."""
+    try:
+        advance = advance_past(
+            discarded, lambda batch: decode_commands(batch.payload, batch.count), now_ms
+        )
+    except CommandEncodingError:
+        # A server has written this log.
+        return []
+    if advance is None:
+        return []
+    return [(MARKER_KIND, MARKER), (BatchKind.KEYSPACE, encode_commands([advance]))]
 
 
 def encode_for_log(commands: Sequence[Command]) -> bytes:
@@ -113,7 +139,7 @@ def _load_snapshot(reader: SnapshotReader, keyspace: Keyspace, path: Path) -> bo
 
 
 def _adopt(marker: bytes, keyspace: Keyspace, path: Path) -> None:
-    if marker == MARKER:
+    if marker in {MARKER, _MARKER_WITH_LEAD}:
         keyspace.enable_revisions()
     elif marker != MARKER_WITHOUT_REVISIONS:
         raise _foreign(path, "a later release has written to this directory")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NoReturn, Self, cast
 
@@ -47,7 +48,7 @@ from vaylix_storage.store._copies import Copies
 from vaylix_storage.store._core import Core
 from vaylix_storage.store._items import StoreItem, StoreSum, check_guards, read_keys, read_prefix
 from vaylix_storage.store._lock import CallLock
-from vaylix_storage.store._state import load
+from vaylix_storage.store._state import load, recovery_epilogue
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -353,6 +354,8 @@ class Store:
                 check_number(name, number)
         archive = None if archive_directory is None else Path(archive_directory)
         vfs, source = RealVfs(), Path(source)
+        now_ms = _wall_clock_ms()
+        epilogue = partial(recovery_epilogue, now_ms=now_ms)
         result = restore(
             source,
             Path(target),
@@ -362,7 +365,7 @@ class Store:
             target_provider=lambda path: (
                 target_key_provider or FileKeyProvider(path / KEY_NAME, vfs=vfs)
             ),
-            options=RestoreOptions(now_ms=_wall_clock_ms(), archive=archive),
+            options=RestoreOptions(now_ms=now_ms, archive=archive, epilogue=epilogue),
         )
         return result.sequence
 

@@ -49,7 +49,7 @@ from vaylix_storage.offline.progress import Progress, no_progress
 from vaylix_storage.offline.verify import bytes_to_read, check_is_directory, lock_for_reading
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
+    from collections.abc import Callable, Iterable, Iterator, Sequence
 
     from vaylix_storage._vfs import Vfs
     from vaylix_storage.format._snapshot_format import SectionCounts
@@ -138,7 +138,8 @@ class RestoreOptions:
     `cut` returns the payload of the first commands of a batch, for a point inside of one. Entries
     that are durable but not known to be committed are restored only with `include_unconfirmed`.
     With `force`, an old target is kept beside under another name. `free_bytes` returns how much
-    space there is where a path is.
+    space there is where a path is. `epilogue` gets the batches that the restore discards, and
+    returns kind and payload of entries to append to the target.
     """
 
     now_ms: int
@@ -150,6 +151,7 @@ class RestoreOptions:
     random_bytes: Callable[[int], bytes] = os.urandom
     free_bytes: Callable[[Path], int] | None = None
     progress: Progress = no_progress
+    epilogue: Callable[[Iterator[Batch]], Sequence[tuple[int, bytes]]] | None = None
 
 
 def window_of(history: History) -> Window | None:
@@ -248,6 +250,7 @@ class _Restore:
         self.digest = hashlib.sha256()
         self.index = self._resolve(point)
         self.base = self._choose_base()
+        self._last_index = self.index
 
     @property
     def _base_index(self) -> int:
@@ -336,7 +339,7 @@ class _Restore:
         }
         if (
             meta != built.snapshot.meta
-            or last_index != self.index
+            or last_index != self._last_index
             or {name: part.digest() for name, part in seen.items()} != wanted
             or any(part.chunk_count and part.name not in seen for part in self._sections)
             or digest.digest() != self.digest.digest()
@@ -365,11 +368,28 @@ class _Restore:
 
     def _batches(self) -> Iterator[Batch]:
         advance = self._progress_reporter("restoring entries", self.index - self._base_index)
+        term, timestamp_ms = 0, 0
+        if self.base is not None:
+            term, timestamp_ms = self.base.meta.term, self.base.meta.timestamp_ms
         for found in self._history.batches(self._base_index, self.index):
             batch = self._restored(found)
+            term, timestamp_ms = batch.term, batch.timestamp_ms
             _note(self.digest, batch)
             yield batch
             advance(batch.count)
+        epilogue = self._options.epilogue
+        for kind, payload in epilogue(self._history.batches_after(self.index)) if epilogue else ():
+            self._last_index += 1
+            batch = Batch.create(
+                first_index=self._last_index,
+                count=1,
+                term=term,
+                kind=kind,
+                timestamp_ms=timestamp_ms,
+                payload=payload,
+            )
+            _note(self.digest, batch)
+            yield batch
 
     def _restored(self, batch: Batch) -> Batch:
         """Return a batch as the new history has it: cut at the point, and without old members."""

@@ -12,7 +12,7 @@ was written last decides.
 from __future__ import annotations
 
 from collections import deque
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -162,6 +162,14 @@ class History:
         run = self._run_for(base_index, last_index)
         if run is not None and last_index > base_index:
             yield from self._log.batches(run, base_index + 1, last_index)
+
+    def batches_after(self, index: int) -> Iterator[Batch]:
+        """Yield all readable batches with entries after `index`, also those behind a gap."""
+        for run in self._log.runs():
+            if run[0] <= run[1] > index:
+                # The damage is among the `problems`.
+                with suppress(CorruptionError):
+                    yield from self._log.batches(run, index + 1, run[1])
 
     def bytes_for(self, base_index: int, last_index: int) -> int:
         """Return how many bytes of segments lie between a base and an entry, at most."""
