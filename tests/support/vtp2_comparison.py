@@ -21,7 +21,16 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
 
 _RECORDS = {**data.COMMANDS, **atomic.COMMANDS}
-_NOT_NATIVE = {vtp.Clear, vtp.Scan, vtp.List, vtp.DbSize, vtp.Count, vtp.Ping, vtp.ReadPrefix}
+_NOT_NATIVE = {
+    vtp.Clear,
+    vtp.Scan,
+    vtp.List,
+    vtp.DbSize,
+    vtp.Count,
+    vtp.Ping,
+    vtp.ReadPrefix,
+    vtp.ReadChanges,
+}
 _NOW_MS = 1_700_000_000_000
 
 

@@ -25,6 +25,7 @@ GUARD = vtp.RevisionGuard(b"k", 7)
 
 REQUESTS = [
     (vtp.Read((b"k", b"x")), "e7 0002 0001 6b 0001 78"),
+    (vtp.ReadChanges(b"p", (1, 2**64 - 1)), "ec 0001 70 0002 0000000000000001 ffffffffffffffff"),
     (vtp.ReadPrefix(b"p"), "e8 0001 70 00 00"),
     (vtp.ReadPrefix(b"p", b"pa", 10), "e8 0001 70 01 0002 7061 01 000a"),
     (
@@ -57,6 +58,13 @@ REPLIES = [
     (
         vtp.ItemPage(1000, (ITEM,), has_more=True, tag=vtp.Tag(7, 2)),
         f"{NOW_HEX} 0001 {ITEM_HEX} 01 01 0000000000000007 00000002",
+    ),
+    (
+        vtp.Changes(1000, (1,), (vtp.ItemGroup(2, (ITEM,)),), has_more=False, tag=vtp.Tag(7, 2)),
+        (
+            f"{NOW_HEX} 0001 0000000000000001 0001 0000000000000002 0001 {ITEM_HEX} 00 "
+            "01 0000000000000007 00000002"
+        ),
     ),
     (vtp.Changed((0, 2)), "0002 0000 0002"),
     (

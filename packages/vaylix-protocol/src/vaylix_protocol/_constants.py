@@ -105,6 +105,7 @@ class ReplyKind(enum.Enum):
     CHANGED = "CHANGED"
     ATOMIC_RESULT = "ATOMIC_RESULT"
     SUM = "SUM"
+    CHANGES = "CHANGES"
 
 
 class SetCondition(enum.IntEnum):
@@ -211,6 +212,7 @@ class Opcode(enum.IntEnum):
     WAIT = 0xE9
     ATOMIC = 0xEA
     ADD = 0xEB
+    READ_CHANGES = 0xEC
     CLUSTER_MAINTENANCE_ON = 0xEE
     CLUSTER_MAINTENANCE_OFF = 0xEF
     # Not of VTP2: the connection switches to the peer protocol.

@@ -14,6 +14,7 @@ __all__ = [
     "ExpireMs",
     "Guard",
     "Item",
+    "ItemGroup",
     "Once",
     "RevisionGuard",
     "Selector",
@@ -53,6 +54,13 @@ class Item(msgspec.Struct, frozen=True, gc=False):
     def tag(self) -> Tag:
         """The tag of this key, for WAIT."""
         return Tag(self.revision, 0 if self.value is None else 1)
+
+
+class ItemGroup(msgspec.Struct, frozen=True, gc=False):
+    """Some of the items below a prefix. Equal digests mean equal items, on every node."""
+
+    digest: int
+    items: tuple[Item, ...]
 
 
 class Selector(msgspec.Struct, frozen=True, gc=False):

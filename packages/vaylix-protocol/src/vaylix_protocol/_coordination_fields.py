@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import struct
-from typing import Final
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol._coordination import (
     ExpireMs,
     Item,
+    ItemGroup,
     Once,
     RevisionGuard,
     Selector,
@@ -27,12 +29,16 @@ from vaylix_protocol._fields import (
     record,
     repeated,
 )
-from vaylix_protocol._primitives import write_key16
+from vaylix_protocol._primitives import write_key16, write_u16
 
-__all__ = ["EXPIRE_MS", "GUARDS", "ITEMS", "ONCE", "SELECTORS", "TAG"]
+if TYPE_CHECKING:
+    from vaylix_protocol._primitives import Reader
+
+__all__ = ["DIGESTS", "EXPIRE_MS", "GROUPS", "GUARDS", "ITEMS", "ONCE", "SELECTORS", "TAG"]
 
 TAG: Final = record(Tag, U64, U32)
 _ITEM: Final = record(Item, KEY, optional(VALUE), U64, U64)
+_NUMBER_LIST: Final = repeated(U64)
 _VALUE_HEAD: Final = struct.Struct(">?I").pack
 _NUMBERS: Final = struct.Struct(">QQ").pack
 
@@ -48,7 +54,22 @@ def _write_item(item: object) -> bytes:
     return _ITEM.write(item)
 
 
+def _read_digests(reader: Reader) -> object:
+    """Do what `_NUMBER_LIST.read` does in one call: a watch sends a thousand with each request."""
+    count = reader.u16()
+    return struct.unpack(f">{count}Q", reader.read(8 * count))
+
+
+def _write_digests(digests: object) -> bytes:
+    if isinstance(digests, tuple):
+        with suppress(struct.error):
+            return write_u16(len(digests)) + struct.pack(f">{len(digests)}Q", *digests)
+    return _NUMBER_LIST.write(digests)
+
+
 ITEMS: Final = repeated(Field(_ITEM.name, _ITEM.read, _write_item))
+DIGESTS: Final = Field(_NUMBER_LIST.name, _read_digests, _write_digests)
+GROUPS: Final = repeated(record(ItemGroup, U64, ITEMS))
 SELECTORS: Final = repeated(record(Selector, KEY, TAG, BOOL))
 GUARDS: Final = repeated(
     one_of(

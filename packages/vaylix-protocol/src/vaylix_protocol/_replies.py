@@ -7,12 +7,13 @@ from typing import ClassVar, TypeAlias
 import msgspec
 
 from vaylix_protocol._constants import ReplyKind
-from vaylix_protocol._coordination import Item, Tag
+from vaylix_protocol._coordination import Item, ItemGroup, Tag
 
 __all__ = [
     "AtomicResult",
     "Bool",
     "Changed",
+    "Changes",
     "CountReply",
     "Entries",
     "ErrorReply",
@@ -169,6 +170,23 @@ class ItemPage(msgspec.Struct, frozen=True, gc=False):
     tag: Tag | None
 
 
+class Changes(msgspec.Struct, frozen=True, gc=False):
+    """How a prefix differs from the groups that the client knows.
+
+    The known groups without those that are `gone`, and with `groups`, are the state at `now_ms`,
+    unless the reply `has_more`. A prefix of more than `PREFIX_KEYS_MAX` keys has no `tag`, and
+    then the reply says nothing else.
+    """
+
+    kind: ClassVar[ReplyKind] = ReplyKind.CHANGES
+
+    now_ms: int
+    gone: tuple[int, ...]
+    groups: tuple[ItemGroup, ...]
+    has_more: bool
+    tag: Tag | None
+
+
 class Changed(msgspec.Struct, frozen=True, gc=False):
     """The positions of the selectors of a WAIT whose tags differ; none after a timeout."""
 
@@ -212,6 +230,7 @@ Reply: TypeAlias = (
     | Sum
     | Items
     | ItemPage
+    | Changes
     | Changed
     | AtomicResult
 )

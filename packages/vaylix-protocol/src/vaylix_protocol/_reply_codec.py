@@ -21,7 +21,7 @@ from types import MappingProxyType
 from typing import TYPE_CHECKING, Final, TypeAlias, cast
 
 from vaylix_protocol._constants import REQUEST_ID_BYTES, U16_MAX, ReplyKind, Status
-from vaylix_protocol._coordination_fields import ITEMS, TAG
+from vaylix_protocol._coordination_fields import DIGESTS, GROUPS, ITEMS, TAG
 from vaylix_protocol._fields import (
     BOOL,
     I64,
@@ -48,6 +48,7 @@ from vaylix_protocol._replies import (
     AtomicResult,
     Bool,
     Changed,
+    Changes,
     CountReply,
     Entries,
     ErrorReply,
@@ -213,6 +214,7 @@ _LAYOUTS: Final[Mapping[ReplyKind, Field]] = MappingProxyType(
         ReplyKind.SUM: record(Sum, I64, OPTIONAL_U64),
         ReplyKind.ITEMS: record(Items, U64, ITEMS),
         ReplyKind.ITEM_PAGE: record(ItemPage, U64, ITEMS, BOOL, optional(TAG)),
+        ReplyKind.CHANGES: record(Changes, U64, DIGESTS, GROUPS, BOOL, optional(TAG)),
         ReplyKind.CHANGED: record(Changed, repeated(U16)),
     }
 )

@@ -43,7 +43,15 @@ from vaylix_protocol.commands._cluster import (
     ShowCluster,
     ShowReplication,
 )
-from vaylix_protocol.commands._coordination import Add, Atomic, AtomicPart, Read, ReadPrefix, Wait
+from vaylix_protocol.commands._coordination import (
+    Add,
+    Atomic,
+    AtomicPart,
+    Read,
+    ReadChanges,
+    ReadPrefix,
+    Wait,
+)
 from vaylix_protocol.commands._data import (
     Clear,
     Count,
@@ -167,6 +175,7 @@ __all__ = [
     "Ping",
     "PromoteFollower",
     "Read",
+    "ReadChanges",
     "ReadPrefix",
     "Rename",
     "RenameNx",
@@ -231,6 +240,7 @@ Command: TypeAlias = (
     | RenameNx
     | Read
     | ReadPrefix
+    | ReadChanges
     | Wait
     | Atomic
     | Scan

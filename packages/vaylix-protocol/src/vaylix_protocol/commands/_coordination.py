@@ -6,7 +6,7 @@ from typing import ClassVar, Final, TypeAlias, get_args
 
 from vaylix_protocol._constants import U16_MAX, Opcode, ReplyKind
 from vaylix_protocol._coordination import ExpireMs, Guard, Once, Selector
-from vaylix_protocol._coordination_fields import EXPIRE_MS, GUARDS, ONCE, SELECTORS
+from vaylix_protocol._coordination_fields import DIGESTS, EXPIRE_MS, GUARDS, ONCE, SELECTORS
 from vaylix_protocol._fields import (
     I64,
     KEY,
@@ -24,7 +24,7 @@ from vaylix_protocol._spec import Change, Spec, Syntax, Target
 from vaylix_protocol.commands import _data as data
 from vaylix_protocol.commands._base import CommandBase
 
-__all__ = ["PARTS", "Add", "Atomic", "AtomicPart", "Read", "ReadPrefix", "Wait"]
+__all__ = ["PARTS", "Add", "Atomic", "AtomicPart", "Read", "ReadChanges", "ReadPrefix", "Wait"]
 
 
 class Read(CommandBase, frozen=True, gc=False):
@@ -72,6 +72,26 @@ class ReadPrefix(CommandBase, frozen=True, gc=False):
     prefix: bytes
     after: bytes | None = None
     count: int | None = None
+
+
+class ReadChanges(CommandBase, frozen=True, gc=False):
+    """Read the groups of items below a prefix, except those whose digests are `known`.
+
+    Linearizable on every node. The digests are those of earlier replies for that prefix.
+    """
+
+    opcode: ClassVar[Opcode] = Opcode.READ_CHANGES
+    spec: ClassVar[Spec] = Spec(
+        syntax=None,
+        layout=(KEY, DIGESTS),
+        reply=ReplyKind.CHANGES,
+        permission="read",
+        queueable=False,
+        change=None,
+    )
+
+    prefix: bytes
+    known: tuple[int, ...] = ()
 
 
 class Wait(CommandBase, frozen=True, gc=False):

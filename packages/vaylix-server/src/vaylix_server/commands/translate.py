@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, cast
 
+from msgspec.structs import replace
+
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, error_reply
 from vaylix_storage import (
     Answer,
     AtomicResult,
+    Changes,
     CommandFailure,
     ExecResult,
     FailureCode,
@@ -18,6 +21,7 @@ from vaylix_storage import (
     Result,
     ScanPage,
     Sum,
+    Tag,
     reply_bytes,
 )
 from vaylix_storage import commands as log
@@ -57,7 +61,7 @@ def bounded(command: log.Command, reply_bytes_max: int) -> log.Command:
 
 def bounded_page(command: log.ReadPrefix, reply_bytes_max: int) -> log.ReadPrefix:
     """Return READ PREFIX so that its page ends where a reply must."""
-    return log.ReadPrefix(command.prefix, command.after, command.count, max(0, reply_bytes_max))
+    return replace(command, reply_bytes_max=max(0, reply_bytes_max))
 
 
 def readable_page(page: ScanPage, readable: KeyCover | None) -> ScanPage:
@@ -112,21 +116,28 @@ def reply_of(command: log.Command, result: Result) -> vtp.Reply:
 
 
 def _extension_reply(
-    command: log.Command, result: Sum | Items | ItemPage | AtomicResult
+    command: log.Command, result: Sum | Items | ItemPage | Changes | AtomicResult
 ) -> vtp.Reply:
     if isinstance(result, Sum):
         return vtp.Sum(result.value, result.ttl_ms)
+    if isinstance(result, Changes):
+        groups = [vtp.ItemGroup(digest, tuple(map(_item, each))) for digest, each in result.groups]
+        tag = _tag(result.tag)
+        return vtp.Changes(result.now_ms, result.gone, tuple(groups), result.has_more, tag)
     items = tuple(map(_item, result.items))
     if isinstance(result, Items):
         return vtp.Items(result.now_ms, items)
     if isinstance(result, ItemPage):
-        tag = None if result.tag is None else vtp.Tag(result.tag.revision, result.tag.count)
-        return vtp.ItemPage(result.now_ms, items, result.has_more, tag)
+        return vtp.ItemPage(result.now_ms, items, result.has_more, _tag(result.tag))
     assert isinstance(command, log.Atomic)
     results = tuple(map(reply_of, command.commands, result.results))
     return vtp.AtomicResult(
         result.now_ms, result.succeeded, result.revision, results, items, result.is_repeat
     )
+
+
+def _tag(tag: Tag | None) -> vtp.Tag | None:
+    return None if tag is None else vtp.Tag(tag.revision, tag.count)
 
 
 def _item(item: Item) -> vtp.Item:

@@ -92,4 +92,4 @@ class ConfirmedReads:
 def _is_linearizable(command: object) -> bool:
     if isinstance(command, vtp.Atomic):
         return command.reads_only
-    return isinstance(command, (vtp.Read, vtp.ReadPrefix))
+    return isinstance(command, (vtp.Read, vtp.ReadPrefix, vtp.ReadChanges))

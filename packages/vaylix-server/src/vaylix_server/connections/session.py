@@ -56,6 +56,7 @@ from vaylix_server.connections.replies import ReplyQueue
 from vaylix_server.connections.sender import Sender
 from vaylix_server.status.clients import ClientStatus
 from vaylix_server.wire_protocols import Answer, Pause, RequestRun
+from vaylix_storage.commands import ReadPrefix
 
 if TYPE_CHECKING:
     import asyncio
@@ -399,7 +400,9 @@ class Session:
                 self._act(request, self._dispatcher.refuse(request, confirmation), now_ms)
                 return
             now_ms = confirmation
-        if (kind is vtp.Wait or kind is vtp.ReadPrefix) and self._postpones(request):
+        if (
+            kind is vtp.Wait or kind is vtp.ReadPrefix or kind is vtp.ReadChanges
+        ) and self._postpones(request):
             self._pending.append(request)
         else:
             self._act(request, self._dispatcher.handle(request), now_ms)
@@ -515,7 +518,7 @@ class Session:
 
     def _read(self, request: Request, action: Read, now_ms: int) -> None:
         # In a run with writes it would be forwarded, and need the index of the leader.
-        is_apart = self._caller.is_served and isinstance(request.command, vtp.ReadPrefix)
+        is_apart = self._caller.is_served and isinstance(action.command, ReadPrefix)
         if is_apart:
             self._close_run()
         self._data_path.read(request.request_id, action, now_ms)
@@ -563,9 +566,9 @@ class Session:
         command = request.command
         if isinstance(command, vtp.Wait) and self.replies.waiting:
             self._hold(Hold.IN_FLIGHT)
-        elif isinstance(command, vtp.ReadPrefix) and self._prefix_turns.postpones(
-            command.prefix, partial(self._release, Hold.PREFIX)
-        ):
+        elif isinstance(
+            command, (vtp.ReadPrefix, vtp.ReadChanges)
+        ) and self._prefix_turns.postpones(command.prefix, partial(self._release, Hold.PREFIX)):
             self._hold(Hold.PREFIX)
         return self._is_held
 

@@ -135,6 +135,12 @@ COMMANDS: Final[Records] = {
         handle=prefixes.read,
         with_engine=engine.refuse_prefix,
     ),
+    vtp.ReadChanges: data(
+        log.ReadPrefix,
+        lambda c: log.ReadPrefix(c.prefix, known=c.known),
+        handle=prefixes.read,
+        with_engine=engine.refuse_prefix,
+    ),
     vtp.Exists: data(log.Exists, lambda c: log.Exists(c.key)),
     vtp.Ttl: data(log.Ttl, lambda c: log.Ttl(c.key)),
     vtp.Scan: data(log.Scan, _scan, with_engine=engine.scan),

@@ -90,7 +90,7 @@ def serves(engine: Engine, extension: Opcode) -> bool:
     """Return whether HEALTH lists an extension."""
     if extension in _NEED_REVISIONS:
         return engine.path.stores_revisions
-    return extension is not Opcode.READ_PREFIX
+    return extension not in {Opcode.READ_PREFIX, Opcode.READ_CHANGES}
 
 
 def scan(caller: Caller, command: log.Command, _payload_bytes: int) -> Action:
