@@ -385,7 +385,7 @@ def test_a_call_that_waited_for_another_thread_has_the_rest_of_its_time(
         link: SocketLink,
         calls: Sequence[Call[object] | RawCommand],
         seconds: float | None,
-        latest: float = math.inf,
+        latest: float = float("inf"),
     ) -> list[Outcome]:
         left.append(seconds)
         return exchange_all(link, calls, seconds, latest)
