@@ -220,16 +220,7 @@ class _Shell:
             if self._transaction.skips(command):
                 self._skip(command)
                 return
-            if (
-                self._fence is not None
-                and not reads_only(command)
-                and not isinstance(command, Auth)
-            ):
-                reply = exchange_fenced(self._fence, command, self._connection.exchange_at_leader)
-            elif self._transaction.is_open:
-                reply = self._connection.exchange(command)
-            else:
-                reply = self._connection.exchange_at_leader(command)
+            reply = self._exchange(command)
             if self._transaction.on_reply(command, reply, self._fault(line)):
                 self._discard()
         except InvalidCallError as error:
@@ -244,6 +235,13 @@ class _Shell:
             self._report_loss(command, error)
         else:
             self._show(command, reply, line)
+
+    def _exchange(self, command: Command) -> Reply:
+        if self._fence is not None and not (reads_only(command) or isinstance(command, Auth)):
+            return exchange_fenced(self._fence, command, self._connection.exchange_at_leader)
+        if self._transaction.is_open:
+            return self._connection.exchange(command)
+        return self._connection.exchange_at_leader(command)
 
     def _is_confirmed(self, command: Command) -> bool:
         """At the prompt, ask before all keys are destroyed."""
