@@ -23,6 +23,7 @@ from vaylix_storage import (
     Sum,
     Tag,
     reply_bytes,
+    restricted_page,
 )
 from vaylix_storage import commands as log
 from vaylix_storage.operations import OPERATIONS, returns_data
@@ -64,8 +65,8 @@ def bounded_page(command: log.ReadPrefix, reply_bytes_max: int) -> log.ReadPrefi
     return replace(command, reply_bytes_max=max(0, reply_bytes_max))
 
 
-def readable_page(page: ScanPage, readable: KeyCover | None) -> ScanPage:
-    """Return a page without the keys that the user may not read.
+def readable_page(command: log.Scan, page: ScanPage, readable: KeyCover | None) -> ScanPage:
+    """Return a page whose keys and cursor show no key that the user may not read.
 
     A grant that covers the pattern of a SCAN is not enough: `?` and a second `*` are wildcards in
     that pattern, and plain characters in the grant.
@@ -73,20 +74,24 @@ def readable_page(page: ScanPage, readable: KeyCover | None) -> ScanPage:
     if readable is not None and readable.is_everything:
         return page
     keys = [key for key in page.keys if readable is not None and readable.has_all((key,))]
-    return ScanPage(page.cursor, keys)
+    return restricted_page(command, page, keys)
 
 
-def readable_part(result: Outcome, readable: KeyCover | None) -> Outcome:
-    """Return a result with `readable_page` applied to its pages."""
+def readable_part(command: log.Command, result: Outcome, readable: KeyCover | None) -> Outcome:
+    """Return the result of a command with `readable_page` applied to its pages."""
     if readable is not None and readable.is_everything:
         return result
-    if isinstance(result, ExecResult):
-        parts = [
-            readable_page(part, readable) if isinstance(part, ScanPage) else part
-            for part in result.results
-        ]
+    inner = command.command if isinstance(command, log.Bounded) else command
+    if isinstance(inner, log.Exec) and isinstance(result, ExecResult):
+        parts = list(result.results)
+        for index, queued in enumerate(inner.commands):
+            part = parts[index]
+            if isinstance(queued, log.Scan) and isinstance(part, ScanPage):
+                parts[index] = readable_page(queued, part, readable)
         return ExecResult(tuple(parts))
-    return readable_page(result, readable) if isinstance(result, ScanPage) else result
+    if isinstance(inner, log.Scan) and isinstance(result, ScanPage):
+        return readable_page(inner, result, readable)
+    return result
 
 
 def reply_of(command: log.Command, result: Result) -> vtp.Reply:

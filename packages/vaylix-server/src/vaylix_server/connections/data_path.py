@@ -173,7 +173,9 @@ class DataPath:
         result = self._keyspace.apply((command,), now_ms, want_results=True)[0]
         if action.watch is not None:
             action.watch(result)
-        replies.put_result(request_id, command, readable_part(result, self._caller.readable))
+        replies.put_result(
+            request_id, command, readable_part(command, result, self._caller.readable)
+        )
 
     def _answer(self, source: RunSource, first: int, span: Span, now_ms: int) -> None:
         """Answer reads; the span shrinks to those whose replies are enough for one write."""

@@ -159,7 +159,7 @@ class ReplyQueue:
         run.spell_out()
         source = run.source
         for position, command in enumerate(run.commands):
-            reply = self._reply_to(command, readable_part(results[position], run.readable))
+            reply = self._reply_to(command, readable_part(command, results[position], run.readable))
             if source is None:
                 self._put_out(self._codec.send_reply(run.request_ids[position], reply))
             else:

@@ -26,6 +26,7 @@ from vaylix_storage.keyspace._table import SHARD_BITS, SHARD_COUNT, Table
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
 
+    from vaylix_storage.commands import Scan
     from vaylix_storage.keyspace._expiry import ExpiryIndex
 
 __all__ = [
@@ -34,6 +35,7 @@ __all__ = [
     "cursor_at",
     "position_at",
     "postponed",
+    "restricted_page",
     "scan_page",
 ]
 
@@ -49,6 +51,8 @@ _SORT_SHIFT: Final = 3
 _SAME_POSITION_VISITS_MAX: Final = 2 * VISITS_MAX
 _SHARD_SHIFT: Final = POSITION_BITS - SHARD_BITS
 _CURSOR_MAX: Final = (1 << 53) - 1
+# Of the distance that a page has covered, a restricted cursor keeps so many leading bits.
+_DISTANCE_BITS: Final = 3
 
 
 def scan_page(
@@ -90,7 +94,7 @@ class _Page:
         self, pattern: bytes | None, count: int | None, now_ms: int, visits_max: int
     ) -> None:
         self._glob = None if pattern is None else Glob(pattern)
-        self._wanted = PAGE_KEYS_DEFAULT if count is None else min(max(count, 1), VISITS_MAX)
+        self._wanted = _wanted(count)
         self._now_ms = now_ms
         self._visits_max = visits_max
         self.found: list[bytes] = []
@@ -121,6 +125,27 @@ class _Page:
             return True
         self.visits += len(key) >> self._glob.cost_shift
         return self._glob.matches(key)
+
+
+def _wanted(count: int | None) -> int:
+    return PAGE_KEYS_DEFAULT if count is None else min(max(count, 1), VISITS_MAX)
+
+
+def restricted_page(command: Scan, page: ScanPage, keys: list[bytes]) -> ScanPage:
+    """Return a page with only these of its keys, and a cursor that names no other key.
+
+    The usual cursor is the position of the next key, and so its checksum. This one lies directly
+    behind the last of `keys`; without any, it is rounded down.
+    """
+    # A full page does not tell whether any key follows.
+    if page.cursor == 0 and len(keys) < _wanted(command.count):
+        return ScanPage(0, keys)
+    if keys:
+        end = max([position_of(key) for key in keys]) + 1
+        return ScanPage(0 if end >> POSITION_BITS else cursor_at(end), keys)
+    end = position_at(page.cursor)
+    hidden_bits = max(0, (end - position_at(command.cursor)).bit_length() - _DISTANCE_BITS)
+    return ScanPage(cursor_at(end >> hidden_bits << hidden_bits), keys)
 
 
 def postponed(cursor: int) -> ScanPage:

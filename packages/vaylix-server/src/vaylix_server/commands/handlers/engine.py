@@ -108,6 +108,6 @@ def scan(caller: Caller, command: log.Command, _payload_bytes: int) -> Action:
         page = await engine.scan(command)
         if isinstance(page, ErrorReply):
             return page
-        return reply_of(command, readable_page(page, readable))
+        return reply_of(command, readable_page(command, page, readable))
 
     return Start(lambda answer: services.tasks.start(fetch(), answer))
