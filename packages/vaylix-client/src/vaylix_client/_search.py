@@ -18,6 +18,7 @@ from vaylix_client._route import concerns_one_node
 from vaylix_client._steps import Pause
 from vaylix_client._wire import dial_error, is_dial_timeout
 from vaylix_client.errors import AuthenticationError
+from vaylix_protocol import ErrorCode
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -73,6 +74,7 @@ class Search:
         self._seconds = max(0.001, min(route.connect_seconds, deadline - now()))
         self._deadline = now() + self._seconds
         self._is_time_enough = True
+        self._is_refused_for_load = False
         # What the caller raises when no step is left.
         self.failure: ClientError = route.no_leader()
 
@@ -82,6 +84,9 @@ class Search:
         for step in self._at_one_host() if is_single else self._in_cluster(left_address):
             # At each step, since another connection may have been refused meanwhile.
             self._route.logins.check(self._login, self._now(), is_background=is_background)
+            if is_background and isinstance(step, Pause) and self._is_refused_for_load:
+                # The task may have another connection to fall back on.
+                return
             yield step
 
     def on_failure(self, error: ClientError) -> None:
@@ -93,7 +98,9 @@ class Search:
                 raise error
         elif not concerns_one_node(error):
             raise error
-        elif self._is_time_enough:
+        elif error.code == ErrorCode.CONNECTION_SLOTS_CLOSED.code:
+            self.failure, self._is_refused_for_load = error, True
+        elif self._is_time_enough and not self._is_refused_for_load:
             self.failure = error
 
     def on_success(self) -> None:

@@ -202,7 +202,9 @@ class Pool(AsyncCommands):
         self._lent.discard(client)
         is_usable = not client.is_closed and client.has_configured_identity
         if is_ours and is_usable and not self._is_closed:
-            self._idle.append((client, time.monotonic()))
+            # Lent last without a connection: the server may refuse new ones while open ones work.
+            keep = self._idle.append if client.is_connected else self._idle.appendleft
+            keep((client, time.monotonic()))
         else:
             # The next borrower must not get another identity, nor a client that is closed.
             await client.close()

@@ -206,12 +206,14 @@ class Client(ClientState[SocketLink], BlockingCommands):
     def close(self) -> None:
         """Close the connection, after the call that another thread may have on it."""
         check_fork()
-        self._is_closed = True
-        self._lock_keeper.close()
-        self._watch_connections.close()
-        self._exclusively(
-            lambda _: self._drop("connection closed by this client"), waits_forever=True
-        )
+        try:
+            self._lock_keeper.close()
+        finally:
+            self._is_closed = True
+            self._watch_connections.close()
+            self._exclusively(
+                lambda _: self._drop("connection closed by this client"), waits_forever=True
+            )
 
     def after_fork(self) -> None:
         """Leave the connection to the parent. Called in a child process."""

@@ -70,11 +70,12 @@ class Pool(BlockingCommands):
     def close(self) -> None:
         """Close idle connections now and the ones that are lent when they come back."""
         check_fork()
-        self._is_closed = True
-        self._lock_keeper.close()
-        self._watch_connections.close()
-        while (client := self._pop_idle()) is not None:
-            client.close()
+        try:
+            self._lock_keeper.close()
+        finally:
+            self._is_closed = True
+            self._watch_connections.close()
+            self._close_idle()
 
     def after_fork(self) -> None:
         """Forget what other threads of the parent have borrowed. Called in a child process."""
@@ -149,7 +150,15 @@ class Pool(BlockingCommands):
         if client.is_closed or not client.has_configured_identity:
             client.close()
             return
-        self._idle.append(client)
+        if client.is_connected:
+            self._idle.append(client)
+        else:
+            # Lent last: the server may refuse new connections while the open ones work.
+            self._idle.appendleft(client)
         # Asked only now: another thread may be closing the pool.
         if self._is_closed:
-            self.close()
+            self._close_idle()
+
+    def _close_idle(self) -> None:
+        while (client := self._pop_idle()) is not None:
+            client.close()
