@@ -152,3 +152,11 @@ def test_tls_is_asked_for_and_comes_from_the_url(tmp_path):
 @pytest.mark.parametrize("words", [[], ["--url=http://x"], ["--url=vaylix://x", "--addr=x:1"]])
 def test_the_server_is_named_once(words):
     assert bench(*words).exit_code == 2
+
+
+def test_a_url_that_asks_for_tls_sends_no_password_in_clear():
+    with toy_server_thread() as server:
+        result = bench(f"--url={server.url}?tls=true&x=y")
+        assert result.exit_code != 0
+        assert "warning: the URL parameter 'x' is ignored" in result.stderr
+        assert server.received == []

@@ -294,3 +294,10 @@ def test_a_server_that_never_answers_the_hello_is_given_up(
         result = CliRunner().invoke(main, ["--port", str(port)], input="")
     assert result.exit_code == 1
     assert "not connected within" in result.stderr
+
+
+def test_a_url_that_asks_for_tls_sends_no_password_in_clear(server: ToyServer) -> None:
+    result = CliRunner().invoke(main, ["--url", f"{server.url}?sslmode=require&x=y", "ping"])
+    assert result.exit_code == 3
+    assert "warning: the URL parameter 'x' is ignored" in result.stderr
+    assert server.received == []

@@ -4,6 +4,7 @@ from traceback import format_exception
 
 import pytest
 
+from vaylix_client import blocking
 from vaylix_client._settings import ConnectOptions, resolve
 from vaylix_client.errors import ConfigurationError
 from vaylix_client.url import parse_url
@@ -43,8 +44,7 @@ def test_the_query_is_form_decoded_and_unknown_keys_are_ignored() -> None:
     assert parse_url("vaylix://db?output=JSON&output=table&output=plain").output == "table"
 
 
-def test_the_first_ssl_counts_but_any_auth_and_compression() -> None:
-    assert not parse_url("vaylix://db?ssl=False&ssl=true").tls
+def test_of_repeated_parameters_tls_no_auth_and_no_compression_win() -> None:
     assert parse_url("vaylix://db?ssl=true&ssl=false").tls
     url = parse_url("vaylix://db?auth=TRUE&auth=False&compression=zstd&compression=NONE")
     assert not url.authenticate
@@ -53,6 +53,38 @@ def test_the_first_ssl_counts_but_any_auth_and_compression() -> None:
     values = ("none", "None", "NONE", "zstd", "no", "")
     found = [parse_url(f"vaylix://db?compression={value}").compression for value in values]
     assert found == [False, False, False, True, True, True]
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        *("tls=true", "tls=1", "tls", "SSL=true", "sslmode=require", "sslmode=verify-full"),
+        *("useSSL=true", "ssl-mode=REQUIRED", "secure=yes", "encrypt=true", "tlsCAFile=/ca.pem"),
+        "auth=true&amp;ssl=true",
+    ],
+)
+def test_a_request_for_tls_in_the_spelling_of_another_product_gets_tls(query: str) -> None:
+    with pytest.warns(UserWarning, match="only turns TLS on.*write ssl=true"):
+        assert resolve(f"vaylix://db?{query}", {}).tls is not None
+
+
+@pytest.mark.parametrize("query", ["ssl=false&tls=true", "ssl=False&ssl=true", "tls&ssl=false"])
+def test_a_url_that_both_refuses_and_asks_for_tls_is_an_error(query: str) -> None:
+    with pytest.raises(ConfigurationError, match="ssl=false, and asks for TLS"):
+        parse_url(f"vaylix://db?{query}")
+
+
+@pytest.mark.parametrize(
+    "query",
+    ["password=hunter2", "tls=false", "sslmode=disable", "lossless=1", "compression=hunter2"],
+)
+def test_any_other_unknown_parameter_gets_a_warning_without_its_value(query: str) -> None:
+    name = query.partition("=")[0]
+    with pytest.warns(UserWarning, match=f"'{name}' is ignored") as caught:
+        blocking.Pool(f"vaylix://db?{query}").close()
+    assert [each.filename for each in caught] == [__file__]
+    assert "hunter2" not in str(caught[0].message)
+    assert not parse_url(f"vaylix://db?{query}").tls
 
 
 @pytest.mark.parametrize("name", ["ssl", "auth"])

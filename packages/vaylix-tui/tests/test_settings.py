@@ -121,3 +121,10 @@ def test_a_server_is_named_as_in_the_shell(tmp_path):
         settings(port=1, data_dir="d")
     with pytest.raises(ConfigurationError, match="port"):
         settings("db1:http")
+
+
+def test_all_nodes_get_tls_if_one_url_asks_for_it(tmp_path):
+    urls = ["vaylix://db1?x=y", "vaylix://db2?tls=true"]
+    settings = resolve(urls, {}, lambda: contexts_with(tmp_path))
+    assert settings.options["ssl"]
+    assert "'x' is ignored" in settings.warnings[0]

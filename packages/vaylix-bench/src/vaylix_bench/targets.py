@@ -29,9 +29,12 @@ def vaylix_target(given: dict[str, Any]) -> Target:
         raise click.UsageError("name the server with either --addr or --url")
     if given["url"] is not None:
         try:
-            return _of_url(parse_url(given["url"]), given)
+            url = parse_url(given["url"])
         except ConfigurationError as error:
             raise click.UsageError(f"--url: {error.message}") from None
+        for text in url.warnings:
+            click.echo(f"warning: {text}", err=True)
+        return _of_url(url, given)
     host, _, port = given["addr"].rpartition(":")
     if not host or not port.isdecimal():
         raise click.UsageError(f"--addr {given['addr']} is not HOST:PORT")

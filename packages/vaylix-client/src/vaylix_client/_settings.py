@@ -1,8 +1,9 @@
-"""Settings of a client: options of the caller and the URL, merged into one checked value. Pure."""
+"""Settings of a client: options of the caller and the URL, merged into one checked value."""
 
 from __future__ import annotations
 
 import ssl as ssl_module
+import warnings
 from dataclasses import dataclass, field
 from ipaddress import ip_address
 from typing import TYPE_CHECKING, TypedDict
@@ -137,7 +138,11 @@ def _check_seconds(name: str, seconds: float, otherwise: str = "") -> None:
 
 def resolve(url: str | None, options: ConnectOptions) -> Settings:
     """Merge a URL with options. Raise `ConfigurationError` when they make no sense together."""
-    return merge(ConnectionUrl() if url is None else parse_url(url), options, from_url=bool(url))
+    parsed = ConnectionUrl() if url is None else parse_url(url)
+    for text in parsed.warnings:
+        # Shown at the line that calls `connect` or makes the pool.
+        warnings.warn(text, stacklevel=3)
+    return merge(parsed, options, from_url=bool(url))
 
 
 def merge(parsed: ConnectionUrl, options: ConnectOptions, *, from_url: bool) -> Settings:

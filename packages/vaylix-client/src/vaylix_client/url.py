@@ -4,7 +4,9 @@
 
 User and password are percent-decoded, and a password that is written but empty (`user:@host`) is
 an empty password. `ssl` and `auth` take nothing but true and false, since `ssl=yes` would else
-connect in clear. Path and fragment are ignored, and so are unknown query keys.
+connect in clear. For the same reason the spellings of other products, such as `tls=true` and
+`sslmode=require`, turn TLS on. Path and fragment are ignored. Any other unknown parameter is
+ignored with a warning.
 
 A password with an unencoded `/`, `?` or `#` ends the host too early. So no message shows any part
 of a URL before its query, and neither does the text of an exception from `urllib`.
@@ -28,6 +30,15 @@ DEFAULT_HOST = "127.0.0.1"
 DEFAULT_PORT = 9173
 _OUTPUTS = ("plain", "table", "json", "jsonl", "raw")
 _FILES = ("ca_cert", "client_cert", "client_key")
+_KNOWN = ("ssl", "auth", *_FILES, "compression", "output")
+_CHOICES = {"compression": ("none", "zstd"), "output": _OUTPUTS}
+# In lower case: tls, sslmode, useSSL, tlsCAFile, encrypt. `amp;` is left by an escaped ampersand.
+_ABOUT_TLS = re.compile(
+    r"(amp;)?((use|require|enable|force)?[-_]?(ssl|m?tls).*|secure|encrypt(ed|ion)?|ca[-_]?cert)"
+)
+_NOT_REQUIRED = frozenset(
+    {"false", "0", "no", "off", "none", "disable", "disabled", "allow", "prefer", "preferred"}
+)
 _ENCODE = "percent-encode special characters of user and password, such as %2F for / and %23 for #"
 _HOSTS = re.compile(r"[^/?#]*//(?:[^/?#]*@)?([^/?#]*)")
 # Around a URL that was saved in a file.
@@ -54,13 +65,15 @@ class ConnectionUrl:
     other_hosts: tuple[tuple[str, int], ...] = ()
     # `compression=zstd`: also for a server on this machine.
     compresses_locally: bool = False
+    # About parameters that are ignored or spelled otherwise, for the caller to show.
+    warnings: tuple[str, ...] = field(default=(), compare=False)
 
 
 def parse_url(text: str) -> ConnectionUrl:
     """Read a URL.
 
-    Raise `ConfigurationError`: CLI-003 for what is no URL, CLI-008 for another scheme and for a
-    switch that is neither true nor false.
+    Raise `ConfigurationError`: CLI-003 for what is no URL, CLI-008 for another scheme, for a
+    switch that is neither true nor false, and for `ssl=false` beside a request for TLS.
     """
     try:
         first_url, others = _separate_hosts(text.strip(_AROUND))
@@ -91,7 +104,7 @@ def parse_url(text: str) -> ConnectionUrl:
         port=DEFAULT_PORT if port is None else port,
         user=user or None,
         password=password,
-        tls=_switches(query, "ssl")[:1] == [True],
+        tls=_has_tls(query),
         ca_cert=_first(query, "ca_cert", "") or None,
         client_cert=_first(query, "client_cert", "") or None,
         client_key=_first(query, "client_key", "") or None,
@@ -101,7 +114,37 @@ def parse_url(text: str) -> ConnectionUrl:
         socket_path=socket_path,
         other_hosts=other_hosts,
         compresses_locally=any(k == "compression" and v.lower() == "zstd" for k, v in query),
+        warnings=tuple(dict.fromkeys(filter(None, (_warning(k, v) for k, v in query)))),
     )
+
+
+def _has_tls(query: list[tuple[str, str]]) -> bool:
+    switches = _switches(query, "ssl")
+    asking = [key for key, value in query if _asks_for_tls(key, value)]
+    if asking and switches[:1] == [False]:
+        raise configuration_error(
+            f"the URL says ssl=false, and asks for TLS with {asking[0]!r}; leave one of them out"
+        )
+    return bool(asking)
+
+
+def _asks_for_tls(key: str, value: str) -> bool:
+    is_about_tls = key not in _FILES and _ABOUT_TLS.fullmatch(key.strip().lower()) is not None
+    return is_about_tls and value.lower() not in _NOT_REQUIRED
+
+
+def _warning(key: str, value: str) -> str | None:
+    """Say what is wrong with a parameter. Its value is not shown, since it may be a password."""
+    if key not in _KNOWN:
+        if _asks_for_tls(key, value):
+            return (
+                f"the URL parameter {key!r} only turns TLS on, with a verified certificate; "
+                "write ssl=true, and ca_cert, client_cert and client_key for files"
+            )
+        return f"the URL parameter {key!r} is ignored; known are {', '.join(_KNOWN)}"
+    if key in _CHOICES and (value if key == "output" else value.lower()) not in _CHOICES[key]:
+        return f"the URL parameter {key!r} is ignored; its values are {', '.join(_CHOICES[key])}"
+    return None
 
 
 def _separate_hosts(text: str) -> tuple[str, list[str]]:

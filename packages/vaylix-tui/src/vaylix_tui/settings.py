@@ -45,6 +45,8 @@ class ConsoleSettings:
     is_ascii: bool = False
     is_named: bool = True
     """Whether the user chose `name`. If not, the name of the cluster replaces it once known."""
+    warnings: tuple[str, ...] = ()
+    """About the URLs."""
 
 
 def resolve(  # noqa: PLR0913 - one for each flag
@@ -85,7 +87,7 @@ def resolve(  # noqa: PLR0913 - one for each flag
         user=(name or _DEFAULT_USER) if sends_login else None,
         password=password,
         is_default_password=is_default_password,
-        options=_options(first),
+        options=_options(next((url for url in urls if url.tls), first)),
         places=dict(places or {}),
         # The other members would require a login.
         finds_members=finds_members and (sends_login or not is_local),
@@ -93,6 +95,7 @@ def resolve(  # noqa: PLR0913 - one for each flag
         is_read_only=context is not None and context.read_only,
         is_ascii=is_ascii,
         is_named=context is not None,
+        warnings=tuple(dict.fromkeys(text for url in urls for text in url.warnings)),
     )
 
 
