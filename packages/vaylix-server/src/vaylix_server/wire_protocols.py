@@ -67,7 +67,7 @@ class RequestRun(msgspec.Struct, frozen=True, gc=False):
     commands: bytes
     count: int
     source: RunSource
-    # For the server, when it has taken a part: index and offset of the next command.
+    # Ignored: the server keeps its own position in a run.
     first: int = 0
     offset: int = 0
 

@@ -11,7 +11,7 @@ from vaylix_protocol import GUARDS_MAX
 from vaylix_server.access import Permission
 from vaylix_server.connections.flow_control import VALUE_WEIGHT, WEIGHT_BYTES
 from vaylix_storage import encoded
-from vaylix_storage.commands import Atomic
+from vaylix_storage.commands import Atomic, Exists, Get, MGet, Ttl
 from vaylix_storage.operations import OPERATIONS
 
 if TYPE_CHECKING:
@@ -20,12 +20,12 @@ if TYPE_CHECKING:
     from vaylix_server.access import KeyCover, Rights
     from vaylix_server.commands.audited import RequestAudit
     from vaylix_server.commands.caller import Caller
-    from vaylix_server.wire_protocols import RequestRun
+    from vaylix_server.write.run_cursor import RunCursor
     from vaylix_storage import Keyspace
 
     _SingleRead = Callable[[bytes, Keyspace, int], tuple[int, bytes] | None]
 
-__all__ = ["NativeAdmission"]
+__all__ = ["NativeAdmission", "may_be_single_read"]
 
 # With smaller frames any reply may be too large, and only the dispatcher's path deals with that.
 _REPLY_BYTES_MIN: Final = 4096
@@ -34,6 +34,9 @@ _WRITES: Final[int] = encoded.WRITES
 _TRANSACTIONS: Final[int] = encoded.TRANSACTIONS
 _LINEARIZABLE_READS: Final[int] = encoded.LINEARIZABLE_READS
 _NEEDS_REVISIONS: Final[int] = encoded.NEEDS_REVISIONS
+# By tag, whether `execute_single_read` may take a command.
+_READ_TAGS: Final = {kind.__struct_config__.tag for kind in (Get, Exists, MGet, Ttl)}
+_IS_READ: Final[bytes] = bytes(tag in _READ_TAGS for tag in range(256))
 
 
 class NativeAdmission:
@@ -66,7 +69,7 @@ class NativeAdmission:
         is_confirmed_later = caller.reads_at_leader or caller.is_served
         self._confirms_reads = self._services.cluster is not None and not is_confirmed_later
 
-    def take(self, run: RequestRun, weight_max: int, *, reads_apart: bool) -> encoded.Span | None:
+    def take(self, run: RunCursor, weight_max: int, *, reads_apart: bool) -> encoded.Span | None:
         """Return the next commands that pass, None if the first does not; see `Admission.take`."""
         if not self._is_open() or (self._audit is not None and not self._audit.accepts_runs):
             return None
@@ -82,7 +85,7 @@ class NativeAdmission:
         return span
 
     def execute_single_read(
-        self, run: RequestRun, keyspace: Keyspace, now_ms: int
+        self, run: RunCursor, keyspace: Keyspace, now_ms: int
     ) -> tuple[int, bytes] | None:
         """Return tag and result if a whole run is one read; see `Admission.execute_single_read`."""
         execute = self._execute_single_read if self._is_open() else None
@@ -131,6 +134,11 @@ class NativeAdmission:
             weight_bytes=WEIGHT_BYTES,
         )
         self._take, self._execute_single_read = admission.take, admission.execute_single_read
+
+
+def may_be_single_read(run: RunCursor) -> bool:
+    """Return whether `execute_single_read` is worth its call; the second byte is the tag."""
+    return run.count == 1 and len(run.commands) > 1 and _IS_READ[run.commands[1]] != 0
 
 
 def _cover(keys: KeyCover | None) -> encoded.Cover | None:

@@ -23,6 +23,7 @@ from vaylix_server.connections.checked_requests import (
     is_request_id,
 )
 from vaylix_server.wire_protocols import Answer, NamedRequest, Pause, RequestRun
+from vaylix_server.write.run_cursor import RunCursor
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -34,6 +35,8 @@ if TYPE_CHECKING:
 
 __all__ = ["CheckedCodec"]
 
+# Compiled code need not look up a name that is final.
+_REQUEST_RUN: Final[type[RequestRun]] = RequestRun
 _NEGOTIATION: Final = vtp.Negotiation(
     vtp.Compression.NONE, vtp.Capabilities.NONE, vtp.FRAME_BYTES_MAX
 )
@@ -97,7 +100,7 @@ class CheckedCodec:
         except Exception as error:  # noqa: BLE001 - as above.
             self.fail(error)
 
-    def receive_data(self, data: bytes) -> Sequence[CodecEvent | vtp.ClientHello]:
+    def receive_data(self, data: bytes) -> Sequence[object]:
         """Return the events that `data` completes; the first input stands for a hello, too."""
         if self._has_ended:
             return [ConnectionClosed()]
@@ -114,7 +117,7 @@ class CheckedCodec:
         self._has_said_hello = True
         return [_HELLO, *events]
 
-    def receive_eof(self) -> Sequence[CodecEvent]:
+    def receive_eof(self) -> Sequence[object]:
         """See `Codec`."""
         if self._has_ended:
             return [ConnectionClosed()]
@@ -173,11 +176,13 @@ class CheckedCodec:
         if self._empty_call_count > self._empty_calls_max and self.has_more:
             raise RuntimeError("has_more stays set, but no input is decoded")
 
-    def _checked(self, events: Sequence[object]) -> list[CodecEvent]:
-        checked: list[CodecEvent] = []
+    def _checked(self, events: Sequence[object]) -> list[object]:
+        checked: list[object] = []
         try:
-            for event in events:
-                if type(event) is RequestRun:
+            # Compiled code needs no iterator for a list.
+            listed: list[object] = events if isinstance(events, list) else list(events)
+            for event in listed:
+                if type(event) is _REQUEST_RUN:
                     checked.append(self._checked_run(event))
                 else:
                     checked.append(self._checked_event(event))
@@ -185,13 +190,13 @@ class CheckedCodec:
             checked.append(self._close_after(error))
         return checked
 
-    def _checked_run(self, run: RequestRun) -> RequestRun:
+    def _checked_run(self, run: RequestRun) -> RunCursor:
         commands: object = run.commands
         count: object = run.count
         if type(commands) is not bytes or type(count) is not int or not 0 < count <= len(commands):
             raise TypeError("a RequestRun needs bytes, and the number of the commands in them")
         self._caller.last_name = None
-        return RequestRun(commands, count, _CheckedSource(run.source, self))
+        return _CheckedCursor(commands, count, run.source, self)
 
     def _checked_event(self, event: object) -> CodecEvent:
         if type(event) is Answer:
@@ -207,10 +212,10 @@ class CheckedCodec:
         self._caller.last_name = request.name if isinstance(request, NamedRequest) else None
         return request
 
-    def _prepare(self, pause: Pause, resume: Callable[[Sequence[CodecEvent]], None]) -> None:
+    def _prepare(self, pause: Pause, resume: Callable[[Sequence[object]], None]) -> None:
         self._client.when_current(partial(self._begin, pause, [resume]))
 
-    def _begin(self, pause: Pause, unused: list[Callable[[Sequence[CodecEvent]], None]]) -> None:
+    def _begin(self, pause: Pause, unused: list[Callable[[Sequence[object]], None]]) -> None:
         try:
             pause.begin(partial(self._resume, unused))
         except Exception as error:  # noqa: BLE001 - as above.
@@ -220,7 +225,7 @@ class CheckedCodec:
                 self.fail(error)
 
     def _resume(
-        self, unused: list[Callable[[Sequence[CodecEvent]], None]], events: Sequence[CodecEvent]
+        self, unused: list[Callable[[Sequence[object]], None]], events: Sequence[CodecEvent]
     ) -> None:
         if not unused:
             self.fail(RuntimeError("a Pause was ended twice"))
@@ -231,20 +236,20 @@ class CheckedCodec:
             resume(self._checked(events))
 
 
-class _CheckedSource:
+class _CheckedCursor(RunCursor):
     """The same for the source of a `RequestRun`."""
 
-    __slots__ = ("_codec", "_source")
+    __slots__ = ("_codec",)
 
-    def __init__(self, source: RunSource, codec: CheckedCodec) -> None:
-        self._source = source
+    def __init__(self, commands: bytes, count: int, source: RunSource, codec: CheckedCodec) -> None:
+        super().__init__(commands, count, source)
         self._codec = codec
 
     def send_results(self, first: int, results: bytes) -> bytes:
         if self._codec.is_muted:
             raise _cannot_reply()
         try:
-            return _bytes(self._source.send_results(first, results))
+            return _bytes(self.source.send_results(first, results))
         except Exception as error:  # noqa: BLE001 - a plugin may fail in any way.
             raise self._codec.mute(error) from None
 
@@ -252,13 +257,13 @@ class _CheckedSource:
         if self._codec.is_muted:
             raise _cannot_reply()
         try:
-            return _bytes(self._source.send_reply(index, reply))
+            return _bytes(self.source.send_reply(index, reply))
         except Exception as error:  # noqa: BLE001 - as above.
             raise self._codec.mute(error) from None
 
     def requests(self, index: int) -> Sequence[Request]:
         try:
-            return [checked_request(request) for request in self._source.requests(index)]
+            return [checked_request(request) for request in self.source.requests(index)]
         except Exception as error:  # noqa: BLE001 - as above.
             self._codec.fail(error)
             raise _cannot_reply() from None
@@ -266,7 +271,7 @@ class _CheckedSource:
     def request_ids(self, first: int, count: int) -> Sequence[tuple[bytes, str]]:
         """Return one pair for each command in any case: what was carried out is audited."""
         try:
-            return _checked_ids(self._source.request_ids(first, count), count)
+            return _checked_ids(self.source.request_ids(first, count), count)
         except Exception as error:  # noqa: BLE001 - as above.
             self._codec.fail(error)
             return [(NO_ID, checked_name(None))] * count

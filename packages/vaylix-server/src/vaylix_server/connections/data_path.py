@@ -6,11 +6,11 @@ actions of the dispatcher.
 
 from __future__ import annotations
 
-from time import monotonic
-from typing import TYPE_CHECKING
+import time
+from typing import TYPE_CHECKING, Final
 
 from vaylix_server.commands.translate import bounded, bounded_page, readable_part
-from vaylix_server.connections.admission import NativeAdmission
+from vaylix_server.connections.admission import NativeAdmission, may_be_single_read
 from vaylix_server.connections.flow_control import (
     KEPT_WEIGHT_BYTES,
     OUT_BYTES_MAX,
@@ -19,7 +19,6 @@ from vaylix_server.connections.flow_control import (
     command_weight,
 )
 from vaylix_server.connections.large_values import LARGE_BYTES, answer_large_gets
-from vaylix_server.wire_protocols import RequestRun
 from vaylix_server.write.not_executed import OUT_OF_MEMORY
 from vaylix_server.write.read_gate import ReadGate
 from vaylix_server.write.run import KINDS, Run
@@ -35,11 +34,14 @@ if TYPE_CHECKING:
     from vaylix_server.connections.latency import Latency
     from vaylix_server.connections.replies import ReplyQueue
     from vaylix_server.state.machine import Outcome
-    from vaylix_server.wire_protocols import RunSource
     from vaylix_server.write.run import RunOwner
+    from vaylix_server.write.run_cursor import RunCursor
     from vaylix_storage.encoded import Span
 
 __all__ = ["DataPath", "first_as_requests"]
+
+# Compiled code need not look up a name that is final.
+_monotonic: Final = time.monotonic
 
 
 class DataPath:
@@ -87,28 +89,26 @@ class DataPath:
         """Drop the owner, since the garbage collector seldom finds the cycle."""
         self._owner = None
 
-    def admit(self, requests: RequestRun) -> Span | None:
+    def admit(self, requests: RunCursor) -> Span | None:
         """Return the next commands for `serve`; None if the first is one for the dispatcher."""
         # The last command may exceed the limit, as any other request may.
         capacity = max(1, SESSION_WEIGHT_MAX - self._replies.weight)
         return self._admission.take(requests, capacity, reads_apart=not self._must_wait())
 
-    def serve(
-        self, requests: RequestRun, span: Span, now_ms: int, started: float
-    ) -> RequestRun | None:
-        """Answer admitted commands, or make a run of them; return those that are left."""
+    def serve(self, requests: RunCursor, span: Span, now_ms: int, started: float) -> bool:
+        """Answer admitted commands, or make a run of them; return whether others are left."""
         assert self.run is None
-        metrics, source, first = self._metrics, requests.source, requests.first
+        metrics, first = self._metrics, requests.first
         write_count = span.write_count
         if write_count or self._must_wait():
             count = span.count
-            self._open_run(started).hold(span, count, write_count, source, first)
+            self._open_run(started).hold(span, count, write_count, requests, first)
             self._charge(max(span.weight, len(requests.commands) // KEPT_WEIGHT_BYTES))
             metrics.reads_behind_writes += count - write_count
             self.last_kind = KINDS[span.last_tag]
         else:
             self._note_reader()
-            self._answer(source, first, span, now_ms)
+            self._answer(requests, first, span, now_ms)
             count = span.count
             metrics.fast_path_reads += count
             self.last_kind = self._latency.kind = KINDS[span.last_tag]
@@ -120,24 +120,27 @@ class DataPath:
             # MULTI and the queued commands count as answered at once.
             self._latency.kind = Exec
         if first + count >= requests.count:
-            return None
-        return RequestRun(requests.commands, requests.count, source, first + count, span.end)
+            return False
+        requests.first, requests.offset = first + count, span.end
+        return True
 
-    def answer_single_read(self, requests: RequestRun, turn: float) -> bool:
+    def answer_single_read(self, requests: RunCursor, turn: float) -> bool:
         """Do `admit` and `serve` for a new run of one read, or nothing: then return False.
 
         Without a pipeline their many calls into native modules cost a tenth of the rate.
         """
+        if not may_be_single_read(requests):
+            return False
         if self.audit is not None or self._was_large or self._must_wait():
             return False
-        started, now_ms = monotonic(), self._write_path.read_time_in(turn)
+        started, now_ms = _monotonic(), self._write_path.read_time_in(turn)
         self._caller.refresh_rights()
         try:
             answer = self._admission.execute_single_read(requests, self._keyspace, now_ms)
             if answer is None:
                 return False
             tag, results = answer
-            frame = requests.source.send_results(0, results)
+            frame = requests.send_results(0, results)
         except Exception:  # noqa: BLE001 - a read can be repeated, and `serve` reports the error.
             return False
         self._note_reader()
@@ -177,7 +180,7 @@ class DataPath:
             request_id, command, readable_part(command, result, self._caller.readable)
         )
 
-    def _answer(self, source: RunSource, first: int, span: Span, now_ms: int) -> None:
+    def _answer(self, source: RunCursor, first: int, span: Span, now_ms: int) -> None:
         """Answer reads; the span shrinks to those whose replies are enough for one write."""
         keyspace, replies = self._keyspace, self._replies
         if self._was_large and answer_large_gets(keyspace, replies, source, first, span, now_ms):
@@ -218,10 +221,10 @@ class DataPath:
         self._replies.weight += weight
 
 
-def first_as_requests(run: RequestRun) -> list[object]:
+def first_as_requests(run: RunCursor) -> list[object]:
     """Return the next command of a run as requests for the dispatcher, then the rest of the run."""
-    events: list[object] = list(run.source.requests(run.first))
+    events: list[object] = list(run.requests(run.first))
     if run.first + 1 < run.count:
-        offset = skip_command(run.commands, run.offset)
-        events.append(RequestRun(run.commands, run.count, run.source, run.first + 1, offset))
+        run.first, run.offset = run.first + 1, skip_command(run.commands, run.offset)
+        events.append(run)
     return events

@@ -17,7 +17,8 @@ from typing import TYPE_CHECKING, Final
 from vaylix_protocol import Request
 from vaylix_server.access.authenticator import Presence
 from vaylix_server.access.passwords import CREDENTIALS_BYTES_MAX
-from vaylix_server.wire_protocols import Answer, RequestRun
+from vaylix_server.wire_protocols import Answer
+from vaylix_server.write.run_cursor import cursor_of
 from vaylix_storage import commands as log
 from vaylix_storage.operations import OPERATIONS
 
@@ -165,8 +166,8 @@ def command_weight(command: log.Command) -> int:
 
 def event_bytes(event: object) -> int:
     """Return about how much memory a decoded event takes."""
-    if isinstance(event, RequestRun):
-        return _EVENT_BYTES + len(event.commands)
+    if (run := cursor_of(event)) is not None:
+        return _EVENT_BYTES + len(run.commands)
     if isinstance(event, Request):
         return _EVENT_BYTES + event.payload_bytes
     return _EVENT_BYTES + (len(event.data) if isinstance(event, Answer) else 0)

@@ -13,7 +13,7 @@ from vaylix_server.connections.flow_control import OUT_BYTES_MAX
 
 if TYPE_CHECKING:
     from vaylix_server.connections.replies import ReplyQueue
-    from vaylix_server.wire_protocols import RunSource
+    from vaylix_server.write.run_cursor import RunCursor
     from vaylix_storage import Keyspace
     from vaylix_storage.encoded import Span
 
@@ -23,10 +23,10 @@ LARGE_BYTES: Final = 16 * 1024
 
 
 def answer_large_gets(
-    keyspace: Keyspace, replies: ReplyQueue, source: RunSource, first: int, span: Span, now_ms: int
+    keyspace: Keyspace, replies: ReplyQueue, source: RunCursor, first: int, span: Span, now_ms: int
 ) -> bool:
     """Answer such GETs if the span begins with any, and let it shrink to them."""
-    native = vtp2.native_source(source)
+    native = vtp2.native_source(source.source)
     if native is None:
         return False
     try:

@@ -5,11 +5,9 @@ The time of all requests that are answered together counts for each of them.
 
 from __future__ import annotations
 
+import time
 from collections import Counter
-
-# Not the time of the loop, which does not advance during a callback.
-from time import monotonic
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from vaylix_server.commands.audited import name_of
 
@@ -19,6 +17,10 @@ if TYPE_CHECKING:
     from vaylix_server.write.run import Run
 
 __all__ = ["Latency"]
+
+# Not the time of the loop, which does not advance during a callback. Compiled code need not look up
+# a name that is final.
+_monotonic: Final = time.monotonic
 
 
 class Latency:
@@ -42,7 +44,7 @@ class Latency:
         histograms, kind = self._metrics.histograms, self.kind
         if not count or kind is None or (histograms is None and not self._slow_seconds):
             return
-        seconds = monotonic() - started
+        seconds = _monotonic() - started
         if histograms is not None:
             histograms.note_requests(kind, seconds, count)
         if 0 < self._slow_seconds <= seconds:
@@ -53,7 +55,7 @@ class Latency:
         histograms = self._metrics.histograms
         if histograms is None and not self._slow_seconds:
             return
-        seconds = monotonic() - run.started
+        seconds = _monotonic() - run.started
         if histograms is not None:
             for kind, count in run.kinds().items():
                 histograms.note_requests(kind, seconds, count)
@@ -62,7 +64,7 @@ class Latency:
 
     def note_named(self, started: float, names: list[str]) -> None:
         """Record commands that the plugin of a wire protocol has answered together."""
-        histograms, seconds = self._metrics.histograms, monotonic() - started
+        histograms, seconds = self._metrics.histograms, _monotonic() - started
         if histograms is not None:
             for name, count in Counter(names).items():
                 histograms.of_command(name).observe(seconds, count)

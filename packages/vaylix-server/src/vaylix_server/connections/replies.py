@@ -31,8 +31,8 @@ if TYPE_CHECKING:
     from vaylix_server.connections.codec import SessionCodec
     from vaylix_server.state.machine import Outcome
     from vaylix_server.telemetry.metrics import Metrics
-    from vaylix_server.wire_protocols import RunSource
     from vaylix_server.write.run import Run
+    from vaylix_server.write.run_cursor import RunCursor
     from vaylix_storage import Keyspace
     from vaylix_storage.commands import Command
     from vaylix_storage.encoded import Span
@@ -94,7 +94,7 @@ class ReplyQueue:
         self.put(self._codec.send_reply(request_id, self._reply_to(command, result)))
 
     def put_results(
-        self, source: RunSource, first: int, span: Span, results: bytes | Sequence[Outcome]
+        self, source: RunCursor, first: int, span: Span, results: bytes | Sequence[Outcome]
     ) -> None:
         """Add the replies to commands of the native path."""
         if isinstance(results, bytes):
@@ -104,7 +104,7 @@ class ReplyQueue:
             reply = self._reply_to(command, results[position])
             self.put(source.send_reply(first + position, reply))
 
-    def _encode_natively(self, source: RunSource, first: int, span: Span, results: bytes) -> bytes:
+    def _encode_natively(self, source: RunCursor, first: int, span: Span, results: bytes) -> bytes:
         self._metrics.transactions_committed += span.transaction_count
         self._metrics.atomic_conflicts += span.conflict_count
         return source.send_results(first, results)

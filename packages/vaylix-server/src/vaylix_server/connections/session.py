@@ -55,7 +55,8 @@ from vaylix_server.connections.prefix_turns import PrefixTurns
 from vaylix_server.connections.replies import ReplyQueue
 from vaylix_server.connections.sender import Sender
 from vaylix_server.status.clients import ClientStatus
-from vaylix_server.wire_protocols import Answer, Pause, RequestRun
+from vaylix_server.wire_protocols import Answer, Pause
+from vaylix_server.write.run_cursor import RunCursor, cursor_of
 from vaylix_storage.commands import ReadPrefix
 
 if TYPE_CHECKING:
@@ -263,10 +264,12 @@ class Session:
             self._hold(Hold.MEMORY)
             self._budget.when_drained(partial(self._release, Hold.MEMORY))
         events = self._events_of(data)
-        if events or self._codec.has_more:
+        run = None if self._is_held or len(events) != 1 else cursor_of(events[0])
+        if run is not None:
+            self._receive_run(run)
+        elif events or self._codec.has_more:
             self._receive(events)
-        is_small = len(events) == 1 and len(data) <= UNMEASURED_BYTES_MAX
-        is_usual = is_small and isinstance(events[0], RequestRun) and not self._is_held
+        is_usual = run is not None and len(data) <= UNMEASURED_BYTES_MAX and not self._is_held
         if not is_usual or self._reported_bytes or not self._caller.is_authenticated:
             self._report_buffers()
 
@@ -278,16 +281,18 @@ class Session:
             self._end_after(error)
             return ()
 
+    def _receive_run(self, run: RunCursor) -> None:
+        """Process the usual input, for which the list of pending events would be a notable cost."""
+        self._timer.last_active = turn = self._loop_time()
+        if self._data_path.answer_single_read(run, turn):
+            self._send_soon()
+            self._work(turn, None)
+        else:
+            self._work(turn, run)
+
     def _receive(self, events: Sequence[object]) -> None:
         self._timer.last_active = turn = self._loop_time()
-        if not self._is_held and len(events) == 1:
-            # The usual case, for which the list of pending events would be a notable cost.
-            event: object | None = events[0]
-            if isinstance(event, RequestRun) and self._data_path.answer_single_read(event, turn):
-                self._send_soon()
-                event = None
-            self._work(turn, event)
-        elif not self._is_held:
+        if not self._is_held:
             self._push(events)
             self._work(turn, None)
         elif not self._holds & Hold.ENDING:
@@ -359,8 +364,8 @@ class Session:
     def _handle(self, event: object, now_ms: int, started: float) -> bool:
         """Process one event; return whether it took the native path."""
         try:
-            if isinstance(event, RequestRun):
-                return self._handle_run(event, now_ms, started)
+            if (run := cursor_of(event)) is not None:
+                return self._handle_run(run, now_ms, started)
             if isinstance(event, Request):
                 self._handle_request(event, now_ms)
             elif event is not _NO_EVENT:
@@ -372,15 +377,14 @@ class Session:
                 self._end_after(error)
         return False
 
-    def _handle_run(self, run: RequestRun, now_ms: int, started: float) -> bool:
+    def _handle_run(self, run: RunCursor, now_ms: int, started: float) -> bool:
         span = self._data_path.admit(run)
         if span is None:
             self._push(first_as_requests(run))
             return False
         self._close_run()
-        rest = self._data_path.serve(run, span, now_ms, started)
-        if rest is not None:
-            self._pending.append(rest)
+        if self._data_path.serve(run, span, now_ms, started):
+            self._pending.append(run)
         return True
 
     def _handle_request(self, request: Request, now_ms: int) -> None:

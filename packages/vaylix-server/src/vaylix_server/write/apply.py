@@ -110,10 +110,11 @@ class Applier:
         owners: dict[RunOwner, None] = {}
         while self._unanswered and self._unanswered[0][0] <= acknowledged:
             for run, results in self._unanswered.popleft()[1]:
-                if isinstance(results, ErrorReply):
-                    run.owner.fail(run, results)
-                else:
+                # A native run has a tuple, for which the second test would be slow.
+                if isinstance(results, tuple) or not isinstance(results, ErrorReply):
                     run.owner.settle(run, results)
+                else:
+                    run.owner.fail(run, results)
                 owners[run.owner] = None
         for owner in owners:
             owner.flush()

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from vaylix_server.access import AccessCommand, KeyCover, Principal
     from vaylix_server.state.machine import Outcome
     from vaylix_server.state.maintenance import SetMaintenance
-    from vaylix_server.wire_protocols import RunSource
+    from vaylix_server.write.run_cursor import RunCursor
     from vaylix_storage import Keyspace
     from vaylix_storage.commands import Command
     from vaylix_storage.encoded import Span
@@ -94,7 +94,7 @@ class Run:
         # What the span has returned, unless a command has failed.
         self.encoded_results = b""
         # Instead of `request_ids`: who encodes the replies, and the index of the first there.
-        self.source: RunSource | None = None
+        self.source: RunCursor | None = None
         self.first = 0
         self.change: AccessCommand | SetMaintenance | None = None
         # Callbacks for the result of the command at that position.
@@ -120,7 +120,9 @@ class Run:
         """How many of them change something."""
         return len(self.logged) if self.span is None else self._span_write_count
 
-    def hold(self, span: Span, count: int, write_count: int, source: RunSource, first: int) -> None:
+    def hold(
+        self, span: Span, count: int, write_count: int, source: RunCursor | None, first: int
+    ) -> None:
         """Hold commands of the native path, and nothing else."""
         self.span, self._span_count, self._span_write_count = span, count, write_count
         self.source, self.first = source, first
