@@ -350,6 +350,50 @@ async def test_a_retry_is_not_sent_if_connecting_took_beyond_its_time(kind):
         assert len(sent(server)) == 1
 
 
+async def add_once(client, **options):
+    await call(client.add, "n", **options)
+
+
+async def update_once(client, **options):
+    await call(client.update, "n", lambda _: "1", **options)
+
+
+async def commit_once(client, **options):
+    transaction = client.transaction(**options)
+    transaction.incr("n")
+    await commit(transaction)
+
+
+@kinds
+@pytest.mark.parametrize("write", [add_once, update_once, commit_once])
+async def test_once_timeout_ends_a_call_that_the_server_never_answers(kind, write):
+    async with ToyServer() as server, opened(kind, server.url, call_timeout_seconds=None) as client:
+        await call(client.read, "n")
+        server.faults[Atomic] = Fault.HOLD
+        # On a busy machine the time can be over before the write is sent.
+        with pytest.raises((OutcomeUnknownError, errors.NotSentError)) as caught:
+            await write(client, once="o", once_timeout=0.1)
+        assert isinstance(caught.value, OutcomeUnknownError) or not sent(server)
+
+
+@kinds
+async def test_once_timeout_covers_a_dial_that_hangs(kind):
+    options = {"call_timeout_seconds": None, "connect_timeout_seconds": 100_000}
+    async with ToyServer() as server, opened(kind, server.url, **options) as client:
+        await call(client.read, "n")
+        server.faults = Faults(
+            server, Fault.SWALLOW, afterwards=lambda: setattr(server, "faults", {Auth: Fault.HOLD})
+        )
+        with pytest.raises(OutcomeUnknownError):
+            await call(client.add, "n", once="o", once_timeout=1)
+        assert len(sent(server)) == 1
+
+
+def test_once_timeout_without_a_once_key_is_refused():
+    with pytest.raises(InvalidCallError, match="needs a once key"):
+        Client.add("n", once_timeout=1)
+
+
 @kinds
 async def test_a_refusal_of_the_retry_leaves_the_outcome_unknown(kind):
     async with ToyServer() as server, opened(kind, server.url) as client:

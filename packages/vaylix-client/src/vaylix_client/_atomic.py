@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from math import inf
 from typing import TYPE_CHECKING, Final, TypeVar, get_args
 
 from vaylix_client._arguments import positive_lifetime_ms, to_bytes
@@ -22,6 +23,7 @@ __all__ = [
     "ONCE_SECONDS",
     "ExpireCall",
     "OnceCall",
+    "OnceKey",
     "atomic_call",
     "conflict",
     "invalid_atomic",
@@ -37,11 +39,20 @@ ONCE_SECONDS: Final = 3600
 _PARTS: Final = get_args(AtomicPart)
 
 
+@dataclass(frozen=True, slots=True)
+class OnceKey:
+    """What the server records, and the timeout of the whole call with all its attempts."""
+
+    record: Once
+    timeout_seconds: float
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class OnceCall(Call[T]):
     """An ATOMIC with a once key: a client repeats it for `retry_seconds` if no answer comes."""
 
     retry_seconds: float
+    timeout_seconds: float
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -51,29 +62,32 @@ class ExpireCall(Call[bool]):
     part: ExpireMs
 
 
-def once_of(key: Key | None, lifetime: Lifetime) -> Once | None:
-    """Return the option for the arguments `once` and `once_ttl`."""
+def once_of(key: Key | None, lifetime: Lifetime, timeout: Lifetime | None) -> OnceKey | None:
+    """Return the option for the arguments `once`, `once_ttl` and `once_timeout`."""
     if key is None:
+        if timeout is not None:
+            raise invalid_atomic("once_timeout needs a once key; other calls have the call timeout")
         return None
     name = to_bytes(key)
     if not name:
         # Most likely a missing request id: all such requests would count as one.
         raise invalid_atomic("the once key is empty; give each request a key of its own")
-    return Once(name, positive_lifetime_ms(lifetime, "once_ttl"))
+    seconds = inf if timeout is None else positive_lifetime_ms(timeout, "once_timeout") / 1000
+    return OnceKey(Once(name, positive_lifetime_ms(lifetime, "once_ttl")), seconds)
 
 
 def atomic_call(
-    guards: Sequence[Guard], parts: Sequence[AtomicPart], once: Once | None = None
+    guards: Sequence[Guard], parts: Sequence[AtomicPart], once: OnceKey | None = None
 ) -> Call[AtomicResult]:
     """Return the call of an ATOMIC. A guard that fails is a result, not an error."""
-    command = Atomic(tuple(guards), tuple(parts), once)
-    return _call(command, lambda reply: _result(command, reply))
+    command = Atomic(tuple(guards), tuple(parts), None if once is None else once.record)
+    return _call(command, lambda reply: _result(command, reply), once)
 
 
-def once_call(part: AtomicPart, decode: Callable[[Reply], T], once: Once) -> Call[T]:
+def once_call(part: AtomicPart, decode: Callable[[Reply], T], once: OnceKey) -> Call[T]:
     """Return the call that runs one command at most once, and gives that command's result."""
-    command = Atomic((), (part,), once)
-    return _call(command, lambda reply: decode(_result(command, reply).results[0]))
+    command = Atomic((), (part,), once.record)
+    return _call(command, lambda reply: decode(_result(command, reply).results[0]), once)
 
 
 def part_of(call: Call[object]) -> AtomicPart:
@@ -98,11 +112,12 @@ def invalid_atomic(why: str) -> InvalidCallError:
     return InvalidCallError.of(code, code.message(detail=why))
 
 
-def _call(command: Atomic, decode: Callable[[Reply], T]) -> Call[T]:
-    if command.once is None:
+def _call(command: Atomic, decode: Callable[[Reply], T], once: OnceKey | None) -> Call[T]:
+    if once is None:
         return call_of(command, decode)
     # The other half is the margin for a request on its way, and for clocks that differ.
-    return OnceCall(command, decode, retry_seconds=command.once.ttl_ms / 2000)
+    seconds = once.record.ttl_ms / 2000
+    return OnceCall(command, decode, retry_seconds=seconds, timeout_seconds=once.timeout_seconds)
 
 
 def _result(command: Atomic, reply: Reply) -> AtomicResult:

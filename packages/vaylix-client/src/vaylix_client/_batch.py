@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from vaylix_client._admin_commands import AdminCommands
 from vaylix_client._arguments import to_bytes
-from vaylix_client._atomic import OnceCall, atomic_call, invalid_atomic, part_of
+from vaylix_client._atomic import OnceCall, OnceKey, atomic_call, invalid_atomic, part_of
 from vaylix_client._command import BatchExecutor
 from vaylix_client._data_commands import DataCommands
 from vaylix_client._item import Item
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from vaylix_client._item import Guarded
     from vaylix_client._session import Outcome
     from vaylix_client._steps import Steps
-    from vaylix_protocol import AtomicResult, Guard, Once, Reply
+    from vaylix_protocol import AtomicResult, Guard, Reply
 
 __all__ = ["BATCH_CALLS_MAX", "Batch", "PipelineCommands", "TransactionCommands"]
 
@@ -102,7 +102,7 @@ class TransactionCommands(Batch, DataCommands):
 
     def __init__(self) -> None:
         super().__init__()
-        self._once: Once | None = None
+        self._once: OnceKey | None = None
         self._guards: list[Guard] = []
         self._result: AtomicResult | None = None
 

@@ -271,6 +271,7 @@ class DataCommands:
         px: Lifetime | None = None,
         once: Key | None = None,
         once_ttl: Lifetime = ONCE_SECONDS,
+        once_timeout: Lifetime | None = None,
     ) -> Call[Sum]:
         """Add `delta` to the decimal number at `key` (0 if absent), and keep its expiry.
 
@@ -279,7 +280,8 @@ class DataCommands:
 
         With `once` the outcome is recorded under that key for `once_ttl`, and the same call again
         only returns it. A client or pool then repeats the call after an unknown outcome, for half
-        of that time. Raise `OnceKeyInUseError` if the key belongs to another request.
+        of that time: 30 minutes by default. `once_timeout` ends the whole call earlier. Raise
+        `OnceKeyInUseError` if the key belongs to another request.
         """
         expiration = expiration_of("add", ex, px)
         ttl_ms = None if expiration is None else expiration.amount
@@ -287,7 +289,7 @@ class DataCommands:
             ttl_ms = lifetime_ms(expiration.amount)
         amount = in_range("delta", whole_number("delta", delta), 2**63 - 1, -(2**63))
         request = Add(to_bytes(key), amount, ttl_ms)
-        record = once_of(once, once_ttl)
+        record = once_of(once, once_ttl, once_timeout)
         if record is None:
             return call_of(request, reply.total)
         return once_call(request, reply.total, record)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import random
 import time
 from typing import TYPE_CHECKING, TypeVar
@@ -14,7 +13,6 @@ from vaylix_client._command import AsyncExecutor
 from vaylix_client._driver import run_steps
 from vaylix_client._lock import Lock
 from vaylix_client._lock_base import DEFAULT_TTL_SECONDS
-from vaylix_client._session import Cause
 from vaylix_client._steps import Poll, Runtime, Send
 from vaylix_client._watch_connections import Subscription
 
@@ -53,6 +51,7 @@ class AsyncOperations(AsyncExecutor):
         ex: Lifetime | None = None,
         once: Key | None = None,
         once_ttl: Lifetime = ONCE_SECONDS,
+        once_timeout: Lifetime | None = None,
     ) -> Item:
         """Write `change(old value or None)`, and return the new item.
 
@@ -64,7 +63,9 @@ class AsyncOperations(AsyncExecutor):
         by then, or was absent, that ends with `OutcomeUnknownError`, unless `once` is given as for
         `add`.
         """
-        steps = _writes.update(self._runtime(), key, change, ex, once_of(once, once_ttl))
+        steps = _writes.update(
+            self._runtime(), key, change, ex, once_of(once, once_ttl, once_timeout)
+        )
         return await self._run(steps)
 
     def lock(
@@ -131,12 +132,5 @@ class AsyncOperations(AsyncExecutor):
         return await self._execute_until(step.call, step.deadline)
 
     async def _execute_until(self, call: Call[T], deadline: float) -> T:
-        seconds = max(0.0, deadline - time.monotonic())
-        limit = asyncio.timeout(seconds)
-        try:
-            async with limit:
-                return await self.execute(call)
-        except TimeoutError:
-            if not limit.expired():
-                raise
-            raise Cause.timeout(seconds).outcome_unknown(reads_only=call.reads_only) from None
+        # Not abstract, so that subclasses without once keys keep working.
+        raise NotImplementedError

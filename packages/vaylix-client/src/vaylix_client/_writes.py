@@ -11,11 +11,10 @@ from math import inf
 from typing import TYPE_CHECKING, Final, TypeVar
 
 from vaylix_client._arguments import positive_lifetime_ms, to_bytes
-from vaylix_client._atomic import OnceCall, atomic_call, conflict
+from vaylix_client._atomic import OnceCall, OnceKey, atomic_call, conflict
 from vaylix_client._call import MISSING, Call, Missing
 from vaylix_client._item import Item
 from vaylix_client._read_commands import ReadCommands
-from vaylix_client._retry import backoff_seconds
 from vaylix_client._session import not_sent_after
 from vaylix_client._steps import Pause, is_transient, send
 from vaylix_client.errors import ClientError, ConflictError, NotSentError, OutcomeUnknownError
@@ -27,7 +26,7 @@ if TYPE_CHECKING:
 
     from vaylix_client._arguments import Key, Lifetime, Value
     from vaylix_client._steps import Runtime, Steps
-    from vaylix_protocol import AtomicResult, Once
+    from vaylix_protocol import AtomicResult
 
 __all__ = ["checked", "exactly_once", "update"]
 
@@ -39,12 +38,13 @@ _CONFLICT_DOUBLINGS_MAX: Final = 8
 _USE_ONCE: Final = "with a `once` key the outcome is certain"
 
 
-def exactly_once(runtime: Runtime, call: OnceCall[T]) -> Steps[T]:
-    """Send a call with a once key until its outcome is known, or its time for retries is over."""
-    ends_at = runtime.boot_time() + call.retry_seconds
+def exactly_once(runtime: Runtime, call: OnceCall[T], deadline: float = inf) -> Steps[T]:
+    """Send a call with a once key until its outcome is known, or its time is over."""
+    deadline = min(deadline, runtime.now() + call.timeout_seconds)
+    ends_at = runtime.boot_time() + min(call.retry_seconds, deadline - runtime.now())
     attempt = Call(call.command, call.decode)
     try:
-        return (yield from _send_again_if_unsent(runtime, attempt))
+        return (yield from _send_again_if_unsent(runtime, attempt, deadline))
     except OutcomeUnknownError as unknown:
         return (yield from _repeat(runtime, attempt, unknown, ends_at))
 
@@ -70,27 +70,30 @@ def update(
     key: Key,
     change: Callable[[bytes | None], Value | Missing],
     ex: Lifetime | None,
-    once: Once | None,
+    once: OnceKey | None,
 ) -> Steps[Item]:
     """Read, change and write a key until no other write comes between; return the new item."""
-    name, deadline, conflicts = to_bytes(key), runtime.deadline(), 0
+    # No request outlasts `latest`, and no new round begins after `deadline`.
+    latest = inf if once is None else runtime.now() + once.timeout_seconds
+    name, deadline, conflicts = to_bytes(key), min(runtime.deadline(), latest), 0
     expiration = None
     if ex is not None:
         expiration = Expiration(TimeUnit.MILLISECONDS, positive_lifetime_ms(ex, "ex"))
     while True:
-        item = yield from _read(runtime, name, deadline)
+        item = yield from _read(runtime, name, deadline, latest)
         write = _write_of(name, change(item.value), expiration)
         # A once key answers a request that has failed with that failure, even if the key is as
         # expected again. Naming the guard twice makes the next request a different one.
         copies = 1 if once is None else 1 + conflicts % 2
         guards = [RevisionGuard(name, item.revision, item.expires_at_ms)] * copies
         call = atomic_call(guards, [write], once)
-        try:
-            result = yield from _send_again_if_unsent(runtime, call)
-        except OutcomeUnknownError as unknown:
-            if once is not None:
-                raise
-            return (yield from _settle_update(runtime, item, write, unknown))
+        if isinstance(call, OnceCall):
+            result: AtomicResult = yield from exactly_once(runtime, call, latest)
+        else:
+            try:
+                result = yield from _send_again_if_unsent(runtime, call)
+            except OutcomeUnknownError as unknown:
+                return (yield from _settle_update(runtime, item, write, unknown))
         if result.succeeded:
             return _written(item, write, result)
         if runtime.now() >= deadline:
@@ -155,28 +158,28 @@ def _written(old: Item, write: Set | Del, result: AtomicResult) -> Item:
     return Item.of(new, result.now_ms)
 
 
-def _send_again_if_unsent(runtime: Runtime, call: Call[T]) -> Steps[T]:
+def _send_again_if_unsent(runtime: Runtime, call: Call[T], latest: float = inf) -> Steps[T]:
     """Send a call, on the next connection if this one ends before the call has left."""
     for _ in range(_UNSENT_RETRIES_MAX):
         try:
-            return (yield from send(call))
+            return (yield from send(call, latest))
         except NotSentError as error:
             if isinstance(error, TimeoutError) or runtime.is_closed():
                 raise
-    return (yield from send(call))
+    return (yield from send(call, latest))
 
 
-def _read(runtime: Runtime, key: bytes, deadline: float) -> Steps[Item]:
+def _read(runtime: Runtime, key: bytes, deadline: float, latest: float) -> Steps[Item]:
     """Read a key. A lost answer is not reported, since it would look like that of the write."""
     attempts = 0
     while True:
         try:
-            return (yield from _send_again_if_unsent(runtime, ReadCommands.read(key)))
+            return (yield from _send_again_if_unsent(runtime, ReadCommands.read(key), latest))
         except OutcomeUnknownError as error:
             if runtime.now() >= deadline or runtime.is_closed():
                 raise not_sent_after(error) from error
         attempts += 1
-        yield Pause(backoff_seconds(attempts))
+        yield Pause(runtime.backoff(attempts))
 
 
 def _repeat(
@@ -187,7 +190,7 @@ def _repeat(
     attempts = 0
     while is_transient(last) and not runtime.is_closed():
         attempts += 1
-        yield Pause(max(0.0, min(backoff_seconds(attempts), ends_at - runtime.boot_time())))
+        yield Pause(max(0.0, min(runtime.backoff(attempts), ends_at - runtime.boot_time())))
         if (seconds := ends_at - runtime.boot_time()) <= 0:
             break
         try:

@@ -9,11 +9,13 @@ from contextlib import asynccontextmanager
 from math import inf
 from typing import TYPE_CHECKING, Self, TypeVar
 
+from vaylix_client._atomic import OnceCall
 from vaylix_client._forks import check_fork, watch_forks
 from vaylix_client._lock_keeper import LockKeeper
 from vaylix_client._route import Route
 from vaylix_client._session import Cause, time_limit
 from vaylix_client._settings import ConnectOptions, resolve
+from vaylix_client._writes import exactly_once
 from vaylix_client.aio import AsyncCommands, Client, Pipeline, Transaction
 from vaylix_client.errors import ClientError, configuration_error
 
@@ -140,6 +142,9 @@ class Pool(AsyncCommands):
 
     async def execute(self, call: Call[T]) -> T:
         """Execute a call on a borrowed connection."""
+        if isinstance(call, OnceCall):
+            # Each attempt borrows anew, so the wait for a connection counts towards its timeout.
+            return await self._run(exactly_once(self._runtime(), call))
         async with self.acquire() as client:
             return await client.execute(call)
 

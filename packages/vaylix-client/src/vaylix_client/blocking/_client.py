@@ -10,7 +10,7 @@ from weakref import WeakMethod
 
 from vaylix_client import _watches, _writes
 from vaylix_client._admin_commands import AdminCommands
-from vaylix_client._atomic import ONCE_SECONDS, OnceCall, once_of
+from vaylix_client._atomic import ONCE_SECONDS, OnceCall, OnceKey, once_of
 from vaylix_client._batch import Batch, PipelineCommands, TransactionCommands
 from vaylix_client._client_state import ClientState
 from vaylix_client._data_commands import DataCommands
@@ -38,7 +38,6 @@ if TYPE_CHECKING:
     from vaylix_client._call import Call
     from vaylix_client._route import Route
     from vaylix_client._session import Outcome
-    from vaylix_protocol import Once
 
 __all__ = ["BlockingCommands", "Client", "Pipeline", "Transaction", "connect"]
 
@@ -109,7 +108,7 @@ class Transaction(_Block, TransactionCommands):
     once key is retried. After `check` or `check_value` it raises `ConflictError` if one fails.
     """
 
-    def __init__(self, run: Callable[[Self], None], once: Once | None = None) -> None:
+    def __init__(self, run: Callable[[Self], None], once: OnceKey | None = None) -> None:
         super().__init__(run)
         self._once = once
 
@@ -138,10 +137,14 @@ class BlockingCommands(BlockingOperations, DataCommands, ReadCommands, AdminComm
         return Pipeline(self._run_pipeline)
 
     def transaction(
-        self, *, once: Key | None = None, once_ttl: Lifetime = ONCE_SECONDS
+        self,
+        *,
+        once: Key | None = None,
+        once_ttl: Lifetime = ONCE_SECONDS,
+        once_timeout: Lifetime | None = None,
     ) -> Transaction:
-        """Return a transaction: many calls as one. `once` and `once_ttl` work as for `add`."""
-        return Transaction(self._commit, once_of(once, once_ttl))
+        """Return a transaction: many calls as one. The arguments work as for `add`."""
+        return Transaction(self._commit, once_of(once, once_ttl, once_timeout))
 
     def _extra_client(self, settings: Settings) -> Client:
         """Return a client with the present login, not yet connected. Raise if this is closed."""

@@ -51,6 +51,7 @@ class BlockingOperations(BlockingExecutor):
         ex: Lifetime | None = None,
         once: Key | None = None,
         once_ttl: Lifetime = ONCE_SECONDS,
+        once_timeout: Lifetime | None = None,
     ) -> Item:
         """Write `change(old value or None)`, and return the new item.
 
@@ -62,7 +63,9 @@ class BlockingOperations(BlockingExecutor):
         by then, or was absent, that ends with `OutcomeUnknownError`, unless `once` is given as for
         `add`.
         """
-        steps = _writes.update(self._runtime(), key, change, ex, once_of(once, once_ttl))
+        steps = _writes.update(
+            self._runtime(), key, change, ex, once_of(once, once_ttl, once_timeout)
+        )
         return self._run(steps)
 
     def lock(

@@ -8,10 +8,12 @@ from contextlib import contextmanager
 from math import inf
 from typing import TYPE_CHECKING, Self, TypeVar
 
+from vaylix_client._atomic import OnceCall
 from vaylix_client._forks import check_fork
 from vaylix_client._route import Route
 from vaylix_client._session import Cause, time_limit
 from vaylix_client._settings import ConnectOptions, resolve
+from vaylix_client._writes import exactly_once
 from vaylix_client.blocking._client import BlockingCommands, Client, Pipeline, Transaction
 from vaylix_client.blocking._lock_keeper import LockKeeper
 from vaylix_client.blocking._semaphore import FairSemaphore, Waiter
@@ -97,6 +99,10 @@ class Pool(BlockingCommands):
 
     def execute(self, call: Call[T]) -> T:
         """Execute a call on a borrowed connection."""
+        if isinstance(call, OnceCall):
+            # Each attempt borrows anew, so the wait for a connection counts towards its timeout.
+            result: T = self._run(exactly_once(self._runtime(), call))
+            return result
         return self._lend(lambda client: client.execute(call))
 
     def _execute_until(self, call: Call[T], deadline: float) -> T:
