@@ -15,8 +15,9 @@ import pytest
 
 import vaylix_protocol as vtp
 from vaylix_resp._commands import Excerpt
-from vaylix_resp._scripts import cache, runner
-from vaylix_resp._scripts.messages import TOKENS_MAX, Outcome
+from vaylix_resp._jobs import ABANDONED
+from vaylix_resp._scripts import cache, pacing, runner
+from vaylix_resp._scripts.messages import OUTCOME_BYTES_MAX, TOKENS_MAX, Outcome, Write
 from vaylix_resp._scripts.requests import script_step
 from vaylix_resp._scripts.runner import Scripts
 from vaylix_resp._values import Error, encode
@@ -27,6 +28,8 @@ DENIED = vtp.ErrorReply("SRV-017", "Permission Denied", "denied")
 
 
 class User:
+    is_connected = is_authenticated = True
+
     def __init__(self, *refused: type) -> None:
         self._refused = refused
         self.username = str(refused)
@@ -38,13 +41,13 @@ class User:
 class Trial:
     """Scripts that declare the key `k`, beside which there is a key `other`."""
 
-    def __init__(self) -> None:
+    def __init__(self, value_bytes_max) -> None:
         self.scripts = Scripts(lambda _: None)
         items = [vtp.Item(b"k", b"0", 1, 0), vtp.Item(b"other", b"secret", 2, 0)]
-        self.excerpt = Excerpt(items, 1_700_000_000_123)
+        self.excerpt = Excerpt(items, 1_700_000_000_123, value_bytes_max)
 
     async def run(self, *sources, users=None, name=b"EVAL"):
-        steps = [script_step(self.scripts, [name, s.encode(), b"1", b"k"]) for s in sources]
+        steps = [script_step(self.scripts, [name, s.encode(), b"1", b"k"], 1) for s in sources]
         pairs = list(zip(users or [User()] * len(steps), steps, strict=True))
         return await self.scripts.run(self.excerpt, pairs)
 
@@ -58,8 +61,8 @@ class Trial:
 
 
 @asynccontextmanager
-async def new_trial():
-    trial = Trial()
+async def new_trial(value_bytes_max=vtp.VALUE_BYTES_MAX):
+    trial = Trial(value_bytes_max)
     try:
         yield trial
     finally:
@@ -162,24 +165,79 @@ async def test_a_refused_command_undoes_its_script_and_later_ones_never_see_its_
         assert (first, refused.text.split()[0], last) == (1, "NOPERM", 2)
 
 
-async def test_a_script_does_not_run_on_a_key_that_its_user_may_not_touch():
+@pytest.mark.parametrize("ended", ["is_connected", "is_authenticated"])
+async def test_a_script_that_waits_for_the_worker_does_not_run_after_its_client_has_left(ended):
     async with new_trial() as trial:
-        (error,) = await trial.run("return 1", users=[User(vtp.Get, vtp.Del)])
-        assert error.text.startswith("NOPERM")
-        assert trial.scripts._worker is None
+        user = User()
+        first = asyncio.create_task(trial.run(INCR))
+        second = asyncio.create_task(trial.run(INCR, INCR, users=[user, User()]))
+        await asyncio.sleep(0)
+        setattr(user, ended, False)
+        assert (await first, await second) == ([1], [ABANDONED, 2])
+
+
+async def test_a_slow_batch_lets_others_run_and_drops_the_scripts_of_clients_that_left(monkeypatch):
+    monkeypatch.setattr(runner, "BATCH_SECONDS_MAX", 0)
+    async with new_trial() as trial:
+        user = User()
+        slow = asyncio.create_task(trial.run(INCR, INCR, INCR, users=[User(), user, User()]))
+        await asyncio.sleep(0)
+        user.is_connected = False
+        assert (await trial.run(INCR), await slow) == ([2], [1, ABANDONED, 3])
+
+
+async def test_a_batch_asks_once_for_the_permission_of_each_command(monkeypatch):
+    monkeypatch.setattr(runner, "BATCH_SECONDS_MAX", 3600)
+    asked = []
+    user = User()
+    user.refusal = asked.append
+    async with new_trial() as trial:
+        assert await trial.run(*[INCR] * 50, users=[user] * 50) == list(range(1, 51))
+    assert [type(command) for command in asked] == [vtp.Add, vtp.Set]
+
+
+def answer_with(monkeypatch, outcome):
+    """Replace the worker by one that has this outcome at once; return the batches that it gets."""
+    batches = []
+
+    class FalseWorker:
+        is_running = True
+
+        async def receive(self):
+            return msgspec.msgpack.encode(outcome)
+
+        async def send(self, batch):
+            batches.append(batch)
+
+        async def close(self):
+            return True
+
+        wait_until_ready = close
+
+    monkeypatch.setattr(runner, "WorkerProcess", FalseWorker)
+    return batches
+
+
+ONE = [(b":", 1)]
 
 
 @pytest.mark.parametrize(
     ("name", "user", "outcome"),
     [
-        (b"EVAL", User(), Outcome([(b":", 1)], writes=((b"SET", b"other", b"x"),))),
-        (b"EVAL", User(), Outcome([(b":", 1)], writes=((b"COPY", b"other", b"k"),))),
-        (b"EVAL", User(), Outcome([(b":", 1)], writes=((b"DEL", b"k"), (b"PEXPIREAT", b"k", b"")))),
-        (b"EVAL", User(), Outcome([(b":", 1)], writes=((b"PEXPIREAT", b"k", b""),))),
-        (b"EVAL", User(), Outcome([(b":", 1)], commands=((b"GET",),))),
-        (b"EVAL", User(vtp.Set), Outcome([(b":", 1)], writes=((b"SET", b"k", b"x"),))),
-        (b"EVAL_RO", User(), Outcome([(b":", 1)], writes=((b"SET", b"k", b"x"),))),
+        (b"EVAL", User(), Outcome(ONE, writes=(Write(b"other", b"x"),))),
+        (b"EVAL", User(), Outcome(ONE, writes=(Write(b"k", b"x"), Write(b"k", b"y")))),
+        (b"EVAL", User(), Outcome(ONE, writes=(Write(b"k", b"x", -1),))),
+        (b"EVAL", User(), Outcome(ONE, writes=(Write(b"k", None, 2**63),))),
+        (b"EVAL", User(), Outcome(ONE, writes=(Write(b"k", bytes(101)),))),
+        (b"EVAL", User(), Outcome(ONE, commands=((b"GET",),))),
+        (b"EVAL", User(), Outcome(ONE, commands=((b"GET", b"other"),))),
+        (b"EVAL", User(), Outcome(ONE, commands=((b"MGET", *[b"k"] * 20_000),))),
+        (b"EVAL", User(vtp.Set), Outcome(ONE, writes=(Write(b"k", b"x"),))),
+        (b"EVAL", User(vtp.Del), Outcome(ONE, writes=(Write(b"k", is_deleted=True),))),
+        (b"EVAL", User(vtp.Persist), Outcome(ONE, writes=(Write(b"k", None, 1),))),
+        (b"EVAL_RO", User(), Outcome(ONE, writes=(Write(b"k", b"x"),))),
         (b"EVAL", User(), Outcome([(b":", 1), (b":", 2)])),
+        (b"EVAL", User(), Outcome([(b":", b"1")])),
         (b"EVAL", User(), Outcome([(b"*", 2), (b":", 2)])),
         (b"EVAL", User(), Outcome([(b"*", -1)])),
         (b"EVAL", User(), Outcome([])),
@@ -187,22 +245,60 @@ async def test_a_script_does_not_run_on_a_key_that_its_user_may_not_touch():
     ],
 )
 async def test_the_server_does_not_trust_the_worker(monkeypatch, name, user, outcome):
-    class FalseWorker:
-        is_running = True
-
-        async def receive(self):
-            return msgspec.msgpack.encode(outcome)
-
-        async def send(self, *_):
-            return True
-
-        wait_until_ready = close = send
-
-    monkeypatch.setattr(runner, "WorkerProcess", FalseWorker)
-    async with new_trial() as trial:
+    answer_with(monkeypatch, outcome)
+    async with new_trial(value_bytes_max=100) as trial:
         (reply,) = await trial.run("return 1", users=[user], name=name)
         assert isinstance(reply, Error)
         assert trial.values == [b"0", b"secret"]
+
+
+KEYS = [b"%d" % number for number in range(10_000)]
+
+
+@pytest.mark.parametrize(
+    ("count", "outcome"),
+    [
+        (1, Outcome([(b"*", TOKENS_MAX - 1), *ONE * (TOKENS_MAX - 1)])),
+        (1, Outcome([(b"*", 15), *[(b"$", bytes(pacing.TURN_UNITS * 256))] * 15])),
+        (1, Outcome(ONE, commands=tuple((b"GET", key) for key in KEYS))),
+        (1, Outcome(ONE, writes=tuple(Write(key, b"x") for key in KEYS))),
+        (20, Outcome(ONE)),
+    ],
+    ids=["elements", "bytes", "commands", "writes", "keys"],
+)
+async def test_large_scripts_and_outcomes_take_several_turns_of_the_loop(
+    monkeypatch, count, outcome
+):
+    answer_with(monkeypatch, outcome)
+    scripts = Scripts(lambda _: None)
+    excerpt = Excerpt([vtp.Item(key, None, 0, 0) for key in KEYS], 1)
+    step = script_step(scripts, [b"EVAL", b"", b"10000", *KEYS], len(KEYS))
+    task = asyncio.create_task(scripts.run(excerpt, [(User(), step)] * count))
+    turns = 0
+    while not task.done():
+        await asyncio.sleep(0)
+        turns += 1
+    assert not isinstance(task.result()[0], Error)
+    assert turns > 6
+
+
+async def test_scripts_with_large_arguments_reach_the_worker_in_separate_batches(monkeypatch):
+    batches = answer_with(monkeypatch, Outcome(ONE))
+    async with new_trial() as trial:
+        assert await trial.run(*["-" * (runner.BATCH_BYTES_MAX // 2)] * 5) == [1] * 5
+    assert len(batches) == 3
+
+
+async def test_a_script_whose_writes_exceed_a_message_changes_nothing():
+    scripts = Scripts(lambda _: None)
+    keys = KEYS[: OUTCOME_BYTES_MAX // 2**20 + 1]
+    excerpt = Excerpt([vtp.Item(key, None, 0, 0) for key in keys], 1, 2**20)
+    source = b"local s = ('x'):rep(2^20) for _, k in ipairs(KEYS) do redis.call('set', k, s) end"
+    step = script_step(scripts, [b"EVAL", source, b"%d" % len(keys), *keys], len(keys))
+    (error,) = await scripts.run(excerpt, [(User(), step)])
+    await scripts.stop()
+    assert "writes too much" in error.text
+    assert {item.value for item in excerpt.items()} == {None}
 
 
 async def test_the_worker_has_no_variables_or_descriptors_of_the_server(monkeypatch, tmp_path):

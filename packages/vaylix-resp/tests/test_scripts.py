@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import hashlib
+import json
 
 import pytest
 
@@ -187,6 +188,35 @@ async def test_a_script_has_the_permissions_of_its_user(tmp_path):
         assert (await ann.ask(["EVAL", read, 1, "secret"])).word == "NOPERM"
         assert (await server.connect().ask("EVAL return 0")).word == "NOAUTH"
         assert await admin.ask("GET public:a") == b"1"
+
+
+async def test_a_script_that_wrote_is_audited_as_executed_whatever_it_replies(tmp_path):
+    path = tmp_path / "audit.log"
+    fail = "return {err = 'NOPERM no [SRV-017]'}"
+    async with serve_resp(tmp_path, audit_log_path=path, audit_commands=True) as server:
+        client = await server.login()
+        for source in (f"redis.call('set', KEYS[1], 1) {fail}", fail):
+            assert await client.ask(["EVAL", source, 1, "a"]) == Failure("NOPERM no [SRV-017]")
+    events = [json.loads(line) for line in path.read_text().splitlines() if "EVAL" in line]
+    codes = [event["error_code"] for event in events if event["event_type"] == "command"]
+    assert codes == [None, ErrorCode.INVALID_OPTION.code]
+
+
+async def test_script_exists_takes_as_many_digests_as_the_cache_has_scripts(tmp_path):
+    async with serve_resp(tmp_path) as server:
+        client = await server.login()
+        assert await client.ask(["SCRIPT", "EXISTS", *range(10_000)]) == [0] * 10_000
+        assert "at most" in (await client.ask(["SCRIPT", "EXISTS", *range(10_001)])).text
+
+
+async def test_large_values_pass_through_a_script(tmp_path):
+    value = bytes(range(256)) * 4096
+    source = "return {redis.call('getset', KEYS[1], ARGV[1]), ARGV[1]}"
+    async with serve_resp(tmp_path) as server:
+        clients = [await server.login() for _ in range(3)]
+        await clients[0].ask(["SET", "a", value])
+        asked = (client.ask(["EVAL", source, 1, "a", value]) for client in clients)
+        assert await asyncio.gather(*asked) == [[value, value]] * 3
 
 
 async def test_scripts_can_be_disabled(tmp_path):

@@ -142,7 +142,7 @@ def _check_without_login(arguments: list[bytes]) -> None:
 def _step_of(connection: Connection, scripts: Scripts, arguments: list[bytes]) -> Step:
     """Return the step for a command that is not on named keys; raise `Error` if it has none."""
     if arguments[0].upper() in SCRIPT_COMMANDS:
-        return script_step(scripts, arguments)
+        return script_step(scripts, arguments, connection.settings.max_keys_per_batch)
     command = find_keyless(arguments)
     if command is None:
         raise unknown_command(arguments[0])

@@ -1,7 +1,8 @@
 """What server and worker send to each other, in MessagePack behind a length, and the limits.
 
 The worker begins with one byte: whether its system calls are filtered. Then it answers each `Batch`
-with an `Outcome` for each call, as soon as it has one.
+with an `Outcome` for each call, as soon as it has one: if a script kills the worker, the server
+knows which it was, and the earlier ones keep their results. All keys are stored keys.
 """
 
 from __future__ import annotations
@@ -15,9 +16,8 @@ SECONDS_MAX: Final = 1.0
 MEMORY_BYTES_MAX: Final = 64 * 1024**2
 REPLY_BYTES_MAX: Final = 16 * 1024**2
 TOKENS_MAX: Final = 50_000
-# Of all commands of a script; those that differ only in values and numbers count once.
-COMMAND_WORDS_MAX: Final = 16_384
-OUTCOME_BYTES_MAX: Final = REPLY_BYTES_MAX + MEMORY_BYTES_MAX
+# The writes must fit into a log entry, and so are no larger than the reply.
+OUTCOME_BYTES_MAX: Final = 2 * REPLY_BYTES_MAX + 2 * 1024**2
 
 HEADER: Final = struct.Struct("<Q")
 
@@ -41,10 +41,22 @@ class Batch(msgspec.Struct, array_like=True):
 
     now_ms: int
     value_bytes_max: int
+    # After this time the worker begins no further call.
+    seconds_max: float
     # Key, value, and Unix time of the expiry or 0.
     entries: list[tuple[bytes, bytes | None, int]]
     sources: list[bytes]
     calls: list[Call]
+
+
+class Write(msgspec.Struct, array_like=True, gc=False):
+    """What a script has left of a key. Without a value or a deletion, only the expiry is new."""
+
+    key: bytes
+    value: bytes | None = None
+    # Unix time, or 0 for never.
+    expires_at_ms: Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)] = 0
+    is_deleted: bool = False
 
 
 class Outcome(msgspec.Struct, array_like=True, gc=False):
@@ -53,11 +65,18 @@ class Outcome(msgspec.Struct, array_like=True, gc=False):
     reply: Annotated[list[Token], msgspec.Meta(max_length=TOKENS_MAX)]
     # For authorization: with keys and options, but without values.
     commands: tuple[Arguments, ...] = ()
-    # At most one for each key, of SET, DEL, PEXPIREAT and PERSIST.
-    writes: tuple[Arguments, ...] = ()
+    # At most one for each key.
+    writes: tuple[Write, ...] = ()
     is_compiled: bool = True
+    # The batch has used up its time, and the worker drops the remaining calls.
+    ends_batch: bool = False
     # The worker has run out of memory, and ends.
     is_last: bool = False
+
+
+def command_words_max(key_count: int) -> int:
+    """Return the limit for `Outcome.commands`; those that differ only in values count once."""
+    return 16_384 + 16 * key_count
 
 
 def frame(message: bytes) -> bytes:

@@ -16,7 +16,8 @@ from vaylix_resp._scripts.messages import HEADER, OUTCOME_BYTES_MAX, SECONDS_MAX
 _START_SECONDS_MAX: Final = 30.0
 # The worker's own timer ends a script. This ends a worker whose timer has not.
 _IDLE_SECONDS_MAX: Final = 2 * SECONDS_MAX
-_CHUNK_BYTES: Final = 256 * 1024
+# Larger buffers cost an mmap for each read.
+_CHUNK_BYTES: Final = 120 * 1024
 # The isolated interpreter reads no variables, so it gets this one's path as arguments.
 _MAIN: Final = (
     "import sys; sys.path[:] = sys.argv[1:]; from vaylix_resp._scripts.worker import main; main()"
@@ -29,6 +30,13 @@ _CRASHED: Final = "the process for scripts ended, probably for lack of memory or
 
 class WorkerError(Exception):
     """The worker has ended, or has broken the rules; the text says how."""
+
+
+class InvalidResultError(WorkerError):
+    """The worker has sent what no script can cause."""
+
+    def __init__(self) -> None:
+        super().__init__("the process for scripts sent an invalid result")
 
 
 class WorkerProcess:
@@ -70,15 +78,20 @@ class WorkerProcess:
 
     async def send(self, message: bytes) -> None:
         """Send a batch."""
+        data = frame(message)
         try:
-            async with asyncio.timeout(_IDLE_SECONDS_MAX):
-                await self._loop.sock_sendall(self._socket, frame(message))
+            # The worker has read all earlier batches, so the socket has room for a part at least.
+            sent = self._socket.send(data)
+            if sent < len(data):
+                async with asyncio.timeout(_IDLE_SECONDS_MAX):
+                    await self._loop.sock_sendall(self._socket, memoryview(data)[sent:])
         except OSError:
             raise WorkerError("the process for scripts takes no input") from None
 
-    async def receive(self) -> bytes:
+    async def receive(self) -> bytearray:
         """Return the outcome of the next script."""
-        return await self._receive(_IDLE_SECONDS_MAX)
+        message = self._take()
+        return await self._receive(_IDLE_SECONDS_MAX) if message is None else message
 
     async def close(self) -> None:
         """Kill the process and wait for its end."""
@@ -88,18 +101,33 @@ class WorkerProcess:
         self._socket.close()
         await asyncio.to_thread(self._process.wait)
 
-    async def _receive(self, seconds_max: float) -> bytes:
+    async def _receive(self, seconds_max: float) -> bytearray:
         deadline = self._loop.time() + seconds_max
-        while len(self._received) < HEADER.size:
+        while (message := self._take()) is None:
+            if len(self._received) >= _CHUNK_BYTES:
+                # The worker may write a large message as fast as this process reads it.
+                await asyncio.sleep(0)
             await self._read(deadline)
-        (size,) = HEADER.unpack_from(self._received)
+        return message
+
+    def _take(self) -> bytearray | None:
+        """Return the first message that has been read; None if it is incomplete."""
+        received = self._received
+        if len(received) < HEADER.size:
+            return None
+        (size,) = HEADER.unpack_from(received)
         if size > OUTCOME_BYTES_MAX:
-            raise WorkerError("the process for scripts sent too much")
+            raise InvalidResultError
         end = HEADER.size + size
-        while len(self._received) < end:
-            await self._read(deadline)
-        message = bytes(self._received[HEADER.size : end])
-        del self._received[:end]
+        if len(received) < end:
+            return None
+        if size > _CHUNK_BYTES:
+            # Copy the rest, which is smaller. Deleting at the front of a bytearray moves nothing.
+            self._received = received[end:]
+            del received[end:], received[: HEADER.size]
+            return received
+        message = received[HEADER.size : end]
+        del received[:end]
         return message
 
     async def _read(self, deadline: float) -> None:

@@ -4,35 +4,43 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from vaylix_resp._scripts.pacing import UNIT_BYTES
+from vaylix_resp._scripts.process import InvalidResultError
 from vaylix_resp._values import Encoded, Error, Value
 
 if TYPE_CHECKING:
     from vaylix_resp._scripts.messages import Token
+    from vaylix_resp._scripts.pacing import Pacer
 
 # How many further elements each unit of a token's number announces.
 _ELEMENTS: Final = {b"*": 1, b"~": 1, b"%": 2}
 
 
-def reply_of(tokens: list[Token]) -> Value:
-    """Return the reply; raises ValueError unless the tokens are exactly one."""
+async def reply_of(tokens: list[Token], pacer: Pacer) -> Value:
+    """Return the reply; raises InvalidResultError unless the tokens are exactly one."""
     if len(tokens) == 1:
-        match tokens[0]:
-            case (b":", int(value)) | (b"$", bytes(value)):
-                return value
-            case b"-", bytes(text):
-                return Error(text.decode(errors="replace"))
+        kind, content = tokens[0]
+        if kind == (b":" if isinstance(content, int) else b"$"):
+            return content
+        if kind == b"-" and isinstance(content, bytes):
+            return Error(content.decode(errors="replace"))
     missing = 1
-    forms = []
+    resp2, resp3 = [], []
     for kind, content in tokens:
         if not missing:
-            raise ValueError("tokens behind the reply")
-        missing -= 1
-        forms.append(_forms(kind, content))
-        if kind in _ELEMENTS:
-            missing += _ELEMENTS[kind] * int(content)
+            raise InvalidResultError
+        old, new = _forms(kind, content)
+        resp2.append(old)
+        resp3.append(new)
+        missing += (_ELEMENTS[kind] * int(content) if kind in _ELEMENTS else 0) - 1
+        if pacer.spend(1 + len(new) // UNIT_BYTES):
+            await pacer.pause()
     if missing:
-        raise ValueError("an incomplete reply")
-    return Encoded(b"".join([form[0] for form in forms]), b"".join([form[1] for form in forms]))
+        raise InvalidResultError
+    data = b"".join(resp2)
+    if pacer.spend(len(data) // UNIT_BYTES):
+        await pacer.pause()
+    return Encoded(data, data if resp2 == resp3 else b"".join(resp3))
 
 
 def _forms(kind: bytes, content: int | bytes) -> tuple[bytes, bytes]:
@@ -45,16 +53,17 @@ def _forms(kind: bytes, content: int | bytes) -> tuple[bytes, bytes]:
         case b"_", _:
             return b"$-1\r\n", b"_\r\n"
         case b"+" | b"-", bytes(data):
-            return (kind + _line(data) + b"\r\n",) * 2
+            return (b"%b%b\r\n" % (kind, _line(data)),) * 2
         case b"*" | b"~" | b"%", int(count) if count >= 0:
             return b"*%d\r\n" % (_ELEMENTS[kind] * count), b"%b%d\r\n" % (kind, count)
         case b"#", int(number):
             return (b":1\r\n", b"#t\r\n") if number else (b":0\r\n", b"#f\r\n")
         case b"," | b"(", bytes(data):
-            return _bulk(_line(data)), kind + _line(data) + b"\r\n"
+            line = _line(data)
+            return _bulk(line), b"%b%b\r\n" % (kind, line)
         case b"=", bytes(data) if data[3:4] == b":":
             return _bulk(data[4:]), b"=%d\r\n%b\r\n" % (len(data), data)
-    raise ValueError("an unknown token")
+    raise InvalidResultError
 
 
 def _bulk(data: bytes) -> bytes:

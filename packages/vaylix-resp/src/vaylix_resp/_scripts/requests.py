@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from vaylix_resp._commands import check_keys, parse_integer
+from vaylix_resp._commands import parse_integer
 from vaylix_resp._jobs import Fixed, Script
-from vaylix_resp._scripts.cache import digest_of
+from vaylix_resp._scripts.cache import SCRIPTS_MAX, digest_of
 from vaylix_resp._scripts.runner import LOAD
-from vaylix_resp._values import OK, Error
+from vaylix_resp._sizes import too_large
+from vaylix_resp._values import OK, Error, error_of
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -26,7 +27,7 @@ _FLAGS: Final = {
 }
 
 
-def script_step(scripts: Scripts, arguments: Sequence[bytes]) -> Script | Fixed:
+def script_step(scripts: Scripts, arguments: Sequence[bytes], keys_max: int) -> Script | Fixed:
     """Return the step of one of `SCRIPT_COMMANDS`; raises `Error` for its number of arguments.
 
     Any other error is the step's reply, since Redis reports it only when it runs the command.
@@ -39,19 +40,19 @@ def script_step(scripts: Scripts, arguments: Sequence[bytes]) -> Script | Fixed:
     try:
         if name == b"SCRIPT":
             return _manage(scripts, arguments)
-        return _evaluate(scripts, name.decode(), arguments)
+        return _evaluate(scripts, name.decode(), arguments, keys_max)
     except Error as error:
         return Fixed(name.decode(), error.with_traceback(None))
 
 
-def _evaluate(scripts: Scripts, name: str, arguments: Sequence[bytes]) -> Script:
+def _evaluate(scripts: Scripts, name: str, arguments: Sequence[bytes], keys_max: int) -> Script:
     count = parse_integer(arguments[2])
     if count > len(arguments) - 3:
         raise Error("ERR Number of keys can't be greater than number of args")
     if count < 0:
         raise Error("ERR Number of keys can't be negative")
-    keys = arguments[3 : 3 + count]
-    check_keys(keys)
+    if count > keys_max:
+        raise error_of(too_large("keys in a command", count, keys_max, "keys-per-batch"))
     if name.startswith("EVALSHA"):
         source = scripts.cache.get(arguments[1].lower())
         if source is None:
@@ -65,20 +66,22 @@ def _evaluate(scripts: Scripts, name: str, arguments: Sequence[bytes]) -> Script
         name=name,
         runner=scripts,
         source=source,
-        keys=keys,
+        keys=arguments[3 : 3 + count],
         arguments=arguments[3 + count :],
         is_read_only=is_read_only,
     )
 
 
 def _manage(scripts: Scripts, arguments: Sequence[bytes]) -> Script | Fixed:
-    match [arguments[1].upper(), *arguments[2:]]:
+    match [arguments[1].upper(), *arguments[2 : SCRIPTS_MAX + 3]]:
         case [b"LOAD", source]:
             _flags(source)
             # At once, for an EVALSHA in the same transaction. It is dropped unless it compiles.
             scripts.cache.add(digest_of(source), source)
             return Script(name=LOAD, runner=scripts, source=source, keys=(), arguments=())
         case [b"EXISTS", *digests] if digests:
+            if len(digests) > SCRIPTS_MAX:
+                raise Error(f"ERR SCRIPT EXISTS takes at most {SCRIPTS_MAX} digests; send less")
             found = [scripts.cache.get(digest.lower()) for digest in digests]
             return Fixed("SCRIPT", [int(source is not None) for source in found])
         case [b"FLUSH", *mode] if b" ".join(mode).upper() in (b"", b"SYNC", b"ASYNC"):

@@ -1,39 +1,54 @@
 """Scripts for the service: sent to the worker in batches, and checked when they come back.
 
-The worker is not trusted. It gets only entries on which the user has a right. The server applies
-the writes of a script itself, and only those to declared keys that the user may make.
+The worker is not trusted. It gets only the entries of declared keys, which the service has
+authorized, and the server applies the writes of a script itself.
 """
 
 from __future__ import annotations
 
 import asyncio
+from collections import deque
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-import vaylix_protocol as vtp
-from vaylix_resp._commands import COMMANDS, find_command
+from vaylix_resp._jobs import ABANDONED, size_of
 from vaylix_resp._scripts.cache import ScriptCache, digest_of
-from vaylix_resp._scripts.messages import COMMAND_WORDS_MAX, Batch, Call, Outcome
-from vaylix_resp._scripts.process import WorkerError, WorkerProcess
+from vaylix_resp._scripts.effects import Effects
+from vaylix_resp._scripts.messages import Batch, Call, Outcome
+from vaylix_resp._scripts.pacing import UNIT_BYTES, Pacer
+from vaylix_resp._scripts.process import InvalidResultError, WorkerError, WorkerProcess
 from vaylix_resp._scripts.replies import reply_of
-from vaylix_resp._values import Error, Value, error_of
+from vaylix_resp._values import Encoded, Error, Value, encode
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from vaylix_resp._commands import DataCommand, Excerpt
+    from vaylix_resp._commands import Excerpt
     from vaylix_resp._jobs import Script
     from vaylix_server.wire_protocols import Client
 
 # The name of the step of SCRIPT LOAD, which only compiles.
 LOAD: Final = "SCRIPT"
-# Name and number of arguments. Each has one key, its first argument.
-_WRITES: Final = frozenset(
-    ((b"SET", 3), (b"SET", 5), (b"DEL", 2), (b"PEXPIREAT", 3), (b"PERSIST", 2))
-)
-_INVALID: Final = "the process for scripts sent an invalid result"
+# The worker begins no further script of a batch after this time, so that other batches get their
+# turn and the scripts of closed connections are dropped. Not Final: a test lowers it.
+BATCH_SECONDS_MAX = 0.1
+# A batch takes no further script once it has so many bytes of sources, keys and arguments.
+BATCH_BYTES_MAX: Final = 256 * 1024
+# For the pacer: sending a batch, and taking an outcome, apart from their sizes.
+_BATCH_UNITS: Final = 50
+_OUTCOME_UNITS: Final = 5
 _DECODER: Final = msgspec.msgpack.Decoder(Outcome)
+
+
+@dataclass(slots=True)
+class _Run:
+    """A script of a client, and its reply once it has left the queue."""
+
+    client: Client
+    script: Script
+    reply: Value = None
 
 
 class Scripts:
@@ -45,30 +60,24 @@ class Scripts:
         self._warn = warn
         self._worker: WorkerProcess | None = None
         self._lock = asyncio.Lock()
+        self._pacer = Pacer()
         self._has_warned = False
 
     async def run(self, excerpt: Excerpt, scripts: Sequence[tuple[Client, Script]]) -> list[Value]:
         """Evaluate scripts in turn on an excerpt, and return the reply of each."""
-        replies: dict[int, Value] = {}
-        waiting: list[tuple[int, Client, Script]] = []
-        for index, (client, script) in enumerate(scripts):
-            if (error := script.failure or _key_refusal(client, script)) is None:
-                waiting.append((index, client, script))
-                excerpt.observe(script.keys)
-            else:
-                replies[index] = error
-        batch_size = len(waiting)
+        runs = [_Run(client, script) for client, script in scripts]
+        waiting, count_max = deque(runs), len(runs)
         while waiting:
             async with self._lock:
                 try:
-                    done = await self._run_batch(excerpt, waiting[:batch_size], replies)
+                    if not await self._run_batch(excerpt, waiting, count_max):
+                        # The later scripts run again; one by one, so that this happens only once.
+                        count_max = 1
                 except BaseException:
                     # Outcomes may be under way, which the next batch would take for its own.
                     await self.stop()
                     raise
-            # What follows a failure runs again; one by one, so that this happens only once.
-            waiting, batch_size = waiting[done:], 1
-        return [replies[index] for index in range(len(scripts))]
+        return [run.reply for run in runs]
 
     async def stop(self) -> None:
         """End the worker, if there is one."""
@@ -76,51 +85,79 @@ class Scripts:
         if worker is not None:
             await worker.close()
 
-    async def _run_batch(
-        self, excerpt: Excerpt, batch: list[tuple[int, Client, Script]], replies: dict[int, Value]
-    ) -> int:
-        """Answer at least one script of a batch; return how many."""
-        done = 0
-        # On a hot key, most scripts of a batch call the same commands.
-        allowed: set[object] = set()
+    async def _run_batch(self, excerpt: Excerpt, waiting: deque[_Run], count_max: int) -> bool:
+        """Answer and remove at least one script; return False if others have run in vain."""
+        batch, size = _take_batch(waiting, count_max)
+        if not batch:
+            return True
         try:
             worker = await self._running_worker()
-            await worker.send(_encode(excerpt, [script for _, _, script in batch]))
-            for index, client, script in batch:
-                outcome, reply = _decode(await worker.receive())
-                called = (client.username, outcome.commands)
-                refusal = None if called in allowed else _commands_refusal(client, script, outcome)
-                if refusal is None:
-                    allowed.add(called)
-                    refusal = _apply(excerpt, client, script, outcome)
-                if not outcome.is_compiled:
-                    self.cache.discard(digest_of(script.source))
-                elif script.name == LOAD and not isinstance(reply, Error):
-                    reply = digest_of(script.source)
-                replies[index] = refusal or reply
-                done += 1
-                if outcome.is_last:
-                    script.failure = reply if isinstance(reply, Error) else None
-                    await self.stop()
-                    break
-                if refusal is not None and outcome.writes:
-                    # The later scripts have seen these writes.
-                    await self._discard_outcomes(worker, len(batch) - done)
-                    break
+            if self._pacer.spend(_BATCH_UNITS + size // 8):
+                await self._pacer.pause()
+            await worker.send(_encode(excerpt, batch))
+            return await self._take_outcomes(worker, Effects(excerpt, self._pacer), batch)
         except WorkerError as error:
             await self.stop()
-            index, _, script = batch[done]
-            replies[index] = script.failure = Error(f"ERR {error}; nothing was changed")
-            done += 1
-        return done
+            run = batch.popleft()
+            run.reply = run.script.failure = Error(f"ERR {error}; nothing was changed")
+            return True
+        finally:
+            waiting.extendleft(reversed(batch))
+
+    async def _take_outcomes(
+        self, worker: WorkerProcess, effects: Effects, batch: deque[_Run]
+    ) -> bool:
+        """Answer and remove the scripts that the worker runs; see `_run_batch`."""
+        while batch:
+            run, outcome = batch[0], await self._next_outcome(worker)
+            reply = await reply_of(outcome.reply, self._pacer)
+            refusal = await effects.apply(run.client, run.script, outcome)
+            run.reply = refusal or self._completed(run.script, outcome, reply)
+            batch.popleft()
+            if outcome.is_last:
+                run.script.failure = reply if isinstance(reply, Error) else None
+                await self.stop()
+            if outcome.is_last or outcome.ends_batch:
+                break
+            if refusal is not None and outcome.writes:
+                # The later scripts have seen these writes.
+                await self._discard_outcomes(worker, len(batch))
+                return False
+        return True
+
+    def _completed(self, script: Script, outcome: Outcome, reply: Value) -> Value:
+        """Return the reply of a script that was not refused."""
+        if not outcome.is_compiled:
+            self.cache.discard(digest_of(script.source))
+        if not isinstance(reply, Error):
+            return digest_of(script.source) if script.name == LOAD else reply
+        if not outcome.writes:
+            return reply
+        # Its writes stay, so the audit log must not show a failure.
+        data = encode(reply, 2)
+        return Encoded(data, data)
+
+    async def _next_outcome(self, worker: WorkerProcess) -> Outcome:
+        message = await worker.receive()
+        try:
+            outcome = _DECODER.decode(message)
+        except msgspec.DecodeError:
+            raise InvalidResultError from None
+        # Small elements cost more than their bytes.
+        elements = len(outcome.reply) + len(outcome.commands) + len(outcome.writes)
+        if self._pacer.spend(_OUTCOME_UNITS + elements + len(message) // UNIT_BYTES):
+            await self._pacer.pause()
+        return outcome
 
     async def _discard_outcomes(self, worker: WorkerProcess, count: int) -> None:
         try:
             for _ in range(count):
-                if _DECODER.decode(await worker.receive()).is_last:
+                outcome = await self._next_outcome(worker)
+                if outcome.is_last:
                     await self.stop()
+                if outcome.is_last or outcome.ends_batch:
                     return
-        except (WorkerError, msgspec.DecodeError):
+        except WorkerError:
             await self.stop()
 
     async def _running_worker(self) -> WorkerProcess:
@@ -142,83 +179,49 @@ class Scripts:
         return worker
 
 
-def _key_refusal(client: Client, script: Script) -> Error | None:
-    """Return an error if a declared key may be neither read nor written.
+def _take_batch(waiting: deque[_Run], count_max: int) -> tuple[deque[_Run], int]:
+    """Remove the next scripts; return those that must run, and their size in bytes."""
+    batch: deque[_Run] = deque()
+    size = 0
+    while waiting and len(batch) < count_max and size < BATCH_BYTES_MAX:
+        run = waiting.popleft()
+        if not (run.client.is_connected and run.client.is_authenticated):
+            run.reply = ABANDONED
+        elif run.script.failure is not None:
+            run.reply = run.script.failure
+        else:
+            batch.append(run)
+            size += size_of(run.script)
+    return batch, size
 
-    Refusing the command later would not do: the script's running time could reveal the value.
-    """
-    for key in script.keys:
-        refusal = client.refusal(vtp.Get(key))
-        if refusal is not None and client.refusal(vtp.Del((key,))) is not None:
-            return error_of(refusal)
-    return None
 
-
-def _encode(excerpt: Excerpt, scripts: list[Script]) -> bytes:
+def _encode(excerpt: Excerpt, batch: deque[_Run]) -> bytes:
+    """Return the message for a batch. Its keys count as read."""
     sources: dict[bytes, int] = {}
-    calls = [
-        Call(
-            sources.setdefault(script.source, len(sources)),
-            list(script.keys),
-            list(script.arguments),
-            script.is_read_only,
-            script.name == LOAD,
+    keys: set[bytes] = set()
+    calls = []
+    for run in batch:
+        script = run.script
+        keys.update(script.keys)
+        source = sources.setdefault(script.source, len(sources))
+        calls.append(
+            Call(
+                source,
+                list(script.keys),
+                list(script.arguments),
+                script.is_read_only,
+                script.name == LOAD,
+            )
         )
-        for script in scripts
-    ]
-    items = excerpt.items({key for script in scripts for key in script.keys})
-    entries = [(item.key, item.value, item.expires_at_ms) for item in items]
-    batch = Batch(excerpt.now_ms, excerpt.value_bytes_max, entries, list(sources), calls)
-    return msgspec.msgpack.encode(batch)
-
-
-def _decode(message: bytes) -> tuple[Outcome, Value]:
-    try:
-        outcome = _DECODER.decode(message)
-        return outcome, reply_of(outcome.reply)
-    except (msgspec.DecodeError, ValueError):
-        raise WorkerError(_INVALID) from None
-
-
-def _commands_refusal(client: Client, script: Script, outcome: Outcome) -> Error | None:
-    """Return why the user may not call a script's commands; raises WorkerError for false ones."""
-    if sum(map(len, outcome.commands)) > COMMAND_WORDS_MAX:
-        raise WorkerError(_INVALID)
-    declared = set(script.keys)
-    for arguments in outcome.commands:
-        try:
-            command = find_command(arguments)
-        except Error:
-            command = None
-        if command is None or not declared.issuperset(command.keys(arguments)):
-            raise WorkerError(_INVALID)
-        if (refusal := _refusal(client, command, arguments)) is not None:
-            return refusal
-    return None
-
-
-def _refusal(client: Client, command: DataCommand, arguments: Sequence[bytes]) -> Error | None:
-    for needed in command.needs(arguments):
-        if (refusal := client.refusal(needed)) is not None:
-            return error_of(refusal)
-    return None
-
-
-def _apply(excerpt: Excerpt, client: Client, script: Script, outcome: Outcome) -> Error | None:
-    """Carry out all writes; or none, and return the refusal or raise WorkerError."""
-    writes = outcome.writes
-    if len(writes) > (0 if script.is_read_only else len(script.keys)):
-        raise WorkerError(_INVALID)
-    declared = set(script.keys)
-    for write in writes:
-        if (write[0], len(write)) not in _WRITES or write[1] not in declared:
-            raise WorkerError(_INVALID)
-        if (refusal := _refusal(client, COMMANDS[write[0]], write)) is not None:
-            return refusal
-    savepoint = excerpt.savepoint() if len(writes) > 1 else None
-    for write in writes:
-        if isinstance(excerpt.call(write), Error):
-            if savepoint is not None:
-                excerpt.roll_back(savepoint)
-            raise WorkerError(_INVALID)
-    return None
+    excerpt.observe(keys)
+    entries = [(item.key, item.value, item.expires_at_ms) for item in excerpt.items(keys)]
+    return msgspec.msgpack.encode(
+        Batch(
+            excerpt.now_ms,
+            excerpt.value_bytes_max,
+            BATCH_SECONDS_MAX,
+            entries,
+            list(sources),
+            calls,
+        )
+    )

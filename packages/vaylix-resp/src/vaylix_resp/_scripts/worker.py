@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import os
 import signal
+import time
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-import vaylix_protocol as vtp
-from vaylix_resp._commands import Excerpt, find_command
+from vaylix_resp._commands import Entries, Entry, find_command
+from vaylix_resp._databases import client_key, database_of, with_stored_keys
 from vaylix_resp._scripts.cache import digest_of
 from vaylix_resp._scripts.confinement import confine
 from vaylix_resp._scripts.interpreter import Interpreter, LimitError
 from vaylix_resp._scripts.messages import (
-    COMMAND_WORDS_MAX,
     HEADER,
     MEMORY_BYTES_MAX,
     OUTCOME_BYTES_MAX,
@@ -23,6 +23,8 @@ from vaylix_resp._scripts.messages import (
     Call,
     Outcome,
     Token,
+    Write,
+    command_words_max,
     frame,
 )
 from vaylix_resp._values import Error, Status, Value
@@ -40,18 +42,23 @@ class Worker:
 
     def __init__(self) -> None:
         self._interpreter = Interpreter(self._command)
-        self._excerpt = Excerpt((), 0)
-        self._keys: set[bytes] = set()
+        # Of the current call.
+        self._entries = Entries({}, 0, 0)
+        self._database = 0
         self._is_read_only = False
         self._commands: set[tuple[bytes, ...]] = set()
-        self._words = 0
+        self._words_left = 0
 
     def run(self, batch: Batch) -> Iterator[Outcome]:
-        """Yield the outcome of each call."""
-        items = {key: vtp.Item(key, value, 0, expiry) for key, value, expiry in batch.entries}
+        """Yield the outcome of each call, until one ends the batch."""
+        deadline = time.monotonic() + batch.seconds_max
+        current = {
+            key: None if value is None else Entry(value, expiry)
+            for key, value, expiry in batch.entries
+        }
         for call in batch.calls:
-            own = [items[key] for key in call.keys]
-            self._excerpt = Excerpt(own, batch.now_ms, batch.value_bytes_max)
+            own = {key: current[key] for key in call.keys}
+            self._entries = Entries(own, batch.now_ms, batch.value_bytes_max)
             # Its default action ends the process, also inside a C function or a pcall.
             signal.setitimer(signal.ITIMER_REAL, SECONDS_MAX)
             try:
@@ -61,8 +68,11 @@ class Worker:
                 outcome = Outcome(_error(text), is_last=True)
             signal.setitimer(signal.ITIMER_REAL, 0)
             if outcome.writes:
-                items.update((item.key, item) for item in self._excerpt.items())
+                current.update(own)
+            outcome.ends_batch = time.monotonic() >= deadline
             yield outcome
+            if outcome.ends_batch:
+                return
 
     def _run(self, source: bytes, call: Call) -> Outcome:
         try:
@@ -71,10 +81,13 @@ class Worker:
             return Outcome(_error(error.text), is_compiled=False)
         if call.compile_only:
             return Outcome([(b"_", 0)])
-        self._keys, self._commands, self._words = set(call.keys), set(), 0
+        self._commands, self._words_left = set(), command_words_max(len(call.keys))
         self._is_read_only = call.is_read_only
+        # A script without keys can use none, so its database does not matter.
+        self._database = database_of(call.keys[0]) if call.keys else 0
+        names = list(map(_name_of, call.keys))
         try:
-            reply = self._interpreter.run(function, call.keys, call.arguments)
+            reply = self._interpreter.run(function, names, call.arguments)
         except LimitError as error:
             return Outcome(_error(f"{error}{_origin(source)}"), tuple(self._commands))
         except Error as error:
@@ -82,32 +95,38 @@ class Worker:
             reply = _error(error.text + _origin(source))
         return Outcome(reply, tuple(self._commands), self._writes())
 
-    def _command(self, arguments: list[bytes]) -> Value:
+    def _command(self, given: list[bytes]) -> Value:
         try:
+            arguments = with_stored_keys(self._database, given)
             command = find_command(arguments)
+            if command is None:
+                return self._command_without_keys(arguments)
+            for key in command.keys(arguments):
+                if key not in self._entries.current:
+                    name = _quoted(_name_of(key))
+                    raise LimitError(f"ERR key '{name}' was not declared; pass it in KEYS")
+            if self._is_read_only and command.is_write:
+                return Error("ERR Write commands are not allowed from read-only scripts.")
+            self._note(arguments)
+            return command.evaluate(self._entries, arguments)
         except Error as error:
-            return error
-        if command is None:
-            return self._command_without_keys(arguments)
-        keys = command.keys(arguments)
-        for key in keys:
-            if key not in self._keys:
-                raise LimitError(f"ERR key '{_quoted(key)}' was not declared; pass it in KEYS")
-        if command.is_write and self._is_read_only:
-            return Error("ERR Write commands are not allowed from read-only scripts.")
-        kept = [word if word in self._keys or _is_option(word) else b"" for word in arguments[1:]]
-        called = (command.name.encode(), *kept)
+            return error.with_traceback(None)
+
+    def _note(self, arguments: list[bytes]) -> None:
+        """Keep what the server needs to authorize a command."""
+        keys = self._entries.current
+        kept = [word if word in keys or _is_option(word) else b"" for word in arguments[1:]]
+        called = (arguments[0].upper(), *kept)
         if called not in self._commands:
-            self._words += len(called)
-            if self._words > COMMAND_WORDS_MAX:
+            self._words_left -= len(called)
+            if self._words_left < 0:
                 raise LimitError("ERR the script calls too many different commands")
             self._commands.add(called)
-        return self._excerpt.call(arguments)
 
     def _command_without_keys(self, arguments: list[bytes]) -> Value:
         match [arguments[0].upper(), *arguments[1:]]:
             case [b"TIME"]:
-                seconds, ms = divmod(self._excerpt.now_ms, 1000)
+                seconds, ms = divmod(self._entries.now_ms, 1000)
                 return [b"%d" % seconds, b"%d" % (ms * 1000)]
             case [b"PING"]:
                 return Status("PONG")
@@ -118,25 +137,23 @@ class Worker:
             "scripts have the commands on named keys, TIME, PING and ECHO"
         )
 
-    def _writes(self) -> tuple[tuple[bytes, ...], ...]:
-        writes: dict[bytes, tuple[bytes, ...]] = {}
-        for part in self._excerpt.writes(keys_max=1):
-            match part:
-                case vtp.Del(keys=[key]):
-                    writes[key] = (b"DEL", key)
-                case vtp.MSet(pairs=[(key, value)]):
-                    writes[key] = (b"SET", key, value)
-                case vtp.Persist(key=key):
-                    writes[key] = (b"PERSIST", key)
-                case _:
-                    assert isinstance(part, vtp.ExpireMs)
-                    (item,) = self._excerpt.items((part.key,))
-                    key, time = item.key, b"%d" % item.expires_at_ms
-                    written = writes.get(key)
-                    writes[key] = (
-                        (*written, b"PXAT", time) if written else (b"PEXPIREAT", key, time)
-                    )
-        return tuple(writes.values())
+    def _writes(self) -> tuple[Write, ...]:
+        entries, writes = self._entries, []
+        for key in entries.changed:
+            entry = entries.current[key]
+            if entry is None:
+                writes.append(Write(key, is_deleted=True))
+            else:
+                value = entry.value if key in entries.replaced else None
+                writes.append(Write(key, value, entry.expires_at_ms))
+        return tuple(writes)
+
+
+def _name_of(stored: bytes) -> bytes:
+    """Return the client's name of a key."""
+    name = client_key(stored)
+    assert name is not None
+    return name
 
 
 def _is_option(word: bytes) -> bool:
