@@ -47,6 +47,7 @@ __all__ = [
     "MGet",
     "MSet",
     "Once",
+    "PartialRead",
     "Persist",
     "Ping",
     "Read",
@@ -262,6 +263,18 @@ class Read(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=41):
     keys: tuple[bytes, ...]
 
 
+class PartialRead(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=43):
+    """Read the items of keys, with the values of only the first `value_count`.
+
+    Later items have b"" if their key exists. It fails if the values exceed `value_bytes_max`.
+    Older nodes cannot decode it, so it must not share a run with a write, which may be forwarded.
+    """
+
+    keys: tuple[bytes, ...]
+    value_count: Unsigned
+    value_bytes_max: Unsigned
+
+
 class ReadPrefix(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=42):
     """Read a page of the sorted items below a literal prefix. It is never logged.
 
@@ -386,7 +399,15 @@ class Bounded(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=68):
 
 RestoreCommand: TypeAlias = RestoreBegin | RestoreChunk | RestoreCommit
 Command: TypeAlias = (
-    SimpleCommand | Read | ReadPrefix | Exec | Atomic | RestoreCommand | AdvanceRevisions | Bounded
+    SimpleCommand
+    | Read
+    | PartialRead
+    | ReadPrefix
+    | Exec
+    | Atomic
+    | RestoreCommand
+    | AdvanceRevisions
+    | Bounded
 )
 
 _ENCODER: Final = msgspec.msgpack.Encoder()

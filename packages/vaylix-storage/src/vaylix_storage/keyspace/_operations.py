@@ -302,6 +302,11 @@ _RECORDS: Final[tuple[Operation[Any], ...]] = (
         value_keys=_KEYS.keys,
     ),
     Operation(
+        c.PartialRead, semantics.read_partly, operands=_KEYS, returns=_VALUE_PER_KEY,
+        access=Access.READ, writes=False, grows=False, can_fail=False, since=5,
+        value_keys=lambda command: command.keys[: command.value_count],
+    ),
+    Operation(
         c.ReadPrefix, semantics.read_prefix, operands=_PREFIX, returns=_LISTING,
         access=Access.READ, writes=False, grows=False, can_fail=False, since=5,
         value_keys=_nothing,

@@ -311,6 +311,23 @@ def read(state: KeyspaceState, command: c.Read, now_ms: int) -> Items:
     return Items(now_ms, tuple([item_of(state.table, key, now_ms) for key in command.keys]))
 
 
+def read_partly(
+    state: KeyspaceState, command: c.PartialRead, now_ms: int
+) -> Items | CommandFailure:
+    """READ that copies only some values, and no more bytes than it may."""
+    table, size = state.table, 0
+    items: list[Item] = []
+    for key in command.keys[: command.value_count]:
+        items.append(item_of(table, key, now_ms))
+        size += len(items[-1].value or b"")
+        if size > command.value_bytes_max:
+            return too_large(size, command.value_bytes_max)
+    for key in command.keys[command.value_count :]:
+        stamp = table.stamp(key, now_ms)
+        items.append(Item(key, None, 0, 0) if stamp is None else Item(key, b"", *stamp))
+    return Items(now_ms, tuple(items))
+
+
 def item_of(table: Table, key: bytes, now_ms: int) -> Item:
     """Return the item of a key, whether it exists or not."""
     entry = table.find(key, now_ms)
