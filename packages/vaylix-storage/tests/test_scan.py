@@ -265,9 +265,19 @@ def test_dead_keys_are_passed_over() -> None:
     assert scan_all(keyspace, now_ms=NOW + 5) == [b"alive"]
 
 
+def test_keys_without_the_prefix_of_the_pattern_cost_less_than_a_visit() -> None:
+    keyspace = keyspace_of([b"key:%d" % number for number in range(16 * VISITS_MAX)] + [b"other"])
+    cursor, calls, found = 0, 0, []
+    while cursor or not calls:
+        page = keyspace.scan(cursor, b"o*", 10, NOW)
+        cursor, calls, found = page.cursor, calls + 1, found + page.keys
+    assert found == [b"other"]
+    assert 2 <= calls <= 4
+
+
 def test_a_call_visits_a_bounded_number_of_keys() -> None:
     keyspace = keyspace_of([b"key:%d" % number for number in range(3 * VISITS_MAX)])
-    page = keyspace.scan(0, b"nothing*", 10, NOW)
+    page = keyspace.scan(0, b"*nothing", 10, NOW)
     assert page.keys == []
     assert page.cursor != 0
     page = keyspace.scan(0, None, 10**9, NOW)

@@ -59,10 +59,12 @@ class _Segment:
 class Glob:
     """One pattern, ready to be matched against many keys."""
 
-    __slots__ = ("_has_star", "_head", "_middle", "_tail", "cost_shift")
+    __slots__ = ("_has_star", "_head", "_middle", "_tail", "cost_shift", "prefix")
 
     def __init__(self, pattern: bytes) -> None:
         texts = pattern.decode(errors="surrogateescape").split("*")
+        # Every key that matches begins with this.
+        self.prefix = pattern.partition(b"*")[0].partition(b"?")[0]
         self._has_star = len(texts) > 1
         self._head = _Segment(texts[0])
         self._tail = _Segment(texts[-1])

@@ -74,7 +74,7 @@ def scan_page(
     page = _Page(pattern, count, now_ms, visits_max)
     shard_index = table.next_filled(start >> _SHARD_SHIFT)
     while shard_index < SHARD_COUNT:
-        ordered, cost = _ordered(table, shard_index, start)
+        ordered, cost = _ordered(table, shard_index, start, page.prefix)
         page.visits += cost
         end = page.fill(table, ordered)
         shard_index = table.next_filled(shard_index + 1)
@@ -88,12 +88,13 @@ def scan_page(
 class _Page:
     """The keys that a SCAN has found so far, and how many it may still visit."""
 
-    __slots__ = ("_glob", "_now_ms", "_visits_max", "_wanted", "found", "visits")
+    __slots__ = ("_glob", "_now_ms", "_visits_max", "_wanted", "found", "prefix", "visits")
 
     def __init__(
         self, pattern: bytes | None, count: int | None, now_ms: int, visits_max: int
     ) -> None:
         self._glob = None if pattern is None else Glob(pattern)
+        self.prefix = b"" if self._glob is None else self._glob.prefix
         self._wanted = _wanted(count)
         self._now_ms = now_ms
         self._visits_max = visits_max
@@ -165,8 +166,12 @@ def position_at(cursor: int) -> int:
     return cursor >> 32 << LOWER_BITS
 
 
-def _ordered(table: Table, shard_index: int, start: int) -> tuple[Iterable[tuple[int, bytes]], int]:
+def _ordered(
+    table: Table, shard_index: int, start: int, prefix: bytes
+) -> tuple[Iterable[tuple[int, bytes]], int]:
     """Return the keys of a shard from a position on, in order, and how many visits that took.
+
+    Keys without the prefix may be left out, which is much cheaper than to visit them.
 
     Where all CRCs differ and the start has no lower part, the lower parts cannot matter and are
     left 0: BLAKE2b costs ten times what all the rest does.
@@ -175,13 +180,17 @@ def _ordered(table: Table, shard_index: int, start: int) -> tuple[Iterable[tuple
     if order is not None:
         return _iterate(order, start), 0
     shard = table.keys_in(shard_index)
+    cost = len(shard) >> _SORT_SHIFT
+    if prefix:
+        shard = [key for key in shard if key.startswith(prefix)]
+        # A shard without such a key must count, too.
+        cost += 1
     hashes = {crc32(key): key for key in shard}
     if len(hashes) == len(shard) and not start & ((1 << LOWER_BITS) - 1):
         positions = ((upper << LOWER_BITS, key) for upper, key in hashes.items())
-        cost = len(shard) >> _SORT_SHIFT
     else:
         positions = ((position_of(key), key) for key in shard)
-        cost = len(shard)
+        cost = max(cost, len(shard))
     return sorted(item for item in positions if item[0] >= start), cost
 
 
