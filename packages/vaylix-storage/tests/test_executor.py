@@ -372,6 +372,9 @@ def test_both_forms_give_the_same_results_and_state(seed):
         for follower in followers:
             follower.apply_encoded(b"head" + log, 4, sum(map(is_write, commands)), now_ms)
         state = state_of(reference, now_ms)
+        lookups = [(each.table.hit_count, each.table.miss_count) for each in everyone]
+        assert set(lookups[: -len(followers)]) == {lookups[0]}, commands
+        assert set(lookups[-len(followers) :]) == {(0, 0)}
         assert all(state_of(other, now_ms) == state for other in everyone[1:]), commands
         failures |= {each.code for each in expected if isinstance(each, CommandFailure)}
     assert {code.value for code in failures} >= {"ENG-015", "ENG-016", "SRV-013"}

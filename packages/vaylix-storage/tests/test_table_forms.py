@@ -57,7 +57,9 @@ class Pair:
         self.random, self.fails = random.Random(seed), fails
         self.native, self.reference = self.tables = new_table(native=True), new_table(native=False)
         plain = [b"%d" % number for number in range(self.random.choice([30, 9000]))]
-        self.keys = [b"", b"k" * 300, *plain, *(crowd() if seed % 2 else [])]
+        heads = [b"@db1/", b"@db15/", b"@db16/", b"@db0/", b"@db1", b"@db01/", b"@db10/", b"@db9/"]
+        plain[::2] = [self.random.choice(heads) + key for key in plain[::2]]
+        self.keys = [b"", b"k" * 300, *heads, *plain, *(crowd() if seed % 2 else [])]
         self.now_ms = 1
         self.iterators: list[Any] = []
         self.runs: list[tuple[Any, Any]] = []
@@ -142,6 +144,8 @@ class Pair:
             assert getattr(native, name) == getattr(reference, name)
         for moment in (0, self.now_ms, self.now_ms + 5, self.now_ms + 1500, 2**63):
             assert native.due_count(moment) == reference.due_count(moment)
+            for database in range(16):
+                assert native.key_counts(database, moment) == reference.key_counts(database, moment)
         for table in self.tables:
             if (order := table.order_of(CROWDED)) is not None:
                 assert sorted(key for _, key in order.items()) == sorted(table.keys_in(CROWDED))

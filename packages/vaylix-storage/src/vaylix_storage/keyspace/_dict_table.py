@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from itertools import compress
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from vaylix_storage.commands import U64_MAX
 from vaylix_storage.errors import StorageBusyError
+from vaylix_storage.keyspace._databases import DATABASE_COUNT, database_of, sample_ranks
 from vaylix_storage.keyspace._entry import RevisedEntry, is_dead, make_entry
 from vaylix_storage.keyspace._expiry import ExpiryIndex
 from vaylix_storage.keyspace._orders import KeyOrders, crowd_keys_for
@@ -40,11 +42,13 @@ _DECODER: Final = msgspec.msgpack.Decoder(dict[bytes, RevisedEntry])
 class _Contents:
     """All that CLEAR or a restore exchanges."""
 
-    __slots__ = ("content_bytes", "entry_count", "expiry", "orders", "shards")
+    __slots__ = ("content_bytes", "entry_count", "entry_counts", "expiries", "orders", "shards")
 
     def __init__(self, orders: KeyOrders, shards: list[Shard] | None = None) -> None:
         self.shards: list[Shard] = shards or [{} for _ in range(SHARD_COUNT)]
-        self.expiry = ExpiryIndex()
+        # By database.
+        self.expiries = [ExpiryIndex() for _ in range(DATABASE_COUNT)]
+        self.entry_counts = [0] * DATABASE_COUNT
         self.orders = orders
         self.entry_count = 0
         self.content_bytes = 0
@@ -61,6 +65,7 @@ class DictTable:
         self.revision_lead_ms = 0
         self.changed: list[bytes] | None = None
         self.expired_count = 0
+        self.hit_count = self.miss_count = 0
         self.generation = 0
         self._contents = _Contents(KeyOrders())
         # Containers that the keyspace does not use any more, freed one at a time.
@@ -119,7 +124,15 @@ class DictTable:
         return 1 if entry is None else min(entry.version + 1, U64_MAX)
 
     def due_count(self, now_ms: int) -> int:
-        return self._contents.expiry.due_count(now_ms)
+        return sum(expiry.due_count(now_ms) for expiry in self._contents.expiries)
+
+    def key_counts(self, database: int, now_ms: int) -> tuple[int, int, int]:
+        expiry = self._contents.expiries[database]
+        due = expiry.due_count(now_ms)
+        expiring = expiry.count() - due
+        times = expiry.times_at(sample_ranks(due, expiring))
+        mean_ms = sum(times) // len(times) - now_ms if times else 0
+        return self._contents.entry_counts[database] - due, expiring, mean_ms
 
     def next_filled(self, shard_index: int) -> int:
         shards = self._contents.shards
@@ -185,20 +198,22 @@ class DictTable:
 
     def _store(self, shard: Shard, key: bytes, old: Entry | None, entry: Entry | None) -> None:
         """Change a shard, the totals and the order of expiry."""
-        contents = self._contents
+        contents, database = self._contents, database_of(key)
         if old is not None:
             contents.entry_count -= 1
+            contents.entry_counts[database] -= 1
             contents.content_bytes -= len(key) + len(old.value)
             if old.expires_at_ms:
-                contents.expiry.remove(old.expires_at_ms, key)
+                contents.expiries[database].remove(old.expires_at_ms, key)
         if entry is None:
             del shard[key]
             return
         shard[key] = entry
         contents.entry_count += 1
+        contents.entry_counts[database] += 1
         contents.content_bytes += len(key) + len(entry.value)
         if entry.expires_at_ms:
-            contents.expiry.add(entry.expires_at_ms, key)
+            contents.expiries[database].add(entry.expires_at_ms, key)
 
     def clear(self) -> None:
         old = self._contents
@@ -247,11 +262,12 @@ class DictTable:
         freed = 0
         while self._retired and freed < entries_max:
             freed += len(self._retired.pop()) + 1
-        while freed < entries_max and (due := contents.expiry.due(now_ms, entries_max - freed)):
-            for key in due:
-                self._exchange(key, None)
-            freed += len(due)
-            self.expired_count += len(due)
+        for expiry in compress(contents.expiries, contents.entry_counts):
+            while freed < entries_max and (due := expiry.due(now_ms, entries_max - freed)):
+                for key in due:
+                    self._exchange(key, None)
+                freed += len(due)
+                self.expired_count += len(due)
         return freed
 
     # As a whole
@@ -318,5 +334,6 @@ class DictTable:
 
     def _retire(self, contents: _Contents) -> None:
         self._retired += filter(None, contents.shards)
-        self._retired += contents.expiry.release_blocks()
+        for expiry in contents.expiries:
+            self._retired += expiry.release_blocks()
         self._retired += contents.orders.release_blocks()

@@ -9,7 +9,8 @@ half of what a tuple takes, and are nothing to the garbage collector (see `_entr
 
 from __future__ import annotations
 
-from bisect import bisect_left
+from bisect import bisect_left, bisect_right
+from itertools import accumulate
 from typing import Final
 
 from vaylix_storage.keyspace._sorted_set import BLOCK_ITEMS_MAX, SortedSet
@@ -68,6 +69,20 @@ class ExpiryIndex(SortedSet):
         block = self._blocks[0] if self._blocks else []
         count = min(bisect_left(block, expiry_item(now_ms + 1, b"")), keys_max)
         return [item[_TIME_BYTES:] for item in block[:count]]
+
+    def count(self) -> int:
+        """Count the keys, in one step per block."""
+        return sum(map(len, self._blocks))
+
+    def times_at(self, ranks: list[int]) -> list[int]:
+        """Return the times of the keys at these ranks in the order."""
+        starts = [0, *accumulate(map(len, self._blocks))]
+        times = []
+        for rank in ranks:
+            index = bisect_right(starts, rank) - 1
+            item = self._blocks[index][rank - starts[index]]
+            times.append(int.from_bytes(item[:_TIME_BYTES], "big"))
+        return times
 
     def items(self) -> list[tuple[int, bytes]]:
         """Return all times and keys in order; for checks."""

@@ -136,6 +136,7 @@ class Keyspace(KeyspaceState):
                     continue
             elif is_write(command):
                 self._table.next_revision(now_ms)
+            lookups = self._table.hit_count, self._table.miss_count
             try:
                 result = self._apply_one(command, now_ms, want_results=results is not None)
             except MemoryError:
@@ -144,6 +145,8 @@ class Keyspace(KeyspaceState):
                 if self._table.is_journaling:
                     self._table.roll_back()
                 raise
+            if results is None or isinstance(result, CommandFailure):
+                self._table.hit_count, self._table.miss_count = lookups
             if results is not None:
                 results.append(result)
 

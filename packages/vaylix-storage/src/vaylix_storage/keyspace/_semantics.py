@@ -134,6 +134,7 @@ def get_and_delete(state: KeyspaceState, command: c.GetDel, now_ms: int) -> Simp
     """GETDEL."""
     table = state.table
     entry = table.find(command.key, now_ms)
+    _count_lookups(table, 1, int(entry is None))
     if entry is None:
         return Answer.NOT_FOUND
     table.drop(command.key)
@@ -144,6 +145,7 @@ def get_and_expire(state: KeyspaceState, command: c.GetEx, now_ms: int) -> Simpl
     """GETEX: the value as it was, and its time to live replaced or dropped."""
     table = state.table
     entry = table.find(command.key, now_ms)
+    _count_lookups(table, 1, int(entry is None))
     if entry is None:
         return Answer.NOT_FOUND
     if command.ttl_ms is not None:
@@ -296,14 +298,22 @@ def clear(state: KeyspaceState, _command: c.Clear, _now_ms: int) -> Answer:
 def get(state: KeyspaceState, command: c.Get, now_ms: int) -> SimpleResult:
     """GET."""
     value = state.table.value(command.key, now_ms)
+    _count_lookups(state.table, 1, int(value is None))
     return Answer.NOT_FOUND if value is None else value
+
+
+def _count_lookups(table: Table, count: int, miss_count: int) -> None:
+    table.hit_count += count - miss_count
+    table.miss_count += miss_count
 
 
 def get_many(state: KeyspaceState, command: c.MGet, now_ms: int) -> tuple[bytes | None, ...]:
     """MGET: a key that is named many times is copied once."""
     keys = list(dict.fromkeys(command.keys))
     values = dict(zip(keys, state.table.values(keys, now_ms), strict=True))
-    return tuple([values[key] for key in command.keys])
+    found = tuple([values[key] for key in command.keys])
+    _count_lookups(state.table, len(found), found.count(None))
+    return found
 
 
 def read(state: KeyspaceState, command: c.Read, now_ms: int) -> Items:

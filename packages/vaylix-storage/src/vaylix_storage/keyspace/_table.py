@@ -71,6 +71,9 @@ class Table(Protocol):
     revision_lead_ms: int
     # While its owner sets a list, and empties it: the keys that commands stored or dropped.
     changed: list[bytes] | None
+    # The keys that GET, MGET, GETEX and GETDEL found and did not find, if a client got the result.
+    hit_count: int
+    miss_count: int
 
     @property
     def is_native(self) -> bool:
@@ -133,6 +136,12 @@ class Table(Protocol):
 
     def due_count(self, now_ms: int) -> int:
         """Return how many entries are dead at `now_ms`, without a pass over them."""
+
+    def key_counts(self, database: int, now_ms: int) -> tuple[int, int, int]:
+        """Return the live keys of a database, those that expire, and their mean time to live.
+
+        The mean is that of the keys at `sample_ranks`, so nothing costs a pass over the keys.
+        """
 
     def next_filled(self, shard_index: int) -> int:
         """Return the first shard from this one on that has entries; `SHARD_COUNT` for none."""

@@ -243,6 +243,21 @@ static uint64_t vx_deadlines_due_count(const vx_deadlines *tree, uint64_t now_ms
     return count;
 }
 
+static inline uint64_t vx_deadlines_count(const vx_deadlines *tree) {
+    return tree->root ? tree->root->total : 0;
+}
+
+/* Returns the deadline at a rank in the order, which must be below the count. */
+static uint64_t vx_deadlines_at(const vx_deadlines *tree, uint64_t rank) {
+    const vx_node *node = tree->root;
+    for (int level = tree->levels - 1; level > 0; level--) {
+        const vx_deadline *item = node->items;
+        for (; rank >= item->child->total; item++) rank -= item->child->total;
+        node = item->child;
+    }
+    return node->items[rank].at_ms;
+}
+
 /* Frees one node of a tree that is not used any more. Its entries are not read. */
 static void vx_deadlines_free_node(vx_deadlines *tree) {
     vx_node *parent = NULL, *node = tree->root;

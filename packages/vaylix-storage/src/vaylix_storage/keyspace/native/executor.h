@@ -164,6 +164,7 @@ static int64_t run_commands(
             write_count -= (command->traits & TRAIT_WRITES) != 0;
             out->reply_bytes = 0;
             out->reply_bytes_max = command->is_bounded ? command->reply_bytes_max : reply_bytes_max;
+            run->hit_count = run->miss_count = 0;
             Outcome outcome = run_step(run, step);
             if (outcome == OUTCOME_NO_MEMORY) return -1;
             if (outcome == OUTCOME_DONE && !command->is_bounded && out->reply_bytes > reply_bytes_max)
@@ -174,6 +175,9 @@ static int64_t run_commands(
                 output_rewind(out, start);
                 put_failure(run, outcome);
                 if (out->is_failed) return -1;
+            } else {
+                run->table->hit_count += run->hit_count;
+                run->table->miss_count += run->miss_count;
             }
             done++;
             if (out->size + out->borrowed_bytes >= bytes_max) return (int64_t)done;

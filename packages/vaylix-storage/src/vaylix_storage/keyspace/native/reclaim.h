@@ -17,8 +17,10 @@ static vx_contents *vx_contents_new(void) {
 /* Frees at most `budget` entries of the shards before `end`, and deadlines; returns how many. */
 static size_t vx_contents_free_some(vx_contents *contents, uint32_t end, size_t budget) {
     size_t freed = 0;
-    for (; contents->deadlines.root && freed < budget; freed++)
-        vx_deadlines_free_node(&contents->deadlines);
+    for (int number = 0; number < VX_DATABASE_COUNT; number++) {
+        vx_deadlines *deadlines = &contents->databases[number].deadlines;
+        for (; deadlines->root && freed < budget; freed++) vx_deadlines_free_node(deadlines);
+    }
     while (contents->freed_shards < end && freed < budget) {
         vx_shard *shard = &contents->shards[contents->freed_shards];
         if (shard->slots) freed += vx_shard_free_some(shard, budget - freed);
@@ -34,6 +36,7 @@ static int vx_clear(vx_table *table) {
         !table->view) {
         vx_contents_free_some(contents, VX_SHARD_COUNT, SIZE_MAX);
         contents->entry_count = contents->content_bytes = contents->freed_shards = 0;
+        memset(contents->databases, 0, sizeof contents->databases);
         return 0;
     }
     vx_contents *empty = vx_reserve_record(table) < 0 ? NULL : vx_contents_new();
@@ -89,13 +92,16 @@ static size_t vx_free_retired(vx_table *table, size_t budget) {
 /* Frees at most `budget` retired or dead entries; returns how many. Not inside a transaction. */
 static size_t vx_reclaim(vx_table *table, uint64_t now_ms, size_t budget) {
     size_t freed = vx_free_retired(table, budget);
-    for (; freed < budget; freed++) {
-        vx_entry *entry = vx_deadlines_first_due(&table->contents->deadlines, now_ms);
-        if (!entry) break;
-        vx_key key;
-        vx_key_init(&key, entry->data, entry->key_bytes);
-        vx_remove(table, &key, vx_shard_find(&table->contents->shards[key.shard], &key));
-        table->expired_count++;
+    for (int number = 0; number < VX_DATABASE_COUNT; number++) {
+        vx_deadlines *deadlines = &table->contents->databases[number].deadlines;
+        for (; deadlines->root && freed < budget; freed++) {
+            vx_entry *entry = vx_deadlines_first_due(deadlines, now_ms);
+            if (!entry) break;
+            vx_key key;
+            vx_key_init(&key, entry->data, entry->key_bytes);
+            vx_remove(table, &key, vx_shard_find(&table->contents->shards[key.shard], &key));
+            table->expired_count++;
+        }
     }
     return freed;
 }

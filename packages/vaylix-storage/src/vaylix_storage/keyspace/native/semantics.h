@@ -26,6 +26,8 @@ typedef struct {
     vx_table *table;
     uint64_t now_ms;
     uint64_t failure_count, conflict_count;
+    /* Of the present command; the table gets them if it succeeds. */
+    uint64_t hit_count, miss_count;
     /* Of the latest failure. The value is a copy, since a rollback may free its entry. */
     Slice failed_key;
     size_t quoted_bytes;
@@ -43,6 +45,12 @@ static inline Slice name_of(const vx_key *key) {
 
 static inline const vx_entry *find_live(const Execution *run, const vx_key *key) {
     return vx_find_live(run->table, key, run->now_ms);
+}
+
+static inline void put_lookup(Execution *run, const vx_entry *entry) {
+    run->hit_count += entry != NULL;
+    run->miss_count += entry == NULL;
+    put_value(&run->out, entry);
 }
 
 static inline uint64_t saturating_sum(uint64_t one, uint64_t other) {
@@ -196,7 +204,7 @@ static Outcome run_batch(Execution *run, const Command *command) {
             const vx_entry *entry = find_live(run, key);
             Outcome outcome = OUTCOME_DONE;
             if (tag == TAG_MGET) {
-                put_value(out, entry);
+                put_lookup(run, entry);
             } else if (tag == TAG_READ) {
                 put_item(out, name_of(key), entry);
             } else if (tag == TAG_MSET) {
@@ -237,7 +245,7 @@ static Outcome run_simple(Execution *run, const Command *command, const vx_key *
     const vx_entry *entry = find_live(run, key);
     switch (command->tag) {
     case TAG_GET:
-        put_value(out, entry);
+        put_lookup(run, entry);
         return OUTCOME_DONE;
     case TAG_EXISTS:
         put_bool(out, entry != NULL);
@@ -249,10 +257,10 @@ static Outcome run_simple(Execution *run, const Command *command, const vx_key *
         put_bool(out, entry == NULL);
         return entry ? OUTCOME_DONE : store_value(run, key, NULL, command->value, 0);
     case TAG_GET_DEL:
-        put_value(out, entry);
+        put_lookup(run, entry);
         return entry ? drop_key(run, key) : OUTCOME_DONE;
     case TAG_GET_EX:
-        put_value(out, entry);
+        put_lookup(run, entry);
         if (entry == NULL) return OUTCOME_DONE;
         if (command->has_time) return set_ttl(run, key, command->time_ms);
         return command->persist && entry->expires_at_ms ? set_expiry(run, key, 0) : OUTCOME_DONE;

@@ -238,6 +238,7 @@ cdef class Span:
             total += entry.value_bytes
         if 0 < <uint64_t>len(values) < self.totals.count:
             ex.add_up(self.rules(), self.reader(), len(values), &self.totals)
+        table.c.hit_count += len(values)
         return values
 
     cdef inline const ex.Rules *rules(self) except NULL:

@@ -15,12 +15,20 @@
 /* A journal that has grown beyond this is freed at the end of its transaction. */
 #define VX_KEPT_RECORDS_MAX 1024
 
+#define VX_DATABASE_COUNT 16
+
+/* The entries of one database; see `_databases.py`. */
+typedef struct {
+    uint64_t entry_count;
+    vx_deadlines deadlines;
+} vx_database;
+
 /* All that CLEAR or a restore exchanges. */
 typedef struct vx_contents {
     /* Both include dead entries. */
     uint64_t entry_count;
     uint64_t content_bytes;
-    vx_deadlines deadlines;
+    vx_database databases[VX_DATABASE_COUNT];
     /* How many iterations have begun. */
     uint32_t epoch;
     /* Once they are retired: how many shards have been freed, and the next in the list. */
@@ -55,6 +63,7 @@ typedef struct {
     uint64_t revision_lead_ms;
     int has_revisions;
     uint64_t expired_count;
+    uint64_t hit_count, miss_count;
     uint64_t generation;
 
     int is_journaling;
@@ -80,6 +89,19 @@ typedef struct {
 } vx_table;
 
 /* Lookups */
+
+static inline vx_database *vx_database_of(const vx_table *table, const vx_entry *entry) {
+    const char *key = vx_key_of(entry);
+    int number = 0;
+    if (entry->key_bytes >= 5 && key[0] == '@' && key[1] == 'd' && key[2] == 'b') {
+        if (key[4] == '/' && key[3] >= '1' && key[3] <= '9')
+            number = key[3] - '0';
+        else if (entry->key_bytes >= 6 && key[5] == '/' && key[3] == '1' && key[4] >= '0' &&
+                 key[4] <= '5')
+            number = 10 + key[4] - '0';
+    }
+    return &table->contents->databases[number];
+}
 
 static inline vx_entry *vx_find(const vx_table *table, const vx_key *key) {
     vx_slot *slot = vx_shard_find(&table->contents->shards[key->shard], key);
@@ -109,7 +131,10 @@ static inline void vx_prefetch_entry(const vx_table *table, const vx_key *key) {
 }
 
 static inline uint64_t vx_due_count(const vx_table *table, uint64_t now_ms) {
-    return vx_deadlines_due_count(&table->contents->deadlines, now_ms);
+    uint64_t count = 0;
+    for (int number = 0; number < VX_DATABASE_COUNT; number++)
+        count += vx_deadlines_due_count(&table->contents->databases[number].deadlines, now_ms);
+    return count;
 }
 
 static inline uint64_t vx_live_count(const vx_table *table, uint64_t now_ms) {
@@ -198,8 +223,9 @@ static inline void vx_record_change(vx_table *table, uint32_t shard, vx_entry *b
 }
 
 static inline void vx_forget_deadline(vx_table *table, const vx_entry *entry) {
-    vx_deadlines *deadlines = &table->contents->deadlines;
-    if (!entry->expires_at_ms || !vx_deadlines_remove(deadlines, entry)) return;
+    if (!entry->expires_at_ms) return;
+    vx_deadlines *deadlines = &vx_database_of(table, entry)->deadlines;
+    if (!vx_deadlines_remove(deadlines, entry)) return;
     if (table->is_journaling) table->is_untidy = 1;
     else vx_deadlines_tidy(deadlines, entry->expires_at_ms, entry->serial);
 }
@@ -208,7 +234,7 @@ static inline void vx_forget_deadline(vx_table *table, const vx_entry *entry) {
  * -1 with a MemoryError. */
 static inline int vx_move_deadline(vx_table *table, const vx_entry *old, vx_entry *entry,
                                    uint64_t expires_at_ms) {
-    vx_deadlines *deadlines = &table->contents->deadlines;
+    vx_deadlines *deadlines = expires_at_ms ? &vx_database_of(table, entry)->deadlines : NULL;
     uint32_t serial = 0;
     if (old && old->expires_at_ms == expires_at_ms) {
         serial = old->serial;
@@ -253,6 +279,7 @@ static int vx_store(vx_table *table, const vx_key *key, const char *value, uint3
     } else {
         vx_shard_add(shard, entry, key->hash);
         contents->entry_count++;
+        vx_database_of(table, entry)->entry_count++;
     }
     vx_record_change(table, key->shard, old, entry);
     return !old;
@@ -289,6 +316,7 @@ static void vx_remove(vx_table *table, const vx_key *key, vx_slot *slot) {
     /* A rollback needs the slots. */
     if (!table->is_journaling) vx_shard_trim(shard);
     contents->entry_count--;
+    vx_database_of(table, entry)->entry_count--;
     contents->content_bytes -= vx_content_bytes(entry);
     vx_note_moved(table, key);
     vx_record_change(table, key->shard, entry, NULL);
@@ -314,7 +342,8 @@ static inline void vx_begin(vx_table *table) { table->is_journaling = 1; }
 
 static inline void vx_tidy_behind(vx_table *table, const vx_entry *entry) {
     if (table->is_untidy && entry->expires_at_ms)
-        vx_deadlines_tidy(&table->contents->deadlines, entry->expires_at_ms, entry->serial);
+        vx_deadlines_tidy(&vx_database_of(table, entry)->deadlines, entry->expires_at_ms,
+                          entry->serial);
 }
 
 static inline void vx_end_transaction(vx_table *table) {
@@ -347,16 +376,19 @@ static void vx_undo(vx_table *table, const vx_record *record) {
     vx_entry *before = record->before, *after = record->after, *either = after ? after : before;
     vx_key key;
     vx_key_init(&key, either->data, either->key_bytes);
+    vx_database *database = vx_database_of(table, either);
     if (after) {
         vx_forget_deadline(table, after);
         vx_shard_remove(shard, vx_shard_find(shard, &key));
         contents->entry_count--;
+        database->entry_count--;
         contents->content_bytes -= vx_content_bytes(after);
     }
     if (before) {
-        if (before->expires_at_ms) vx_deadlines_put_back(&contents->deadlines, before);
+        if (before->expires_at_ms) vx_deadlines_put_back(&database->deadlines, before);
         vx_shard_add(shard, before, key.hash);
         contents->entry_count++;
+        database->entry_count++;
         contents->content_bytes += vx_content_bytes(before);
     }
     if (!before || !after) vx_note_moved(table, &key);

@@ -26,9 +26,17 @@ cdef extern from "table.h":
         uint32_t count
         uint32_t capacity
 
+    ctypedef struct vx_deadlines:
+        pass
+
+    ctypedef struct vx_database:
+        uint64_t entry_count
+        vx_deadlines deadlines
+
     ctypedef struct vx_contents:
         uint64_t entry_count
         uint64_t content_bytes
+        vx_database *databases
         vx_shard *shards
 
     ctypedef struct vx_view:
@@ -49,6 +57,8 @@ cdef extern from "table.h":
         vx_contents *contents
         vx_view *view
         uint64_t expired_count
+        uint64_t hit_count
+        uint64_t miss_count
         uint64_t generation
         PyObject *changed
         PyObject *moved

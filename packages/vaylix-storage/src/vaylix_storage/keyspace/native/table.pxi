@@ -6,6 +6,7 @@ from libc.stdint cimport UINT32_MAX, UINT64_MAX, uint32_t, uint64_t
 from libc.string cimport memset
 
 from vaylix_storage.errors import StorageBusyError
+from vaylix_storage.keyspace._databases import sample_ranks
 from vaylix_storage.keyspace._entry import Entry, RevisedEntry
 from vaylix_storage.keyspace._orders import KeyOrders, crowd_keys_for
 from vaylix_storage.keyspace._table import (
@@ -18,11 +19,15 @@ from vaylix_storage.keyspace._table import (
 
 cdef extern from "reclaim.h":
     const uint32_t VX_SHARD_COUNT
+    const uint32_t VX_DATABASE_COUNT
     const uint64_t VX_REVISION_MAX
     long vx_allocations_left
 
     void vx_init_hashes()
     uint64_t vx_due_count(const vx_table *table, uint64_t now_ms)
+    uint64_t vx_deadlines_count(const vx_deadlines *tree)
+    uint64_t vx_deadlines_due_count(const vx_deadlines *tree, uint64_t now_ms)
+    uint64_t vx_deadlines_at(const vx_deadlines *tree, uint64_t rank)
     vx_contents *vx_contents_new() except NULL
     int vx_clear(vx_table *table) except -1
     int vx_take_over(vx_table *table, vx_table *other, bint replaces) except -1
@@ -137,6 +142,22 @@ cdef class NativeTable:
         return self.c.expired_count
 
     @property
+    def hit_count(self):
+        return self.c.hit_count
+
+    @hit_count.setter
+    def hit_count(self, uint64_t count):
+        self.c.hit_count = count
+
+    @property
+    def miss_count(self):
+        return self.c.miss_count
+
+    @miss_count.setter
+    def miss_count(self, uint64_t count):
+        self.c.miss_count = count
+
+    @property
     def generation(self):
         return self.c.generation
 
@@ -227,6 +248,18 @@ cdef class NativeTable:
 
     def due_count(self, now_ms):
         return vx_due_count(&self.c, _moment(now_ms))
+
+    def key_counts(self, uint32_t database, now_ms):
+        if database >= VX_DATABASE_COUNT:
+            raise IndexError("there is no such database")
+        cdef const vx_deadlines *tree = &self.c.contents.databases[database].deadlines
+        cdef uint64_t due = vx_deadlines_due_count(tree, _moment(now_ms))
+        cdef uint64_t expiring = vx_deadlines_count(tree) - due
+        cdef list times = []
+        for rank in sample_ranks(due, expiring):
+            times.append(vx_deadlines_at(tree, rank))
+        mean_ms = sum(times) // len(times) - now_ms if times else 0
+        return self.c.contents.databases[database].entry_count - due, expiring, mean_ms
 
     def next_filled(self, shard_index):
         cdef uint32_t index = min(shard_index, VX_SHARD_COUNT)
