@@ -119,6 +119,8 @@ transport.protocol_version                  2
 usage.disk_free_bytes                       \d+|none
 usage.disk_total_bytes                      \d+|none
 usage.error_replies                         \d+
+usage.keyspace_hits                         \d+|none
+usage.keyspace_misses                       \d+|none
 usage.latency_us                            none|[\w:,]+
 usage.memory_bytes                          \d+
 usage.memory_limit_bytes                    \d+|none

@@ -29,6 +29,7 @@ __all__ = [
     "Pause",
     "RequestRun",
     "RunSource",
+    "ServerStatus",
     "Service",
     "ServiceContext",
     "WireProtocol",
@@ -223,6 +224,41 @@ class _UnlimitedBudget:
         pass
 
 
+class ServerStatus:
+    """Facts about this node, for status commands. No call is audited or passes over the keys.
+
+    The server provides a subclass. This class stands for no server, as in a test.
+    """
+
+    # About how much memory a key takes beside its name and value.
+    key_overhead_bytes = 0
+
+    def is_available(self) -> bool:
+        """Return whether the node is ready, or was until an election that may still succeed."""
+        return True
+
+    def copy_count(self) -> int:
+        """Return how many nodes hold a write, at least, when it is acknowledged."""
+        return 1
+
+    def info(self) -> Mapping[str, object]:
+        """Return the fields of INFO by name. Show them only with the permission `metrics`."""
+        return {}
+
+    def key_counts(self, database: int) -> tuple[int, int, int] | None:  # noqa: ARG002
+        """Return the keys of a database, those that expire, and their mean time to live in ms.
+
+        Databases 1 to 15 are the keys under `@db1/` to `@db15/`, and 0 has all others. The mean
+        is that of 64 quantiles. The result is None with a data engine. It is linearizable only
+        after the reply to a read.
+        """
+        return None
+
+    def permits(self, client: Client, permission: str, prefix: bytes = b"") -> bool:  # noqa: ARG002
+        """Return whether a user holds a permission on all keys under a prefix. Ask in a `Pause`."""
+        return False
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ServiceContext:
     """What a service gets: the server's settings, those of its protocol by name, and the log."""
@@ -231,6 +267,7 @@ class ServiceContext:
     options: Mapping[str, str]
     warn: Callable[[str], None]
     budget: MemoryBudget = field(default_factory=_UnlimitedBudget)
+    status: ServerStatus = field(default_factory=ServerStatus)
 
 
 class Service(Protocol):

@@ -194,7 +194,7 @@ class Server:
                 self._log.info("server.startup", f"metrics at http://{self.http.address}/metrics")
                 opened.push_async_callback(self.http.stop)
             opened.push_async_callback(self._wire.stop)
-            await self._wire.start(services.budget)
+            await self._wire.start(services)
             services.diagnostics.listening = [
                 f"{name}={each.address}" for name, each in self._wire.bound
             ]

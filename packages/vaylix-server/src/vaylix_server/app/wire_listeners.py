@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from vaylix_server.commands.caller import Caller
 from vaylix_server.connections.checked_codec import CheckedCodec
 from vaylix_server.connections.codec_client import CodecClient
+from vaylix_server.connections.server_status import LiveStatus
 from vaylix_server.connections.session import Session
 from vaylix_server.errors import PluginError, ServerError, StartupError, bind_failure
 from vaylix_server.limits.quotas import Limits
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
     from vaylix_server.settings import Settings
     from vaylix_server.settings.listen import Endpoint
     from vaylix_server.telemetry.event_log import EventLog
-    from vaylix_server.wire_protocols import MemoryBudget, Service, WireProtocol
+    from vaylix_server.wire_protocols import Service, WireProtocol
 
 __all__ = ["WireListeners"]
 
@@ -72,7 +73,7 @@ class WireListeners:
             listeners.add(listener)
             self.bound.append((protocol.name, listener))
 
-    async def start(self, budget: MemoryBudget) -> None:
+    async def start(self, services: Services) -> None:
         """Start the service of each protocol that is served. Raises `ServerError`."""
         for _, protocol in self._endpoints:
             name = protocol.name
@@ -80,7 +81,11 @@ class WireListeners:
                 continue
             warn = partial(self._log.warning, f"server.{name}")
             context = ServiceContext(
-                settings=self._settings[name], options=self._options[name], warn=warn, budget=budget
+                settings=self._settings[name],
+                options=self._options[name],
+                warn=warn,
+                budget=services.budget,
+                status=LiveStatus(services),
             )
             try:
                 service = protocol.new_service(context)

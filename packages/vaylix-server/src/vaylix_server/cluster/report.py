@@ -126,6 +126,13 @@ class ClusterReport:
         is_current = self._node is not None and self._node.catch_up.is_current
         return "streaming" if is_current and not _lag(status) else "catching_up"
 
+    @property
+    def copy_count(self) -> int:
+        """How many nodes hold a write, at least, when it is acknowledged."""
+        if self._status is None or self._mode != "all":
+            return self._quorum
+        return max(1, len(self._status.configuration.voters))
+
     def leadership(self) -> _Pairs:
         """Return the fields of HEALTH by which any user finds the leader; none if standalone."""
         if self._status is None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
 from importlib.metadata import version
 from typing import TYPE_CHECKING
@@ -30,6 +31,8 @@ __all__ = ["SERVER_VERSION", "Diagnostics", "StartFacts"]
 
 SERVER_VERSION = version("vaylix-server")
 _STATE_SCHEMA_VERSION = 4
+# Two elections with the default timeouts. Not Final: a test lowers it.
+ELECTION_GRACE_SECONDS = 6.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,6 +79,7 @@ class Diagnostics:
         self._recovery_ms = start.recovery_ms
         self._maintenance_scope = maintenance_scope
         self._is_durable = start.is_durable
+        self._ready_at = -math.inf
 
     def health(self, extensions: Iterable[Opcode]) -> Entries:
         """Return HEALTH; a degraded node is still `ready` while clients can use it.
@@ -102,6 +106,24 @@ class Diagnostics:
     def is_ready(self) -> bool:
         """Whether clients can use the server."""
         return self._problems.is_serving and self._report().unavailable_reason is None
+
+    def is_available(self, now_seconds: float) -> bool:
+        """Return whether the node is ready, or has lost that to its cluster only a moment ago."""
+        timeout_seconds = self._settings.replication_election_timeout_max_ms / 1000
+        grace_seconds = max(ELECTION_GRACE_SECONDS, 2 * timeout_seconds)
+        return self.is_ready or (
+            self._problems.is_serving and now_seconds - self._ready_at < grace_seconds
+        )
+
+    def poll(self, now_seconds: float) -> None:
+        """Record readiness for `is_available`; called at each tick, with a monotonic clock."""
+        self.usage.poll()
+        if self._cluster is not None and self.is_ready:
+            self._ready_at = now_seconds
+
+    def copy_count(self) -> int:
+        """Return how many nodes hold a write, at least, when it is acknowledged."""
+        return self._report().copy_count
 
     def cluster_reason(self) -> str | None:
         """Return why this node is not up to date with its cluster, None if it is."""
@@ -149,6 +171,11 @@ class Diagnostics:
 
     def info(self) -> Entries:
         """Return INFO, sorted by key; the `usage.` fields come last."""
+        self.usage.start_timing()
+        return _entries(self.fields().items())
+
+    def fields(self) -> dict[str, object]:
+        """Return the fields of INFO, without its effect that requests are timed."""
         sections: tuple[Callable[[], dict[str, object]], ...] = (
             self._server_info,
             self._transport_info,
@@ -159,7 +186,8 @@ class Diagnostics:
         )
         pairs = {name: value for section in sections for name, value in section().items()}
         pairs |= {f"metrics.{spec.name}": value for spec, value in self.measured().values()}
-        return _entries([*sorted(pairs.items()), *sorted(self.usage.info().items())])
+        usage = self.usage.info() | self._lookup_info()
+        return dict([*sorted(pairs.items()), *sorted(usage.items())])
 
     @property
     def clock_problem(self) -> str | None:
@@ -229,6 +257,13 @@ class Diagnostics:
             "persistence.last_recovery_duration_ms": self._recovery_ms,
             "persistence.last_snapshot_at_ms": self._snapshotter.last_at_ms,
             "persistence.last_snapshot_duration_ms": self._snapshotter.last_duration_ms,
+        }
+
+    def _lookup_info(self) -> dict[str, object]:
+        table, is_counted = self._storage.keyspace.table, self._settings.data_engine is None
+        return {
+            "usage.keyspace_hits": table.hit_count if is_counted else None,
+            "usage.keyspace_misses": table.miss_count if is_counted else None,
         }
 
     def _security_info(self) -> dict[str, object]:

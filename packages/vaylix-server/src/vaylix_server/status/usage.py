@@ -42,11 +42,15 @@ class Usage:
         self._histograms = metrics.histograms or Histograms()
         self._timing_until: float | None = None
 
-    def info(self) -> dict[str, object]:
-        """Return the fields, and time requests for the next `TIMING_SECONDS`."""
-        now, metrics = self._now_seconds(), self._metrics
+    def start_timing(self) -> None:
+        """Time requests for the next `TIMING_SECONDS`."""
         if not self._is_always_timing:
-            metrics.histograms, self._timing_until = self._histograms, now + TIMING_SECONDS
+            self._metrics.histograms = self._histograms
+            self._timing_until = self._now_seconds() + TIMING_SECONDS
+
+    def info(self) -> dict[str, object]:
+        """Return the fields."""
+        now, metrics = self._now_seconds(), self._metrics
         has_disk = metrics.disk_total_bytes > 0
         return {
             "usage.uptime_seconds": int(now - self._started_at),

@@ -1,0 +1,54 @@
+"""What the service of a wire protocol may ask about the server, apart from any connection."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from vaylix_server.access import Permission
+from vaylix_server.wire_protocols import ServerStatus
+from vaylix_storage import ENTRY_OVERHEAD_BYTES
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+    from vaylix_server.commands.services import Services
+    from vaylix_server.wire_protocols import Client
+
+__all__ = ["LiveStatus"]
+
+
+class LiveStatus(ServerStatus):
+    """The status of a running server; `ServerStatus` describes the members."""
+
+    key_overhead_bytes = ENTRY_OVERHEAD_BYTES
+
+    def __init__(self, services: Services) -> None:
+        self._services = services
+
+    def is_available(self) -> bool:
+        """See `ServerStatus`."""
+        return self._services.diagnostics.is_available(self._services.loop.time())
+
+    def copy_count(self) -> int:
+        """See `ServerStatus`."""
+        return self._services.diagnostics.copy_count()
+
+    def info(self) -> Mapping[str, object]:
+        """See `ServerStatus`."""
+        return self._services.diagnostics.fields()
+
+    def key_counts(self, database: int) -> tuple[int, int, int] | None:
+        """See `ServerStatus`."""
+        services = self._services
+        if services.engine is not None:
+            return None
+        return services.keyspace.table.key_counts(database, services.run_path.read_time_ms())
+
+    def permits(self, client: Client, permission: str, prefix: bytes = b"") -> bool:
+        """See `ServerStatus`."""
+        if self._services.settings.disable_auth:
+            return True
+        username = client.username
+        rights = None if username is None else self._services.access.rights(username)
+        cover = None if rights is None else rights.cover(Permission(permission))
+        return cover is not None and cover.has_prefix(prefix)
