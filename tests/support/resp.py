@@ -144,8 +144,6 @@ async def serve_valkey():
                 valkey.path,
                 "--save",
                 "",
-                "--databases",
-                "1",
             ),
             cwd=directory,
             stdout=subprocess.PIPE,

@@ -13,9 +13,13 @@ import pytest
 import vaylix_protocol as vtp
 from support.resp import Failure, serve_resp, serve_valkey, words_of
 from vaylix_resp._commands import COMMANDS, Excerpt
+from vaylix_resp._databases import stored_key, with_stored_keys
 from vaylix_resp._values import Error, Status
 
 KEYS = ["a", "b", "c", "ab", "n", "ü", "", "k\r\n"]
+# Keys that need an escape, and keys that look like their stored forms.
+KEYS += [b"\xac\xed\x00", b"a\xc3", "a␛c3", "@db1/a"]
+DATABASES = [0, 1, 15]
 I64_MAX = 2**63 - 1
 ODD_INTEGERS = [
     *("", " 1", "1 ", "+1", "007", "-0", "1.0", "1e3", "x", "1_0", "１"),  # noqa: RUF001
@@ -43,6 +47,8 @@ if platform.machine() == "x86_64":
     FLOATS += ["1e5000", "1e-5000", "1e-4940", "0e99999999999999999999", "1e99999999999999999999"]
 TEXTS = ["", "v", "hello world", b"\x00\xff\r\n", "x" * 40, "y" * 300]
 PATTERNS = ["*", "a*", "?", "??", "[ab]", "[^a]*", "[a-c]", "[c-a]b", r"\a", "*b", "[", "a", "[]"]
+PATTERNS += ["@*", "@db1/*", "*c3", "*␛*", b"\xac\xed*", b"*\xc3", b"\xc3*", b"*\xbc", b"?\xed?"]
+DB_OPTIONS = ["DB 0", "db 1", "DB 15", "DB 16", "DB x"]
 TIME_STEP_SECONDS = 1000
 TOLERANCES = {"TTL": 250, "EXPIRETIME": 250, "PTTL": 250_000, "PEXPIRETIME": 250_000}
 
@@ -112,7 +118,8 @@ class Commands:
             "INCRBY DECRBY": lambda: key() + self.integer(),
             "INCRBYFLOAT": lambda: [*key(), self.often(FLOATS, INTEGERS + ODD_INTEGERS)],
             "RENAME RENAMENX": lambda: key() + key(),
-            "COPY": lambda: key() + key() + self.options("REPLACE", "replace", "DB 0", "DB 1"),
+            "COPY": lambda: key() + key() + self.options("REPLACE", "replace", *DB_OPTIONS),
+            "MOVE": lambda: [*key(), self.random.choice(DATABASES)],
         }.items():
             if name in names.split():
                 return make()
@@ -129,13 +136,14 @@ class Commands:
         return words_of([self.random.choice([name, name.lower()]), *operands])
 
     def queueable(self):
-        others = ["PING", "PING hello", "ECHO x", "ECHO", "SELECT 0", "SELECT 1", "SELECT x"]
+        others = ["PING", "PING hello", "ECHO x", "ECHO", "SELECT 16", "SELECT x"]
+        others += [f"SELECT {number}" for number in DATABASES]
         others += ["UNWATCH", "NOSUCH x", "CLIENT GETNAME", "CLIENT SETNAME me"]
         return words_of(self.often([self.on_keys()], others))
 
     def pipeline(self):
         others = ["DBSIZE", "EXEC", "DISCARD", "UNWATCH x", "WATCH", "MULTI x", "EXEC x", "KEYS"]
-        others += [f"KEYS {pattern}" for pattern in self.random.sample(PATTERNS, 6)]
+        others += [["KEYS", pattern] for pattern in self.random.sample(PATTERNS, 6)]
         others += [self.random.choice(["FLUSHDB", "FLUSHALL", "FLUSHDB ASYNC", "FLUSHDB x"])]
         return self.some(lambda: [words_of(self.often([self.queueable()], others))], 30)
 
@@ -180,8 +188,9 @@ def compare(commands, our_replies, their_replies):
         queued = [*queued, command] if theirs == "QUEUED" else []
 
 
-def contents():
-    return [words_of([name, key]) for key in KEYS for name in ("GET", "PEXPIRETIME")]
+def contents(database):
+    reads = [[name, key] for key in KEYS for name in ("GET", "PEXPIRETIME")]
+    return [words_of(command) for command in (["SELECT", database], *reads)]
 
 
 async def scanned(client, pattern):
@@ -204,13 +213,17 @@ async def test_commands_transactions_and_pipelines_get_the_replies_of_valkey(
         for client in ours + theirs:
             assert not isinstance(await client.ask(["HELLO", version]), Failure)
         for _ in range(300):
-            for number, sent in [*commands.exchanges(), (1, contents())]:
+            for number, sent in [
+                *commands.exchanges(),
+                (1, contents(commands.random.choice(DATABASES))),
+            ]:
                 expected = await theirs[number].ask_all(*sent)
                 compare(sent, await ours[number].ask_all(*sent), expected)
-        for client in (ours[0], theirs[0]):
-            await client.ask(["MSET", *[word for key in KEYS for word in (key, "v")]])
-        for pattern in PATTERNS:
-            assert await scanned(ours[0], pattern) == await scanned(theirs[0], pattern), pattern
+        for database in DATABASES:
+            for client in (ours[0], theirs[0]):
+                await client.ask_all(["SELECT", database], *(["SET", key, "v"] for key in KEYS))
+            for pattern in PATTERNS:
+                assert await scanned(ours[0], pattern) == await scanned(theirs[0], pattern), pattern
 
 
 def as_received(value):
@@ -221,14 +234,15 @@ def as_received(value):
 
 async def test_an_excerpt_gives_the_replies_of_valkey_with_the_same_messages():
     commands = Commands(3)
-    items = [vtp.Item(key, None, 0, 0) for key in words_of([*KEYS, "EX", "NX"])]
+    keys = [stored_key(each, key) for each in DATABASES for key in words_of([*KEYS, "EX", "NX"])]
+    items = [vtp.Item(key, None, 0, 0) for key in keys]
     excerpt = Excerpt(items, commands.now * 1000)
     async with serve_valkey() as valkey:
         client = await valkey.connect()
         for _ in range(100):
-            sent = [commands.on_keys() for _ in range(100)] + contents()
+            sent = [commands.on_keys() for _ in range(100)] + contents(0)[1:]
             for command, theirs in zip(sent, await client.ask_all(*sent), strict=True):
-                ours = as_received(excerpt.call(command))
+                ours = as_received(excerpt.call(with_stored_keys(0, command)))
                 assert is_same(command, ours, theirs), (command, ours, theirs)
                 if isinstance(theirs, Failure):
                     assert ours.text.startswith(theirs.text.partition(" (")[0]), command

@@ -2,8 +2,10 @@
 
 import asyncio
 import json
+import os
 import random
 import ssl
+import sys
 from dataclasses import replace
 
 import pytest
@@ -14,6 +16,7 @@ from support.resp import Failure, RespClient, RespServer, serve_resp, serve_valk
 from vaylix_resp._keyless import _keyspace
 from vaylix_server import Settings, compose
 from vaylix_server.testing import MemoryEngine, serve_in_memory
+from vaylix_storage import ENTRY_OVERHEAD_BYTES
 
 PASSWORD = "a-long-password-123"
 LISTENING = Settings(listen="resp=127.0.0.1:0")
@@ -118,7 +121,11 @@ async def test_what_is_missing_here_has_a_clear_error(tmp_path):
             ("HSET h f v", "unknown command 'HSET'; Vaylix stores strings, and has no hashes"),
             ("subscribe news", "has no pub/sub"),
             (["a\r\nb"], "unknown command 'a  b'"),
-            ("SELECT 1", "database 0 only"),
+            ("SELECT 16", "DB index is out of range; use 0 to 15"),
+            ("RANDOMKEY", "so use SCAN"),
+            ("SWAPDB 0 1", "so use SELECT"),
+            ("MEMORY DOCTOR", "Vaylix has MEMORY USAGE"),
+            (["INFO", *["all"] * 1026], "1025 arguments at most"),
             ("CONFIG SET save 1", "Vaylix has CONFIG GET"),
             ("CLIENT MAINT_NOTIFICATIONS on", "unknown subcommand"),
         ]:
@@ -175,9 +182,11 @@ async def test_tools_get_true_answers(tmp_path):
         assert await client.ask("CONFIG GET APPEND* databases") == {
             b"appendfsync": b"no",
             b"appendonly": b"yes",
-            b"databases": b"1",
+            b"databases": b"16",
         }
-        assert (await client.ask("INFO keyspace")).content == b"txt:# Keyspace\r\ndb0:keys=2\r\n"
+        assert (await client.ask("INFO keyspace")).content == (
+            b"txt:# Keyspace\r\ndb0:keys=2,expires=0,avg_ttl=0\r\n"
+        )
         assert b"connected_clients:1\r\n" in (await client.ask("INFO")).content
         count, described, docs = await client.ask_all("COMMAND COUNT", "COMMAND", "COMMAND DOCS")
         assert count == len(described) == len(docs)
@@ -186,6 +195,53 @@ async def test_tools_get_true_answers(tmp_path):
         assert (await client.ask("ROLE"))[0] == b"master"
         assert all(part.isdigit() for part in await client.ask("TIME"))
         assert await client.ask_all("FLUSHDB ASYNC", "DBSIZE") == ["OK", 0]
+
+
+async def info_of(client):
+    lines = (await client.ask("INFO")).decode().splitlines()
+    return dict(line.split(":", 1) for line in lines if ":" in line)
+
+
+async def test_info_has_true_figures_and_starts_no_timing_of_requests(tmp_path):
+    async with serve_resp(tmp_path) as server:
+        client = await server.login()
+        await client.ask_all("SET a 1", "SET b 2 EX 1000", "SET c 3 EX 3000", "MGET a b x")
+        await client.ask_all("SET gone 1 PXAT 1", "SELECT 15", "SET a 1", "GET a")
+        info = await info_of(client)
+        counts, _, mean_ms = info["db0"].rpartition("=")
+        assert counts == "keys=3,expires=2,avg_ttl"
+        assert 1_900_000 < int(mean_ms) <= 2_000_000
+        assert [name for name in info if name.startswith("db")] == ["db0", "db15"]
+        assert info["db15"] == "keys=1,expires=0,avg_ttl=0"
+        assert (info["keyspace_hits"], info["keyspace_misses"]) == ("3", "1")
+        assert (int(info["process_id"]), int(info["arch_bits"])) == (
+            os.getpid(),
+            sys.maxsize.bit_length() + 1,
+        )
+        assert info["run_id"] == (await info_of(client))["run_id"]
+        assert server.memory.server.services.metrics.histograms is None
+
+
+@pytest.mark.parametrize(("wal_sync", "synced"), [("sync", 1), ("flush", 0)])
+async def test_a_standalone_server_reports_no_replicas_and_only_real_syncs(
+    tmp_path, wal_sync, synced
+):
+    async with serve_resp(tmp_path, wal_sync=wal_sync) as server:
+        replies = await (await server.login()).ask_all(
+            "SET k v", "WAIT 1 0", "WAITAOF 1 1 0", "WAIT 1 -1", "WAIT x 0", "WAITAOF 2 0 0"
+        )
+        assert words(replies) == ["OK", 0, [synced, 0], "ERR", "ERR", "ERR"]
+
+
+async def test_memory_usage_counts_key_and_value_and_needs_read(tmp_path):
+    async with serve_resp(tmp_path) as server:
+        await create_user(server, "app", ("write", "*"))
+        _, _, *sizes = await (await server.login()).ask_all(
+            *("SELECT 1", ["SET", "k", "v" * 1000], "MEMORY USAGE k", "MEMORY usage k SAMPLES 0"),
+            *("MEMORY USAGE none", "SELECT 0", "MEMORY USAGE k"),
+        )
+        assert sizes == [*[len("@db1/k") + 1000 + ENTRY_OVERHEAD_BYTES] * 2, None, "OK", None]
+        assert (await (await server.login("app", PASSWORD)).ask("MEMORY USAGE k")).word == "NOPERM"
 
 
 async def test_keys_reads_all_pages_up_to_a_bound_and_scan_has_none(tmp_path, monkeypatch):
@@ -209,6 +265,12 @@ async def test_a_pattern_of_many_stars_does_not_take_exponential_time(tmp_path):
         client = await server.login()
         replies = await client.ask_all(["SET", "a" * 1000, "v"], ["KEYS", "*[a]" * 200 + "[b]"])
         assert replies == ["OK", []]
+
+
+async def test_a_pattern_has_a_bound_whatever_the_limit_for_keys(tmp_path):
+    async with serve_resp(tmp_path, max_key_bytes=8192) as server:
+        replies = await (await server.login()).ask_all(["KEYS", "?" * 4096], ["KEYS", "?" * 4097])
+        assert words(replies) == [[], "ERR"]
 
 
 async def test_patterns_and_arguments_mean_what_they_do_in_valkey(tmp_path):
@@ -256,9 +318,12 @@ async def test_it_works_in_front_of_a_data_engine(tmp_path):
         replies = await client.ask_all(
             *("SET k 1 EX 100", "INCR k", "APPEND k 0", "PERSIST k", "TTL k", "KEYS [k]", "DBSIZE")
         )
-        client.writer.close()
         assert words(replies) == ["OK", 2, 2, 1, -1, [b"k"], "ERR"]
-        assert engine.entries[b"k"].value == b"20"
+        replies = await client.ask_all("SELECT 1", "SET j 1", "KEYS *", "DBSIZE", "FLUSHDB")
+        assert words(replies) == ["OK", "OK", [b"j"], "ERR", "OK"]
+        assert b"keyspace_hits" not in await client.ask("INFO")
+        client.writer.close()
+        assert {key: entry.value for key, entry in engine.entries.items()} == {b"k": b"20"}
 
 
 async def test_the_port_uses_the_tls_of_the_server(tmp_path):

@@ -43,6 +43,7 @@ class RespService:
 
     def __init__(self, context: ServiceContext) -> None:
         self.settings = context.settings
+        self.status = context.status
         self.jobs = JobService(Limits.of(context.settings), context.warn)
         self.scripts = Scripts(context.warn, is_enabled=context.options["scripts"] == "on")
 
@@ -65,7 +66,7 @@ class RespCodec:
         self._payload_bytes_max = service.settings.max_request_payload_bytes
         self._parser = Parser(vtp.FRAME_BYTES_MAX)
         self._outstanding = outstanding = Outstanding(service.settings, client)
-        self._connection = connection = Connection(client, service.settings)
+        self._connection = connection = Connection(client, service.settings, service.status)
         self._router = Router(connection, outstanding, service.jobs, service.scripts)
         self._decoder = new_decoder(outstanding, self._payload_bytes_max)
         # The same while no input waits, and frequent commands may become runs; otherwise None.

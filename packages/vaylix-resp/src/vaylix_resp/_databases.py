@@ -14,31 +14,34 @@ A valid UTF-8 key needs no escape unless it contains `␛` or begins with `@db`.
 from __future__ import annotations
 
 import re
-from typing import TYPE_CHECKING, Final
+from itertools import pairwise
+from typing import Final
 
-from vaylix_resp._commands import COMMANDS, parse_integer
+from vaylix_resp._commands import COMMANDS, DATABASE_COUNT, parse_database
 from vaylix_resp._values import Error
 
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
-DATABASE_COUNT: Final = 16
 # By database; that of database 0 is empty.
 PREFIXES: Final = (b"", *[b"@db%d/" % number for number in range(1, DATABASE_COUNT)])
 ESCAPE: Final = "␛".encode()
 
 _PREFIX: Final = re.compile(rb"@db([1-9]|1[0-5])/")
-_ESCAPED_BYTE: Final = re.compile(ESCAPE + rb"([0-9a-f]{2})")
 _ESCAPED_ESCAPE: Final = b"".join([b"%b%02x" % (ESCAPE, byte) for byte in ESCAPE])
 # Stands for a backslash while `escaped` works.
 _BACKSLASH: Final = ESCAPE + b"!"
+# These bound the time for one command. No list of the protocol is longer than the first.
+_KEYS_MAX: Final = 65_535
+_ESCAPED_BYTES_MAX: Final = 2 * 1024 * 1024
+# To escape a key takes as long as for this many more bytes.
+_ESCAPE_COST_BYTES: Final = 100
 _EVALS: Final = frozenset((b"EVAL", b"EVALSHA", b"EVAL_RO", b"EVALSHA_RO"))
 
 
 def stored_key(database: int, key: bytes) -> bytes:
     """Return the key under which Vaylix stores a client's key."""
-    if not key.isascii():
-        key = escaped(key)
+    return _prefixed(database, key if key.isascii() else escaped(key))
+
+
+def _prefixed(database: int, key: bytes) -> bytes:
     if database:
         return PREFIXES[database] + key
     return ESCAPE + b"40" + key[1:] if _PREFIX.match(key) else key
@@ -67,41 +70,66 @@ def client_key(stored: bytes) -> bytes | None:
     key = stored[len(PREFIXES[database]) :]
     if ESCAPE not in key:
         return key
-    key = _ESCAPED_BYTE.sub(lambda match: bytes((int(match[1], 16),)), key)
+    try:
+        text = key.replace(b"\\", b"\\\\").replace(ESCAPE, b"\\x").decode("unicode_escape")
+    except UnicodeDecodeError:
+        return None
+    key = text.encode("latin-1")
     return key if stored_key(database, key) == stored else None
-
-
-def parse_database(word: bytes) -> int:
-    """Return the number of a database; raises Redis's `Error` for anything else."""
-    number = parse_integer(word)
-    if not -(2**31) <= number < 2**31:
-        raise Error("ERR value is out of range, value must between -2147483648 and 2147483647")
-    if not 0 <= number < DATABASE_COUNT:
-        raise Error("ERR DB index is out of range")
-    return number
 
 
 def with_stored_keys(database: int, arguments: list[bytes]) -> list[bytes]:
     """Return a command with stored keys in place of the client's; the same list if none differs.
 
-    Call it once for each command: a stored key would be mapped again.
+    Call it once for each command: a stored key would be mapped again. The database of MOVE becomes
+    the stored key of its destination. Raises `Error` for more keys than it can map quickly.
     """
-    positions = _key_positions(arguments)
+    name = arguments[0].upper()
+    if name in (b"COPY", b"MOVE") and len(arguments) > 2:
+        return _with_destination(database, name, arguments)
+    positions = _key_positions(name, arguments)
     keys = arguments[positions]
-    if not keys or (not database and _are_plain(keys)):
+    joined = b"\0".join(keys)
+    is_text = joined.isascii() or _is_text_without_escape(joined)
+    if not keys or (is_text and not database and b"@db" not in joined):
         return arguments
+    if len(keys) > _KEYS_MAX:
+        raise Error(f"ERR a command may have {_KEYS_MAX} keys at most; send less")
+    if not is_text and len(joined) + _ESCAPE_COST_BYTES * len(keys) > _ESCAPED_BYTES_MAX:
+        raise Error("ERR too many or too long binary keys in a command; send less")
     stored = arguments.copy()
-    stored[positions] = [stored_key(database, key) for key in keys]
+    stored[positions] = [_prefixed(database, key if is_text else escaped(key)) for key in keys]
     return stored
 
 
-def _are_plain(keys: Sequence[bytes]) -> bool:
-    joined = b"".join(keys)
-    return joined.isascii() and b"@db" not in joined
+def _is_text_without_escape(data: bytes) -> bool:
+    try:
+        data.decode()
+    except UnicodeDecodeError:
+        return False
+    return ESCAPE not in data
 
 
-def _key_positions(arguments: list[bytes]) -> slice:
-    name = arguments[0].upper()
+def _with_destination(database: int, name: bytes, arguments: list[bytes]) -> list[bytes]:
+    """Map COPY or MOVE. COPY checks its options again when it runs, and reports a bad one then."""
+    word, source, destination, *options = arguments
+    numbers = [number for option, number in pairwise(options) if option.upper() == b"DB"]
+    if name == b"MOVE":
+        numbers, destination = [destination], source
+    try:
+        target = parse_database(numbers[-1]) if numbers else database
+    except Error:
+        if name == b"MOVE":
+            raise
+        target = database
+    (_, source), (_, destination) = (
+        with_stored_keys(database, [b"GET", source]),
+        with_stored_keys(target, [b"GET", destination]),
+    )
+    return [word, source, destination, *options]
+
+
+def _key_positions(name: bytes, arguments: list[bytes]) -> slice:
     command = COMMANDS.get(name)
     if command is not None:
         end = None if command.last_key < 0 else command.last_key + 1

@@ -5,92 +5,99 @@ from __future__ import annotations
 import re
 from typing import TYPE_CHECKING, Final
 
+from vaylix_resp._databases import PREFIXES, escaped, stored_key
+
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
 _STAR, _ANY, _OPEN, _CLOSE, _ESCAPE, _NOT, _RANGE = b"*?[]\\^-"
-_ALL_BYTES: Final = frozenset(range(256))
+_CONTINUATION_BYTES: Final = bytes(range(0x80, 0xC0))
+_UNFINISHED_CHARACTER: Final = re.compile(
+    rb"([\xc0-\xdf]|[\xe0-\xef][\x80-\xbf]?|[\xf0-\xf7][\x80-\xbf]{0,2})\Z"
+)
 
 
 class Pattern:
     """A pattern on bytes. A match takes at most as many steps as key length times its length."""
 
     def __init__(self, text: bytes) -> None:
-        segments, widened = [b""], bytearray()
-        for allowed in _positions(text):
-            if allowed is None:
+        segments = [b""]
+        # The bytes between wildcards. Vaylix's patterns cannot name a `*` or a `?`.
+        self._literals = literals = [b""]
+        for position in _positions(text):
+            if position is None:
                 segments.append(b"")
             else:
-                segments[-1] += _expression(allowed)
-            if allowed is not None and len(allowed) == 1 and allowed.isdisjoint(b"*?"):
-                widened += bytes(allowed)
-            elif not widened.endswith(b"*"):
-                widened += b"*"
+                segments[-1] += b"\\x%02x" % position if isinstance(position, int) else position
+            if isinstance(position, int) and position not in (_STAR, _ANY):
+                literals[-1] += bytes((position,))
+            else:
+                literals.append(b"")
         # The first place of a segment is as good as any, so nothing is tried again.
         first, *others = segments
         middle = [b"(?>.*?%b)" % segment for segment in others[:-1] if segment]
         last = b".*" + others[-1] if others else b""
         self._expression = re.compile(b"".join([first, *middle, last]), re.DOTALL)
-        # A pattern for Vaylix's SCAN that matches at least the same keys.
-        self.widened = re.sub(r"\**[\udc80-\udcff][\udc80-\udcff*]*", "*", _text(widened))
-        # Whether it matches no others.
-        self.is_exact = b"?" not in text and b"\\" not in text and self.widened.encode() == text
         self.size = len(text)
 
     def matches(self, key: bytes) -> bool:
         """Return whether the whole key matches."""
         return self._expression.fullmatch(key) is not None
 
+    def widened(self, database: int) -> str:
+        """Return a pattern for Vaylix's SCAN that matches at least the stored keys of all matches.
 
-def _text(data: bytearray) -> str:
-    return data.decode(errors="surrogateescape")
+        It keeps as much of a literal prefix as it can, since a grant may have to cover it.
+        """
+        first, *others = self._literals
+        if not others:
+            return stored_key(database, first).decode()
+        # Whether a byte beside a wildcard is escaped can depend on the bytes that it matches.
+        first = _UNFINISHED_CHARACTER.sub(b"", first)
+        middle = [_UNFINISHED_CHARACTER.sub(b"", literal) for literal in others[:-1]]
+        parts = [escaped(part.lstrip(_CONTINUATION_BYTES)) for part in (*middle, others[-1])]
+        # So can the `@` in database 0.
+        if not database and any(first != each and each.startswith(first) for each in PREFIXES):
+            first = b""
+        return re.sub(rb"\*+", b"*", b"*".join([stored_key(database, first), *parts])).decode()
 
 
-def _positions(text: bytes) -> Iterator[frozenset[int] | None]:
-    """Yield the bytes that each position allows, and None for a star."""
+def _positions(text: bytes) -> Iterator[int | bytes | None]:
+    """Yield for each position its one byte or a regular expression, and None for a star."""
     at = 0
     while at < len(text):
         byte, at = text[at], at + 1
         if byte == _STAR:
             yield None
         elif byte == _ANY:
-            yield _ALL_BYTES
+            yield b"."
         elif byte == _OPEN:
-            allowed, at = _class(text, at)
-            yield allowed
+            position, at = _class(text, at)
+            yield position
         elif byte == _ESCAPE and at < len(text):
-            yield frozenset((text[at],))
+            yield text[at]
             at += 1
         else:
-            yield frozenset((byte,))
+            yield byte
 
 
-def _class(text: bytes, at: int) -> tuple[frozenset[int], int]:
-    """Return the bytes of the class that begins at `at`, and its end; `]` may be missing."""
+def _class(text: bytes, at: int) -> tuple[int | bytes, int]:
+    """Return the position of the class that begins at `at`, and its end; `]` may be missing."""
     is_negated = at < len(text) and text[at] == _NOT
     at += is_negated
-    listed: set[int] = set()
+    ranges: set[tuple[int, int]] = set()
     while at < len(text) and text[at] != _CLOSE:
         if text[at] == _ESCAPE and at + 1 < len(text):
-            listed.add(text[at + 1])
-            at += 2
+            ends, at = text[at + 1 : at + 2], at + 2
         elif at + 2 < len(text) and text[at + 1] == _RANGE:
-            low, high = sorted((text[at], text[at + 2]))
-            listed.update(range(low, high + 1))
-            at += 3
+            ends, at = text[at : at + 3 : 2], at + 3
         else:
-            listed.add(text[at])
-            at += 1
-    return (_ALL_BYTES - listed if is_negated else frozenset(listed)), at + 1
-
-
-def _expression(allowed: frozenset[int]) -> bytes:
-    if len(allowed) == len(_ALL_BYTES):
-        return b"."
-    if not allowed:
-        return b"(?!)"
-    lows = sorted(byte for byte in allowed if byte - 1 not in allowed)
-    highs = sorted(byte for byte in allowed if byte + 1 not in allowed)
-    if len(allowed) == 1:
-        return b"\\x%02x" % lows[0]
-    return b"[%b]" % b"".join(b"\\x%02x-\\x%02x" % pair for pair in zip(lows, highs, strict=True))
+            ends, at = text[at : at + 1], at + 1
+        ranges.add((min(ends), max(ends)))
+    if not ranges:
+        return (b"." if is_negated else b"(?!)"), at + 1
+    (low, high), *others = ranges
+    if low == high and not others and not is_negated:
+        return low, at + 1
+    listed = b"".join([b"\\x%02x-\\x%02x" % each for each in ranges])
+    return b"[%b%b]" % (b"^" * is_negated, listed), at + 1

@@ -51,6 +51,8 @@ class Router:
         self._jobs = jobs
         self._step_of = partial(_step_of, connection, scripts)
         self.transaction = Transaction(connection.client, jobs, self._step_of)
+        # A SELECT within MULTI acts as it is queued, and is undone unless EXEC runs.
+        self._database_at_multi = 0
 
     def route(self, arguments: list[bytes]) -> list[CodecEvent]:
         """Return the events of a command. Nothing may follow a `Pause` until it has ended."""
@@ -74,10 +76,12 @@ class Router:
         if not self._client.is_authenticated:
             if name in (b"EXEC", b"DISCARD"):
                 # Its user was dropped. AUTH is refused for as long as the transaction is open.
+                if self.transaction.is_open:
+                    self._connection.database = self._database_at_multi
                 self.transaction.reset()
             _check_without_login(arguments)
         if self.transaction.takes(name):
-            outcome = self.transaction.handle(arguments)
+            outcome = self._in_transaction(arguments)
             return [self._later(arguments, outcome) if callable(outcome) else self._answer(outcome)]
         keyless = find_keyless(arguments)
         if keyless is not None and name not in SCRIPT_COMMANDS:
@@ -85,6 +89,24 @@ class Router:
         command = find_command(arguments)
         step = self._step_of(arguments) if command is None else Call(command, arguments)
         return [self._later(arguments, partial(self._jobs.submit, self._client, Command(step)))]
+
+    def _in_transaction(self, arguments: list[bytes]) -> Value | Deferred:
+        connection, was_open = self._connection, self.transaction.is_open
+        if not was_open:
+            self._database_at_multi = connection.database
+        outcome = self.transaction.handle(arguments)
+        if self.transaction.is_open or connection.database == self._database_at_multi:
+            return outcome
+        selected, connection.database = connection.database, self._database_at_multi
+        if not callable(outcome):
+            return outcome
+
+        def finish(done: Callable[[Value], None], value: Value) -> None:
+            if isinstance(value, list):
+                connection.database = selected
+            done(value)
+
+        return lambda done: outcome(partial(finish, done))
 
     def _route_keyless(self, command: KeylessCommand, arguments: list[bytes]) -> list[CodecEvent]:
         if command.name == "RESET":

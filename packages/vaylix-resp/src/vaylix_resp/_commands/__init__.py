@@ -2,18 +2,21 @@
 
 from vaylix_resp._commands._entries import Entries, Entry
 from vaylix_resp._commands._excerpt import Excerpt
+from vaylix_resp._commands._keys import DATABASE_COUNT, parse_database
 from vaylix_resp._commands._numbers import parse_integer
 from vaylix_resp._commands._strings import wrong_arity
 from vaylix_resp._commands._table import COMMANDS, DataCommand, check_keys, find_command
 
 __all__ = [
     "COMMANDS",
+    "DATABASE_COUNT",
     "DataCommand",
     "Entries",
     "Entry",
     "Excerpt",
     "check_keys",
     "find_command",
+    "parse_database",
     "parse_integer",
     "wrong_arity",
 ]

@@ -14,7 +14,18 @@ if TYPE_CHECKING:
     from vaylix_resp._commands._entries import Entries
     from vaylix_resp._values import Value
 
+DATABASE_COUNT: Final = 16
+
 _QUOTED_BYTES_MAX: Final = 128
+_SAME_KEY: Final = "ERR source and destination objects are the same"
+
+
+def parse_database(word: bytes) -> int:
+    """Return the number of a database; raises Redis's `Error` for anything else."""
+    number = parse_integer(word)
+    if not 0 <= number < DATABASE_COUNT:
+        raise Error(f"ERR DB index is out of range; use 0 to {DATABASE_COUNT - 1}")
+    return number
 
 
 def delete(entries: Entries, arguments: Sequence[bytes]) -> Value:
@@ -54,7 +65,7 @@ def rename_unless_exists(entries: Entries, arguments: Sequence[bytes]) -> Value:
 
 
 def copy(entries: Entries, arguments: Sequence[bytes]) -> Value:
-    """COPY source destination [DB 0] [REPLACE]."""
+    """COPY source destination [DB database] [REPLACE]; the destination is a stored key already."""
     _, source, destination, *words = arguments
     replaces = False
     rest = iter(words)
@@ -63,15 +74,23 @@ def copy(entries: Entries, arguments: Sequence[bytes]) -> Value:
             replaces = True
         elif word.upper() != b"DB" or (database := next(rest, None)) is None:
             raise Error("ERR syntax error")
-        elif parse_integer(database) != 0:
-            raise Error("ERR DB index is out of range: Vaylix has one database, number 0")
+        else:
+            parse_database(database)
     if source == destination:
-        raise Error("ERR source and destination objects are the same")
+        raise Error(_SAME_KEY)
     entry = entries.get(source)
     if entry is None or (not replaces and entries.get(destination) is not None):
         return 0
     entries.put(destination, *entry)
     return 1
+
+
+def move(entries: Entries, arguments: Sequence[bytes]) -> Value:
+    """MOVE key database, with the stored key of the destination in place of the database."""
+    _, source, destination = arguments
+    if source == destination:
+        raise Error(_SAME_KEY)
+    return 0 if entries.get(source) is None else rename_unless_exists(entries, arguments)
 
 
 def expire(

@@ -27,7 +27,7 @@ _WITHOUT_VALUES: Final = frozenset(
         *("TTL", "PTTL", "EXPIRETIME", "PEXPIRETIME"),
     )
 )
-_WITH_DESTINATION: Final = frozenset(("RENAME", "RENAMENX", "COPY"))
+_WITH_DESTINATION: Final = frozenset(("RENAME", "RENAMENX", "COPY", "MOVE"))
 _VALUE_OPTIONS: Final = frozenset((b"GET", b"IFEQ"))
 
 
@@ -193,6 +193,7 @@ _ALL: Final = (
     DataCommand("TYPE", 2, _READ_FAST, keys.type_of, _reads),
     DataCommand("RENAME", 3, _WRITE, keys.rename, _renames, 2),
     DataCommand("RENAMENX", 3, _WRITE_FAST, keys.rename_unless_exists, _renames, 2),
+    DataCommand("MOVE", 3, _WRITE_FAST, keys.move, _renames, 2),
     DataCommand("COPY", -3, _GROW, keys.copy, _copies, 2),
     _expire("EXPIRE", 1000, is_relative=True),
     _expire("PEXPIRE", 1, is_relative=True),

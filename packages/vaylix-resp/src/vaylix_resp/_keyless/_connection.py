@@ -6,7 +6,7 @@ import re
 from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
-from vaylix_resp._commands import parse_integer, wrong_arity
+from vaylix_resp._commands import parse_database, parse_integer, wrong_arity
 from vaylix_resp._keyless._model import REDIS_VERSION, quoted, unknown_subcommand
 from vaylix_resp._values import OK, Error, Status, error_of
 
@@ -42,7 +42,8 @@ def hello(connection: Connection, arguments: list[bytes]) -> Exchange:
         raise Error(
             "NOAUTH HELLO must be called with the client already authenticated, otherwise the "
             "HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and "
-            "select the RESP protocol version at the same time [SRV-007]"
+            "select the RESP protocol version at the same time [SRV-007]",
+            vtp.error_reply(vtp.ErrorCode.AUTH_REQUIRED),
         )
     connection.version, connection.name = version, name
     return {
@@ -51,7 +52,7 @@ def hello(connection: Connection, arguments: list[bytes]) -> Exchange:
         b"proto": version,
         b"id": connection.client.number,
         b"mode": b"standalone",
-        b"role": b"master",
+        b"role": b"master" if connection.status.is_available() else b"replica",
         b"modules": [],
     }
 
@@ -94,14 +95,13 @@ def reset(connection: Connection, _arguments: list[bytes]) -> Exchange:
     """RESET, which asks the server nothing, but must wait for earlier replies."""
     yield from ()
     connection.client.log_out()
-    connection.version, connection.name = 2, None
+    connection.version, connection.name, connection.database = 2, None, 0
     return Status("RESET")
 
 
-def select(_connection: Connection, arguments: list[bytes]) -> Value:
-    """SELECT 0. To ignore another number would let FLUSHDB delete the keys of others."""
-    if parse_integer(arguments[1]) != 0:
-        raise Error("ERR DB index is out of range; Vaylix has database 0 only, so use key prefixes")
+def select(connection: Connection, arguments: list[bytes]) -> Value:
+    """SELECT database. Later commands get their stored keys as they are decoded."""
+    connection.database = parse_database(arguments[1])
     return OK
 
 

@@ -1,4 +1,4 @@
-"""SCAN, KEYS, DBSIZE, FLUSHDB and FLUSHALL."""
+"""SCAN, KEYS, DBSIZE, FLUSHDB and FLUSHALL. All but the last see only the selected database."""
 
 from __future__ import annotations
 
@@ -7,24 +7,29 @@ from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
 from vaylix_resp._commands import parse_integer
+from vaylix_resp._databases import PREFIXES, client_key, database_of
 from vaylix_resp._direct import plain, value_of
 from vaylix_resp._keyless._model import quoted
 from vaylix_resp._patterns import Pattern
 from vaylix_resp._sizes import too_large
-from vaylix_resp._values import Error, error_of
+from vaylix_resp._values import OK, Error, error_of
 
 if TYPE_CHECKING:
-    from collections.abc import Generator
+    from collections.abc import Generator, Sequence
 
     from vaylix_resp._keyless._model import Connection, Exchange
     from vaylix_resp._values import Value
 
-# Not Final: a test lowers it.
+# Not Final: tests lower them.
 KEYS_REPLY_BYTES_MAX = vtp.FRAME_BYTES_MAX
+PAGE_KEYS_MAX = 4096
 
-_PAGE_KEYS_MAX: Final = 4096
 # Keys of a page times bytes of the pattern: this bounds the time that matching takes at once.
 _PAGE_WORK_MAX: Final = 32 * 1024
+# A pattern of this size compiles in a few milliseconds.
+_PATTERN_BYTES_MAX: Final = 4096
+# What a key takes in a request beside its bytes, at most.
+_KEY_HEADER_BYTES: Final = 8
 _CURSOR: Final = re.compile(rb"[0-9]{1,20}")
 _CURSOR_MAX: Final = 2**64 - 1
 _TYPES: Final = (b"string", b"list", b"set", b"zset", b"hash", b"stream")
@@ -47,7 +52,9 @@ def scan(connection: Connection, arguments: list[bytes]) -> Exchange:
             raise Error(_SYNTAX_ERROR)
     if kind not in _TYPES:
         raise Error(f"ERR unknown type name {quoted(kind)}")
-    cursor, keys = yield from _page(int(arguments[1]), _pattern(connection, text), count)
+    cursor, keys = yield from _page(
+        connection, int(arguments[1]), _pattern(connection, text), count
+    )
     return [b"%d" % cursor, [*keys]] if kind == b"string" else [b"0", []]
 
 
@@ -57,14 +64,13 @@ def keys(connection: Connection, arguments: list[bytes]) -> Exchange:
     found: list[Value] = []
     cursor = size = 0
     while True:
-        cursor, page = yield from _page(cursor, pattern, _PAGE_KEYS_MAX)
+        cursor, page = yield from _page(connection, cursor, pattern, PAGE_KEYS_MAX)
         found += page
         size += sum(map(len, page)) + 8 * len(page)
         if size > KEYS_REPLY_BYTES_MAX:
-            raise Error(
-                f"ERR the keys take more than {KEYS_REPLY_BYTES_MAX} bytes; use SCAN "
-                f"[{vtp.ErrorCode.QUOTA_EXCEEDED.code}]"
-            )
+            code = vtp.ErrorCode.QUOTA_EXCEEDED
+            why = f"the keys take more than {KEYS_REPLY_BYTES_MAX} bytes; use SCAN"
+            raise error_of(vtp.ErrorReply(code.code, code.title, why))
         if not cursor:
             return found
 
@@ -73,34 +79,100 @@ def _pattern(connection: Connection, text: bytes) -> Pattern:
     limit = connection.settings.max_key_bytes
     if len(text) > limit:
         raise error_of(too_large("bytes in a pattern", len(text), limit, "key-bytes"))
+    if len(text) > _PATTERN_BYTES_MAX:
+        raise Error(f"ERR a pattern may have {_PATTERN_BYTES_MAX} bytes at most")
     return Pattern(text)
 
 
 def _page(
-    cursor: int, pattern: Pattern, count: int
+    connection: Connection, cursor: int, pattern: Pattern, count: int
 ) -> Generator[vtp.Command, vtp.Reply, tuple[int, list[bytes]]]:
-    count = min(count, _PAGE_KEYS_MAX)
-    if not pattern.is_exact:
-        count = min(count, max(1, _PAGE_WORK_MAX // pattern.size))
-    reply = yield vtp.Scan(cursor, None if pattern.widened == "*" else pattern.widened, count)
+    """Return the next cursor, and the client's keys that match."""
+    count = min(count, PAGE_KEYS_MAX, max(1, _PAGE_WORK_MAX // max(1, pattern.size)))
+    wanted = pattern.widened(connection.database)
+    cursor, stored = yield from _stored_page(connection, cursor, wanted, count)
+    names = map(client_key, stored)
+    return cursor, [name for name in names if name is not None and pattern.matches(name)]
+
+
+def _stored_page(
+    connection: Connection, cursor: int, pattern: str, count: int
+) -> Generator[vtp.Command, vtp.Reply, tuple[int, list[bytes]]]:
+    """Return the next cursor, and stored keys of the selected database."""
+    reply = yield vtp.Scan(cursor, None if pattern == "*" else pattern, count)
     if isinstance(reply, vtp.ErrorReply):
         if reply.code == vtp.ErrorCode.PERMISSION_DENIED.code:
             why = "permission denied; give a pattern that one of your grants covers, such as app:*"
             reply = vtp.ErrorReply(reply.code, reply.name, why)
         raise error_of(reply)
     assert isinstance(reply, vtp.ScanPage)
-    return reply.cursor, list(
-        reply.keys if pattern.is_exact else filter(pattern.matches, reply.keys)
-    )
+    database = connection.database
+    # Otherwise the scan would pass over all keys of the other databases.
+    cursor = 0 if _key_count(connection) == 0 else reply.cursor
+    return cursor, [key for key in reply.keys if database_of(key) == database]
 
 
-def count_keys(_connection: Connection, _arguments: list[bytes]) -> Exchange:
+def _key_count(connection: Connection) -> int | None:
+    counts = connection.status.key_counts(connection.database)
+    return None if counts is None else counts[0]
+
+
+def count_keys(connection: Connection, _arguments: list[bytes]) -> Exchange:
     """DBSIZE."""
-    return value_of((yield vtp.DbSize()), plain)
+    prefix = PREFIXES[connection.database]
+    _require(connection, "read", "DBSIZE")
+    # The read makes the count linearizable. A data engine refuses DBSIZE, and says how to count.
+    is_counted = _key_count(connection) is not None
+    reply = yield vtp.Exists(prefix) if is_counted else vtp.DbSize()
+    return value_of(reply, lambda _: _key_count(connection))
 
 
-def flush(_connection: Connection, arguments: list[bytes]) -> Exchange:
-    """FLUSHDB and FLUSHALL; the keys are gone with the reply, with SYNC and with ASYNC."""
+def flush_all(_connection: Connection, arguments: list[bytes]) -> Exchange:
+    """FLUSHALL; the keys are gone with the reply, with SYNC and with ASYNC."""
+    _check_mode(arguments)
+    return value_of((yield vtp.Clear()), plain)
+
+
+def flush_database(connection: Connection, arguments: list[bytes]) -> Exchange:
+    """FLUSHDB, page by page. A key that is written meanwhile may stay.
+
+    CLEAR is no shortcut while the other databases are empty: it would delete a key that another
+    client stores there between that check and its commit.
+    """
+    _check_mode(arguments)
+    for permission in ("clear", "read", "write"):
+        _require(connection, permission, "FLUSHDB")
+    prefix, cursor = PREFIXES[connection.database], 0
+    # Maintenance refuses FLUSHDB also if there is nothing to delete.
+    if (refusal := connection.client.refusal(vtp.Del((prefix,)))) is not None:
+        raise error_of(refusal)
+    pattern = prefix.decode() + "*"
+    while True:
+        cursor, page = yield from _stored_page(connection, cursor, pattern, PAGE_KEYS_MAX)
+        for batch in _batches(connection, page):
+            if isinstance(reply := (yield vtp.Del(batch)), vtp.ErrorReply):
+                raise error_of(reply)
+        if not cursor:
+            return OK
+
+
+def _batches(connection: Connection, names: Sequence[bytes]) -> list[tuple[bytes, ...]]:
+    """Split keys so that each part is within the limits of one request."""
+    settings, longest = connection.settings, max(map(len, names), default=0)
+    fitting = settings.max_request_payload_bytes // (longest + _KEY_HEADER_BYTES)
+    size = max(1, min(settings.max_keys_per_batch, fitting))
+    return [tuple(names[start : start + size]) for start in range(0, len(names), size)]
+
+
+def _check_mode(arguments: list[bytes]) -> None:
     if [word.upper() for word in arguments[1:]] not in ([], [b"SYNC"], [b"ASYNC"]):
         raise Error(_SYNTAX_ERROR)
-    return value_of((yield vtp.Clear()), plain)
+
+
+def _require(connection: Connection, permission: str, name: str) -> None:
+    """Raise NOPERM unless the user holds a permission on the whole selected database."""
+    prefix = PREFIXES[connection.database]
+    if not connection.status.permits(connection.client, permission, prefix):
+        code = vtp.ErrorCode.PERMISSION_DENIED
+        why = f"permission denied; {name} needs {permission} on {prefix.decode()}*"
+        raise error_of(vtp.ErrorReply(code.code, code.title, why))

@@ -7,11 +7,11 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 import vaylix_protocol as vtp
-from vaylix_resp._values import Error, Value
+from vaylix_resp._values import Encoded, Error, Value, encode
 
 if TYPE_CHECKING:
     from vaylix_server import Settings
-    from vaylix_server.wire_protocols import Client
+    from vaylix_server.wire_protocols import Client, ServerStatus
 
 # The release of Redis whose replies these are. Clients choose their commands by it.
 REDIS_VERSION: Final = "7.2.4"
@@ -27,9 +27,15 @@ class Connection:
 
     client: Client
     settings: Settings
+    status: ServerStatus
     version: int = 2
     name: bytes | None = None
     database: int = 0
+
+    @property
+    def has_log(self) -> bool:
+        """Whether writes reach a log on disk, which Redis calls the append-only file."""
+        return self.settings.storage_backend != "memory"
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,6 +57,11 @@ class KeylessCommand:
     def needs_login(self) -> bool:
         """Whether a client that has not logged in gets NOAUTH."""
         return "no_auth" not in self.flags
+
+
+def pre_encoded(value: Value) -> Encoded:
+    """Return a long reply as bytes, so that an EXEC with thousands of them only joins them."""
+    return Encoded(encode(value, 2), encode(value, 3))
 
 
 def quoted(word: bytes) -> str:

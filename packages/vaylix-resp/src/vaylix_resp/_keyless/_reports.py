@@ -1,4 +1,4 @@
-"""INFO, CONFIG GET, ROLE, TIME and ACL WHOAMI: what tools ask, as far as it has a meaning here."""
+"""CONFIG GET, MEMORY USAGE, WAIT, WAITAOF, TIME and ACL WHOAMI, as far as they have a meaning."""
 
 from __future__ import annotations
 
@@ -6,77 +6,18 @@ import time
 from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
-import vaylix_server
-from vaylix_resp._keyless._model import REDIS_VERSION, unknown_subcommand
+from vaylix_resp._commands import DATABASE_COUNT, parse_integer
+from vaylix_resp._databases import stored_key
+from vaylix_resp._keyless._model import pre_encoded, unknown_subcommand
 from vaylix_resp._patterns import Pattern
-from vaylix_resp._values import Error, Text, error_of
+from vaylix_resp._sizes import too_large
+from vaylix_resp._values import Error, error_of
 
 if TYPE_CHECKING:
     from vaylix_resp._keyless._model import Connection, Exchange
     from vaylix_resp._values import Value
-    from vaylix_server import Settings
 
-_EVERY_SECTION: Final = frozenset((b"all", b"default", b"everything"))
 _CONFIG_PATTERN_BYTES_MAX: Final = 1024
-# Section and name of a field in Redis, and its name in Vaylix's INFO.
-_MEASURED: Final = (
-    ("Server", "uptime_in_seconds", "usage.uptime_seconds"),
-    ("Clients", "connected_clients", "metrics.vaylix.server.connection.active"),
-    ("Memory", "used_memory", "usage.memory_bytes"),
-    ("Memory", "used_memory_rss", "usage.memory_bytes"),
-    ("Memory", "maxmemory", "usage.memory_limit_bytes"),
-    ("Stats", "total_connections_received", "metrics.vaylix.server.connection.accepted.count"),
-    ("Stats", "total_commands_processed", "metrics.vaylix.server.request.count"),
-    ("Stats", "total_error_replies", "usage.error_replies"),
-    ("Stats", "expired_keys", "metrics.vaylix.storage.expired.key.removed.count"),
-)
-
-
-def info(connection: Connection, arguments: list[bytes]) -> Exchange:
-    """INFO [section ...]. Clients ask it when they connect, so only figures need a permission."""
-    sections = _fixed_sections(connection.settings)
-    reply = yield vtp.Info()
-    if isinstance(reply, vtp.Entries):
-        fields = {name.decode(): value.decode() for name, value in reply.pairs if value != b"none"}
-        for section, name, source in _MEASURED:
-            if source in fields:
-                sections[section][name] = fields[source]
-        # Nothing counts the keys that expire.
-        if (key_count := fields.get("storage.key_count", "0")) != "0":
-            sections["Keyspace"]["db0"] = f"keys={key_count}"
-    elif isinstance(reply, vtp.ErrorReply) and reply.code != vtp.ErrorCode.PERMISSION_DENIED.code:
-        raise error_of(reply)
-    wanted = {word.lower() for word in arguments[1:]}
-    return Text(
-        "\r\n".join(
-            f"# {section}\r\n" + "".join(f"{name}:{value}\r\n" for name, value in shown.items())
-            for section, shown in sections.items()
-            if not wanted or wanted & _EVERY_SECTION or section.lower().encode() in wanted
-        )
-    )
-
-
-def _fixed_sections(settings: Settings) -> dict[str, dict[str, object]]:
-    return {
-        "Server": {
-            "redis_version": REDIS_VERSION,
-            "server_name": "vaylix",
-            "vaylix_version": vaylix_server.__version__,
-            "redis_mode": "standalone",
-        },
-        "Clients": {"maxclients": settings.max_connections},
-        "Memory": {"maxmemory_policy": "noeviction"},
-        "Persistence": {"loading": 0, "aof_enabled": int(_has_log(settings))},
-        "Stats": {"evicted_keys": 0},
-        # Every node accepts writes, and none has replicas that speak Redis's protocol.
-        "Replication": {"role": "master", "connected_slaves": 0},
-        "Cluster": {"cluster_enabled": 0},
-        "Keyspace": {},
-    }
-
-
-def _has_log(settings: Settings) -> bool:
-    return settings.storage_backend != "memory"
 
 
 def config(connection: Connection, arguments: list[bytes]) -> Value:
@@ -87,10 +28,10 @@ def config(connection: Connection, arguments: list[bytes]) -> Value:
         raise Error(f"ERR the patterns of CONFIG GET may have {_CONFIG_PATTERN_BYTES_MAX} bytes")
     settings = connection.settings
     parameters: dict[bytes, object] = {
-        b"appendfsync": "always" if _has_log(settings) and settings.wal_sync == "sync" else "no",
-        b"appendonly": "yes" if _has_log(settings) else "no",
+        b"appendfsync": "always" if _is_synced(connection) else "no",
+        b"appendonly": "yes" if connection.has_log else "no",
         b"cluster-enabled": "no",
-        b"databases": 1,
+        b"databases": DATABASE_COUNT,
         b"maxclients": settings.max_connections,
         b"maxmemory": settings.max_memory_bytes or 0,
         b"maxmemory-policy": "noeviction",
@@ -100,16 +41,62 @@ def config(connection: Connection, arguments: list[bytes]) -> Value:
         b"timeout": settings.idle_timeout_seconds or 0,
     }
     patterns = [Pattern(text.lower()) for text in arguments[2:]]
-    return {
-        name: str(value).encode()
-        for name, value in parameters.items()
-        if any(pattern.matches(name) for pattern in patterns)
-    }
+    return pre_encoded(
+        {
+            name: str(value).encode()
+            for name, value in parameters.items()
+            if any(pattern.matches(name) for pattern in patterns)
+        }
+    )
 
 
-def role(_connection: Connection, _arguments: list[bytes]) -> Value:
-    """ROLE, as in INFO."""
-    return [b"master", 0, []]
+def _is_synced(connection: Connection) -> bool:
+    return connection.has_log and connection.settings.wal_sync == "sync"
+
+
+def memory(connection: Connection, arguments: list[bytes]) -> Exchange:
+    """MEMORY USAGE key [SAMPLES count]: the bytes with which the memory limit counts a key."""
+    match [arguments[1].upper(), *arguments[2:]]:
+        case [b"USAGE", key]:
+            pass
+        case [b"USAGE", key, option, count] if option.upper() == b"SAMPLES":
+            parse_integer(count)
+        case _:
+            raise unknown_subcommand(arguments, "MEMORY USAGE")
+    if len(key) > (limit := connection.settings.max_key_bytes):
+        raise error_of(too_large("bytes in a key", len(key), limit, "key-bytes"))
+    stored = stored_key(connection.database, key)
+    reply = yield vtp.Get(stored)
+    if isinstance(reply, vtp.ErrorReply):
+        raise error_of(reply)
+    if not isinstance(reply, vtp.Value):
+        return None
+    return len(stored) + len(reply.data) + connection.status.key_overhead_bytes
+
+
+def wait(connection: Connection, arguments: list[bytes]) -> Value:
+    """WAIT replicas timeout. It never blocks: the replies to writes have waited for the copies."""
+    _check_wait(arguments[1:])
+    return connection.status.copy_count() - 1
+
+
+def wait_for_disks(connection: Connection, arguments: list[bytes]) -> Value:
+    """WAITAOF local replicas timeout, which never blocks either."""
+    if parse_integer(arguments[1]) not in (0, 1):
+        raise Error("ERR value is out of range, value must between 0 and 1")
+    _check_wait(arguments[2:])
+    if arguments[1] == b"1" and not connection.has_log:
+        raise Error("ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.")
+    # The server does not know when a data engine syncs.
+    if not _is_synced(connection) or connection.settings.data_engine is not None:
+        return [0, 0]
+    return [1, connection.status.copy_count() - 1]
+
+
+def _check_wait(operands: list[bytes]) -> None:
+    _, timeout_ms = map(parse_integer, operands)
+    if timeout_ms < 0:
+        raise Error("ERR timeout is negative")
 
 
 def wall_time(_connection: Connection, _arguments: list[bytes]) -> Value:

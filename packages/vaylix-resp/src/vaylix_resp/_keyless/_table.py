@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
+from functools import cache
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Final
 
 from vaylix_resp._commands import COMMANDS, DataCommand, wrong_arity
 from vaylix_resp._keyless import _connection as connection
+from vaylix_resp._keyless import _info as info
 from vaylix_resp._keyless import _keyspace as keyspace
 from vaylix_resp._keyless import _reports as reports
-from vaylix_resp._keyless._model import KeylessCommand, quoted, unknown_subcommand
-from vaylix_resp._values import Error, Status
+from vaylix_resp._keyless._model import KeylessCommand, pre_encoded, quoted, unknown_subcommand
+from vaylix_resp._values import Encoded, Error, Status
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
@@ -33,8 +35,10 @@ _MISSING: Final = {
     "geospatial indexes": b"GEOADD GEOPOS GEODIST GEOSEARCH GEORADIUS",
     "pub/sub": b"PUBLISH SUBSCRIBE UNSUBSCRIBE PSUBSCRIBE PUNSUBSCRIBE SPUBLISH SSUBSCRIBE PUBSUB",
 }
+_INSTEAD: Final = {b"RANDOMKEY": "SCAN", b"SWAPDB": "SELECT to change between databases"}
 _FEATURES: Final = {name: feature for feature, names in _MISSING.items() for name in names.split()}
-_DESCRIBED_MAX: Final = 1024
+# Of a command that this package answers itself; it bounds the time that the command takes.
+_OPERANDS_MAX: Final = 1025
 
 
 def find_keyless(arguments: list[bytes]) -> KeylessCommand | None:
@@ -44,6 +48,8 @@ def find_keyless(arguments: list[bytes]) -> KeylessCommand | None:
         return None
     if len(arguments) != command.arity and not 0 < -command.arity <= len(arguments):
         raise wrong_arity(command.name)
+    if len(arguments) - 1 > _OPERANDS_MAX and (command.answer or command.exchange):
+        raise Error(f"ERR {command.name} takes {_OPERANDS_MAX} arguments at most")
     return command
 
 
@@ -57,31 +63,50 @@ def unknown_command(name: bytes) -> Error:
     """Return the error for a command that is in no table. Clients look for its first words."""
     feature = _FEATURES.get(name.upper())
     why = "" if feature is None else f"; Vaylix stores strings, and has no {feature}"
+    if name.upper() in _INSTEAD:
+        why = f"; Vaylix does not have it, so use {_INSTEAD[name.upper()]}"
     return Error(f"ERR unknown command {quoted(name)}{why}")
 
 
 def _describe(_connection: Connection, arguments: list[bytes]) -> Value:
     """COMMAND, with COUNT, LIST, INFO and DOCS."""
-    known: dict[bytes, DataCommand | KeylessCommand] = {**COMMANDS, **KEYLESS_COMMANDS}
-    if len(arguments) - 2 > _DESCRIBED_MAX:
-        raise Error(f"ERR COMMAND takes {_DESCRIBED_MAX} names at most")
     match [word.upper() for word in arguments[1:]]:
         case [] | [b"INFO"]:
-            return [_information(command) for command in known.values()]
+            return _joined([_encoded_information(name) for name in _KNOWN])
         case [b"INFO", *names]:
-            return [_information(known[name]) if name in known else None for name in names]
+            return _joined(
+                [_encoded_information(name if name in _KNOWN else None) for name in names]
+            )
         case [b"COUNT"]:
-            return len(known)
+            return len(_KNOWN)
         case [b"LIST"]:
-            return [name.lower() for name in known]
+            return pre_encoded([name.lower() for name in _KNOWN])
         case [b"DOCS", *names]:
-            return {name.lower(): _docs(known[name]) for name in names or known if name in known}
+            return pre_encoded(
+                {name.lower(): _docs(_KNOWN[name]) for name in names or _KNOWN if name in _KNOWN}
+            )
     raise unknown_subcommand(arguments, "COMMAND COUNT, DOCS, INFO and LIST")
+
+
+@cache
+def _encoded_information(name: bytes | None) -> Encoded:
+    return pre_encoded(None if name is None else _information(_KNOWN[name]))
+
+
+def _joined(items: list[Encoded]) -> Encoded:
+    head = b"*%d\r\n" % len(items)
+    return Encoded(
+        b"".join([head, *[item.resp2 for item in items]]),
+        b"".join([head, *[item.resp3 for item in items]]),
+    )
 
 
 def _information(command: DataCommand | KeylessCommand) -> Value:
     positions = [0, 0, 0]
-    if isinstance(command, DataCommand):
+    if command.name == "MOVE":
+        # Its second key is the destination that `with_stored_keys` makes of the database.
+        positions = [1, 1, 1]
+    elif isinstance(command, DataCommand):
         positions = [command.first_key, command.last_key, command.key_step]
     elif command.name == "WATCH":
         positions = [1, -1, 1]
@@ -112,13 +137,16 @@ _ALL: Final = (
     KeylessCommand("SCAN", -2, "generic", ("readonly",), exchange=keyspace.scan),
     KeylessCommand("KEYS", 2, "generic", ("readonly",), exchange=keyspace.keys),
     KeylessCommand("DBSIZE", 1, "server", ("readonly", "fast"), exchange=keyspace.count_keys),
-    KeylessCommand("FLUSHDB", -1, "server", ("write",), exchange=keyspace.flush),
-    KeylessCommand("FLUSHALL", -1, "server", ("write",), exchange=keyspace.flush),
-    KeylessCommand("INFO", -1, "server", exchange=reports.info),
+    KeylessCommand("FLUSHDB", -1, "server", ("write",), exchange=keyspace.flush_database),
+    KeylessCommand("FLUSHALL", -1, "server", ("write",), exchange=keyspace.flush_all),
+    KeylessCommand("INFO", -1, "server", exchange=info.info),
+    KeylessCommand("MEMORY", -2, "server", ("readonly",), exchange=reports.memory),
+    KeylessCommand("WAIT", 3, "generic", (), reports.wait),
+    KeylessCommand("WAITAOF", 4, "generic", (), reports.wait_for_disks),
     KeylessCommand("CONFIG", -2, "server", (), reports.config),
     KeylessCommand("COMMAND", -1, "server", (), _describe),
     KeylessCommand("TIME", 1, "server", _FAST, reports.wall_time),
-    KeylessCommand("ROLE", 1, "server", _FAST, reports.role),
+    KeylessCommand("ROLE", 1, "server", _FAST, info.role),
     KeylessCommand("ACL", -2, "server", (), reports.acl),
     KeylessCommand("MULTI", 1, "transactions", _FAST),
     KeylessCommand("EXEC", 1, "transactions"),
@@ -135,3 +163,4 @@ _ALL: Final = (
 KEYLESS_COMMANDS: Final[Mapping[bytes, KeylessCommand]] = MappingProxyType(
     {command.name.encode(): command for command in _ALL}
 )
+_KNOWN: Final[Mapping[bytes, DataCommand | KeylessCommand]] = {**COMMANDS, **KEYLESS_COMMANDS}
