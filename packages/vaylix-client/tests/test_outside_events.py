@@ -1,11 +1,13 @@
 """What programs do around a client: fork, interrupt calls, start several event loops."""
 
 import asyncio
+import ctypes
 import gc
 import os
 import random
 import signal
 import threading
+from functools import partial
 
 import pytest
 import uvloop
@@ -15,10 +17,16 @@ from vaylix_client.testing import Fault, toy_server_thread
 from vaylix_protocol import Get
 
 
-def in_child(work):
+@pytest.fixture(params=["os.fork", "C"])
+def in_child(request):
+    """A fork in C, as that of uWSGI, runs none of the hooks of Python."""
+    return partial(run_in_child, os.fork if request.param == "os.fork" else ctypes.PyDLL(None).fork)
+
+
+def run_in_child(fork, work):
     """Run `work` in a forked process and return what it returns, or its exception, as text."""
     reader, writer = os.pipe()
-    child = os.fork()
+    child = fork()
     if child == 0:
         try:
             result = work()
@@ -42,7 +50,7 @@ def server():
 
 @pytest.mark.filterwarnings("ignore:.*multi-threaded.*fork:DeprecationWarning")
 @pytest.mark.parametrize("kind", [blocking.connect, blocking.Pool])
-def test_a_forked_process_has_connections_of_its_own(server, kind):
+def test_a_forked_process_has_connections_of_its_own(server, in_child, kind):
     with kind(server.url, call_timeout_seconds=5) as client:
         client.ping()
         assert in_child(lambda: client.get("yours")) == "b'child'"
@@ -51,7 +59,7 @@ def test_a_forked_process_has_connections_of_its_own(server, kind):
 
 
 @pytest.mark.filterwarnings("ignore:.*multi-threaded.*fork:DeprecationWarning")
-def test_what_threads_of_the_parent_hold_is_free_in_a_forked_process(server):
+def test_what_threads_of_the_parent_hold_is_free_in_a_forked_process(server, in_child):
     with blocking.Pool(server.url, size_max=1, call_timeout_seconds=5) as pool:
         server.faults[Get] = Fault.HOLD
         other = threading.Thread(target=pool.get, args=["mine"])
@@ -63,7 +71,7 @@ def test_what_threads_of_the_parent_hold_is_free_in_a_forked_process(server):
 
 
 @pytest.mark.filterwarnings("ignore:.*multi-threaded.*fork:DeprecationWarning")
-def test_an_asyncio_client_says_that_it_belongs_to_another_process(server):
+def test_an_asyncio_client_says_that_it_belongs_to_another_process(server, in_child):
     async def ask_on_both_sides():
         async with await connect(server.url) as client, Pool(server.url) as pool:
             assert await pool.get("mine") == b"parent"
