@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+from zlib import crc32
 
 import pytest
 
-from support.client_kinds import following
+from support.client_kinds import following, opened
 from vaylix_client import connect, errors
 from vaylix_server.testing import ServerProcess
 
@@ -33,4 +34,59 @@ def test_a_revoked_grant_ends_only_its_watch_and_an_expiry_wakes_another(tmp_pat
             assert (await kept).value is None
 
     with ServerProcess(tmp_path / "data") as server:
+        asyncio.run(scenario("vaylix://{}:{}".format(*server.address)))
+
+
+@pytest.mark.parametrize("kind", ["asyncio", "blocking pool"])
+def test_a_watch_of_a_prefix_fetches_little_and_has_the_states_that_a_read_has(tmp_path, kind):
+    async def scenario(server):
+        url = "vaylix://{}:{}".format(*server.address)
+        async with asyncio.timeout(200), await connect(url) as other, opened(kind, url) as client:
+            for start in range(0, 10_000, 250):
+                await other.mset({f"p/{number}": "v" for number in range(start, start + 250)})
+            await other.expire("p/0", 1000)
+            watch = client.watch_prefix("p/")
+            state = await following(watch)
+
+            async def renew_and_set():
+                await other.expire("p/3", 500)
+                await other.set("p/4", "new")
+
+            for change in (
+                lambda: other.set("p/1", "new"),
+                lambda: other.delete("p/2"),
+                lambda: other.rename("p/6", "p/é"),
+                renew_and_set,
+                lambda: other.expire("p/7", 0.01),
+            ):
+                await change()
+                before, state = state, await following(watch)
+                assert state == await other.read_prefix("p/")
+                assert len(set(map(id, state)) - set(map(id, before))) < 60
+                assert state[0].ttl < before[0].ttl
+            await other.mset({f"p/more/{number}": "v" for number in range(3)})
+            with pytest.raises(errors.QuotaExceededError, match="read_prefix_page"):
+                await following(watch)
+
+    with ServerProcess(tmp_path / "data") as server:
+        asyncio.run(scenario(server))
+
+
+def test_a_watch_of_a_prefix_gets_states_and_groups_that_exceed_a_frame(tmp_path):
+    # These keys are in one group.
+    crowded = [key for n in range(9000) if crc32((key := f"p/{n}").encode()) % 1024 == 0][:3]
+
+    async def scenario(url):
+        async with asyncio.timeout(200), await connect(url) as client:
+            watch = client.watch_prefix("p/")
+            assert await following(watch) == []
+            for keys in ["p/a", "p/b", "p/c"], crowded:
+                for key in keys:
+                    await client.set(key, bytes(3_000_000))
+                assert await following(watch) == await client.read_prefix("p/")
+            await client.delete(crowded[0], "p/a")
+            assert await following(watch) == await client.read_prefix("p/")
+
+    limits = ["--max-value-bytes=4000000", "--max-request-payload-bytes=5000000"]
+    with ServerProcess(tmp_path / "data", *limits) as server:
         asyncio.run(scenario("vaylix://{}:{}".format(*server.address)))

@@ -44,5 +44,5 @@ async def commit(batch):
 
 def following(watch):
     """Return a task for the next state of a watch."""
-    is_async = inspect.isasyncgen(watch)
+    is_async = hasattr(watch, "__anext__")
     return asyncio.ensure_future(anext(watch) if is_async else asyncio.to_thread(next, watch))

@@ -4,19 +4,23 @@ from __future__ import annotations
 
 import asyncio
 import gc
-from contextlib import suppress
+import time
+from collections.abc import AsyncGenerator, Generator
+from contextlib import aclosing, closing, suppress
+from datetime import timedelta
 
 import pytest
 
 from support.client_kinds import call, following, kinds, opened
 from vaylix_client import (
     ConnectError,
+    InvalidCallError,
     NotSentError,
     _leader_watch,
     _watches,
     connect,
 )
-from vaylix_client.errors import PermissionDeniedError, QuotaExceededError
+from vaylix_client.errors import PermissionDeniedError, QuotaExceededError, WatchTimeoutError
 from vaylix_client.testing import Fault, ToyServer, _ToySession
 from vaylix_protocol import (
     SELECTORS_MAX,
@@ -205,16 +209,191 @@ async def test_an_abandoned_watch_releases_its_connection(kind):
         await sessions(server, 1)
 
 
-async def test_a_cancelled_watch_releases_its_connection_and_tasks():
+async def test_a_cancelled_loop_over_a_watch_releases_its_connection_and_tasks():
+    async def follow():
+        async for _ in client.watch("k"):
+            pass
+
     async with ToyServer() as server, await connect(server.url) as client:
         before = asyncio.all_tasks()
-        watch = client.watch("k")
-        await anext(watch)
-        state = following(watch)
+        task = asyncio.create_task(follow())
         await waiting(server)
-        state.cancel()
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
+        del task
         await sessions(server, 1)
         await asyncio.gather(*(asyncio.all_tasks() - before), return_exceptions=True)
+
+
+@pytest.mark.parametrize("kind", ["asyncio", "asyncio pool"])
+async def test_a_step_that_is_cancelled_at_any_moment_loses_no_state(kind):
+    async with ToyServer() as server, opened(kind, server.url) as client:
+        watch = client.watch("k")
+        for turns in range(25):
+            put(server, b"k", b"%d" % turns)
+            step = following(watch)
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            state = await following(watch) if step.cancel() else step.result()
+            assert state.value == b"%d" % turns
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(anext(watch), 0.01)
+        put(server, b"k", b"last")
+        assert (await anext(watch)).value == b"last"
+
+
+@kinds
+async def test_timeouts_of_next_lose_no_state_and_repeat_no_request(kind):
+    async def polled(watch):
+        while True:
+            with suppress(WatchTimeoutError):
+                return await call(watch.next, timeout=0)
+
+    async with ToyServer() as server, opened(kind, server.url) as client:
+        watch = client.watch("k")
+        assert (await polled(watch)).value is None
+        for timeout in 0, 0.01, timedelta(milliseconds=1):
+            with pytest.raises(TimeoutError, match="stays open"):
+                await call(watch.next, timeout=timeout)
+        await waiting(server)
+        put(server, b"k", b"1")
+        assert (await polled(watch)).value == b"1"
+        assert [type(each) for each in server.received].count(Wait) == 1
+        with pytest.raises(InvalidCallError, match="timeout"):
+            await call(watch.next, timeout=-1)
+        put(server, b"k", b"2")
+        assert (await call(watch.next, timeout=10**12)).value == b"2"
+
+
+@kinds
+async def test_timeout_and_close_do_not_wait_for_a_server_that_hangs(kind):
+    async with ToyServer() as server, opened(kind, server.url, call_timeout_seconds=None) as client:
+        server.faults[Read] = Fault.HOLD
+        watch = client.watch("k")
+        with pytest.raises(WatchTimeoutError):
+            await call(watch.next, timeout=0.01)
+        state = asyncio.ensure_future(call(watch.next))
+        await call(watch.close)
+        with pytest.raises(NotSentError, match="watch is closed"):
+            await state
+
+
+async def all_states(watch):
+    if hasattr(watch, "__anext__"):
+        return [state async for state in watch]
+    return await call(list, watch)
+
+
+@kinds
+async def test_close_from_another_thread_ends_the_iteration_and_the_connection(kind):
+    async with ToyServer() as server, opened(kind, server.url) as client:
+        await call(client.ping)
+        watch = client.watch("k")
+        states = asyncio.create_task(all_states(watch))
+        await waiting(server)
+        await asyncio.to_thread(watch.close)
+        assert len(await states) == 1
+        assert not watch.is_connected
+        await sessions(server, 1)
+        assert await all_states(watch) == []
+
+
+@kinds
+async def test_a_watch_that_is_dropped_after_a_timeout_releases_its_connection(kind):
+    async with ToyServer() as server, opened(kind, server.url) as client:
+        await call(client.ping)
+        watch = client.watch("k")
+        await following(watch)
+        with suppress(TimeoutError):
+            await call(watch.next, timeout=0)
+        await waiting(server)
+        del watch
+        await asyncio.sleep(0)
+        gc.collect()
+        await sessions(server, 1)
+
+
+async def test_a_watch_is_an_asynchronous_generator_and_a_context_manager():
+    async with ToyServer() as server, await connect(server.url) as client:
+        watches = [client.watch("k") for _ in range(3)]
+        async with aclosing(watches[0]), watches[1]:
+            for watch in watches:
+                assert isinstance(watch, AsyncGenerator)
+                assert (await watch.asend(None)).key == "k"
+        with pytest.raises(KeyError):
+            await watches[2].athrow(KeyError())
+        assert [await anext(watch, "end") for watch in watches] == ["end"] * 3
+        await sessions(server, 1)
+
+
+async def test_a_blocking_watch_is_a_generator_and_a_context_manager():
+    def use(client):
+        watches = [client.watch("k") for _ in range(3)]
+        with closing(watches[0]), watches[1]:
+            for watch in watches:
+                assert isinstance(watch, Generator)
+                assert watch.send(None).key == "k"
+        with pytest.raises(KeyError):
+            watches[2].throw(KeyError())
+        assert [next(watch, "end") for watch in watches] == ["end"] * 3
+        return watches
+
+    async with ToyServer() as server, opened("blocking", server.url) as client:
+        watches = await call(use, client)
+        await sessions(server, 1)
+        assert not any(watch.is_connected for watch in watches)
+
+
+@kinds
+async def test_two_callers_of_one_watch_get_different_states(kind):
+    async with ToyServer() as server, opened(kind, server.url) as client:
+        watch = client.watch("k")
+        states = [following(watch), following(watch)]
+        await waiting(server)
+        put(server, b"k", b"1")
+        assert {item.value for item in await asyncio.gather(*states)} == {None, b"1"}
+
+
+@kinds
+async def test_a_watch_is_not_connected_while_its_server_is_down_or_cannot_serve_it(kind):
+    async def until_connected(expected):
+        while watch.is_connected is not expected:
+            await asyncio.sleep(0.005)
+
+    async with ToyServer() as server, opened(kind, server.url) as client:
+        watch = client.watch("k")
+        assert not watch.is_connected
+        await following(watch)
+        assert watch.is_connected
+        state = following(watch)
+        await waiting(server)
+        await server.stop()
+        await until_connected(False)
+        server.replies[Wait] = error_reply(ErrorCode.RATE_LIMITED)
+        server.received.clear()
+        await server.start()
+        while not any(isinstance(each, Wait) for each in server.received):
+            await server.arrival(len(server.received) + 1)
+        assert not watch.is_connected
+        server.replies.clear()
+        await until_connected(True)
+        put(server, b"k", b"1")
+        assert (await state).value == b"1"
+
+
+async def test_watches_of_one_connection_back_off_together():
+    async with ToyServer() as server, await connect(server.url) as client:
+        watches = [client.watch(f"k{n}") for n in range(100)]
+        await asyncio.gather(*map(following, watches))
+        server.replies[Wait] = error_reply(ErrorCode.RATE_LIMITED)
+        started = time.monotonic()
+        states = [following(watch) for watch in watches]
+        await server.arrival(len(server.received) + 4)
+        # The shortest pauses after three failures.
+        assert time.monotonic() - started >= 0.025 + 0.05 + 0.09
+        server.replies.clear()
+        await client.mset({f"k{n}": "1" for n in range(100)})
+        assert {item.value for item in await asyncio.gather(*states)} == {b"1"}
 
 
 @pytest.mark.parametrize("kind", ["asyncio pool", "blocking pool"])

@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from vaylix_client._lock import Lock
     from vaylix_client._pending import Pending
     from vaylix_client._settings import ConnectOptions
+    from vaylix_client._watch import Watch
     from vaylix_client.aio import Client, Pipeline, Transaction, connect
     from vaylix_client.errors import (
         ClientError,
@@ -58,6 +59,7 @@ __all__ = [
     "SetCondition",
     "Sum",
     "Transaction",
+    "Watch",
     "__version__",
     "blocking",
     "connect",
@@ -71,6 +73,7 @@ _MODULES = {
     "vaylix_client._lock": ("Lock",),
     "vaylix_client._pending": ("Pending",),
     "vaylix_client._settings": ("ConnectOptions",),
+    "vaylix_client._watch": ("Watch",),
     "vaylix_client.aio": ("Client", "Pipeline", "Transaction", "connect"),
     "vaylix_client.errors": (
         "ClientError",

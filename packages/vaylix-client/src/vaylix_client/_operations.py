@@ -13,11 +13,13 @@ from vaylix_client._command import AsyncExecutor
 from vaylix_client._driver import run_steps
 from vaylix_client._lock import Lock
 from vaylix_client._lock_base import DEFAULT_TTL_SECONDS
+from vaylix_client._prefix_state import prefix_state
 from vaylix_client._steps import Poll, Runtime, Send
+from vaylix_client._watch import Watch
 from vaylix_client._watch_connections import Subscription
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncGenerator, Callable
+    from collections.abc import Callable
 
     from vaylix_client._arguments import Key, Lifetime, Value
     from vaylix_client._call import Call, Missing
@@ -90,26 +92,21 @@ class AsyncOperations(AsyncExecutor):
 
         Raise `QuotaExceededError` for more than 10 000 keys; `read_prefix_page` reads any number.
         """
-        items, _ = await self._run(_watches.prefix_state(self._runtime(), prefix))
+        items, _ = await self._run(prefix_state(self._runtime(), prefix))
         return items
 
-    def watch(self, key: Key) -> AsyncGenerator[Item]:
+    def watch(self, key: Key) -> Watch[Item]:
         """Iterate over the states of a key: the present one, then one after each change.
 
         Changes that follow each other quickly may come as one. A failover or a restart only delays
         the next state. It ends by raising: at a refusal, or when this is closed. Up to 256
         watches share an extra connection.
         """
-        return self._states(_watches.key_watch(self._runtime(), key))
+        return Watch(_watches.follow_key(self._runtime(), key), self._watch_connections)
 
-    def watch_prefix(self, prefix: Key) -> AsyncGenerator[list[Item]]:
-        """Like `watch`, for what `read_prefix` returns."""
-        return self._states(_watches.prefix_watch(self._runtime(), prefix))
-
-    async def _states(self, watch: _watches.Watch[T]) -> AsyncGenerator[T]:
-        with Subscription(self._watch_connections) as subscription:
-            while True:
-                yield await run_steps(watch.next_state(), subscription.perform)
+    def watch_prefix(self, prefix: Key) -> Watch[list[Item]]:
+        """Like `watch`, for what `read_prefix` returns. Only changes are fetched again."""
+        return Watch(_watches.follow_prefix(self._runtime(), prefix), self._watch_connections)
 
     async def _wait_for_change(self, selector: Selector, seconds: float | None) -> bool:
         """Return true once the tag differs, false after `seconds`. It keeps an extra connection."""

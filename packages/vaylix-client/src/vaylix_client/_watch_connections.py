@@ -6,7 +6,9 @@ Rules:
 2. Any request ends a WAIT, so a new selector is added by sending the next WAIT at once. The answer
    to the previous one still counts; otherwise frequent changes of one key would hide all others.
 3. After a refusal each selector is tried by itself, so that it ends only its own watch.
-4. A connection closes with its last subscription, except one that is kept for the next lock.
+4. After a failure the connection backs off, once for all its watches. Its next WAIT is answered at
+   once, which shows that the server is back.
+5. A connection closes with its last subscription, except one that is kept for the next lock.
 """
 
 from __future__ import annotations
@@ -16,6 +18,8 @@ from copy import copy
 from typing import TYPE_CHECKING, Final, Protocol, Self, TypeAlias, TypeVar
 
 from vaylix_client._client_state import CLOSED
+from vaylix_client._forks import random_fraction
+from vaylix_client._retry import backoff_seconds
 from vaylix_client._steps import Send, is_transient
 from vaylix_client._watches import wait_call
 from vaylix_client.errors import AuthenticationError, ClientError, ConnectError
@@ -43,6 +47,9 @@ _PAUSE_SECONDS: Final = 0.25
 
 
 class _Client(Protocol):
+    @property
+    def is_connected(self) -> bool: ...
+
     async def execute(self, call: Call[T]) -> T: ...
 
     async def close(self) -> None: ...
@@ -55,12 +62,15 @@ class _SharedConnection:
         self.client = client
         self.subscription_count = 0
         self.is_closing = False
+        # Of the latest WAITs in a row.
+        self.failures = 0
         self._poll_seconds = poll_seconds
         self._waiting: dict[_Change, Selector] = {}
         self._is_due = asyncio.Event()
         self._waits: list[asyncio.Task[None]] = []
         self._wait_count = 0
         self._is_isolating = False
+        self._backoff_count = 0
         # Whether a WAIT was due and could not be sent.
         self._is_stale = False
         self.task = asyncio.create_task(self._run())
@@ -91,8 +101,8 @@ class _SharedConnection:
             while not self.is_closing:
                 await self._is_due.wait()
                 self._is_due.clear()
-                has_capacity = len(self._waits) < _WAITS_IN_FLIGHT_MAX and not self._is_isolating
-                if self._waiting and has_capacity:
+                has_capacity = len(self._waits) < _WAITS_IN_FLIGHT_MAX and not self._backoff_count
+                if self._waiting and has_capacity and not self._is_isolating:
                     self._waits.append(asyncio.create_task(self._wait()))
                     self._wait_count += 1
                     self._is_stale = False
@@ -107,9 +117,13 @@ class _SharedConnection:
     async def _wait(self) -> None:
         waiting = dict(self._waiting)
         try:
-            refusal = await self._ask(waiting, self._poll_seconds)
+            refusal = await self._ask(waiting, 0 if self.failures else self._poll_seconds)
             if refusal is not None and not self._is_isolating:
                 await self._isolate(waiting)
+            if self.failures:
+                self._backoff_count += 1
+                await asyncio.sleep(backoff_seconds(self.failures, random_fraction()))
+                self._backoff_count -= 1
         finally:
             task = asyncio.current_task()
             assert task is not None
@@ -133,11 +147,13 @@ class _SharedConnection:
         try:
             changed = await self.client.execute(wait_call(list(waiting.values()), seconds))
         except ClientError as error:
-            if len(futures) > 1 and not _concerns_all(error):
+            self.failures = self.failures + 1 if _concerns_all(error) else 0
+            if len(futures) > 1 and not self.failures:
                 return error
             for future in futures:
                 self._settle(future, error)
             return None
+        self.failures = 0
         for position in set(changed).intersection(range(len(futures))):
             self._settle(futures[position], None)
         return None
@@ -228,13 +244,25 @@ class Subscription:
         return self
 
     def __exit__(self, *_: object) -> None:
-        if self._connection is not None:
-            self._connections.leave(self._connection, keeps=self._keeps)
+        self.close()
+
+    @property
+    def is_connected(self) -> bool:
+        """Whether the connection is open, and its latest WAIT has not failed."""
+        connection = self._connection
+        return connection is not None and connection.client.is_connected and not connection.failures
+
+    def close(self) -> None:
+        """Give up the share."""
+        connection, self._connection = self._connection, None
+        if connection is not None:
+            self._connections.leave(connection, keeps=self._keeps)
 
     async def perform(self, step: Send | Poll) -> object:
         """Carry out a step on the shared connection."""
-        if self._connection is None or self._connection.is_closing:
-            self._connection = self._connections.join()
+        connection, loop = self._connection, asyncio.get_running_loop()
+        if connection is None or connection.is_closing or connection.task.get_loop() is not loop:
+            connection = self._connection = self._connections.join()
         if isinstance(step, Send):
-            return await self._connection.client.execute(step.call)
-        return await self._connection.poll(step)
+            return await connection.client.execute(step.call)
+        return await connection.poll(step)

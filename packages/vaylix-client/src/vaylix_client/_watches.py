@@ -1,4 +1,4 @@
-"""The state of a key or a prefix: reading it whole, and waiting for the next one. Pure.
+"""Waiting for the next state of a key or a prefix. Pure.
 
 A watch keeps nothing on the server but a WAIT with the tag that it has seen. A tag means the same
 on every node, so after any interruption the watch only has to ask again.
@@ -10,25 +10,26 @@ from dataclasses import dataclass, replace
 from math import inf
 from typing import TYPE_CHECKING, Final, Generic, TypeVar
 
-from vaylix_client._arguments import to_bytes
+from vaylix_client._arguments import lifetime_ms, to_bytes
 from vaylix_client._call import call_of, positions
 from vaylix_client._client_state import CLOSED
+from vaylix_client._prefix_state import PrefixCopy
 from vaylix_client._read_commands import ReadCommands
-from vaylix_client._retry import backoff_seconds
 from vaylix_client._steps import Pause, Poll, is_transient, send
 from vaylix_client.errors import (
-    CallTimeoutError,
     ClientError,
     ConnectError,
     InvalidCallError,
+    NotSentError,
     QuotaExceededError,
+    WatchTimeoutError,
 )
-from vaylix_protocol import PREFIX_KEYS_MAX, ErrorCode, Selector, Wait
+from vaylix_protocol import ErrorCode, Selector, Wait
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from vaylix_client._arguments import Key
+    from vaylix_client._arguments import Key, Lifetime
     from vaylix_client._call import Call
     from vaylix_client._item import Item
     from vaylix_client._settings import Settings
@@ -36,11 +37,11 @@ if TYPE_CHECKING:
     from vaylix_protocol import Tag
 
 __all__ = [
-    "Watch",
-    "key_watch",
+    "Follower",
+    "WatchClosedError",
+    "follow_key",
+    "follow_prefix",
     "poll_seconds",
-    "prefix_state",
-    "prefix_watch",
     "wait_call",
     "wait_for_change",
     "watch_settings",
@@ -54,6 +55,12 @@ _POLL_SECONDS_IN_CLUSTER: Final = 1.5
 _POLL_SECONDS: Final = 5.0
 # How much later than that an answer may come, before the connection is given up.
 GRACE_SECONDS = 5.0
+# A longer timeout is none: `threading` refuses one of centuries.
+_WAIT_SECONDS_MAX: Final = 2**31
+
+
+class WatchClosedError(NotSentError):
+    """Ends an iteration, unlike the error of a client that is closed."""
 
 
 def poll_seconds(settings: Settings) -> float:
@@ -77,37 +84,6 @@ def wait_call(selectors: Sequence[Selector], seconds: float) -> Call[tuple[int, 
     return call_of(Wait(round(seconds * 1000), tuple(selectors)), positions)
 
 
-def prefix_state(runtime: Runtime, prefix: Key) -> Steps[tuple[list[Item], Tag]]:
-    """Read all pages of a prefix, and begin again whenever it changes between two of them."""
-    deadline = runtime.deadline()
-    items: list[Item] = []
-    tag: Tag | None = None
-    while True:
-        after = items[-1].key if items else None
-        call = ReadCommands.read_prefix_page(prefix, after=after, count=PREFIX_KEYS_MAX)
-        page = yield from send(call)
-        if page.tag is None:
-            raise QuotaExceededError.of(
-                ErrorCode.QUOTA_EXCEEDED,
-                f"the prefix {prefix!r} has more than {PREFIX_KEYS_MAX} keys; use a longer one, "
-                "or read it page by page with read_prefix_page()",
-            )
-        if items and page.tag != tag:
-            if runtime.now() >= deadline:
-                raise CallTimeoutError.of(
-                    ErrorCode.TRANSPORT_IO_FAILED,
-                    f"the prefix {prefix!r} kept changing between its pages; use a longer one, "
-                    "or read it page by page with read_prefix_page()",
-                    retryable=True,
-                )
-            items = []
-            continue
-        items += page.items
-        tag = page.tag
-        if not page.has_more:
-            return items, tag
-
-
 def wait_for_change(runtime: Runtime, selector: Selector, seconds: float | None) -> Steps[bool]:
     """Return true once the tag differs, false after `seconds`; a failover is waited out."""
     deadline = inf if seconds is None else runtime.now() + seconds
@@ -123,66 +99,102 @@ def wait_for_change(runtime: Runtime, selector: Selector, seconds: float | None)
             if not is_transient(error):
                 raise
             failures += 1
-            yield Pause(max(0.0, min(backoff_seconds(failures), deadline - runtime.now())))
+            yield Pause(max(0.0, min(runtime.backoff(failures), deadline - runtime.now())))
     return False
 
 
 @dataclass(slots=True)
-class Watch(Generic[T]):
-    """One state after the other. `seen` is the tag of the latest."""
+class Follower(Generic[T]):
+    """The rules of a watch, for both clients. `seen` is the tag of the last delivered state.
+
+    A *step* finds the next state. It runs in the background, so it outlasts a caller who stops
+    waiting, and the next caller gets its outcome. Only `deliver` moves the watch on.
+    """
 
     runtime: Runtime
     name: bytes
     is_prefix: bool
     read: Callable[[], Steps[tuple[T, Tag]]]
     seen: Tag | None = None
+    is_closed: bool = False
 
-    def next_state(self) -> Steps[T]:
+    def step(self) -> Steps[tuple[T, Tag]]:
         """Return the state now the first time, and then the next one that differs."""
-        while True:
-            if self.seen is not None:
-                yield from self._wait(Selector(self.name, self.seen, self.is_prefix))
-            state, tag = yield from self._read_until_answered()
-            if tag != self.seen:
-                self.seen = tag
-                return state
-
-    def _wait(self, selector: Selector) -> Steps[None]:
-        try:
-            yield from wait_for_change(self.runtime, selector, None)
-        except QuotaExceededError:
-            # If the prefix has grown too large, the read says so and names the remedy.
-            yield from self._read_until_answered()
-            raise
-
-    def _read_until_answered(self) -> Steps[tuple[T, Tag]]:
+        seen = self.seen
         # Until the first state has come, a wrong address or an old server must end in an error.
-        is_first = self.seen is None
-        deadline = self.runtime.deadline() if is_first else inf
+        deadline = self.runtime.deadline() if seen is None else inf
         failures = 0
         while True:
+            self.check_open()
+            if self.runtime.is_closed():
+                raise CLOSED.not_sent()
             try:
-                return (yield from self.read())
+                if seen is None or (yield from self._poll(seen)):
+                    state, tag = yield from self.read()
+                    if tag != seen:
+                        return state, tag
+                failures = 0
             except ClientError as error:
-                is_over = self.runtime.is_closed() or self.runtime.now() >= deadline
-                is_unusable = is_first and isinstance(error, ConnectError | InvalidCallError)
-                if is_over or is_unusable or not is_transient(error):
+                is_unusable = seen is None and isinstance(error, ConnectError | InvalidCallError)
+                if is_unusable or not is_transient(error) or self.runtime.now() >= deadline:
                     raise
-            failures += 1
-            yield Pause(backoff_seconds(failures))
+                failures += 1
+                if not self.runtime.is_closed():
+                    yield Pause(self.runtime.backoff(failures))
+
+    def deliver(self, outcome: tuple[T, Tag] | BaseException) -> T:
+        """Return the state of a step, or raise its error, which closes the watch.
+
+        A timeout does not: the caller cannot tell it from that of its own wait, and goes on.
+        """
+        if isinstance(outcome, BaseException):
+            self.is_closed |= not isinstance(outcome, TimeoutError)
+            raise outcome
+        state, self.seen = outcome
+        return state
+
+    def check_open(self) -> None:
+        """Raise `NotSentError` if the watch is closed."""
+        if self.is_closed:
+            raise WatchClosedError.of(ErrorCode.TRANSPORT_IO_FAILED, "this watch is closed")
+
+    def deadline(self, timeout: Lifetime | None) -> float:
+        """Return when a wait for the next state ends."""
+        return (
+            inf if timeout is None else self.runtime.now() + lifetime_ms(timeout, "timeout") / 1000
+        )
+
+    def seconds_until(self, deadline: float) -> float | None:
+        """Return the timeout for a wait of asyncio or threading."""
+        left = deadline - self.runtime.now()
+        return None if left > _WAIT_SECONDS_MAX else max(0.0, left)
+
+    def timeout_error(self) -> WatchTimeoutError:
+        """Return the error of a wait that has reached its deadline."""
+        name = self.name.decode(errors="replace")
+        message = f"the watch of {name!r} had no new state within the timeout; it stays open"
+        return WatchTimeoutError.of(ErrorCode.TRANSPORT_IO_FAILED, message, retryable=True)
+
+    def _poll(self, seen: Tag) -> Steps[bool]:
+        try:
+            return bool((yield Poll(Selector(self.name, seen, self.is_prefix), inf)))
+        except QuotaExceededError:
+            # If the prefix has grown too large, the read says so and names the remedy.
+            yield from self.read()
+            raise
 
 
-def key_watch(runtime: Runtime, key: Key) -> Watch[Item]:
-    """Return the watch of a key."""
+def follow_key(runtime: Runtime, key: Key) -> Follower[Item]:
+    """Return the follower of a key."""
 
     def read() -> Steps[tuple[Item, Tag]]:
         item = yield from send(ReadCommands.read(key))
         return item, item.tag
 
-    return Watch(runtime, to_bytes(key), is_prefix=False, read=read)
+    return Follower(runtime, to_bytes(key), is_prefix=False, read=read)
 
 
-def prefix_watch(runtime: Runtime, prefix: Key) -> Watch[list[Item]]:
-    """Return the watch of a literal prefix."""
+def follow_prefix(runtime: Runtime, prefix: Key) -> Follower[list[Item]]:
+    """Return the follower of a literal prefix."""
     name = to_bytes(prefix)
-    return Watch(runtime, name, is_prefix=True, read=lambda: prefix_state(runtime, prefix))
+    return Follower(runtime, name, is_prefix=True, read=PrefixCopy(runtime, name).read)

@@ -63,6 +63,7 @@ __all__ = [
     "TransactionStateError",
     "UnconfirmedError",
     "UnsupportedCommandError",
+    "WatchTimeoutError",
 ]
 
 
@@ -134,6 +135,10 @@ class CallTimeoutError(OutcomeUnknownError, TimeoutError):
 
 class LockTimeoutError(ClientError, TimeoutError):
     """CLI-010 the lock was not acquired within `wait`."""
+
+
+class WatchTimeoutError(ClientError, TimeoutError):
+    """A watch had no new state within the `timeout` of `next`. It stays open."""
 
 
 class LockLostError(ClientError):

@@ -9,5 +9,6 @@ from __future__ import annotations
 from vaylix_client.blocking._client import Client, Pipeline, Transaction, connect
 from vaylix_client.blocking._lock import Lock
 from vaylix_client.blocking._pool import Pool
+from vaylix_client.blocking._watch import Watch
 
-__all__ = ["Client", "Lock", "Pipeline", "Pool", "Transaction", "connect"]
+__all__ = ["Client", "Lock", "Pipeline", "Pool", "Transaction", "Watch", "connect"]

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import time
 from collections import deque
 from contextlib import suppress
-from typing import TYPE_CHECKING, Protocol, Self, TypeVar
+from typing import TYPE_CHECKING, Final, Protocol, Self, TypeVar
 
+from vaylix_client import _watches
 from vaylix_client._steps import Send
-from vaylix_client._watches import wait_call
+from vaylix_client.errors import ClientError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -19,12 +21,20 @@ __all__ = ["Subscription", "WatchConnections"]
 
 T = TypeVar("T")
 
+# Idle connections, so that threads which wait for different locks need not log in each time.
+_KEPT_MAX: Final = 8
+
 
 class _Client(Protocol):
     @property
     def is_closed(self) -> bool: ...
 
+    @property
+    def is_connected(self) -> bool: ...
+
     def execute(self, call: Call[T]) -> T: ...
+
+    def _execute_until(self, call: Call[T], deadline: float) -> T: ...
 
     def close(self) -> None: ...
 
@@ -52,8 +62,8 @@ class WatchConnections:
         return client
 
     def leave(self, client: _Client, *, keeps: bool) -> None:
-        """Undo `join`. With `keeps` one connection stays open for the next lock."""
-        if keeps and not self._kept and not client.is_closed:
+        """Undo `join`. With `keeps` the connection may stay open for the next lock."""
+        if keeps and len(self._kept) < _KEPT_MAX and not client.is_closed:
             self._kept.append(client)
         else:
             self._clients.discard(client)
@@ -63,8 +73,12 @@ class WatchConnections:
         """Close all connections. Watches go on with new ones, unless their client is closed."""
         self._kept.clear()
         for client in list(self._clients):
-            self._clients.discard(client)
-            client._interrupt()  # noqa: SLF001 - the same family of classes
+            self.interrupt(client)
+
+    def interrupt(self, client: _Client) -> None:
+        """Close one connection, and end the call that another thread may have on it."""
+        self._clients.discard(client)
+        client._interrupt()  # noqa: SLF001 - the same family of classes
 
 
 class Subscription:
@@ -74,6 +88,8 @@ class Subscription:
         self._connections = connections
         self._keeps = keeps
         self._client: _Client | None = None
+        self._has_failed = False
+        self._is_closed = False
 
     def __enter__(self) -> Self:
         return self
@@ -82,14 +98,42 @@ class Subscription:
         if self._client is not None:
             self._connections.leave(self._client, keeps=self._keeps)
 
+    @property
+    def is_connected(self) -> bool:
+        """Whether the connection is open, and its latest request has not failed."""
+        client = self._client
+        return client is not None and client.is_connected and not self._has_failed
+
+    def close(self) -> None:
+        """Close the connection without waiting, also while another thread performs a step."""
+        self._is_closed = True
+        if (client := self._client) is not None:
+            self._connections.interrupt(client)
+
     def perform(self, step: Send | Poll) -> object:
         """Carry out a step on the connection."""
-        if self._client is not None and self._client.is_closed:
-            # It was interrupted, perhaps while it connected.
-            self._client.close()
-        if self._client is None or self._client.is_closed:
-            self._client = self._connections.join()
+        client = self._client
+        if client is None or client.is_closed:
+            client = self._client = self._connections.join()
+        try:
+            if self._is_closed:
+                self._connections.interrupt(client)
+            result = self._execute(client, step)
+        except ClientError:
+            self._has_failed = True
+            raise
+        finally:
+            if client.is_closed:
+                # It was interrupted, perhaps while it connected.
+                client.close()
+        self._has_failed = False
+        return result
+
+    def _execute(self, client: _Client, step: Send | Poll) -> object:
         if isinstance(step, Send):
-            return self._client.execute(step.call)
-        seconds = min(step.seconds, self._connections.poll_seconds)
-        return bool(self._client.execute(wait_call([step.selector], seconds)))
+            return client.execute(step.call)
+        # After a failure the WAIT is answered at once, which shows that the server is back.
+        seconds = 0 if self._has_failed else min(step.seconds, self._connections.poll_seconds)
+        deadline = time.monotonic() + step.seconds + _watches.GRACE_SECONDS
+        call = _watches.wait_call([step.selector], seconds)
+        return bool(client._execute_until(call, deadline))  # noqa: SLF001 - the same family

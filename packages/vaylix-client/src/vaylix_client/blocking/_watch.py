@@ -1,0 +1,129 @@
+"""The watch of the blocking client and pool.
+
+Each step has a thread, so that a timeout or `close` ends the wait at once, even during a dial.
+"""
+
+from __future__ import annotations
+
+import queue
+import threading
+from collections.abc import Generator
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
+
+from vaylix_client._forks import watch_forks
+from vaylix_client._watches import WatchClosedError
+from vaylix_client.blocking._driver import run_steps
+from vaylix_client.blocking._semaphore import FairSemaphore, Waiter
+from vaylix_client.blocking._watch_connections import Subscription
+
+if TYPE_CHECKING:
+    from vaylix_client._arguments import Lifetime
+    from vaylix_client._watches import Follower
+    from vaylix_client.blocking._watch_connections import WatchConnections
+    from vaylix_protocol import Tag
+
+__all__ = ["Watch"]
+
+T = TypeVar("T")
+
+
+class _Step(Generic[T]):
+    """It does not refer to its watch, so that a watch which is dropped is closed at once."""
+
+    def __init__(self, follower: Follower[T], subscription: Subscription) -> None:
+        self.outcome: tuple[T, Tag] | BaseException | None = None
+        self.wakeup: queue.SimpleQueue[None] = queue.SimpleQueue()
+        threading.Thread(
+            target=self._run, args=(follower, subscription), name="vaylix-watch", daemon=True
+        ).start()
+
+    def _run(self, follower: Follower[T], subscription: Subscription) -> None:
+        try:
+            self.outcome = run_steps(follower.step(), subscription.perform)
+        except BaseException as error:  # noqa: BLE001 - the thread that waits raises it
+            self.outcome = error
+        self.wakeup.put(None)
+
+
+class Watch(Generator[T, None, None]):
+    """The states of a key or a prefix: `for state in client.watch(key):`. Thread-safe.
+
+    A wait that is interrupted or times out loses no state. The watch ends when it is closed or
+    dropped, at the end of its `with` block, or with the error of a refusal.
+    """
+
+    def __init__(self, follower: Follower[T], connections: WatchConnections) -> None:
+        self._follower = follower
+        self._subscription = Subscription(connections)
+        self._step: _Step[T] | None = None
+        self._semaphore = FairSemaphore(1)
+        watch_forks(self)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def __del__(self) -> None:
+        self.close()
+
+    @property
+    def is_connected(self) -> bool:
+        """Whether a server answers this watch, as far as this side knows.
+
+        It is false before the first state. While it is false, the last state may be out of date.
+        """
+        return not self._follower.is_closed and self._subscription.is_connected
+
+    def next(self, timeout: Lifetime | None = None) -> T:
+        """Return the present state the first time, and then the next one.
+
+        Raise `WatchTimeoutError` after `timeout` seconds, and `NotSentError` once it is closed.
+        """
+        follower, waiter = self._follower, Waiter()
+        deadline = follower.deadline(timeout)
+        try:
+            if not self._semaphore.acquire(waiter, follower.seconds_until(deadline)):
+                raise follower.timeout_error()
+            follower.check_open()
+            step = self._step = self._step or _Step(follower, self._subscription)
+            # Again, since `close` may have found no step to end.
+            follower.check_open()
+            try:
+                if step.outcome is None:
+                    step.wakeup.get(timeout=follower.seconds_until(deadline))
+            except queue.Empty:
+                raise follower.timeout_error() from None
+            follower.check_open()
+            assert step.outcome is not None
+            self._step = None
+            return follower.deliver(step.outcome)
+        finally:
+            waiter.is_over = True
+            self._semaphore.wake()
+            if follower.is_closed:
+                self._subscription.close()
+
+    def close(self) -> None:
+        """End the watch, and the iteration of a thread that waits. It does not block."""
+        self._follower.is_closed = True
+        if (step := self._step) is not None:
+            step.wakeup.put(None)
+        self._subscription.close()
+
+    def send(self, value: None, /) -> T:  # noqa: ARG002 - a watch takes no values
+        """Return the next state, as `next` does; the iteration ends when the watch is closed."""
+        try:
+            return self.next()
+        except WatchClosedError:
+            raise StopIteration from None
+
+    def throw(self, *exception: Any) -> T:  # noqa: ANN401 - the forms of `throw`
+        """Close the watch and raise the exception, as a generator does."""
+        self.close()
+        return super().throw(*exception)
+
+    def after_fork(self) -> None:
+        """Forget the step, whose thread is the parent's. Called in a child process."""
+        self._step = None
