@@ -179,7 +179,39 @@ async def measure_hot_prefix(target: Target, samples: int) -> None:
         task.cancel()
 
 
-async def measure(targets: list[Target], binary: Path, options: Namespace) -> None:
+async def measure_prefix_watch(target: Target, pid: int, samples: int) -> None:
+    """Measure the CPU time of the server while `watch_prefix` follows the largest prefix."""
+    url, prefix = f"vaylix://{target.host}:{target.port}", "watched/"
+    async with await vaylix_client.connect(url, authenticate=False) as client:
+        keys = [f"{prefix}{number}" for number in range(vtp.PREFIX_KEYS_MAX)]
+        for start in range(0, len(keys), FILL_BATCH):
+            await client.mset(dict.fromkeys(keys[start : start + FILL_BATCH], bytes(64)))
+        changes: list[Callable[[str], Awaitable[object]]] = [
+            lambda key: client.set(key, "new"),
+            client.delete,
+            lambda key: client.expire(key, 0.001),
+        ]
+        for count in 1, 10:
+            watches = [client.watch_prefix(prefix) for _ in range(count)]
+            await asyncio.gather(*map(anext, watches))
+            figures = []
+            for change in changes:
+                started = cpu_seconds(pid)
+                for _ in range(samples):
+                    await change(keys.pop())
+                    await asyncio.gather(*map(anext, watches))
+                figures.append(f"{(cpu_seconds(pid) - started) / samples / count * 1000:.2f}")
+            name = f"server CPU for each of {count} watchers of {vtp.PREFIX_KEYS_MAX} keys"
+            report(f"{name}, set / delete / expiry, ms", [" / ".join(figures)])
+
+
+def cpu_seconds(pid: int) -> float:
+    """Return the CPU time of all threads of a process, more exactly than `stat` counts it."""
+    threads = Path(f"/proc/{pid}/task").glob("*/schedstat")
+    return sum(int(each.read_text().split()[0]) for each in threads) / 1e9
+
+
+async def measure(targets: list[Target], binary: Path, pid: int, options: Namespace) -> None:
     # Vaylix comes last, so that etcd has finished its background work when measuring begins.
     for target in reversed(targets):
         await fill(target, options.keys)
@@ -190,6 +222,7 @@ async def measure(targets: list[Target], binary: Path, options: Namespace) -> No
     await measure_prefix(targets, options.samples)
     await measure_idle_watchers(targets, binary, 1, options)
     await measure_idle_watchers(targets[:1], binary, 16, options)
+    await measure_prefix_watch(targets[0], pid, max(1, options.samples // 10))
     await measure_hot_prefix(targets[0], max(1, options.samples // 10))
 
 
@@ -207,7 +240,7 @@ def main() -> None:
             print("without etcd, which is not installed: apt-get install -y etcd-server")
         else:
             targets.append(ends.enter_context(start_etcd(Path(name), 1)).target(1))
-        asyncio.run(measure(targets, binary, options))
+        asyncio.run(measure(targets, binary, process.pid, options))
 
 
 if __name__ == "__main__":
