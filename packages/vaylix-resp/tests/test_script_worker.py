@@ -93,6 +93,7 @@ async def test_a_script_that_leaves_the_sandbox_changes_nothing_and_its_batch_go
             ("return redis.call('get', 'other')", "pass it in KEYS"),
             ("return redis.call('del', KEYS[1], 'other')", "pass it in KEYS"),
             ("local function f() return 1 + f() end return f()", "stack overflow"),
+            ("return {err = ('x'):rep(2^20 + 1)}", "longer than"),
             ("local t = {} t[1] = t return t", "nested too deeply"),
             (f"local t = {{}} for i = 1, {TOKENS_MAX} do t[i] = i end return t", "elements"),
             (
@@ -240,6 +241,7 @@ ONE = [(b":", 1)]
         (b"EVAL", User(), Outcome([(b":", b"1")])),
         (b"EVAL", User(), Outcome([(b"*", 2), (b":", 2)])),
         (b"EVAL", User(), Outcome([(b"*", -1)])),
+        (b"EVAL", User(), Outcome([(b"+", bytes(2**20 + 1))])),
         (b"EVAL", User(), Outcome([])),
         (b"EVAL", User(), "no outcome"),
     ],

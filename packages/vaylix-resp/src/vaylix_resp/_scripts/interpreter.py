@@ -12,7 +12,13 @@ from lupa import lua51  # type: ignore[import-untyped]
 
 from vaylix_resp._keyless import REDIS_VERSION
 from vaylix_resp._scripts.cache import digest_of
-from vaylix_resp._scripts.messages import MEMORY_BYTES_MAX, REPLY_BYTES_MAX, TOKENS_MAX, Token
+from vaylix_resp._scripts.messages import (
+    LINE_BYTES_MAX,
+    MEMORY_BYTES_MAX,
+    REPLY_BYTES_MAX,
+    TOKENS_MAX,
+    Token,
+)
 from vaylix_resp._values import Error, Status, Value
 
 if TYPE_CHECKING:
@@ -151,6 +157,8 @@ def _tokens(table: Any) -> list[Token]:  # noqa: ANN401
         if isinstance(content, bytes):
             size += len(content)
             _check_reply(size)
+            if kind in (b"+", b"-", b"(") and len(content) > LINE_BYTES_MAX:
+                raise LimitError(f"ERR a status or an error is longer than {LINE_BYTES_MAX} bytes")
         else:
             content = _integer(content)
         tokens.append((kind, content))

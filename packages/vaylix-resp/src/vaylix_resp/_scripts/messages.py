@@ -16,6 +16,8 @@ SECONDS_MAX: Final = 1.0
 MEMORY_BYTES_MAX: Final = 64 * 1024**2
 REPLY_BYTES_MAX: Final = 16 * 1024**2
 TOKENS_MAX: Final = 50_000
+# Of a status, an error or a number in a reply. Unlike a string, the server must search it.
+LINE_BYTES_MAX: Final = 1024**2
 # The writes must fit into a log entry, and so are no larger than the reply.
 OUTCOME_BYTES_MAX: Final = 2 * REPLY_BYTES_MAX + 2 * 1024**2
 

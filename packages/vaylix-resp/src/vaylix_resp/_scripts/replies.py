@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from vaylix_resp._scripts.messages import LINE_BYTES_MAX
 from vaylix_resp._scripts.pacing import UNIT_BYTES
 from vaylix_resp._scripts.process import InvalidResultError
 from vaylix_resp._values import Encoded, Error, Value
@@ -23,7 +24,7 @@ async def reply_of(tokens: list[Token], pacer: Pacer) -> Value:
         if kind == (b":" if isinstance(content, int) else b"$"):
             return content
         if kind == b"-" and isinstance(content, bytes):
-            return Error(content.decode(errors="replace"))
+            return Error(_line(content).decode(errors="replace"))
     missing = 1
     resp2, resp3 = [], []
     for kind, content in tokens:
@@ -71,4 +72,6 @@ def _bulk(data: bytes) -> bytes:
 
 
 def _line(data: bytes) -> bytes:
+    if len(data) > LINE_BYTES_MAX:
+        raise InvalidResultError
     return data.replace(b"\r", b" ").replace(b"\n", b" ")
