@@ -305,6 +305,34 @@ async def test_a_reply_too_large_for_its_client_ends_that_connection_only(tmp_pa
         await failing.closed.wait()
 
 
+@pytest.mark.parametrize("log_requests", [False, True], ids=["in runs", "one by one"])
+@pytest.mark.parametrize("read", [vtp.Get(b"large"), vtp.GetEx(b"large", None, True)])
+async def test_few_large_values_wait_behind_a_slow_write(tmp_path, read, log_requests) -> None:
+    backend, value = FailingBackend(), bytes(4 << 20)
+    limits = {"max_value_bytes": len(value), "max_request_payload_bytes": 5 << 20}
+    settings = replace(OF_TEST, log_requests=log_requests, **limits)
+    async with serve_in_memory(tmp_path, settings, extra_plugins=[backend]) as server:
+        client, services = await server.login(), server.server.services
+        assert await client.ask(vtp.Set(b"large", value)) == Ok()
+        backend.log.go_on.clear()
+        accepted_before = services.metrics.requests
+        client.send_bytes(
+            b"".join(
+                client.connection.send_request(number.to_bytes(16, "big"), command)
+                for number, command in enumerate([vtp.Set(b"k", b"v"), *[read] * 6])
+            )
+        )
+        (session,) = services.clients.values()
+        while session.replies.weight < SESSION_WEIGHT_MAX and (
+            services.metrics.requests < accepted_before + 7
+        ):
+            await asyncio.sleep(0)
+        accepted = services.metrics.requests - accepted_before
+        backend.log.go_on.set()
+        assert [await client.receive() for _ in range(7)] == [Ok(), *[Value(value)] * 6]
+        assert accepted == 1 + 4
+
+
 async def test_gets_behind_a_slow_write_are_bounded_and_keep_their_order(tmp_path: Path) -> None:
     backend = FailingBackend()
     async with serve_in_memory(tmp_path, OF_TEST, extra_plugins=[backend]) as server:

@@ -333,6 +333,17 @@ def test_a_pinned_value_outlives_writes_and_its_table():
     assert views == [value] * 400
 
 
+def test_a_span_shrinks_to_the_commands_whose_values_reach_a_size():
+    keyspace = Keyspace()
+    keyspace.apply([c.Set(b"k", b"v" * 100)], NOW, want_results=False)
+    guarded = c.Atomic((c.RevisionGuard(b"k", 0),), (c.Get(b"k"),), None)
+    commands = [c.Exists(b"k"), c.Get(b"k"), c.MGet((b"k", b"none", b"k")), guarded, c.Get(b"k")]
+    for total_max, count, total in ((0, 1, 0), (100, 2, 100), (101, 3, 300), (500, 4, 500)):
+        span = take(pack(*commands))
+        assert span.limit_values(keyspace, NOW, total_max) == total
+        assert_describes(span, commands[:count], 0)
+
+
 # Execution
 
 

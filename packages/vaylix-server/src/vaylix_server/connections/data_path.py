@@ -15,6 +15,8 @@ from vaylix_server.connections.flow_control import (
     KEPT_WEIGHT_BYTES,
     OUT_BYTES_MAX,
     SESSION_WEIGHT_MAX,
+    VALUE_WEIGHT,
+    VALUE_WEIGHT_BYTES,
     WEIGHT_BYTES,
     command_weight,
 )
@@ -24,6 +26,7 @@ from vaylix_server.write.read_gate import ReadGate
 from vaylix_server.write.run import KINDS, Run
 from vaylix_storage.commands import Exec, ReadPrefix
 from vaylix_storage.encoded import skip_command
+from vaylix_storage.operations import keys_of
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -36,6 +39,7 @@ if TYPE_CHECKING:
     from vaylix_server.state.machine import Outcome
     from vaylix_server.write.run import RunOwner
     from vaylix_server.write.run_cursor import RunCursor
+    from vaylix_storage.commands import Command
     from vaylix_storage.encoded import Span
 
 __all__ = ["DataPath", "first_as_requests"]
@@ -91,9 +95,7 @@ class DataPath:
 
     def admit(self, requests: RunCursor) -> Span | None:
         """Return the next commands for `serve`; None if the first is one for the dispatcher."""
-        # The last command may exceed the limit, as any other request may.
-        capacity = max(1, SESSION_WEIGHT_MAX - self._replies.weight)
-        return self._admission.take(requests, capacity, reads_apart=not self._must_wait())
+        return self._admission.take(requests, self._capacity(), reads_apart=not self._must_wait())
 
     def serve(self, requests: RunCursor, span: Span, now_ms: int, started: float) -> bool:
         """Answer admitted commands, or make a run of them; return whether others are left."""
@@ -101,9 +103,16 @@ class DataPath:
         metrics, first = self._metrics, requests.first
         write_count = span.write_count
         if write_count or self._must_wait():
-            count = span.count
+            count, weight = span.count, span.weight
+            # Otherwise none of the commands returns a value.
+            if weight >= count - 1 + VALUE_WEIGHT:
+                bytes_max = self._capacity() * VALUE_WEIGHT_BYTES
+                value_bytes = span.limit_values(self._keyspace, now_ms, bytes_max)
+                if value_bytes >= bytes_max:
+                    count, write_count, weight = span.count, span.write_count, span.weight
+                weight = max(weight, value_bytes // VALUE_WEIGHT_BYTES)
             self._open_run(started).hold(span, count, write_count, requests, first)
-            self._charge(max(span.weight, len(requests.commands) // KEPT_WEIGHT_BYTES))
+            self._charge(max(weight, len(requests.commands) // KEPT_WEIGHT_BYTES))
             metrics.reads_behind_writes += count - write_count
             self.last_kind = KINDS[span.last_tag]
         else:
@@ -113,7 +122,7 @@ class DataPath:
             metrics.fast_path_reads += count
             self.last_kind = self._latency.kind = KINDS[span.last_tag]
         metrics.requests += count
-        # A span of reads may have shrunk since its admission.
+        # The span may have shrunk since its admission.
         if self._admission.transaction_count and (transaction_count := span.transaction_count):
             metrics.transactions_begun += transaction_count
             metrics.requests += transaction_count + span.queued_count
@@ -157,7 +166,7 @@ class DataPath:
         command, command_bytes, run = action.command, action.payload_bytes, self._open_run()
         run.add_write(request_id, bounded(command, self._replies.reply_bytes_max), command_bytes)
         run.watch(action.watch)
-        self._charge(command_weight(command) + command_bytes // WEIGHT_BYTES)
+        self._charge(self._weight_of(command) + command_bytes // WEIGHT_BYTES)
 
     def read(self, request_id: bytes, action: Read, now_ms: int) -> None:
         """Answer a command that changes nothing."""
@@ -169,7 +178,7 @@ class DataPath:
             run = self._open_run()
             run.add_read(request_id, command)
             run.watch(action.watch)
-            self._charge(command_weight(command))
+            self._charge(self._weight_of(command))
             return
         self._metrics.fast_path_reads += 1
         self._note_reader()
@@ -195,6 +204,22 @@ class DataPath:
             self.audit.answered(source.request_ids(first, span.count), results, None)
         else:
             self._was_large = len(results) >= LARGE_BYTES
+
+    def _capacity(self) -> int:
+        """Return the weight that is left. The last command may exceed it, as any request may."""
+        return max(1, SESSION_WEIGHT_MAX - self._replies.weight)
+
+    def _weight_of(self, command: Command) -> int:
+        """Return the weight of a command with that of large values, like `Span.limit_values`."""
+        weight, value_bytes = command_weight(command), 0
+        if VALUE_WEIGHT <= weight < SESSION_WEIGHT_MAX:
+            now_ms = self._write_path.read_time_ms()
+            for key in keys_of(command):
+                value_bytes += len(self._keyspace.get(key, now_ms) or b"")
+                # The native table copies each value.
+                if value_bytes >= SESSION_WEIGHT_MAX * VALUE_WEIGHT_BYTES:
+                    break
+        return max(weight, value_bytes // VALUE_WEIGHT_BYTES)
 
     def _note_reader(self) -> None:
         assert self._owner is not None

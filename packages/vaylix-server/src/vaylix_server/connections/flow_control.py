@@ -5,6 +5,7 @@ Backpressure means that the session stops reading from its socket until every `H
 The weight of a command with a short answer is 1; so is that of a KiB of payload, and of a KiB of an
 encoded reply that waits. A command that returns a value weighs more, since the value stays in
 memory until the client has read it. One that returns many values weighs as much as a session may.
+A value beyond 256 KiB weighs by its size in the keyspace when its command is accepted.
 """
 
 from __future__ import annotations
@@ -34,6 +35,7 @@ __all__ = [
     "UNAUTHENTICATED_FRAME_BYTES_MAX",
     "UNMEASURED_BYTES_MAX",
     "VALUE_WEIGHT",
+    "VALUE_WEIGHT_BYTES",
     "WEIGHT_BYTES",
     "Hold",
     "command_weight",
@@ -62,6 +64,8 @@ UNMEASURED_BYTES_MAX: Final = 4096
 _EVENT_BYTES: Final = 256
 # Weight of a command that returns a value.
 VALUE_WEIGHT: Final = 16
+# Values weigh at least 1 for this many bytes, so that a session waits for about 16 MiB at most.
+VALUE_WEIGHT_BYTES: Final = 16 * 1024
 _VALUES_MAX: Final = {kind: each.returns.values_max for kind, each in OPERATIONS.items()}
 # The event loop of the standard library is slow with larger buffers.
 STOCK_READ_BYTES_MAX: Final = 32 * 1024

@@ -47,6 +47,12 @@ class Span:
         After a MemoryError the table is valid, but holds only a part of the writes.
         """
 
+    def limit_values(self, keyspace: Keyspace, now_ms: int, total_max: int) -> int:
+        """Return the size of the stored values that the commands would return now; change nothing.
+
+        The span shrinks to end with the command whose values reach `total_max` in all.
+        """
+
     def pin_values(
         self, keyspace: Keyspace, now_ms: int, bytes_min: int, bytes_max: int, total_max: int
     ) -> list[memoryview]:

@@ -7,6 +7,7 @@
 #include <Python.h>
 
 #include "command.h"
+#include "table.h"
 
 /* The kinds of `encoded.py`. */
 enum {
@@ -209,6 +210,30 @@ static int admit_leading(
         add_to(totals, rules, &command, size);
     } while (reader.at < reader.end && (int64_t)total_weight(totals, rules) < weight_max);
     return 0;
+}
+
+static inline uint64_t value_bytes_of(const vx_table *table, Slice name, uint64_t now_ms) {
+    vx_key key;
+    vx_key_init(&key, (const char *)name.data, (uint32_t)name.size);
+    const vx_entry *entry = vx_find_live(table, &key, now_ms);
+    return entry ? entry->value_bytes : 0;
+}
+
+/* The size of the values that are stored under the keys of a command that returns data. */
+static uint64_t returned_bytes(const vx_table *table, const Command *command, uint64_t now_ms) {
+    if (!(command->traits & TRAIT_RETURNS_DATA)) return 0;
+    if (command->key.data != NULL) return value_bytes_of(table, command->key, now_ms);
+    Items items = command->items;
+    uint64_t total = 0;
+    if (!is_transaction(command)) {
+        for (Slice key; next_key(&items, &key);) total += value_bytes_of(table, key, now_ms);
+        return total;
+    }
+    for (Command part; next_part(&items, &part);) total += returned_bytes(table, &part, now_ms);
+    if (command->tag != TAG_ATOMIC) return total;
+    items = command->guards;
+    for (Guard guard; next_guard(&items, &guard);) total += value_bytes_of(table, guard.key, now_ms);
+    return total;
 }
 
 /* Adds up the first `count` of commands that were admitted. */

@@ -55,6 +55,7 @@ cdef extern from "admission.h":
         bint reads_apart,
         Totals *totals,
     ) except -1
+    uint64_t returned_bytes(const vx_table *table, const Command *command, uint64_t now_ms) noexcept
     void add_up(const Rules *rules, Reader reader, uint64_t count, Totals *totals) noexcept
 
 

@@ -214,6 +214,18 @@ cdef class Span:
         self.conflict_count = run.conflict_count
         return read_results(reader_at(results, 0), []) if run.failure_count else results
 
+    def limit_values(self, keyspace, uint64_t now_ms, uint64_t total_max):
+        cdef ex.Reader reader = self.reader()
+        cdef NativeTable table = table_of(keyspace)
+        cdef ex.Command command
+        cdef uint64_t count = 0, total = 0
+        while (count == 0 or total < total_max) and ex.parse_command(&reader, &command):
+            total += ex.returned_bytes(&table.c, &command, now_ms)
+            count += 1
+        if count < self.totals.count:
+            ex.add_up(self.rules(), self.reader(), count, &self.totals)
+        return total
+
     def pin_values(
         self, keyspace, uint64_t now_ms, uint64_t bytes_min, uint64_t bytes_max, uint64_t total_max
     ):
