@@ -21,10 +21,9 @@ _ARGUMENT_OVERHEAD_BYTES: Final = 41
 _ARRAY: Final = ord("*")
 _BULK: Final = ord("$")
 _LENGTH: Final = re.compile(rb"(0|-?[1-9][0-9]{0,17})\r")
-_SPACE: Final = re.compile(rb"\s*+")
 # A quote may begin inside a word, and ends it.
 _WORD: Final = re.compile(
-    rb"""([^ \t\r\n"']*+)(?:"((?:[^"\\]|\\.)*+)"|'((?:\\'|[^'])*+)')?+(?=\s|\Z)""", re.DOTALL
+    rb"""([^ \t\r\n"']*+)(?:"((?:[^"\\]|\\.)*+)"|'((?:\\'|[^'])*+)')?+(?:\s++|\Z)""", re.DOTALL
 )
 _ESCAPE: Final = re.compile(rb"\\(?:x([0-9a-fA-F]{2})|(.))", re.DOTALL)
 _ESCAPED: Final = {b"n": b"\n", b"r": b"\r", b"t": b"\t", b"b": b"\b", b"a": b"\a"}
@@ -39,6 +38,8 @@ class Parser:
 
     def __init__(self, message_bytes_max: int) -> None:
         self.message_bytes_max = message_bytes_max
+        # Of a longer command one more argument is kept, which is enough to refuse it.
+        self.arguments_max = ARGUMENTS_MAX
         self.is_before_login = False
         self.data = b""
         self.offset = 0
@@ -135,7 +136,8 @@ class Parser:
         end = self.offset + size
         if self.data[end : end + 2] != b"\r\n":
             raise MalformedInput("invalid CRLF in request")
-        self._arguments.append(self.data[self.offset : end])
+        if len(self._arguments) <= self.arguments_max:
+            self._arguments.append(self.data[self.offset : end])
         self.offset, self._bulk_bytes = end + 2, None
         self._message_bytes += size + 2
         self._missing -= 1
@@ -186,18 +188,16 @@ def _length(line: bytes) -> int | None:
 def split_inline(line: bytes) -> list[bytes]:
     """Return the words of an inline command, with Redis's quotes and escapes."""
     words: list[bytes] = []
-    position = 0
-    while True:
-        space = _SPACE.match(line, position)
-        assert space is not None
-        if space.end() == len(line):
-            return words
-        word = _WORD.match(line, space.end())
+    position = len(line) - len(line.lstrip())
+    while position < len(line):
+        word = _WORD.match(line, position)
         if word is None:
             raise MalformedInput("unbalanced quotes in request")
         plain, double, single = word.groups(b"")
-        words.append(plain + _ESCAPE.sub(_unescape, double) + single.replace(b"\\'", b"'"))
+        quoted = _ESCAPE.sub(_unescape, double) if double else single.replace(b"\\'", b"'")
+        words.append(plain + quoted)
         position = word.end()
+    return words
 
 
 def _unescape(match: re.Match[bytes]) -> bytes:
