@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import time
 from collections.abc import AsyncGenerator, Generator
 from contextlib import aclosing, closing, suppress
 from datetime import timedelta
@@ -381,19 +380,21 @@ async def test_a_watch_is_not_connected_while_its_server_is_down_or_cannot_serve
         assert (await state).value == b"1"
 
 
-async def test_watches_of_one_connection_back_off_together():
-    async with ToyServer() as server, await connect(server.url) as client:
-        watches = [client.watch(f"k{n}") for n in range(100)]
-        await asyncio.gather(*map(following, watches))
-        server.replies[Wait] = error_reply(ErrorCode.RATE_LIMITED)
-        started = time.monotonic()
-        states = [following(watch) for watch in watches]
-        await server.arrival(len(server.received) + 4)
-        # The shortest pauses after three failures.
-        assert time.monotonic() - started >= 0.025 + 0.05 + 0.09
-        server.replies.clear()
-        await client.mset({f"k{n}": "1" for n in range(100)})
-        assert {item.value for item in await asyncio.gather(*states)} == {b"1"}
+async def test_watches_of_one_connection_back_off_together(monkeypatch):
+    monkeypatch.setattr("vaylix_client._steps.backoff_seconds", lambda *_: 0)
+    monkeypatch.setattr("vaylix_client._watch_connections.backoff_seconds", lambda *_: 600)
+    async with ToyServer() as server:
+        async with await connect(server.url) as client:
+            watches = [client.watch(f"k{n}") for n in range(20)]
+            await asyncio.gather(*map(following, watches))
+            server.replies[Wait] = error_reply(ErrorCode.RATE_LIMITED)
+            states = [following(watch) for watch in watches]
+            for _ in range(50):
+                await client.ping()
+            assert [type(each) for each in server.received].count(Wait) in {1, 2}
+        for state in states:
+            with pytest.raises(NotSentError, match="client is closed"):
+                await state
 
 
 @pytest.mark.parametrize("kind", ["asyncio pool", "blocking pool"])
