@@ -22,15 +22,19 @@ FREQUENT = (
     *("PEXPIRE k t", "EXPIREAT k t", "PEXPIREAT k t", "PERSIST k", "TTL k", "PTTL k"),
     *("DELIFEQ k v", "MGET" + " k" * 16, "MSET" + " k v" * 17),
 )
-OTHERS = ("PING", "HELLO 3", "HELLO 2", "APPEND k v", "MULTI", "DISCARD", "EXEC", "SCAN 0", "RESET")
+OTHERS = (
+    *("PING", "HELLO 3", "HELLO 2", "APPEND k v", "MULTI", "DISCARD", "EXEC", "SCAN 0", "RESET"),
+    *("SELECT 0", "SELECT 1", "SELECT 15"),
+)
 EDGES = [2**bits + step for bits in (5, 7, 8, 15, 16, 31, 32) for step in (-1, 0, 1)]
 OPERANDS = {
-    "k": ["a", "b", "zwölf", "", "k" * 256],
+    "k": ["a", "b", "zwölf", "", "k" * 250, "k" * 251, "k" * 256],
     "v": ["1", "-7", "007", "", "a\r\nb", 2**63 - 1, -(2**63), "v" * 255, "v" * 256],
     "t": [1, 2, 499, 750, 1_700_000_002, 1_700_000_002_000, 10**15 - 1, *EDGES],
     "n": [0, 1, 10**18 - 1, 1 - 10**18, *EDGES, *(-edge for edge in EDGES)],
 }
 DOUBTFUL = ["0", "-0", "01", "+1", "-", "1.5", "", 10**15, 10**18, b"\xff", "NX", "xx", "GET", "EX"]
+DOUBTFUL += ["@db1/a", "@db", "\u241b", "\u241bff", b"\xed\xa0\x80", b"\xc0\x80", b"a\xe2\x90"]
 
 
 def command_of(pattern, rng):
@@ -51,13 +55,14 @@ def random_stream(rng):
     return b"".join(commands)
 
 
-@pytest.mark.parametrize("version", [2, 3])
-def test_every_frequent_command_takes_the_native_path(version):
+@pytest.mark.parametrize(("version", "database"), [(2, 0), (3, 0), (2, 1), (3, 15)])
+def test_every_frequent_command_takes_the_native_path(version, database):
     rng = random.Random(version)
     commands = [command_of(pattern, rng) for pattern in FREQUENT * 30]
     rng.shuffle(commands)
     commands += [["SET", "a", "v" * size] for size in (65_535, 65_536)] + ["MGET a a"]
-    native = compare([encoded(["HELLO", version]), b"".join(map(encoded, commands))])
+    opening = encoded(["HELLO", version]) + encoded(["SELECT", database])
+    native = compare([opening, b"".join(map(encoded, commands))])
     assert native.native_count == len(commands)
 
 
@@ -79,6 +84,22 @@ def test_a_command_beyond_the_payload_limit_is_not_taken():
     native = compare([stream], Settings(max_request_payload_bytes=100))
     assert 0 < native.native_count < 50
     assert b"raise --max-request-payload-bytes" in native.output
+
+
+def test_the_prefixes_of_a_database_count_against_the_payload_limit():
+    stream = b"".join(encoded(["DEL", *["k"] * count]) for count in range(1, 14))
+    native = compare([encoded("SELECT 10"), stream], Settings(max_request_payload_bytes=100))
+    assert 0 < native.native_count < 13
+    assert b"raise --max-request-payload-bytes" in native.output
+
+
+def test_a_run_keeps_its_database_when_a_later_select_is_decoded():
+    codec = new_codec(accepts_runs=True)
+    codec.receive_data(encoded("SELECT 1"))
+    first, _ = codec.receive_data(encoded("GET k") + encoded("SELECT 2"))
+    (second,) = codec.receive_data(encoded("GET k"))
+    keys = [run.source.requests(0)[0].command.key for run in (first, second)]
+    assert keys == [b"@db1/k", b"@db2/k"]
 
 
 def test_a_long_pipeline_becomes_runs_of_a_bounded_length():

@@ -11,6 +11,7 @@ from support.resp import encoded, serve_resp
 from support.resp_comparison import PROTOCOL, Conversation, new_service, split
 from vaylix_resp._codec import MESSAGES_PER_CALL_MAX, STEPS_PER_CALL_MAX
 from vaylix_resp._parser import ARGUMENTS_MAX, LINE_BYTES_MAX, Parser, split_inline
+from vaylix_server.settings import Settings
 from vaylix_server.testing import CODEC_CHECKS, CodecUnderTest
 
 IGNORED = (b"\n", b" \r\n", b"*0\r\n", b"*-1\r\n")
@@ -166,6 +167,23 @@ def test_a_command_with_many_arguments_is_parsed_in_several_calls():
     assert codec.buffered_bytes > len(stream) + 32 * (count - 10)
     (request,) = codec.receive_data(b"")
     assert (request.command, codec.has_more) == (vtp.MGet((b"k",) * count), False)
+
+
+@pytest.mark.parametrize(("keys_max", "count_max"), [(10_000, 65_536), (33_000, 66_001)])
+def test_a_command_with_too_many_arguments_is_refused(keys_max, count_max):
+    conversation = Conversation(settings=Settings(max_keys_per_batch=keys_max))
+    for count in (count_max, count_max + 1):
+        conversation.feed(b"*%d\r\n$3\r\nGET\r\n" % count + b"$0\r\n\r\n" * (count - 1))
+    arity, refusal, pong = conversation.feed(b"PING\n").output.splitlines()
+    assert (arity[:20], pong) == (b"-ERR wrong number of", b"+PONG")
+    assert refusal.startswith(b"-ERR a command may have %d arguments; send less" % count_max)
+
+
+def test_arguments_beyond_the_limit_are_not_kept():
+    parser = Parser(1000)
+    parser.arguments_max = 2
+    parser.feed(encoded("a b c d e") + encoded("f"))
+    assert [parser.next_command(), parser.next_command()] == [[b"a", b"b", b"c"], [b"f"]]
 
 
 @pytest.mark.parametrize("code", ["ENG-002", "SRV-005", "SRV-035", "SRV-036"])

@@ -17,9 +17,10 @@ from vaylix_resp._keyless import Connection
 from vaylix_resp._outstanding import Outstanding
 from vaylix_resp._parser import MalformedInput, Parser
 from vaylix_resp._router import Router
-from vaylix_resp._runs import new_decoder
+from vaylix_resp._runs import Receiver, new_decoder
 from vaylix_resp._scripts.runner import Scripts
 from vaylix_resp._service import JobService
+from vaylix_resp._sizes import arguments_max
 from vaylix_resp._values import Error, encode, error_of
 from vaylix_server.wire_protocols import Answer, Pause
 
@@ -56,21 +57,19 @@ class RespService:
         await self.scripts.stop()
 
 
-class RespCodec:
+class RespCodec(Receiver):
     """A `wire_protocols.Codec` for RESP2 and RESP3."""
 
     def __init__(self, client: Client, service: RespService) -> None:
-        self.one_at_a_time = False
         self.has_more = False
         self._client = client
         self._payload_bytes_max = service.settings.max_request_payload_bytes
         self._parser = Parser(vtp.FRAME_BYTES_MAX)
+        self._parser.arguments_max = arguments_max(service.settings)
         self._outstanding = outstanding = Outstanding(service.settings, client)
         self._connection = connection = Connection(client, service.settings, service.status)
         self._router = Router(connection, outstanding, service.jobs, service.scripts)
         self._decoder = new_decoder(outstanding, self._payload_bytes_max)
-        # The same while no input waits, and frequent commands may become runs; otherwise None.
-        self._idle_decoder: Decoder | None = None
         self._is_paused = False
         self._has_input_ended = False
         self._is_closed = False
@@ -86,19 +85,11 @@ class RespCodec:
         if self._decoder is not None:
             self._decoder.message_bytes_max = min(frame_bytes_max, self._payload_bytes_max)
 
-    def receive_data(self, data: bytes) -> Sequence[CodecEvent]:
-        """See `Codec`."""
-        decoder = self._idle_decoder
-        if decoder is not None and not self.one_at_a_time:
-            run = decoder.take(data, 0)
-            if run is not None:
-                if decoder.end == len(data):
-                    return [run]
-                self._parser.feed(data, decoder.end)
-                return self._decode([run])
+    def receive_rest(self, events: list[CodecEvent], data: bytes, offset: int) -> list[CodecEvent]:
+        """See `Receiver`."""
         if not self._is_closed:
-            self._parser.feed(data)
-        return self._decode([])
+            self._parser.feed(data, offset)
+        return self._decode(events)
 
     def receive_eof(self) -> Sequence[CodecEvent]:
         """See `Codec`. As in Redis, half a command is dropped."""
@@ -119,7 +110,7 @@ class RespCodec:
 
     def _decode(self, events: list[CodecEvent]) -> list[CodecEvent]:
         """Add the events of the input that waits."""
-        self._idle_decoder, self.has_more = None, False
+        self.idle_decoder, self.has_more = None, False
         if self._has_stopped():
             return events
         self._parser.is_before_login = self.one_at_a_time
@@ -139,7 +130,7 @@ class RespCodec:
             self._close()
             events.append(vtp.ConnectionClosed())
         elif not self._parser.buffered_bytes:
-            self._idle_decoder = self._usable_decoder()
+            self.idle_decoder = self._usable_decoder()
         return events
 
     def _decode_messages(self, events: list[CodecEvent]) -> bool:

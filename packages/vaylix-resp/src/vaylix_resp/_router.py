@@ -17,7 +17,13 @@ from vaylix_resp._keyless import (
     unknown_command,
 )
 from vaylix_resp._scripts.requests import SCRIPT_COMMANDS, script_step
-from vaylix_resp._sizes import explained, payload_bytes, too_large
+from vaylix_resp._sizes import (
+    arguments_max,
+    check_argument_count,
+    explained,
+    payload_bytes,
+    too_large,
+)
 from vaylix_resp._transaction import Transaction
 from vaylix_resp._values import OK, Error, encode, error_of
 from vaylix_server.wire_protocols import Answer, Pause
@@ -49,6 +55,7 @@ class Router:
         self._client = connection.client
         self._outstanding = outstanding
         self._jobs = jobs
+        self._arguments_max = arguments_max(connection.settings)
         self._step_of = partial(_step_of, connection, scripts)
         self.transaction = Transaction(connection.client, jobs, self._step_of)
         # A SELECT within MULTI acts as it is queued, and is undone unless EXEC runs.
@@ -58,6 +65,7 @@ class Router:
         """Return the events of a command. Nothing may follow a `Pause` until it has ended."""
         name = arguments[0].upper()
         try:
+            check_argument_count(arguments, self._arguments_max)
             return self._route(name, with_stored_keys(self._connection.database, arguments))
         except Error as error:
             self.transaction.abort()

@@ -16,6 +16,21 @@ if TYPE_CHECKING:
 
 # The server does not say which quota it is.
 _OVER_SOME_QUOTA: Final = error_of(error_reply(ErrorCode.QUOTA_EXCEEDED))
+# The event loop checks so many arguments in about 20 ms.
+_ARGUMENTS_MAX: Final = 65_536
+
+
+def arguments_max(settings: Settings) -> int:
+    """Return how many arguments a command may have, with its name; the largest MSET fits."""
+    return max(_ARGUMENTS_MAX, 1 + 2 * settings.max_keys_per_batch)
+
+
+def check_argument_count(arguments: Sequence[bytes], count_max: int) -> None:
+    """Raise `Error` for too many arguments; the parser has not kept them all."""
+    if len(arguments) > count_max:
+        why = f"a command may have {count_max} arguments; send less, or raise --max-keys-per-batch"
+        code = ErrorCode.QUOTA_EXCEEDED
+        raise error_of(ErrorReply(code.code, code.title, why))
 
 
 def payload_bytes(arguments: Sequence[bytes]) -> int:

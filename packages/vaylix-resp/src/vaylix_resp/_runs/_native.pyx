@@ -42,6 +42,7 @@ cdef struct Taken:
 
 @cython.final
 @cython.no_gc
+@cython.freelist(64)
 cdef class Source:
     """The `RunSource` of one run. It keeps the input, from which any command can be read again."""
 
@@ -49,13 +50,16 @@ cdef class Source:
     cdef bytes data
     cdef size_t start
     cdef Taken* taken
+    # Spares a run of one command an allocation.
+    cdef Taken only
     cdef size_t count
     # As they were when the run was decoded.
     cdef int version
     cdef int database
 
     def __dealloc__(self):
-        PyMem_Free(self.taken)
+        if self.taken != &self.only:
+            PyMem_Free(self.taken)
 
     def send_results(self, size_t first, bytes results not None):
         cdef Input source
@@ -126,6 +130,9 @@ cdef class Decoder:
         self.database = database
 
     def take(self, bytes data not None, size_t offset):
+        return self._take(data, offset)
+
+    cdef _take(self, bytes data, size_t offset):
         cdef const uint8_t* base = <const uint8_t*>PyBytes_AS_STRING(data)
         cdef size_t size = len(data), end = offset, count = 0, packed, payload_bytes
         cdef Taken taken[COMMANDS_MAX]
@@ -159,7 +166,7 @@ cdef class Decoder:
 
     cdef Source source_of(self, bytes data, size_t start, Taken* taken, size_t count):
         cdef Source source = Source.__new__(Source)
-        source.taken = <Taken*>PyMem_Malloc(count * sizeof(Taken))
+        source.taken = &source.only if count == 1 else <Taken*>PyMem_Malloc(count * sizeof(Taken))
         if source.taken == NULL:
             raise MemoryError()
         memcpy(source.taken, taken, count * sizeof(Taken))
@@ -170,3 +177,19 @@ cdef class Decoder:
         source.version = self.version
         source.database = self.database
         return source
+
+
+cdef class Receiver:
+    """The base of the codec. Input that is exactly one run takes no step in the interpreter."""
+
+    cdef public Decoder idle_decoder
+    cdef public bint one_at_a_time
+
+    def receive_data(self, bytes data not None):
+        cdef Decoder decoder = self.idle_decoder
+        run = None if decoder is None or self.one_at_a_time else decoder._take(data, 0)
+        if run is None:
+            return self.receive_rest([], data, 0)
+        if decoder.end == <size_t>len(data):
+            return [run]
+        return self.receive_rest([run], data, decoder.end)
