@@ -202,6 +202,27 @@ async def test_a_script_that_wrote_is_audited_as_executed_whatever_it_replies(tm
     assert codes == [None, ErrorCode.INVALID_OPTION.code]
 
 
+@pytest.mark.parametrize("database", [0, 3])
+async def test_a_script_sees_the_keys_of_its_database_by_the_names_of_its_client(
+    tmp_path, database
+):
+    names = [b"plain", b"\xac\xed", b"@db1/a", "\u241b".encode(), b""]
+    source = """for index, name in ipairs(ARGV) do redis.call('set', name, index) end
+        return {KEYS, redis.call('mget', unpack(KEYS))}"""
+    values = [b"%d" % (index + 1) for index in range(len(names))]
+    async with serve_resp(tmp_path) as server:
+        client, other = await server.login(), await server.login()
+        await client.ask(["SELECT", database])
+        await other.ask("SELECT 1")
+        assert await client.ask(["EVAL", source, len(names), *names, *names]) == [names, values]
+        assert await client.ask(["MGET", *names]) == values
+        assert await other.ask(["EXISTS", "a", *names]) == 0
+        moved = await client.ask(["EVAL", "return redis.call('move', KEYS[1], 1)", 1, "plain"])
+        assert "key 'plain' was not declared" in moved.text
+        error = await client.ask(["EVAL", "return redis.call('get', '@db1/b')", 1, "b"])
+        assert "key '@db1/b' was not declared" in error.text
+
+
 async def test_script_exists_takes_as_many_digests_as_the_cache_has_scripts(tmp_path):
     async with serve_resp(tmp_path) as server:
         client = await server.login()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import os
 import signal
 import time
@@ -180,6 +181,8 @@ def main() -> None:
     """Serve the socket that is the standard input."""
     signal.signal(signal.SIGALRM, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_SETMASK, ())
+    # For `client_key`. A confined process cannot import the codec.
+    codecs.lookup("unicode_escape")
     worker = Worker()
     decode, encode = msgspec.msgpack.Decoder(Batch).decode, msgspec.msgpack.Encoder().encode
     with open(_SOCKET, "rb", closefd=False) as source:
