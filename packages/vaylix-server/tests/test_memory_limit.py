@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import os
+import platform
+import subprocess
+import sys
 import tracemalloc
 
 import pytest
@@ -86,6 +89,62 @@ async def test_health_warns_at_nine_tenths_and_keys_expire_at_the_limit(tmp_path
         while await client.ask(vtp.Set(b"l", b"v")) != Ok():
             await asyncio.sleep(0.01)
         assert await client.ask(vtp.Get(b"k")) == vtp.NotFound()
+
+
+async def test_above_the_limit_growth_ends_when_the_process_rises(tmp_path, held):
+    async def accepts_at(held_bytes):
+        held[0] = held_bytes
+        server.server.services.memory.poll()
+        reply = await client.ask(vtp.Set(b"probe", b"v"))
+        await client.ask(vtp.Del((b"probe",)))
+        return reply == Ok()
+
+    keys = [b"%03d" % number for number in range(200)]
+    async with serve_in_memory(tmp_path) as server:
+        client = await server.login()
+        await client.ask_all([vtp.Set(key, bytes(1000)) for key in keys])
+        assert not await accepts_at(10 * MIB)
+        await client.ask(vtp.Del(tuple(keys[100:])))
+        assert await accepts_at(10 * MIB + 1000)
+        # It stays refused while the process stays larger, and resumes when that was transient.
+        assert [await accepts_at(11 * MIB) for _ in range(3)] == [False] * 3
+        assert await accepts_at(10 * MIB)
+        assert not await accepts_at(11 * MIB)
+        await client.ask(vtp.Del(tuple(keys[76:100])))
+        assert not await accepts_at(11 * MIB)
+        await client.ask(vtp.Del((keys[75],)))
+        assert await accepts_at(11 * MIB)
+        assert not await accepts_at(12 * MIB)
+
+
+# In a process of its own, whose heap no other test has shaped.
+BURST = """
+import asyncio, pathlib, sys
+import vaylix_protocol as vtp
+from vaylix_server.limits.memory import held_bytes
+from vaylix_server.settings import Settings
+from vaylix_server.testing import serve_in_memory
+
+async def main():
+    settings = Settings(disable_auth=True, max_memory_bytes=held_bytes() + (60 << 20))
+    async with serve_in_memory(pathlib.Path(sys.argv[1]), settings) as server:
+        client = await server.handshake()
+        # The blocks that stay keep the heap from shrinking at its top.
+        blocks = [b"x" * size for _ in range(2000) for size in (60_000, 1000)]
+        del blocks[::2]
+        server.server.services.memory.poll()
+        assert (await client.ask(vtp.Set(b"k", b"v"))).code == "SRV-013"
+        async with asyncio.timeout(30):
+            while await client.ask(vtp.Set(b"k", b"v")) != vtp.Ok():
+                await asyncio.sleep(0.01)
+
+asyncio.run(main())
+"""
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="only glibc keeps freed memory")
+def test_writes_resume_when_the_memory_of_a_burst_is_freed(tmp_path):
+    subprocess.run([sys.executable, "-c", BURST, str(tmp_path)], check=True)
 
 
 async def test_a_dump_beyond_the_memory_limit_is_refused_and_changes_nothing(tmp_path, held):

@@ -270,7 +270,8 @@ class Session:
         elif events or self._codec.has_more:
             self._receive(events)
         is_usual = run is not None and len(data) <= UNMEASURED_BYTES_MAX and not self._is_held
-        if not is_usual or self._reported_bytes or not self._caller.is_authenticated:
+        is_native = self._caller.has_native_path and self._caller.is_authenticated
+        if self._reported_bytes or not (is_usual and is_native):
             self._report_buffers()
 
     def _events_of(self, data: bytes) -> Sequence[object]:
@@ -355,8 +356,10 @@ class Session:
         self._latency.note_answered(started, self._latency.answered_count() - answered_count)
 
     def _send_soon(self) -> None:
-        # Only for the first write, so that further ones cannot prolong the wait.
-        if len(self.replies.waiting) == 1:
+        if self.replies.out_bytes > OUT_BYTES_MAX:
+            self.write_out()
+        elif len(self.replies.waiting) == 1:
+            # Only for the first write, so that further ones cannot prolong the wait.
             self._outbox.hold_for_write(self, self._loop)
         elif not self._outbox.holds_back(self, self.number, self._loop):
             self.write_out()
