@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import errno
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
@@ -11,6 +12,8 @@ import vaylix_protocol as vtp
 from vaylix_server.errors import SettingsError, StartupError
 from vaylix_server.settings import Settings
 from vaylix_server.testing import serve_in_memory
+from vaylix_storage import DiskSpace
+from vaylix_storage.errors import LogPoisonedError
 
 HTTP = Settings(http_bind="127.0.0.1:0")
 
@@ -67,6 +70,51 @@ async def test_probes_tell_life_and_readiness(tmp_path):
         assert (await fetch(server, "/livez"))[0] == 200
         assert (await fetch(server, "/"))[0] == 404
         assert (await fetch(server, "/metrics", "POST"))[0] == 405
+
+
+def log_failure(number):
+    """Return what the log raises when the system refuses a write."""
+    error = LogPoisonedError("a write to the log failed")
+    error.__cause__ = OSError(number, errno.errorcode[number])
+    return error
+
+
+@pytest.mark.parametrize("cause", [MemoryError(), log_failure(errno.ENOMEM)])
+async def test_liveness_fails_when_memory_ran_out_in_a_write(tmp_path, cause):
+    async with serve_in_memory(tmp_path, HTTP) as server:
+        client = await server.login()
+        server.server.services.write_path.failed(cause)
+        status, body = await fetch(server, "/livez")
+        assert (status, body.partition(":")[0]) == (503, "out_of_memory")
+        reason = dict((await client.ask(vtp.Health())).pairs)[b"reason"].decode()
+        refusal = await client.ask(vtp.Set(b"k", b"v"))
+        logged = server.output.getvalue().splitlines()[-1]
+        for text in (body, reason, refusal.message, logged):
+            assert ("out of memory" in text, "disk" in text) == (True, False)
+
+
+async def test_liveness_fails_once_a_disk_that_was_full_has_space_again(tmp_path, monkeypatch):
+    free_bytes, polls = [0], []
+
+    def disk_space(_storage):
+        polls.append(free_bytes[0])
+        return DiskSpace(total=1 << 40, free=free_bytes[0])
+
+    async def status_after_a_poll():
+        # The second poll begins when the first has been judged.
+        wanted = len(polls) + 2
+        while len(polls) < wanted:
+            await asyncio.sleep(0.01)
+        return (await fetch(server, "/livez"))[0]
+
+    monkeypatch.setattr("vaylix_server.snapshots.disk_watch.INTERVAL_SECONDS", 0)
+    async with serve_in_memory(tmp_path, HTTP) as server, asyncio.timeout(60):
+        disk = server.server.services.diagnostics._storage.disk
+        monkeypatch.setattr(type(disk), "space", disk_space)
+        server.server.services.write_path.failed(log_failure(errno.ENOSPC))
+        assert await status_after_a_poll() == 200
+        free_bytes[0] = 1 << 39
+        assert await status_after_a_poll() == 503
 
 
 async def test_what_is_no_request_is_dropped(tmp_path):

@@ -77,11 +77,11 @@ async def test_a_write_without_memory_is_in_doubt_and_a_restart_recovers_it(tmp_
             *_, reply = await ask_at_once(
                 client, vtp.Multi(), *(vtp.Set(key, VALUE) for key in keys), vtp.Exec()
             )
-        assert reply.code == vtp.ErrorCode.STORAGE_IO_FAILED.code
+        assert reply.code == "SRV-005"
         assert "out of memory" in reply.message
         other = await server.login()
         assert await other.ask(vtp.MGet(keys)) == vtp.Strings((None,) * 3)
-        assert isinstance(await other.ask(vtp.Set(b"later", b"1")), vtp.ErrorReply)
+        assert "out of memory" in (await other.ask(vtp.Set(b"later", b"1"))).message
     async with serve_in_memory(tmp_path) as server:
         client = await server.login()
         assert await client.ask(vtp.MGet((*keys, b"later"))) == vtp.Strings((*[VALUE] * 3, None))

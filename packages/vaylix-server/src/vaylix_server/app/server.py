@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 from typing import TYPE_CHECKING, Self, cast
 
 from vaylix_server.app.composition import ENGINE_IN_CLUSTER, Composition, Foundation
@@ -189,7 +190,7 @@ class Server:
                 opened.push_async_callback(services.engine.close)
                 await services.engine.start()
             if self._settings.http_bind is not None:
-                self.http = HttpListener(services.diagnostics, self._log)
+                self.http = HttpListener(services.diagnostics, self._problems, self._log)
                 await self.http.start(self._settings.http_bind)
                 self._log.info("server.startup", f"metrics at http://{self.http.address}/metrics")
                 opened.push_async_callback(self.http.stop)
@@ -353,6 +354,15 @@ class Server:
                 f"the others have lost; keep its data directory: stop the node, and give its "
                 f"replacement an empty one",
                 stops_service=True,
+            )
+            return
+        if self._composition is not None and self.services.write_path.failure_errno == errno.ENOMEM:
+            self._problems.report(
+                "out_of_memory",
+                f"{what}; no write is acknowledged any more, reads continue; restart the server, "
+                f"and give it more memory or set --max-memory-bytes below what it has",
+                stops_service=True,
+                needs_restart=True,
             )
             return
         self._problems.report(

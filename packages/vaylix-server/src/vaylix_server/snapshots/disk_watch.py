@@ -3,17 +3,22 @@
 Both are checked once a second, between two batches. A directory that was removed or replaced fails
 the log, so no write is acknowledged any more. When space runs short, history that recovery does not
 need is removed, and snapshots are taken earlier, so that more of the log becomes history.
+
+A log that has failed for lack of space stays failed. Once there is space again only a restart is
+missing, and the liveness probe asks for it. Other failures of the disk are left to an operator,
+since memory may hold the last copy of the data.
 """
 
 from __future__ import annotations
 
+import asyncio
+import errno
 from functools import partial
 from typing import TYPE_CHECKING
 
 from vaylix_storage.errors import LogPoisonedError
 
 if TYPE_CHECKING:
-    import asyncio
     from collections.abc import Callable
 
     from vaylix_server.settings import Settings
@@ -28,6 +33,8 @@ __all__ = ["DiskWatch"]
 INTERVAL_SECONDS = 1.0
 # On a small disk, a tenth is enough for the log until the next snapshot.
 _LOG_PART = 10
+# Enough for a start and its first writes.
+_RESTART_BYTES = 64 * 1024 * 1024
 
 
 class DiskWatch:
@@ -67,7 +74,12 @@ class DiskWatch:
             return
         self._next_at = now_seconds + INTERVAL_SECONDS
         self._is_polling = True
-        self._write_path.between_batches(partial(_poll, self._disk)).add_done_callback(self._end)
+        if self._write_path.failure_errno == errno.ENOSPC:
+            polled = asyncio.get_running_loop().run_in_executor(None, self._disk.space)
+            polled.add_done_callback(self._end_after_failure)
+        else:
+            polled = self._write_path.between_batches(partial(_poll, self._disk))
+            polled.add_done_callback(self._end)
 
     async def plan_space(self) -> int:
         """Check now, and plan to remove history; return how many bytes will still be missing.
@@ -95,6 +107,18 @@ class DiskWatch:
         elif isinstance(error, LogPoisonedError) and self._write_path.failure is None:
             # A member of a cluster finds out by its next write only.
             self._problems.report("log_failed", str(error), stops_service=True)
+
+    def _end_after_failure(self, done: asyncio.Future[DiskSpace]) -> None:
+        self._is_polling = False
+        if done.cancelled() or done.exception() is not None:
+            return
+        space = done.result()
+        self._note(space)
+        if not self.missing_bytes and space.free > min(_RESTART_BYTES, space.total // _LOG_PART):
+            text = "the disk has space again; restart the server"
+            self._problems.report("restart_needed", text, stops_service=True, needs_restart=True)
+        else:
+            self._problems.resolve("restart_needed")
 
     def _note(self, space: DiskSpace) -> None:
         assert self._disk is not None

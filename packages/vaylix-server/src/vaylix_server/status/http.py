@@ -30,6 +30,7 @@ if TYPE_CHECKING:
     from vaylix_server.telemetry.event_log import EventLog
     from vaylix_server.telemetry.histograms import Histogram
     from vaylix_server.telemetry.metrics import Metrics
+    from vaylix_server.telemetry.problems import Problems
 
 __all__ = ["HttpListener"]
 
@@ -42,7 +43,8 @@ _METHODS: Final = ("GET", "HEAD")
 class HttpListener:
     """Serves from `start` to `stop`, on the event loop."""
 
-    def __init__(self, diagnostics: Diagnostics, log: EventLog) -> None:
+    def __init__(self, diagnostics: Diagnostics, problems: Problems, log: EventLog) -> None:
+        self._problems = problems
         self._diagnostics = diagnostics
         self._log = log
         self._registry = CollectorRegistry(auto_describe=False)
@@ -121,7 +123,9 @@ class HttpListener:
             encode, kind = _negotiate(fields)
             return _Response("200 OK", encode(self._registry), kind)
         if path == "/livez":
-            return _Response("200 OK", b"ok\n")
+            if (reason := self._problems.restart_reason) is None:
+                return _Response("200 OK", b"ok\n")
+            return _Response("503 Service Unavailable", f"{reason}\n".encode())
         if path == "/readyz":
             health = dict(self._diagnostics.health(extensions=()).pairs)
             status = "200 OK" if self._diagnostics.is_ready else "503 Service Unavailable"

@@ -27,6 +27,7 @@ class _Problem:
     # As HEALTH shows it.
     reason: str
     stops_service: bool
+    needs_restart: bool
 
 
 class Problems:
@@ -38,18 +39,26 @@ class Problems:
         self._by_name: dict[str, _Problem] = {}
 
     def report(
-        self, name: str, text: str, *, stops_service: bool = False, name_only: bool = False
+        self,
+        name: str,
+        text: str,
+        *,
+        stops_service: bool = False,
+        name_only: bool = False,
+        needs_restart: bool = False,
     ) -> None:
         """Report a problem: `name` for programs, `text` with cause and remedy for operators.
 
         `stops_service` is for what makes this node useless to clients: HEALTH answers `ready`
         with false, and a load balancer turns to other nodes. `name_only` keeps the text out of
-        HEALTH, for a reason that programs compare as a whole.
+        HEALTH, for a reason that programs compare as a whole. `needs_restart` fails the liveness
+        probe: it is for what a restart ends without an operator, and without losing anything.
         """
         if name not in self._by_name:
             write = self._log.error if stops_service else self._log.warning
             write("server.health", f"{name}: {text}")
-        self._by_name[name] = _Problem(name if name_only else f"{name}: {text}", stops_service)
+        reason = name if name_only else f"{name}: {text}"
+        self._by_name[name] = _Problem(reason, stops_service, needs_restart)
         self._metrics.problems_reported += 1
         self._metrics.problems_active = len(self._by_name)
 
@@ -63,6 +72,11 @@ class Problems:
     def is_serving(self) -> bool:
         """Whether clients can use this node."""
         return not any(problem.stops_service for problem in self._by_name.values())
+
+    @property
+    def restart_reason(self) -> str | None:
+        """Why only a restart helps; None if that is not so."""
+        return next((each.reason for each in self._by_name.values() if each.needs_restart), None)
 
     @property
     def reason(self) -> str | None:

@@ -38,6 +38,7 @@ so; what was gathering was never written and is answered with one that says that
 from __future__ import annotations
 
 import asyncio
+import errno
 import time
 from collections import deque
 from itertools import groupby
@@ -66,6 +67,20 @@ __all__ = ["WritePath"]
 _T = TypeVar("_T")
 # Turns of the loop that a batch may wait for further writers, each only if the last brought some.
 POLLS_MAX: Final = 8
+_OUT_OF_MEMORY: Final = ErrorReply(
+    ErrorCode.ENGINE_UNAVAILABLE.code,
+    ErrorCode.ENGINE_UNAVAILABLE.title,
+    "the server ran out of memory in a write, and takes no writes until it is restarted",
+)
+
+
+def _errno_of(error: BaseException | None) -> int | None:
+    """Return the number of the system's error among an exception and its causes."""
+    while error is not None and not isinstance(error, (MemoryError, OSError)):
+        error = error.__cause__
+    if isinstance(error, OSError):
+        return error.errno
+    return None if error is None else errno.ENOMEM
 
 
 class WritePath(RunPath):
@@ -114,6 +129,8 @@ class WritePath(RunPath):
         self._drain_waiters: list[asyncio.Future[None]] = []
         self.commit_index = machine.last_applied
         self.failure: str | None = None
+        # The system's error behind `failure`, if there is one; ENOMEM also for a MemoryError.
+        self.failure_errno: int | None = None
         persister.attach(self)
 
     @property
@@ -517,12 +534,15 @@ class WritePath(RunPath):
         for proposal in self._in_flight:
             runs = runs + proposal.runs
         self._in_flight.clear()
-        text = "the server is out of memory" if isinstance(cause, MemoryError) else str(cause)
-        self.failure = text or type(cause).__name__
+        self.failure = str(cause) or type(cause).__name__
+        self.failure_errno = _errno_of(cause)
+        reply = error_reply(ErrorCode.STORAGE_IO_FAILED, err=str(cause))
+        if self.failure_errno == errno.ENOMEM:
+            self.failure, reply = "the server ran out of memory in a write", _OUT_OF_MEMORY
         self._on_failure(self.failure)
         # There will be no batch any more that could release them.
         self._fail_unanswered()
-        self._fail(runs, error_reply(ErrorCode.STORAGE_IO_FAILED, err=text))
+        self._fail(runs, reply)
         self._finish(len(runs))
         self._after_batch()
 
@@ -543,8 +563,10 @@ class WritePath(RunPath):
         """Answer what came after the failure and was never written."""
         if self.is_full:
             self._release_backpressure()
+        is_out_of_memory = self.failure_errno == errno.ENOMEM
+        own = _OUT_OF_MEMORY if is_out_of_memory else error_reply(ErrorCode.ENGINE_UNAVAILABLE)
         # In a cluster another node takes them.
-        refusal = self.refusal() or error_reply(ErrorCode.ENGINE_UNAVAILABLE)
+        refusal = self.refusal() or own
         for reply, group in self._with_replies(runs, refusal):
             self._fail(group, reply)
         self._finish(len(runs))
