@@ -31,8 +31,8 @@ __all__ = ["SERVER_VERSION", "Diagnostics", "StartFacts"]
 
 SERVER_VERSION = version("vaylix-server")
 _STATE_SCHEMA_VERSION = 4
-# Two elections with the default timeouts. Not Final: a test lowers it.
-ELECTION_GRACE_SECONDS = 6.0
+# Two elections with the default timeouts.
+_ELECTION_GRACE_SECONDS = 6.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,7 +110,7 @@ class Diagnostics:
     def is_available(self, now_seconds: float) -> bool:
         """Return whether the node is ready, or has lost that to its cluster only a moment ago."""
         timeout_seconds = self._settings.replication_election_timeout_max_ms / 1000
-        grace_seconds = max(ELECTION_GRACE_SECONDS, 2 * timeout_seconds)
+        grace_seconds = max(_ELECTION_GRACE_SECONDS, 2 * timeout_seconds)
         return self.is_ready or (
             self._problems.is_serving and now_seconds - self._ready_at < grace_seconds
         )
