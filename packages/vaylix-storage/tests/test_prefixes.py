@@ -206,3 +206,20 @@ def test_both_forms_of_the_table_have_the_same_digests() -> None:
         apply(keyspace, c.Expire(keys[0], 1), c.Expire(keys[1], 9), c.ExpireAt(keys[2], c.U64_MAX))
         replies.append(follow(keyspace, {7: ()}, b"p/", now_ms=5))
     assert replies[0] == replies[1]
+
+
+def test_watchers_share_one_pass_until_a_key_is_written_or_expires(monkeypatch) -> None:
+    keyspace, passes = filled([b"a", b"b", b"c"], native=False), []
+    compare = keyspace.table.compare_groups
+    monkeypatch.setattr(
+        keyspace.table, "compare_groups", lambda *given: passes.append(1) or compare(*given)
+    )
+
+    def count_at(now_ms: int) -> int:
+        (count,) = {follow(keyspace, {}, b"", now_ms)[0].tag.count for _ in range(5)}
+        return count
+
+    apply(keyspace, c.Expire(b"a", 5))
+    assert [count_at(1), count_at(5), count_at(6), count_at(7)] == [3, 3, 2, 2]
+    apply(keyspace, c.Del((b"b",)), now_ms=7)
+    assert (count_at(7), len(passes)) == (1, 3)

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from vaylix_storage import commands as c
     from vaylix_storage.keyspace._table import Table
 
-__all__ = ["indexed_count", "key_tag", "prefix_changes", "prefix_page", "prefix_tag"]
+__all__ = ["Comparison", "indexed_count", "key_tag", "prefix_changes", "prefix_page", "prefix_tag"]
 
 
 def key_tag(table: Table, key: bytes, now_ms: int) -> tuple[Tag | None, int]:
@@ -79,19 +79,46 @@ def prefix_page(table: Table, command: c.ReadPrefix, now_ms: int) -> ItemPage:
     return ItemPage(now_ms, tuple(items), has_more=False, tag=tag)
 
 
-def prefix_changes(table: Table, command: c.ReadPrefix, now_ms: int) -> Changes:
+class Comparison:
+    """The latest comparison of a prefix with known digests.
+
+    The watchers of a prefix know the same digests and ask together, so they share one pass.
+    """
+
+    __slots__ = ("_question", "gone", "tag", "unknown")
+
+    def __init__(self) -> None:
+        self._question: object = None
+        self.tag: Tag | None = None
+        self.gone: tuple[int, ...] = ()
+        self.unknown: dict[int, list[bytes]] = {}
+
+    def update(self, table: Table, prefix: bytes, known: tuple[int, ...], now_ms: int) -> None:
+        """Compare again, unless these are the same arguments and the same live entries."""
+        # A write changes the revision. The sum grows with each expiry, whether it is freed or not.
+        dead_count = table.expired_count + table.due_count(now_ms)
+        question = (table.revision, table.generation, dead_count, prefix, known)
+        if table.has_revisions and question == self._question:
+            return
+        self._question, self.tag, self.gone, self.unknown = None, None, (), {}
+        keys = _keys_for_tag(table, prefix, now_ms)
+        if keys is not None:
+            highest, count, gone, unknown = table.compare_groups(keys, now_ms, set(known))
+            if count <= PREFIX_KEYS_MAX:
+                self.tag = Tag(highest, count)
+                self.gone, self.unknown = tuple(sorted(gone)), unknown
+        self._question = question
+
+
+def prefix_changes(
+    table: Table, comparison: Comparison, command: c.ReadPrefix, now_ms: int
+) -> Changes:
     """Return the groups whose digests the reader does not know, as many as its reply holds."""
-    too_many = Changes(now_ms, (), (), has_more=False, tag=None)
-    keys = _keys_for_tag(table, command.prefix, now_ms)
-    if keys is None:
-        return too_many
-    highest, count, gone, unknown = table.compare_groups(keys, now_ms, set(command.known or ()))
-    if count > PREFIX_KEYS_MAX:
-        return too_many
-    head = Changes(now_ms, tuple(sorted(gone)), (), has_more=False, tag=Tag(highest, count))
+    comparison.update(table, command.prefix, command.known or (), now_ms)
+    head = Changes(now_ms, comparison.gone, (), has_more=False, tag=comparison.tag)
     size_bytes, bytes_max = reply_bytes(head), command.reply_bytes_max
     groups: list[tuple[int, tuple[Item, ...]]] = []
-    for digest, members in unknown.items():
+    for digest, members in comparison.unknown.items():
         items: list[Item] = []
         size_bytes += group_bytes(())
         for key in members:

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_storage import commands as c
 from vaylix_storage.keyspace._entry import Entry, make_entry
-from vaylix_storage.keyspace._prefix import prefix_changes, prefix_page
+from vaylix_storage.keyspace._prefix import Comparison, prefix_changes, prefix_page
 from vaylix_storage.keyspace._restore import Restore
 from vaylix_storage.keyspace._results import (
     Answer,
@@ -44,7 +44,7 @@ _LIST_ENTRY_OVERHEAD_BYTES: Final = 6
 class KeyspaceState:
     """What commands read and change. `Keyspace` adds batches, transactions and snapshots."""
 
-    __slots__ = ("_table", "list_bytes_left", "restore")
+    __slots__ = ("_table", "comparison", "list_bytes_left", "restore")
 
     def __init__(self, table: Table, list_bytes_left: int) -> None:
         self._table = table
@@ -52,6 +52,7 @@ class KeyspaceState:
         self.list_bytes_left = list_bytes_left
         # What a restore has built so far.
         self.restore: Restore | None = None
+        self.comparison = Comparison()
 
     @property
     def table(self) -> Table:
@@ -349,7 +350,7 @@ def item_of(table: Table, key: bytes, now_ms: int) -> Item:
 def read_prefix(state: KeyspaceState, command: c.ReadPrefix, now_ms: int) -> ItemPage | Changes:
     """READ PREFIX and READ CHANGES."""
     if command.known is not None:
-        return prefix_changes(state.table, command, now_ms)
+        return prefix_changes(state.table, state.comparison, command, now_ms)
     return prefix_page(state.table, command, now_ms)
 
 
