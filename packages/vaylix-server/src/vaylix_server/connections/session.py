@@ -22,8 +22,8 @@ connection among independent callers, whose input never ends, so they would be r
 
 from __future__ import annotations
 
+import time
 from functools import partial
-from time import monotonic
 from typing import TYPE_CHECKING, Final, cast
 
 import vaylix_protocol as vtp
@@ -78,6 +78,8 @@ TURN_SECONDS = 0.005
 _IN_DOUBT: Final = vtp.ErrorCode.ACK_TIMEOUT.code
 # Stands for a call of the codec that returned no event, so that the turn limit applies to it.
 _NO_EVENT: Final = object()
+# Compiled code need not look up a name that is final.
+_monotonic: Final = time.monotonic
 
 
 class Session:
@@ -328,7 +330,7 @@ class Session:
 
     def _process(self, event: object | None, now_ms: int) -> None:
         """Process events at one time `now_ms`; submit their writes, and send their replies."""
-        replies, is_native, started = self.replies, False, monotonic()
+        replies, is_native, started = self.replies, False, _monotonic()
         answered_count = self._latency.answered_count()
         self._caller.refresh_rights()
         while event is not None:
@@ -339,7 +341,7 @@ class Session:
             if replies.out_bytes > OUT_BYTES_MAX or not self._caller.is_authenticated:
                 self.write_out()
             event = self._next_event()
-            if event is not None and monotonic() - started >= TURN_SECONDS:
+            if event is not None and _monotonic() - started >= TURN_SECONDS:
                 self._pending.append(event)
                 self._hold(Hold.TURN)
                 self._loop.call_soon(self._release, Hold.TURN)
@@ -503,7 +505,7 @@ class Session:
             self._read(request, action, now_ms)
         elif isinstance(action, Start):
             # In this order: if `begin` fails, nothing would end the hold.
-            action.begin(partial(self._finish, request_id, monotonic()))
+            action.begin(partial(self._finish, request_id, _monotonic()))
             self._latency.deferred_count += 1
             self._hold(Hold.BARRIER)
         elif isinstance(action, Poll):
