@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import itertools
 from contextlib import suppress
+from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -12,16 +13,20 @@ import msgspec
 import vaylix_protocol as vtp
 from support import resp_comparison, vtp2_comparison, vtp2_requests
 from support.resp import encoded as resp_command
+from vaylix_server.settings import Settings
 from vaylix_server.wire_protocols import RequestRun
 from vaylix_storage import Keyspace, encoded
 from vaylix_storage import commands as log
 from vaylix_storage.errors import CommandEncodingError
+from vaylix_storage.operations import is_write, keys_of, returns_data
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
 SEED_BYTES_MAX = 600
 _NOW_MS = 1_700_000_000_000
+# Small, so that spans shrink.
+_VALUES_BYTES_MAX = 8
 # Between the messages of one input. A mutation then moves no length that stands elsewhere.
 _SEPARATOR = b"\xfe|\xfd"
 
@@ -67,6 +72,9 @@ def _vtp2_seeds() -> Iterator[bytes]:
         yield b"\0\0" + _SEPARATOR.join(b"\0" + body for body in bodies)
         frames = vtp2_requests.random_frames(random, 2)
         yield b"\x18\1" + _SEPARATOR.join(bytes([2 * each[5]]) + each[14:] for each in frames)
+    for size in (0, 15, 16, 63, 64, 65, 255, 400):
+        commands = vtp.Set(b"k", b"v" * size), vtp.Get(b"k")
+        yield b"\0\0" + _SEPARATOR.join(b"\0" + vtp2_requests.body(each) for each in commands)
     yield b"\0\0\3" + vtp2_requests.frame(vtp2_requests.body(vtp.Get(b"k")))
 
 
@@ -95,17 +103,79 @@ def _state(keyspace: Keyspace, now_ms: int) -> object:
     return {key: (e.value, e.version, e.expires_at_ms, e.revision) for key, e in entries}
 
 
+def _check_single_read(
+    admission: encoded.Admission, message: bytes, leader: Keyspace, reference: Keyspace, now_ms: int
+) -> None:
+    answer = admission.execute_single_read(message, leader, now_ms)
+    if answer is not None:
+        (command,) = log.decode_concatenated(message, 0, 1)
+        assert not is_write(command)
+        expected = reference.apply([command], now_ms, want_results=True)
+        assert answer[0] == command.__struct_config__.tag
+        assert repr(encoded.decode_results(answer[1])) == repr(expected)
+
+
+def _returned_keys(command: log.Command) -> list[bytes]:
+    if isinstance(command, log.Bounded):
+        return _returned_keys(command.command)
+    if isinstance(command, log.Exec | log.Atomic):
+        guarded = [guard.key for guard in getattr(command, "guards", ())]
+        return guarded + [key for part in command.commands for key in _returned_keys(part)]
+    return list(keys_of(command)) if returns_data(command) else []
+
+
+def _check_limited_values(
+    span: encoded.Span, leader: Keyspace, reference: Keyspace, now_ms: int
+) -> None:
+    total, count = 0, 0
+    for command in span.commands():
+        values = reference.values(_returned_keys(command), now_ms)
+        total, count = total + sum(len(value or b"") for value in values), count + 1
+        if total >= _VALUES_BYTES_MAX:
+            break
+    assert (span.limit_values(leader, now_ms, _VALUES_BYTES_MAX), span.count) == (total, count)
+
+
+def _pinned_values(
+    span: encoded.Span, leader: Keyspace, reference: Keyspace, now_ms: int
+) -> list[tuple[memoryview, bytes]]:
+    """Return each value that is pinned, and what it must hold after any later write."""
+    expected, count = [], span.count
+    for command in span.commands():
+        value = reference.get(command.key, now_ms) if isinstance(command, log.Get) else None
+        if not value or len(value) > 100 or sum(map(len, expected)) >= _VALUES_BYTES_MAX:
+            break
+        expected.append(value)
+    views = span.pin_values(leader, now_ms, 1, 100, _VALUES_BYTES_MAX)
+    assert span.count == (len(expected) or count)
+    return list(zip(views, expected, strict=True))
+
+
+def _check_summaries(leader: Keyspace, reference: Keyspace, now_ms: int) -> None:
+    keys = [b"missing", *sorted(reference.table.entries())]
+    known = {1, *list(reference.table.compare_groups(keys, now_ms, set())[3])[::2]}
+    found, expected = (
+        (table.summarize(keys, now_ms), table.compare_groups(keys, now_ms, known))
+        for table in (leader.table, reference.table)
+    )
+    assert found == expected
+
+
 def _run_executor(data: bytes) -> None:
     """Carry out each message as a leader does, and replay it as a follower does."""
     keyspaces = [Keyspace(native=is_native) for is_native in (False, True, False, True)]
     reference, leader, *followers = keyspaces
     for keyspace in keyspaces:
         keyspace.enable_revisions()
-    admission, now_ms = _admission(), _NOW_MS
+    admission, now_ms, pinned = _admission(), _NOW_MS, []
     for message in data.split(_SEPARATOR):
         now_ms += 100
         assert encoded.skip_command(message, 0) <= len(message)
-        if (span := admission.take(message, 0, 1 << 40, 0, False)) is not None:
+        _check_single_read(admission, message, leader, reference, now_ms)
+        take = partial(admission.take, message, 0, 1 << 40, 0, False)
+        if (span := take()) is not None:
+            _check_limited_values(take(), leader, reference, now_ms)
+            pinned += _pinned_values(take(), leader, reference, now_ms)
             commands = log.decode_concatenated(message[: span.end], 0, span.count)
             expected = reference.apply(commands, now_ms, want_results=True)
             results = span.execute(leader, now_ms)
@@ -118,12 +188,19 @@ def _run_executor(data: bytes) -> None:
                 follower.apply_encoded(message, 0, 1, now_ms)
                 accepted.append(follower)
         assert len(accepted) != 1
+    _check_summaries(leader, reference, now_ms)
+    assert all(view == value for view, value in pinned)
     assert _state(leader, now_ms) == _state(reference, now_ms)
     assert _state(followers[0], now_ms) == _state(followers[1], now_ms)
 
 
 def _executor_seeds() -> Iterator[bytes]:
     first = msgspec.msgpack.encode(log.MSet(((b"a", b"7"), (b"n", b"x"))))
+    reads = log.Get(b"a"), log.Exists(b"a"), log.Ttl(b"a"), log.MGet((b"a", b"n"))
+    writes = log.Set(b"a", b"8"), log.Incr(b"a"), log.Expire(b"a", 1), log.Del((b"a",))
+    for read, write, count in itertools.product(reads, writes, (1, 9)):
+        packed = msgspec.msgpack.encode(read) * count
+        yield _SEPARATOR.join([first, packed, msgspec.msgpack.encode(write), packed])
     for random in map(Random, range(600)):
         codec = vtp2_comparison.Terms().opened()
         frames = vtp2_requests.random_frames(random, 2)
@@ -131,8 +208,23 @@ def _executor_seeds() -> Iterator[bytes]:
         yield _SEPARATOR.join([first, *(run.commands for run in runs)])
 
 
+_RESP_SETTINGS = (Settings(), Settings(max_request_payload_bytes=64))
+# Text of each width in UTF-8, invalid UTF-8, and what resembles a prefix or an escape.
+_RESP_KEYS = (
+    *(
+        key.encode()
+        for key in ("\xf6", "\u20ac", "\U0010ffff", "\u241b", "\u241bff", "@db1/k", "@db")
+    ),
+    *(b"\xac\xed\0\5t", b"\xc0\x80", b"\xed\xa0\x80", b"\xf4\x90\x80\x80", b"\xe2\x90", b"\\\xff"),
+)
+
+
 def _run_resp(data: bytes) -> None:
-    resp_comparison.compare(_split(data[1:], data[0] if data else 0))
+    """The first byte chooses the database and the payload limit, the second the cuts."""
+    choices, cuts = data[:2].ljust(2, b"\0")
+    selection = resp_command(["SELECT", choices & 15])
+    settings = _RESP_SETTINGS[choices >= 192]
+    resp_comparison.compare([selection, *_split(data[2:], cuts)], settings)
 
 
 def _resp_seeds() -> Iterator[bytes]:
@@ -141,10 +233,14 @@ def _resp_seeds() -> Iterator[bytes]:
         "PSETEX k 9 v,GETSET k v,GETDEL k,GETEX k EX 9,GETEX k PERSIST,MGET k n,MSET k v n 1,"
         "DEL k n,UNLINK k,EXISTS k,INCR n,DECR n,INCRBY n 300,DECRBY n -70000,EXPIRE k 9,"
         "PEXPIRE k 9,EXPIREAT k 1700000002,PEXPIREAT k 9,PERSIST k,TTL k,PTTL k,DELIFEQ k v,"
-        "PING,MULTI"
+        "PING,MULTI,SELECT 2,RESET"
     )
     for version, line in itertools.product((2, 3), lines.split(",")):
-        yield b"\0" + b"".join(map(resp_command, (f"HELLO {version}", "SET k 1", line)))
+        stream = b"".join(map(resp_command, (f"HELLO {version}", "SET k 1", line, "GET k")))
+        yield from (bytes([choices, 0]) + stream for choices in (0, 1, 192 + 15))
+    for database, key in itertools.product((0, 1), _RESP_KEYS):
+        commands = ["SET", key, "1"], ["MSET", "k", "v", key, key], ["MGET", "k", key]
+        yield bytes([database, 0]) + b"".join(map(resp_command, commands))
 
 
 TARGETS = {

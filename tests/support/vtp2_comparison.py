@@ -184,6 +184,10 @@ class _Comparison:
             opening = [vtp.Ok(), *[vtp.Value(b"QUEUED")] * len(group)][: len(group) - 1]
             for request, each in zip(group, [*opening, answer], strict=True):
                 expected.append(self.reference.send_reply(request.request_id, each))
+            is_value = isinstance(command, log.Get) and isinstance(reply, vtp.Value)
+            if is_value and 0 < len(reply.data) <= run.source.plain_value_bytes_max:
+                parts = run.source.frame_values(index, [memoryview(reply.data)])
+                assert b"".join(parts) == expected[-1]
             if isinstance(reply, vtp.ErrorReply):
                 sent.append(run.source.send_results(first, b"".join(waiting)))
                 sent.append(run.source.send_reply(index, reply))
