@@ -4,18 +4,30 @@ from __future__ import annotations
 
 import asyncio
 import importlib
+import itertools
 import os
 import re
 import signal
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager, suppress
+from contextvars import copy_context
 from datetime import timedelta
 
 import pytest
 
 import vaylix_client
-from vaylix_client import _lease, _lock_clock, _lock_keeper, _lock_steps, blocking, errors
+from vaylix_client import (
+    _lease,
+    _lock_clock,
+    _lock_keeper,
+    _lock_queue,
+    _lock_steps,
+    blocking,
+    errors,
+)
+from vaylix_client._steps import Pause
 from vaylix_client.blocking import _lock as blocking_lock
 from vaylix_client.blocking import _lock_keeper as blocking_keeper
 from vaylix_client.testing import Fault, ToyServer, toy_server_thread
@@ -66,6 +78,9 @@ class Server(ToyServer):
         atomics = [each for each in self.received if isinstance(each, Atomic)]
         return [each for each in atomics if isinstance(each.commands[0], kind)]
 
+    def count(self, kind):
+        return sum(isinstance(each, kind) for each in self.received)
+
     def fail_once(self, kind, fault, then=None):
         def before(command):
             self.faults.pop(Atomic, None)
@@ -92,7 +107,7 @@ class Driver:
         self.is_blocking = kind.startswith("blocking")
         module = blocking if self.is_blocking else vaylix_client
         if kind.endswith("pool"):
-            self.client = module.Pool(url, size_max=1, **options)
+            self.client = module.Pool(url, **{"size_max": 1, **options})
         else:
             self.client = module.Client(vaylix_client._settings.resolve(url, options))
 
@@ -129,9 +144,10 @@ def kind(request):
 
 
 @asynccontextmanager
-async def running(kind):
+async def running(kind, **options):
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(32))
     async with Server() as server:
-        driver = Driver(kind, server.url)
+        driver = Driver(kind, server.url, **options)
         try:
             yield server, driver
         finally:
@@ -141,6 +157,18 @@ async def running(kind):
 async def until(condition):
     while not condition():
         await asyncio.sleep(0.001)
+
+
+async def queued(driver, coroutine):
+    """Start a task, and return it when it has its place among the waiters for the lock."""
+
+    def length():
+        queue = driver.client._lock_keeper._queues._queues.get(b"job")
+        return len(queue.turn._queue if driver.is_blocking else queue.leases) if queue else 0
+
+    before, task = length(), asyncio.create_task(coroutine)
+    await until(lambda: length() > before)
+    return task
 
 
 async def renewed(lock, clock, seconds=5):
@@ -368,15 +396,39 @@ async def test_a_loss_does_not_hide_the_exception_of_the_block(kind):
         assert "CLI-011" in raised.value.__notes__[0]
 
 
+@pytest.mark.parametrize("trouble", ["password", "slots", "silence"])
+async def test_renewals_fall_back_to_the_connection_of_the_application(
+    kind, clock, trouble, monkeypatch
+):
+    for keeper in (_lock_keeper, blocking_keeper):
+        monkeypatch.setattr(keeper, "dial_seconds", lambda *_: 0.05 if trouble == "silence" else 60)
+    async with running(kind) as (server, driver), driver.lock() as lock:
+        if trouble == "password":
+            server.credentials = ("vaylix", "changed")
+        elif trouble == "slots":
+            server.replies[Auth] = error_reply(ErrorCode.CONNECTION_SLOTS_CLOSED)
+        else:
+            server.faults[Auth] = Fault.HOLD
+        for _ in range(3):
+            await renewed(lock, clock)
+        assert len(server.sent(ExpireMs)) == 3
+        assert trouble != "password" or server.count(Auth) == 2
+
+
 async def test_a_refused_login_is_not_repeated_by_renewals(kind, clock):
     async with running(kind) as (server, driver):
-        with pytest.raises(errors.LockLostError, match="SRV-008"):  # noqa: PT012
-            async with driver.lock() as lock:
-                server.credentials = ("vaylix", "changed")
-                clock.seconds += 5
-                await until(lambda: lock._lease.renew_at > clock.seconds + 100)
-                clock.seconds += 9
-        assert sum(isinstance(each, Auth) for each in server.received) == 2
+        lock = await driver.call(driver.client.lock("job").acquire)
+        server.credentials = ("vaylix", "changed")
+        server.disconnect()
+        clock.seconds += 5
+        for _ in range(4):
+            await until(lambda: lock._lease.renew_at > clock.seconds)
+            clock.seconds += 1
+        await until(lambda: lock._lease.renew_at > clock.seconds)
+        assert server.count(Auth) == 2
+        clock.seconds += 9
+        with pytest.raises(errors.LockLostError, match="SRV-008"):
+            await driver.call(lock.release)
 
 
 @pytest.mark.parametrize("kind", ["client", "blocking client"])
@@ -389,7 +441,8 @@ async def test_renewals_use_the_login_of_auth(kind, clock):
             await renewed(lock, clock)
 
 
-async def test_closing_the_client_loses_its_locks(kind):
+async def test_closing_the_client_loses_its_locks(kind, monkeypatch):
+    monkeypatch.setattr(_lock_queue, "_HOLDER_SECONDS", 0.01)
     async with running(kind) as (_, driver):
         with pytest.raises(errors.LockLostError, match="closed"):  # noqa: PT012
             async with driver.lock() as lock:
@@ -460,6 +513,213 @@ async def test_holders_take_turns_and_their_tokens_grow(kind):
     assert tokens == sorted(set(tokens))
 
 
+async def test_waiters_of_one_client_get_the_lock_in_order_for_four_requests_each(kind):
+    order = []
+
+    async def contend(number):
+        async with driver.lock():
+            order.append(number)
+
+    async with running(kind) as (server, driver):
+        server.put(OTHER)
+        waiters = [await queued(driver, contend(number)) for number in range(12)]
+        await until(lambda: server.has_waiter)
+        assert len(server.sent(Set)) == 1
+        server.put(None)
+        await asyncio.gather(*waiters)
+        assert order == list(range(12))
+        assert server.count(Atomic) == 1 + 2 * 12
+        assert server.count(Wait) <= 2 * 12
+        assert server.connection_count == 2
+
+
+async def test_a_waiter_whose_time_ends_in_the_queue_holds_up_nobody(kind):
+    async with running(kind) as (server, driver):
+        server.put(OTHER)
+        first = await queued(driver, driver.token())
+        for wait in (0, 0.02):
+            with pytest.raises(errors.LockTimeoutError, match="another owner"):
+                await driver.token(wait=wait)
+        last = await queued(driver, driver.token())
+        server.put(None)
+        assert await first < await last
+
+
+@pytest.mark.parametrize("kind", ["blocking client", "blocking pool"])
+async def test_threads_that_wait_for_several_locks_keep_up_to_eight_connections(kind):
+    async def contend(name):
+        async with driver.block(driver.client.lock(name)):
+            pass
+
+    async with running(kind) as (server, driver):
+        names = [b"%d" % number for number in range(9)]
+        for connections in (1 + 9, 1 + 9 + 1):
+            await driver.call(driver.client.mset, dict.fromkeys(names, OTHER))
+            server.received.clear()
+            waiters = [asyncio.create_task(contend(name)) for name in names]
+            await until(lambda: server.count(Wait) >= 9)
+            for name, waiter in zip(names, waiters, strict=True):
+                await driver.call(driver.client.delete, name)
+                await waiter
+            assert server.connection_count == connections
+
+
+async def test_waiters_that_pass_a_lock_among_themselves_let_a_slower_process_have_it(
+    kind, clock, monkeypatch
+):
+    # Each pause records whether another process could take the lock meanwhile.
+    taken = []
+    monkeypatch.setattr(
+        _lock_steps, "Pause", lambda _: taken.append(not server.store.values) or Pause(0)
+    )
+
+    async def contend():
+        async with driver.lock():
+            await until(lambda: server.count(Wait) > len(turns) or len(turns) == 6)
+            turns.append(list(taken))
+            clock.seconds += 0.4
+
+    async with running(kind) as (server, driver):
+        turns = []
+        await asyncio.gather(*(contend() for _ in range(7)))
+    assert list(map(len, turns)) == [0, 0, 0, 1, 1, 1, 2]
+    assert all(taken)
+
+
+@pytest.mark.parametrize("refusal", [ErrorCode.CONNECTION_SLOTS_CLOSED, ErrorCode.AUTH_FAILED])
+async def test_a_waiter_that_gets_no_extra_connection_polls_on_its_usual_one(kind, refusal):
+    async with running(kind) as (server, driver):
+        await driver.token()
+        server.put(OTHER)
+        server.replies[Auth] = error_reply(refusal)
+        waiter = asyncio.create_task(driver.token())
+        await until(lambda: server.count(Auth) > 1)
+        server.put(None)
+        assert await waiter
+
+
+@pytest.mark.parametrize("hangs_at", [Auth, Atomic, Wait])
+async def test_a_server_that_hangs_holds_an_acquire_for_its_wait_and_one_request(
+    kind, hangs_at, monkeypatch
+):
+    """Every other time limit is beyond the timeout of the test."""
+    monkeypatch.setattr(_lock_steps, "_LAST_REQUEST_SECONDS", 0.1)
+    monkeypatch.setattr(_lock_steps, "ABANDON_SECONDS", 0.01)
+    monkeypatch.setattr("vaylix_client._watches.GRACE_SECONDS", 1000)
+    monkeypatch.setattr("vaylix_client.blocking._watch_connections._LATE_SECONDS", 0.01)
+    limits = {"call_timeout_seconds": 1000, "connect_timeout_seconds": 10_000}
+    async with running(kind, **limits) as (server, driver):
+        server.put(OTHER)
+        server.faults[hangs_at] = Fault.HOLD
+        with pytest.raises((TimeoutError, errors.ConnectError)):
+            await driver.token(wait=0.05, ttl=1000)
+
+
+async def test_a_lock_is_acquired_and_released_without_a_block(kind):
+    async with running(kind) as (server, driver):
+        lock = driver.client.lock("job")
+        with pytest.raises(RuntimeError, match="not acquired"):
+            await driver.call(lock.release)
+        assert await driver.call(lock.acquire) is lock
+        assert server.store.revisions[b"job"] == lock.token
+        await asyncio.create_task(driver.call(lock.release))
+        assert not server.store.values
+        for misuse in (lock.release, lambda: lock.set_value("late")):
+            with pytest.raises(RuntimeError, match="was released"):
+                await driver.call(misuse)
+        async with driver.block(lock):
+            await driver.call(lock.release)
+            server.put(OTHER)
+        assert not lock.lost.is_set()
+
+
+@pytest.mark.parametrize("kind", ["client", "pool"])
+async def test_a_task_that_asks_for_its_own_lock_is_told_so_and_its_child_waits(kind):
+    async with running(kind) as (_, driver):
+        async with driver.lock() as lock:
+            child = await queued(driver, driver.token())
+            for nested in (lock, driver.client.lock("job")):
+                with pytest.raises(errors.LockTimeoutError, match="already holds it") as raised:
+                    await nested.acquire()
+                assert not raised.value.retryable
+        assert await child > lock.token
+
+
+@pytest.mark.parametrize("make", [blocking.connect, blocking.Pool])
+def test_a_thread_that_asks_for_its_own_lock_is_told_so_and_other_callers_wait(make):
+    def other():
+        with pytest.raises(errors.LockTimeoutError, match="another owner"):
+            client.lock("job", wait=0.01).acquire()
+
+    with toy_server_thread() as server, make(server.url) as client, ThreadPoolExecutor(1) as pool:
+        with client.lock("job") as lock:
+            for nested in (lock, client.lock("job")):
+                with pytest.raises(errors.LockTimeoutError, match="already holds it"):
+                    nested.acquire()
+            pool.submit(copy_context().run, other).result()
+        # As a web framework runs two requests in one thread.
+        pool.submit(copy_context().run, lock.acquire).result()
+        pool.submit(copy_context().run, other).result()
+        lock.release()
+
+
+async def test_a_new_value_keeps_token_checks_renewals_and_the_release(kind, clock):
+    async with running(kind) as (server, driver):
+        async with driver.lock(value="starting") as lock:
+            token = lock.token
+            for value in (b"ready", b""):
+                await driver.call(lock.set_value, value)
+                item = await driver.call(driver.client.read, "job")
+                assert (item.lock_value, item.ttl, lock.token) == (value, 15, token)
+                await renewed(lock, clock)
+                async with driver.block(driver.client.transaction()) as tx:
+                    tx.check(lock)
+                    tx.get("job")
+        assert (server.store.values, len(server.sent(Del))) == ({}, 1)
+        assert await driver.token() > item.revision
+
+
+async def test_a_new_value_does_not_touch_the_lock_of_a_successor(kind):
+    async with running(kind) as (server, driver):
+        lock = await driver.call(driver.client.lock("job").acquire)
+        server.put(OTHER)
+        for step in (lambda: lock.set_value("mine"), lock.release):
+            with pytest.raises(errors.LockLostError):
+                await driver.call(step)
+            assert (lock.lost.is_set(), server.store.values[b"job"]) == (True, OTHER)
+
+
+@pytest.mark.parametrize("fault", [Fault.DROP, Fault.SWALLOW])
+async def test_a_new_value_is_sent_again_after_a_lost_answer(kind, fault):
+    async with running(kind) as (server, driver), driver.lock() as lock:
+        server.received.clear()
+        server.fail_once(Set, fault)
+        await driver.call(lock.set_value, "new")
+        assert server.store.values[b"job"].endswith(b":new")
+
+
+async def test_a_renewal_that_crosses_a_new_value_is_no_loss(kind, clock):
+    async with running(kind) as (server, driver), driver.lock() as lock:
+        server.received.clear()
+        server.fail_once(Set, Fault.HOLD)
+        changing = asyncio.create_task(driver.call(lock.set_value, "new"))
+        await until(lambda: server.sent(Set))
+        await renewed(lock, clock)
+        server.release()
+        await changing
+
+
+async def test_a_restore_after_a_new_value_is_a_loss(kind):
+    async with running(kind) as (server, driver):
+        lock = await driver.call(driver.client.lock("job").acquire)
+        before = server.store.values[b"job"]
+        await driver.call(lock.set_value, "new")
+        server.put(before)
+        with pytest.raises(errors.LockLostError):
+            await driver.call(lock.release)
+        assert not server.store.values
+
+
 async def test_an_acquire_whose_answer_is_lost_finds_its_id_and_renews_before_it_returns(kind):
     async with running(kind) as (server, driver):
         server.fail_once(Set, Fault.SWALLOW, then=lambda: server.advance(4))
@@ -511,18 +771,100 @@ async def test_a_release_without_an_answer_is_repeated_and_spares_the_successor(
         assert server.store.values == ({} if fault is Fault.DROP else {b"job": OTHER})
 
 
+async def spin(turns):
+    for _ in range(turns):
+        await asyncio.sleep(0)
+
+
 @pytest.mark.parametrize("kind", ["client", "pool"])
-async def test_a_cancellation_at_any_step_leaves_no_lock(kind):
-    async with running(kind) as (_server, driver):
+@pytest.mark.parametrize("is_awaited", [True, False], ids=["awaited", "closed at once"])
+async def test_a_cancellation_at_any_await_leaves_no_lock(kind, is_awaited, monkeypatch):
+    """Two tasks connect, queue, wait, acquire, change the value and release."""
+    monkeypatch.setattr(_lock_steps, "_OVERTAKEN_SECONDS", 0)
+
+    async def hold(client):
+        async with client.lock("job") as lock:
+            await lock.set_value("changed")
+
+    async with Server() as server:
+        for turns in itertools.count():
+            client = Driver(kind, server.url, **({"size_max": 3} if kind == "pool" else {})).client
+            tasks = [asyncio.create_task(hold(client)) for _ in range(2)]
+            await spin(turns)
+            were_running = [task.cancel() for task in tasks]
+            if is_awaited:
+                await asyncio.wait(tasks)
+                assert not server.store.values, turns
+            await client.close()
+            await asyncio.wait(tasks)
+            await server.departure()
+            assert not server.store.values, turns
+            assert [task.cancelled() for task in tasks] == were_running
+            if not any(were_running):
+                break
+
+
+async def test_the_release_of_a_cancelled_acquire_does_not_overtake_its_request(monkeypatch):
+    monkeypatch.setattr(_lock_steps, "_OVERTAKEN_SECONDS", 0)
+    async with running("pool", size_max=2) as (server, driver):
         await driver.token()
-        for turns in range(30):
-            task = asyncio.create_task(driver.token(wait=0))
-            for _ in range(turns):
-                await asyncio.sleep(0)
-            task.cancel()
-            with suppress(asyncio.CancelledError):
-                await task
-            assert await driver.client.get("job") is None
+        (slow,) = server.sessions
+        async with driver.client.acquire(), driver.client.acquire() as other:
+            await other.read("job")
+        slow.pause_reading()
+        task = asyncio.create_task(driver.token())
+        await spin(20)
+        task.cancel()
+        await spin(1)
+        async with driver.client.acquire():
+            await spin(50)
+        slow.resume_reading()
+        await asyncio.wait({task})
+        await until(lambda: len(server.sent(Set)) == 2)
+        assert not server.store.values
+
+
+async def test_close_lets_a_release_finish(kind):
+    async with running(kind) as (server, driver):
+        lock = await driver.call(driver.client.lock("job").acquire)
+        server.faults[Atomic] = Fault.DROP
+        releasing = asyncio.create_task(driver.call(lock.release))
+        await until(lambda: server.sent(Del))
+        closing = asyncio.create_task(driver.call(driver.client.close))
+        await until(lambda: len(server.sent(Del)) > 1 or closing.done())
+        server.faults.clear()
+        await closing
+        assert not server.store.values
+        await releasing
+
+
+async def test_close_waits_for_a_holder_that_stops_when_its_lock_is_lost(kind, monkeypatch):
+    monkeypatch.setattr(_lock_queue, "_HOLDER_SECONDS", 60)
+
+    async def lead():
+        async with driver.lock() as lock:
+            is_leading.set()
+            await driver.call(lock.lost.wait)
+
+    async with running(kind) as (server, driver):
+        is_leading = asyncio.Event()
+        leader = asyncio.create_task(lead())
+        await is_leading.wait()
+        await driver.call(driver.client.close)
+        assert not server.store.values
+        with pytest.raises(errors.LockLostError, match="closed"):
+            await leader
+
+
+async def test_close_ends_all_waiters(kind):
+    async with running(kind) as (server, driver):
+        server.put(OTHER)
+        waiters = [await queued(driver, driver.token()) for _ in range(3)]
+        await until(lambda: server.has_waiter)
+        await driver.call(driver.client.close)
+        for waiter in waiters:
+            with pytest.raises(errors.NotSentError, match="closed"):
+                await waiter
 
 
 @pytest.mark.parametrize("kind", ["client", "pool"])
@@ -539,12 +881,18 @@ async def test_a_second_cancellation_does_not_stop_the_release(kind):
 
 
 @pytest.mark.usefixtures("interruptible")
-def test_ctrl_c_during_an_acquire_leaves_no_lock():
+@pytest.mark.parametrize("is_overtaken", [False, True])
+def test_ctrl_c_during_an_acquire_leaves_no_lock(is_overtaken):
     def interrupt(command):
         server.faults.clear()
-        if isinstance(command.commands[0], Set):
+        (part,), loop = command.commands, asyncio.get_running_loop()
+        if isinstance(part, Set):
             server.faults[Atomic] = Fault.HOLD
+            if is_overtaken:
+                loop.call_soon(server.put, None)
             signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
+        elif is_overtaken and len(server.sent(Del)) == 1:
+            loop.call_soon(server.put, server.sent(Set)[0].commands[0].value)
 
     with toy_server_thread(Server()) as server, blocking.connect(server.url) as client:
         server.before = interrupt
@@ -565,6 +913,8 @@ def test_a_forked_process_leaves_the_lock_to_its_parent_and_renews_its_own(clock
         if child == 0:
             try:
                 signal.alarm(60)
+                with pytest.raises(RuntimeError, match="belongs to the process"):
+                    lock.set_value("child")
                 lock.__exit__(None, None, None)
                 with client.lock("own") as own:
                     asyncio.run(renewed(own, clock))
@@ -630,8 +980,7 @@ async def test_a_lock_serves_one_block_after_the_other(kind):
         async with driver.block(lock):
             first = lock.token
             with pytest.raises(RuntimeError, match="in use"):
-                async with driver.block(lock):
-                    pass
+                await asyncio.create_task(driver.call(lock.acquire))
         async with driver.block(lock):
             assert lock.token > first
 

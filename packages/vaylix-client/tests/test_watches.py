@@ -28,7 +28,6 @@ from vaylix_protocol import (
     Health,
     MSet,
     Read,
-    Selector,
     Set,
     Wait,
     error_reply,
@@ -476,13 +475,3 @@ async def test_a_refused_selector_ends_only_its_own_watch(monkeypatch):
         await waiting(server, 2)
         await client.mset({"a": "1", "b": "2"})
         assert [(await a).value, (await b).value] == [b"1", b"2"]
-
-
-@kinds
-async def test_waiting_for_a_change_ends_at_its_timeout_and_keeps_one_connection(kind):
-    async with ToyServer() as server, opened(kind, server.url) as client:
-        selector = Selector(b"k", (await call(client.read, "k")).tag)
-        assert not await call(client._wait_for_change, selector, 0.02)
-        await call(client.set, "k", "1")
-        assert await call(client._wait_for_change, selector, None)
-        assert server.connection_count == 2

@@ -9,22 +9,22 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_client._arguments import lifetime_ms, to_bytes
 from vaylix_client._lease import Lease
+from vaylix_client._lock_steps import nested_error
 from vaylix_client.errors import InvalidCallError
 from vaylix_protocol import ErrorCode, RevisionGuard
 
 if TYPE_CHECKING:
     from vaylix_client._arguments import Key, Lifetime, Value
 
-__all__ = ["CLOSED", "DEFAULT_TTL_SECONDS", "TTL_SECONDS_MAX", "TTL_SECONDS_MIN", "LockBase"]
+__all__ = ["DEFAULT_TTL_SECONDS", "TTL_SECONDS_MAX", "TTL_SECONDS_MIN", "LockBase"]
 
 DEFAULT_TTL_SECONDS: Final = 15
-CLOSED: Final = "its client was closed"
 TTL_SECONDS_MIN: Final = 0.1
 TTL_SECONDS_MAX: Final = 1_000_000
 
 
 class LockBase:
-    """The arguments of a lock, and its latest lease. One block at a time may use it."""
+    """The arguments of a lock, and its latest lease. One holder at a time may use it."""
 
     def __init__(self, name: Key, ttl: Lifetime, wait: Lifetime | None, value: Value) -> None:
         self._key = to_bytes(name)
@@ -48,24 +48,37 @@ class LockBase:
 
     @property
     def token(self) -> int:
-        """The fencing token: above that of every earlier holder; renewals keep it."""
+        """The fencing token: above that of every earlier holder, and constant until the release."""
         return self._acquired().token
 
     @property
     def guard(self) -> RevisionGuard:
         """The condition that the server still has this lock, for `check` of a transaction."""
-        return RevisionGuard(self._key, self.token)
+        return RevisionGuard(self._key, self._acquired().stored.revision)
 
     def _acquired(self) -> Lease:
         if self._lease is None:
-            raise RuntimeError(f"the lock '{self.name}' was not acquired; use it in a with block")
+            raise RuntimeError(f"the lock '{self.name}' was not acquired; use with, or acquire()")
         return self._lease
 
-    def _new_lease(self) -> Lease:
+    def _held(self) -> Lease:
+        lease = self._acquired()
+        if lease.is_ended:
+            raise RuntimeError(f"the lock '{self.name}' was released")
+        return lease
+
+    def _held_here(self) -> Lease:
+        if self._lease is not None and self._is_inherited:
+            raise RuntimeError(f"the lock '{self.name}' belongs to the process that acquired it")
+        return self._held()
+
+    def _new_lease(self, caller: object) -> Lease:
         if self._is_in_use:
-            raise RuntimeError(f"the lock '{self.name}' is in use; call lock() for each block")
+            if self._lease is not None and self._lease.caller is caller:
+                raise nested_error(self._lease)
+            raise RuntimeError(f"the lock '{self.name}' is in use; call lock() for each holder")
         self._is_in_use, self._lease, self._pid = True, None, os.getpid()
-        return Lease(self._key, os.urandom(16).hex(), self._value, self._ttl_ms)
+        return Lease(self._key, os.urandom(16).hex(), self._value, self._ttl_ms, caller)
 
     @property
     def _is_inherited(self) -> bool:

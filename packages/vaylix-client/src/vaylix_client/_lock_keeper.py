@@ -1,35 +1,44 @@
 """Renewal of the locks of an asyncio client or pool, on a connection of their own.
 
 A lock costs a timer. The connection is made for the first renewal, so short locks need none.
+While it cannot be made, renewals fall back to the connections of the application.
 """
 
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Final
+import time
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from vaylix_client import _lock_clock as clock
 from vaylix_client._dial import dial_leader
-from vaylix_client._forks import watch_forks
-from vaylix_client._lease import reply_seconds
-from vaylix_client._lock_base import CLOSED
+from vaylix_client._forks import check_fork, random_fraction, watch_forks
+from vaylix_client._lease import CLOSED, RELEASE_SECONDS, dial_seconds, reply_seconds
+from vaylix_client._lock_queue import LockQueue, LockQueues
 from vaylix_client._lock_steps import ABANDON_SECONDS
+from vaylix_client._logins import IS_BACKGROUND
 from vaylix_client._session import Cause
 from vaylix_client.errors import ClientError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine
+    from collections.abc import Awaitable, Callable, Coroutine
 
     from vaylix_client._lease import Lease
     from vaylix_client._link import Link
     from vaylix_client._route import Route
-    from vaylix_client._session import Outcome
 
 __all__ = ["LockKeeper"]
 
 # Timers do not count a suspend, so the clock is read at least this often.
 _POLL_SECONDS_MAX: Final = 0.5
 _POLL_SECONDS_RENEWING: Final = 0.02
+_POLL_SECONDS_CLOSING: Final = 0.005
+
+
+class _Held(NamedTuple):
+    on_loss: Callable[[], None]
+    fall_back: Callable[[float], Awaitable[None]]
+    timer: asyncio.TimerHandle
 
 
 class LockKeeper:
@@ -47,16 +56,38 @@ class LockKeeper:
         self._start_empty()
 
     def _start_empty(self) -> None:
-        self._held: dict[Lease, tuple[Callable[[], None], asyncio.TimerHandle]] = {}
+        self._held: dict[Lease, _Held] = {}
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._queues = LockQueues(asyncio.Lock)
         self._link: Link | None = None
         self._link_login = self.login
         self._renewing: asyncio.Task[None] | None = None
         self._cleanups: set[asyncio.Task[None]] = set()
 
-    def add(self, lease: Lease, on_loss: Callable[[], None]) -> None:
-        """Renew a lease until it is removed or lost."""
+    def join(self, lease: Lease) -> LockQueue[asyncio.Lock]:
+        """Queue a lease that is to be acquired. It stays in the queue until `leave`."""
+        check_fork()
+        if self._loop is not asyncio.get_running_loop():
+            # A mutex works in one event loop only.
+            self._loop, self._queues = asyncio.get_running_loop(), LockQueues(asyncio.Lock)
         if self._is_closed:
             lease.lose(CLOSED)
+        return self._queues.join(lease)
+
+    def leave(self, lease: Lease) -> None:
+        """Undo `join`."""
+        self._queues.leave(lease)
+
+    def add(
+        self,
+        lease: Lease,
+        on_loss: Callable[[], None],
+        fall_back: Callable[[float], Awaitable[None]],
+    ) -> None:
+        """Renew a lease until it is removed or lost.
+
+        `fall_back` renews it on a connection of the application, until a monotonic deadline.
+        """
         now = clock.now()
         if lease.is_lost(now):
             on_loss()
@@ -68,13 +99,13 @@ class LockKeeper:
             if self._renewing is None or self._renewing.done():
                 self._renewing = loop.create_task(self._renew())
         seconds = min(seconds, lease.valid_until - now, _POLL_SECONDS_MAX)
-        self._held[lease] = (on_loss, loop.call_later(seconds, self._tick, lease))
+        self._held[lease] = _Held(on_loss, fall_back, loop.call_later(seconds, self._tick, lease))
 
     def remove(self, lease: Lease) -> None:
         """Stop renewing a lease."""
         held = self._held.pop(lease, None)
         if held is not None:
-            held[1].cancel()
+            held.timer.cancel()
 
     async def clean_up(self, release: Coroutine[None, None, None]) -> None:
         """Wait briefly for a release, which goes on even if the caller is cancelled again."""
@@ -84,16 +115,22 @@ class LockKeeper:
         await asyncio.wait({task}, timeout=ABANDON_SECONDS)
 
     async def close(self) -> None:
-        """Let releases finish, and report the locks that are still held as lost."""
+        """Report the locks that are still held as lost, and let releases finish."""
+        check_fork()
         self._is_closed = True
+        self._queues.close()
         for lease in list(self._held):
+            lease.lose(CLOSED)
             self._tick(lease)
-        loop = asyncio.get_running_loop()
-        tasks = {task for task in self._cleanups if task.get_loop() is loop}
+        loop, closer = asyncio.get_running_loop(), asyncio.current_task()
+        started = loop.time()
         try:
-            if tasks:
-                await asyncio.wait(tasks, timeout=ABANDON_SECONDS)
+            while (waited := loop.time() - started) < RELEASE_SECONDS and (  # noqa: ASYNC110
+                self._cleanups_of(loop) or self._queues.delays_close(closer, waited)
+            ):
+                await asyncio.sleep(_POLL_SECONDS_CLOSING)
         finally:
+            tasks = self._cleanups_of(loop)
             if self._renewing is not None and not self._renewing.done():
                 tasks.add(self._renewing)
             for task in tasks:
@@ -103,11 +140,14 @@ class LockKeeper:
             if tasks:
                 await asyncio.wait(tasks)
 
+    def _cleanups_of(self, loop: asyncio.AbstractEventLoop) -> set[asyncio.Task[None]]:
+        return {task for task in self._cleanups if task.get_loop() is loop}
+
     def _tick(self, lease: Lease) -> None:
         if lease in self._held:
-            on_loss, _ = self._held[lease]
+            on_loss, fall_back, _ = self._held[lease]
             self.remove(lease)
-            self.add(lease, on_loss)
+            self.add(lease, on_loss, fall_back)
 
     def _due(self) -> list[Lease]:
         now = clock.now()
@@ -117,11 +157,17 @@ class LockKeeper:
         return reply_seconds(self._held, clock.now())
 
     async def _renew(self) -> None:
+        IS_BACKGROUND.set(True)
         while self._due():
             link = self._usable_link() or await self._connect()
-            if link is not None:
-                # Asked again: a lease that was lost while connecting must not be prolonged.
-                due, seconds = self._due(), self._reply_seconds()
+            # Asked again: a lease that was lost while connecting must not be prolonged.
+            due, seconds = self._due(), self._reply_seconds()
+            if link is None:
+                deadline = time.monotonic() + seconds
+                await asyncio.gather(*(self._held[lease].fall_back(deadline) for lease in due))
+                for lease in due:
+                    self._tick(lease)
+            else:
                 await asyncio.gather(*(self._renew_one(link, lease, seconds) for lease in due))
 
     async def _renew_one(self, link: Link, lease: Lease, seconds: float) -> None:
@@ -131,26 +177,23 @@ class LockKeeper:
                 outcome = await link.exchange(lease.renewal().command, reads_only=False)
         except TimeoutError:
             outcome = Cause.timeout(round(seconds, 2)).outcome_unknown(reads_only=False)
-        fault = self._settle(lease, outcome, sent_at)
+        fault = lease.on_renewal(outcome, sent_at, clock.now(), random_fraction())
+        self._tick(lease)
         if fault is not None:
             self._route.note_refusal(fault)
             link.abort(Cause.io_error("a renewal has failed"))
-
-    def _settle(self, lease: Lease, outcome: Outcome, sent_at: float) -> ClientError | None:
-        fault = lease.on_renewal(outcome, sent_at, clock.now())
-        self._tick(lease)
-        return fault
 
     async def _connect(self) -> Link | None:
         old, login = self._link, self.login
         if old is not None and old.is_of_this_loop:
             old.abort(Cause.io_error("it was replaced"))
         left_address = None if old is None else old.address
+        deadline = time.monotonic() + dial_seconds(self._held, clock.now())
         try:
-            self._link = await dial_leader(self._route, login, left_address, self._reply_seconds)
-        except ClientError as error:
-            for lease in self._due():
-                self._settle(lease, error, clock.now())
+            self._link = await dial_leader(
+                self._route, login, left_address, self._reply_seconds, deadline
+            )
+        except ClientError:
             return None
         self._link_login = login
         return self._link

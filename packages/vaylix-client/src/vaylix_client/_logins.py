@@ -13,6 +13,7 @@ Threads share this without a lock: a lost update costs an attempt.
 
 from __future__ import annotations
 
+from contextvars import ContextVar
 from copy import copy
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, TypeAlias
@@ -20,10 +21,13 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 if TYPE_CHECKING:
     from vaylix_client.errors import AuthenticationError
 
-__all__ = ["Login", "RefusedLogins"]
+__all__ = ["IS_BACKGROUND", "Login", "RefusedLogins"]
 
 # User and password, or `None` for a connection that does not log in.
 Login: TypeAlias = tuple[str, str] | None
+
+# Set by a background task that makes calls through a client of the application.
+IS_BACKGROUND: Final = ContextVar("vaylix_is_background", default=False)
 
 REPEAT_SECONDS = 120.0
 _NOT_REPEATED: Final = "the login was not tried again, since failed logins lock the user out"
@@ -49,7 +53,9 @@ class RefusedLogins:
     def check(self, login: Login, now: float, *, is_background: bool) -> None:
         """Raise the `AuthenticationError` of a login that must not be tried now."""
         refusal = self._refusal_of(login)
-        if refusal is not None and (is_background or now < refusal.repeat_at):
+        if refusal is not None and (
+            is_background or IS_BACKGROUND.get() or now < refusal.repeat_at
+        ):
             error = copy(refusal.error)
             error.hint = "; ".join(filter(None, (error.hint, _NOT_REPEATED)))
             raise error

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import random
 import time
 from typing import TYPE_CHECKING, TypeVar
 
@@ -11,6 +10,7 @@ from vaylix_client import _watches, _writes
 from vaylix_client._atomic import ONCE_SECONDS, once_of
 from vaylix_client._command import AsyncExecutor
 from vaylix_client._driver import run_steps
+from vaylix_client._forks import random_fraction
 from vaylix_client._lock import Lock
 from vaylix_client._lock_base import DEFAULT_TTL_SECONDS
 from vaylix_client._prefix_state import prefix_state
@@ -28,7 +28,6 @@ if TYPE_CHECKING:
     from vaylix_client._settings import Settings
     from vaylix_client._steps import Steps
     from vaylix_client._watch_connections import WatchConnections
-    from vaylix_protocol import Selector
 
 __all__ = ["AsyncOperations"]
 
@@ -82,7 +81,8 @@ class AsyncOperations(AsyncExecutor):
 
         It expires `ttl` seconds after its last renewal, and is renewed every third of that, on an
         extra connection. `wait` limits the wait for another owner: 0 tries once, `None` waits for
-        ever. Others see `value` as `lock_value` of the key's item. It is not reentrant, nor fair.
+        ever. Others see `value` as `lock_value` of the key's item. It is not reentrant.
+        Waiters that share this client or pool get it in the order of their arrival.
         """
         runtime, keeper = self._runtime(), self._lock_keeper
         return Lock(self._run, runtime, keeper, name=name, ttl=ttl, wait=wait, value=value)
@@ -108,22 +108,17 @@ class AsyncOperations(AsyncExecutor):
         """Like `watch`, for what `read_prefix` returns. Only changes are fetched again."""
         return Watch(_watches.follow_prefix(self._runtime(), prefix), self._watch_connections)
 
-    async def _wait_for_change(self, selector: Selector, seconds: float | None) -> bool:
-        """Return true once the tag differs, false after `seconds`. It keeps an extra connection."""
-        steps = _watches.wait_for_change(self._runtime(), selector, seconds)
-        with Subscription(self._watch_connections, keeps=True) as subscription:
-            return await run_steps(steps, subscription.perform)
-
     def _runtime(self) -> Runtime:
         seconds = self._settings.call_timeout_seconds
-        return Runtime(time.monotonic, clock.now, random.random, lambda: self._is_closed, seconds)
+        return Runtime(time.monotonic, clock.now, random_fraction, lambda: self._is_closed, seconds)
 
     async def _run(self, steps: Steps[T]) -> T:
         return await run_steps(steps, self._perform)
 
     async def _perform(self, step: Send | Poll) -> object:
         if isinstance(step, Poll):
-            return await self._wait_for_change(step.selector, step.seconds)
+            with Subscription(self._watch_connections, keeps=True) as subscription:
+                return await subscription.perform(step)
         if step.deadline is None:
             return await self.execute(step.call)
         return await self._execute_until(step.call, step.deadline)

@@ -142,7 +142,7 @@ def _settle_update(
             break
         # Only the expiry has changed.
         item = Item.of(result.items[0], result.now_ms)
-    if write == Set(name, item.value, keep_ttl=True):
+    if isinstance(write, Set) and write.keep_ttl and write.value == item.value:
         # Applied or not, an update that changes nothing holds as of its read.
         return item
     why = f"the key has changed, perhaps by this update; {_USE_ONCE}"

@@ -8,8 +8,11 @@ from math import inf
 from typing import TYPE_CHECKING, Final, Self
 
 from vaylix_client import _lock_clock as clock
+from vaylix_client._arguments import to_bytes
 from vaylix_client._lock_base import LockBase
-from vaylix_client._lock_steps import abandon, acquire, release
+from vaylix_client._lock_steps import Acquisition, abandon, change_value, release, renew
+from vaylix_client.blocking._lock_keeper import current_caller
+from vaylix_client.blocking._semaphore import Waiter
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -49,10 +52,9 @@ class _LostEvent(threading.Event):
 class Lock(LockBase):
     """A lock that a thread renews: `with client.lock(name) as lock:`.
 
-    Entering raises `LockTimeoutError`, `NotALockError`, and the errors of any call. Leaving
-    releases the lock, and raises `LockLostError` if it was lost, unless another exception is under
-    way. The block is never interrupted: watch `lost`, and guard writes with `token` or
-    `tx.check(lock)`. A process that is forked within the block neither renews nor releases it.
+    Entering is `acquire`, and leaving is `release`; an exception that leaves the block gets a
+    `LockLostError` as a note. The block is never interrupted: watch `lost`, and guard writes with
+    `token` or `tx.check(lock)`. A process that is forked meanwhile neither renews nor releases it.
     """
 
     def __init__(
@@ -78,17 +80,48 @@ class Lock(LockBase):
         self._acquired()
         return self._lost
 
-    def __enter__(self) -> Self:
-        lease = self._new_lease()
+    def acquire(self) -> Self:
+        """Wait for the lock, and hold it until `release`. An interrupt leaves no lock behind.
+
+        Raise `NotALockError`, the errors of any call, and `LockTimeoutError`: after `wait`, or at
+        once if this thread or greenlet holds the lock already.
+        """
+        lease = self._new_lease(current_caller())
         try:
-            self._run(acquire(self._runtime, lease, self._wait_seconds))
+            self._acquire_in_turn(lease)
             self._lease, self._lost = lease, _LostEvent(lease)
-            self._keeper.add(lease, self._lost.set)
+            self._keeper.add(
+                lease,
+                self._lost.set,
+                lambda deadline: self._run(renew(self._runtime, lease, deadline)),
+            )
         except BaseException:
             lease.is_ended, self._is_in_use = True, False
-            self._run(abandon(self._runtime, lease))
+            try:
+                self._run(abandon(self._runtime, lease))
+            finally:
+                self._keeper.leave(lease)
             raise
         return self
+
+    def release(self) -> None:
+        """Release the lock, from any thread.
+
+        Raise `LockLostError` if it was lost, and `RuntimeError` if it is not held.
+        """
+        self._held()
+        self.__exit__(None, None, None)
+
+    def set_value(self, value: Value) -> None:
+        """Change what others see as `lock_value`, until the release. The token stays.
+
+        A transaction that has called `check(lock)` before, and runs after, gets `ConflictError`.
+        Raise `LockLostError`, and the errors of any call.
+        """
+        self._run(change_value(self._runtime, self._held_here(), to_bytes(value)))
+
+    def __enter__(self) -> Self:
+        return self.acquire()
 
     def __exit__(
         self,
@@ -97,8 +130,8 @@ class Lock(LockBase):
         traceback: TracebackType | None,
     ) -> None:
         lease = self._acquired()
-        lease.is_ended = True
-        if self._is_inherited:
+        was_released, lease.is_ended = lease.is_ended, True
+        if was_released or self._is_inherited:
             return
         try:
             self._keeper.remove(lease)
@@ -108,6 +141,17 @@ class Lock(LockBase):
             raise
         finally:
             self._is_in_use = False
+            self._keeper.leave(lease)
             if lease.loss() is not None:
                 self._lost.set()
         self._report_loss(exc)
+
+    def _acquire_in_turn(self, lease: Lease) -> None:
+        queue, waiter = self._keeper.join(lease), Waiter()
+        acquisition = Acquisition(self._runtime, lease, queue, self._wait_seconds)
+        try:
+            queue.turn.acquire(waiter, acquisition.queue_seconds)
+            self._run(acquisition.steps())
+        finally:
+            waiter.is_over = True
+            queue.turn.wake()

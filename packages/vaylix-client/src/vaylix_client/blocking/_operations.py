@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import random
 import time
 from typing import TYPE_CHECKING, TypeVar
 
@@ -10,6 +9,7 @@ from vaylix_client import _lock_clock as clock
 from vaylix_client import _watches, _writes
 from vaylix_client._atomic import ONCE_SECONDS, once_of
 from vaylix_client._command import BlockingExecutor
+from vaylix_client._forks import random_fraction
 from vaylix_client._lock_base import DEFAULT_TTL_SECONDS
 from vaylix_client._prefix_state import prefix_state
 from vaylix_client._steps import Poll, Runtime, Send
@@ -28,7 +28,6 @@ if TYPE_CHECKING:
     from vaylix_client._steps import Steps
     from vaylix_client.blocking._lock_keeper import LockKeeper
     from vaylix_client.blocking._watch_connections import WatchConnections
-    from vaylix_protocol import Selector
 
 __all__ = ["BlockingOperations"]
 
@@ -82,7 +81,8 @@ class BlockingOperations(BlockingExecutor):
 
         It expires `ttl` seconds after its last renewal, and is renewed every third of that, on an
         extra connection. `wait` limits the wait for another owner: 0 tries once, `None` waits for
-        ever. Others see `value` as `lock_value` of the key's item. It is not reentrant, nor fair.
+        ever. Others see `value` as `lock_value` of the key's item. It is not reentrant.
+        Waiters that share this client or pool get it in the order of their arrival.
         """
         runtime, keeper = self._runtime(), self._lock_keeper
         return Lock(self._run, runtime, keeper, name=name, ttl=ttl, wait=wait, value=value)
@@ -108,22 +108,17 @@ class BlockingOperations(BlockingExecutor):
         """Like `watch`, for what `read_prefix` returns. Only changes are fetched again."""
         return Watch(_watches.follow_prefix(self._runtime(), prefix), self._watch_connections)
 
-    def _wait_for_change(self, selector: Selector, seconds: float | None) -> bool:
-        """Return true once the tag differs, false after `seconds`. It keeps an extra connection."""
-        steps = _watches.wait_for_change(self._runtime(), selector, seconds)
-        with Subscription(self._watch_connections, keeps=True) as subscription:
-            return run_steps(steps, subscription.perform)
-
     def _runtime(self) -> Runtime:
         seconds = self._settings.call_timeout_seconds
-        return Runtime(time.monotonic, clock.now, random.random, lambda: self._is_closed, seconds)
+        return Runtime(time.monotonic, clock.now, random_fraction, lambda: self._is_closed, seconds)
 
     def _run(self, steps: Steps[T]) -> T:
         return run_steps(steps, self._perform)
 
     def _perform(self, step: Send | Poll) -> object:
         if isinstance(step, Poll):
-            return self._wait_for_change(step.selector, step.seconds)
+            with Subscription(self._watch_connections, keeps=True) as subscription:
+                return subscription.perform(step)
         if step.deadline is None:
             return self.execute(step.call)
         return self._execute_until(step.call, step.deadline)

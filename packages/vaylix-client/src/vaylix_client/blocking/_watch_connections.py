@@ -23,6 +23,8 @@ T = TypeVar("T")
 
 # Idle connections, so that threads which wait for different locks need not log in each time.
 _KEPT_MAX: Final = 8
+# How long an answer is waited for beyond the poll. The waiter needs time for its last request.
+_LATE_SECONDS: Final = 1.0
 
 
 class _Client(Protocol):
@@ -134,6 +136,6 @@ class Subscription:
             return client.execute(step.call)
         # After a failure the WAIT is answered at once, which shows that the server is back.
         seconds = 0 if self._has_failed else min(step.seconds, self._connections.poll_seconds)
-        deadline = time.monotonic() + step.seconds + _watches.GRACE_SECONDS
+        deadline = time.monotonic() + step.seconds + _LATE_SECONDS
         call = _watches.wait_call([step.selector], seconds)
         return bool(client._execute_until(call, deadline))  # noqa: SLF001 - the same family
