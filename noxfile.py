@@ -534,5 +534,14 @@ def redis_clients(session: nox.Session) -> None:
     session.run("pytest", *(session.posargs or ["tests/redis_clients"]))
 
 
+@nox.session(default=False)
+def deployments(session: nox.Session) -> None:
+    """Run the client in gunicorn, uWSGI, gevent and eventlet, and behind HAProxy."""
+    # uWSGI comes as source code.
+    _require_compiler(session)
+    _sync(session, "deployments")
+    session.run("pytest", *(session.posargs or ["tests/deployments"]))
+
+
 if __name__ == "__main__":
     nox.main()

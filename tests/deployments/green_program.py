@@ -1,0 +1,71 @@
+"""Uses the blocking client from greenlets: `green_program.py LIBRARY before|after URL`.
+
+The greenlets wait for each other, so the program never ends if one of them blocks the process.
+"""
+
+import importlib
+import sys
+
+library, order, url = sys.argv[1:]
+
+
+def patch():
+    if library == "gevent":
+        importlib.import_module("gevent.monkey").patch_all()
+    else:
+        importlib.import_module("eventlet").monkey_patch()
+
+
+if order == "before":
+    patch()
+blocking = importlib.import_module("vaylix_client.blocking")
+errors = importlib.import_module("vaylix_client.errors")
+pool = blocking.Pool(url, size_max=2)
+pool.set("count", "0")
+# Its connection is made now, and interrupted at the end.
+early_states = pool.watch("never written")
+next(early_states)
+if order == "after":
+    patch()
+
+green = importlib.import_module(library)
+GREENLETS = 10
+
+
+def result(greenlet):
+    return greenlet.get() if library == "gevent" else greenlet.wait()
+
+
+def count():
+    with pool.lock("count/lock"):
+        before = int(pool.get("count"))
+        green.sleep(0.001)
+        pool.set("count", str(before + 1))
+
+
+def watch_until_counted():
+    return next(item for item in pool.watch("count") if int(item.value) == GREENLETS).value
+
+
+def hold_until_renewed():
+    with pool.lock("held", ttl=6) as lock:
+        granted = pool.read("held").expires_at_ms
+        while pool.read("held").expires_at_ms == granted:
+            lock.lost.wait(0.05)
+
+
+def watch_until_closed():
+    try:
+        next(early_states)
+    except errors.ClientError:
+        return "closed"
+    return "written"
+
+
+closed = green.spawn(watch_until_closed)
+watching = green.spawn(watch_until_counted)
+for each in [green.spawn(hold_until_renewed), *(green.spawn(count) for _ in range(GREENLETS))]:
+    result(each)
+counted = result(watching).decode()
+pool.close()
+sys.stdout.write(f"{counted} {result(closed)}\n")
