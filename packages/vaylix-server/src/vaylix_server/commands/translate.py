@@ -111,13 +111,21 @@ def reply_of(command: log.Command, result: Result) -> vtp.Reply:
         return vtp.Entries(tuple(result))
     if isinstance(result, ExecResult):
         assert isinstance(command, log.Exec)
-        parts = zip(command.commands, result.results, strict=True)
-        return vtp.ExecResults(tuple(reply_of(part, outcome) for part, outcome in parts))
+        return _exec_reply(command, result)
     if isinstance(result, CommandFailure):
         return _failure(result)
     if isinstance(result, tuple):
         return vtp.Strings(result)
     return _extension_reply(command, result)
+
+
+def _exec_reply(command: log.Exec, result: ExecResult) -> vtp.Reply:
+    for outcome in result.results:
+        # A LIST that is too large, in a transaction of reads. VTP2 has no error among the results.
+        if isinstance(outcome, CommandFailure):
+            return _failure(outcome)
+    parts = zip(command.commands, result.results, strict=True)
+    return vtp.ExecResults(tuple(reply_of(part, outcome) for part, outcome in parts))
 
 
 def _extension_reply(
