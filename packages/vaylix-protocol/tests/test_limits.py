@@ -567,6 +567,7 @@ def test_a_frame_in_small_chunks_is_buffered_once() -> None:
         {"max_frame_bytes": FRAME_BYTES_MAX + 1},
         {"compression_threshold_bytes": -1},
         {"outstanding_max": 0},
+        {"expanded_bytes_max": 0},
         {"client_name": LONG},
     ],
 )

@@ -154,7 +154,7 @@ class Connection:
         self._role = role
         self._settings = settings
         self._incoming = _Incoming.HELLO
-        self._reader = FrameReader()
+        self._reader = FrameReader(settings.expanded_bytes_max)
         self._writer = FrameWriter(of_replies=role is Role.SERVER)
         self._outstanding = Outstanding(settings.outstanding_max)
         self._negotiation: Negotiation | None = None

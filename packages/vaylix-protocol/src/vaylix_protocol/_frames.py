@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
 __all__ = [
-    "EXPANDED_BYTES_MAX",
     "HEADER",
     "HEADER_BYTES",
     "UNCOMPRESSED_MARK",
@@ -35,9 +34,6 @@ __all__ = [
 _MAGIC: Final = b"VTP2"
 _VERSION: Final = 2
 _ZSTD_FLAG: Final = 0x01
-
-# A batch ends when this much has come out of compressed frames; the last one may exceed it.
-EXPANDED_BYTES_MAX: Final = FRAME_BYTES_MAX
 
 # Magic, version and flags are compared as one mark; then length and checksum.
 HEADER: Final = Struct(">6sII")
@@ -57,13 +53,16 @@ class FrameReader:
     __slots__ = (
         "_buffer",
         "_decompressor",
+        "_expanded_bytes_max",
         "_needed_bytes",
         "failure",
         "frame_bytes_max",
         "has_more",
     )
 
-    def __init__(self) -> None:
+    def __init__(self, expanded_bytes_max: int = FRAME_BYTES_MAX) -> None:
+        # A batch ends when this much has come out of compressed frames; the last may exceed it.
+        self._expanded_bytes_max = expanded_bytes_max
         self._buffer = bytearray()
         self._needed_bytes = HEADER_BYTES
         self._decompressor = Decompressor()
@@ -148,7 +147,7 @@ class FrameReader:
         expanded_bytes = 0
         self._needed_bytes = HEADER_BYTES
         while position <= last_header:
-            if expanded_bytes >= EXPANDED_BYTES_MAX:
+            if expanded_bytes >= self._expanded_bytes_max:
                 self.has_more = True
                 return position
             mark, length, checksum = unpack_header(data, position)

@@ -38,6 +38,8 @@ class ConnectionSettings:
       largest frame, the largest value that a reply holds uncompressed, and the list of events. It
       appends any events for the GETs and SETs without options that the input begins with, and
       returns the offset of the rest.
+    - `expanded_bytes_max`: a call of `receive_data` ends with `has_more` once it has decompressed
+      this much; at least one frame.
 
     Raises ValueError for a number out of range or a text of more than 65 535 bytes.
     """
@@ -52,6 +54,7 @@ class ConnectionSettings:
     outstanding_max: int = _OUTSTANDING_MAX
     groups_runs: bool = False
     take_plain: Callable[[bytes, int, int, list[Event]], int] | None = None
+    expanded_bytes_max: int = FRAME_BYTES_MAX
 
     def __post_init__(self) -> None:
         for text in (self.client_name, self.client_version):
@@ -63,3 +66,5 @@ class ConnectionSettings:
             raise ValueError("compression_threshold_bytes must not be negative")
         if self.outstanding_max < 1:
             raise ValueError("outstanding_max must be at least 1")
+        if self.expanded_bytes_max < 1:
+            raise ValueError("expanded_bytes_max must be at least 1")

@@ -406,4 +406,5 @@ def _make_backup_directory(path: Path) -> None:
 
 def _protocol_settings(settings: Settings) -> ConnectionSettings:
     compression = Compression.NONE if settings.disable_compression else Compression.ZSTD
-    return ConnectionSettings(compression=compression)
+    # Decoding a call's requests holds the loop, and a few bytes can expand to thousands of keys.
+    return ConnectionSettings(compression=compression, expanded_bytes_max=64 * 1024)

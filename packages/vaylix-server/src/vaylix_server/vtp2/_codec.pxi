@@ -4,8 +4,10 @@
 # of the input. So it buffers nothing, and all errors are its own.
 
 cdef enum:
-    # A call ends once this much has been decompressed, as in `vtp.Connection`.
+    # A call ends once this much has been decompressed; much sooner behind a frame that Python has
+    # decoded, which takes a hundred times as long.
     EXPANDED_BYTES_MAX = 8 << 20
+    DELEGATED_BYTES_MAX = 64 << 10
     # Where a run ends, and a transaction is left to the server's queue. Offsets stay far below 2**32.
     RUN_BYTES_MAX = 16 << 20
     # An input buffer keeps no more than this beyond twice its content.
@@ -179,12 +181,12 @@ cdef class NativeCodec:
         self, const uint8_t *start, size_t size, _Workspace workspace, list events
     ) except -1:
         """Append the events of whole frames; return how many bytes these had."""
-        cdef size_t position = 0, length, taken
+        cdef size_t position = 0, length, taken, expanded_bytes_max = EXPANDED_BYTES_MAX
         cdef bint has_message = False
         workspace.expanded_bytes = 0
         self.has_more = False
         while size - position >= HEADER_BYTES and not self.is_stopped:
-            if workspace.expanded_bytes >= EXPANDED_BYTES_MAX or (
+            if workspace.expanded_bytes >= expanded_bytes_max or (
                 has_message and self.one_at_a_time
             ):
                 self.has_more = True
@@ -205,6 +207,7 @@ cdef class NativeCodec:
             self._end_run(workspace, events)
             length = length or HEADER_BYTES
             self._delegate(start + position, length, events)
+            expanded_bytes_max = DELEGATED_BYTES_MAX
             position += length
         self._end_run(workspace, events)
         return position
