@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+from vaylix_resp._commands import find_command
+from vaylix_resp._values import Error
 from vaylix_server.settings import Settings
 from vaylix_server.testing import serve_in_memory
 
@@ -46,6 +48,15 @@ def words_of(command):
 def encoded(command):
     words = words_of(command)
     return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(w), w) for w in words)
+
+
+def evaluated(excerpt, command):
+    """Return the reply to a command on an `Excerpt`."""
+    arguments = words_of(command)
+    try:
+        return excerpt.evaluate(find_command(arguments), arguments)
+    except Error as error:
+        return error
 
 
 class RespClient:

@@ -11,7 +11,7 @@ import time
 import pytest
 
 import vaylix_protocol as vtp
-from support.resp import Failure, serve_resp, serve_valkey, words_of
+from support.resp import Failure, evaluated, serve_resp, serve_valkey, words_of
 from vaylix_resp._commands import COMMANDS, Excerpt
 from vaylix_resp._databases import stored_key, with_stored_keys
 from vaylix_resp._values import Error, Status
@@ -242,7 +242,7 @@ async def test_an_excerpt_gives_the_replies_of_valkey_with_the_same_messages():
         for _ in range(100):
             sent = [commands.on_keys() for _ in range(100)] + contents(0)[1:]
             for command, theirs in zip(sent, await client.ask_all(*sent), strict=True):
-                ours = as_received(excerpt.call(with_stored_keys(0, command)))
+                ours = as_received(evaluated(excerpt, with_stored_keys(0, command)))
                 assert is_same(command, ours, theirs), (command, ours, theirs)
                 if isinstance(theirs, Failure):
                     assert ours.text.startswith(theirs.text.partition(" (")[0]), command

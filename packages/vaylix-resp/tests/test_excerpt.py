@@ -4,10 +4,10 @@ import tracemalloc
 
 import pytest
 
-from support.resp import words_of
+from support.resp import evaluated
 from vaylix_protocol import Del, ExpireMs, Item, MSet, Persist, RevisionGuard
 from vaylix_resp._commands import Excerpt
-from vaylix_resp._values import OK, Error
+from vaylix_resp._values import OK
 
 NOW_MS = 1_000_000
 
@@ -16,7 +16,7 @@ def after(*commands, value_bytes_max=100):
     """Return an excerpt on which commands have run, and the last reply."""
     items = [Item(b"lock", b"me", 7, NOW_MS + 1499), Item(b"n", b"1", 8, 0), Item(b"x", None, 0, 0)]
     excerpt = Excerpt(items, NOW_MS, value_bytes_max)
-    return excerpt, [excerpt.call(words_of(command)) for command in commands][-1]
+    return excerpt, [evaluated(excerpt, command) for command in commands][-1]
 
 
 @pytest.mark.parametrize(
@@ -91,24 +91,6 @@ def test_a_value_that_would_be_too_large_is_refused_before_it_is_built(command):
     assert peak_bytes < 50_000_000
 
 
-@pytest.mark.parametrize(
-    ("command", "hint"),
-    [
-        ("MSET n 2 other 3", "KEYS"),
-        ("LPOP n", "unknown"),
-    ],
-)
-def test_a_command_beyond_the_excerpt_is_an_error_and_changes_nothing(command, hint):
-    excerpt, reply = after(command)
-    assert isinstance(reply, Error)
-    assert hint in reply.text
-    assert excerpt.writes(256) == ()
-
-
-def test_rolling_back_undoes_writes_and_keeps_guards():
-    excerpt, _ = after("SET x 1")
-    savepoint = excerpt.savepoint()
-    assert excerpt.call(words_of("INCR n")) == 2
-    excerpt.roll_back(savepoint)
-    assert excerpt.writes(256) == (MSet(((b"x", b"1"),)),)
-    assert excerpt.guards() == (RevisionGuard(b"n", 8, 0),)
+def test_written_bytes_count_the_last_value_of_each_key():
+    excerpt, _ = after("SET x 12345", "APPEND x 6", "APPEND n 2", "SET lock you", "DEL lock")
+    assert excerpt.written_bytes == 8

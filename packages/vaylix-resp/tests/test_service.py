@@ -7,14 +7,15 @@ from dataclasses import replace
 import pytest
 
 import vaylix_protocol as vtp
-from support.resp import words_of
+from support.resp import evaluated, words_of
 from vaylix_protocol import ErrorCode, error_reply
-from vaylix_resp import _batch, _service
+from vaylix_resp import _evaluation, _service
 from vaylix_resp._batch import Limits
 from vaylix_resp._commands import find_command
-from vaylix_resp._jobs import Call, Command, Exec, Script
+from vaylix_resp._jobs import ABANDONED, Call, Job, Script
 from vaylix_resp._service import JobService
 from vaylix_resp._values import NULL_ARRAY, OK, Error
+from vaylix_server.limits.budget import Budget
 from vaylix_server.settings import Settings
 from vaylix_server.testing import serve_in_memory
 
@@ -22,6 +23,13 @@ from vaylix_server.testing import serve_in_memory
 def call(command):
     arguments = words_of(command)
     return Call(find_command(arguments), arguments)
+
+
+def transaction(steps, watched=()):
+    job = Job([call(step) if isinstance(step, str) else step for step in steps], is_exec=True)
+    for guard in watched:
+        job.watch(guard)
+    return job
 
 
 class Client:
@@ -36,7 +44,7 @@ class Client:
     def record(self, name, refusal=None):
         self.bench.recorded.append((name, refusal and refusal.code))
 
-    def submit(self, command, done):
+    def submit(self, command, done, **_):
         self.bench.submitted.append(command)
         self.bench.tasks.create_task(self.bench.forward(command, done))
 
@@ -47,7 +55,9 @@ class Bench:
     def __init__(self, server, tasks, limits):
         self.server, self.tasks = server, tasks
         self.submitted, self.recorded, self.warnings = [], [], []
-        self.service = JobService(limits, self.warnings.append)
+        self.budget = Budget(2**20)
+        self.clients = []
+        self.service = JobService(limits, self.budget, self.warnings.append)
         self.refusal = lambda _: None
         self.before = None
         self.lock = asyncio.Lock()
@@ -62,9 +72,10 @@ class Bench:
 
     def submit(self, job, user="ann"):
         if isinstance(job, str):
-            job = Command(call(job))
+            job = Job([call(job)])
         answer = asyncio.get_running_loop().create_future()
-        self.service.submit(Client(self, user), job, answer.set_result)
+        self.clients.append(Client(self, user))
+        self.service.submit(self.clients[-1], job, lambda replies: answer.set_result(replies[0]))
         return answer
 
     def hold_next(self, kind):
@@ -99,6 +110,7 @@ async def bench_in(directory, timeout_seconds=200, **settings):
             bench = Bench(client, tasks, limits)
             yield bench
             await bench.service.stop()
+            assert bench.budget.reserved_bytes == 0
 
 
 class Runner:
@@ -116,7 +128,7 @@ class Runner:
         self.batches.append(len(scripts))
         self.began.set()
         await self.goes_on.wait()
-        return [excerpt.call(script.arguments) for _, script in scripts]
+        return [evaluated(excerpt, script.arguments) for _, script in scripts]
 
 
 async def test_jobs_that_wait_for_a_key_share_one_read_and_one_commit(tmp_path):
@@ -175,7 +187,7 @@ async def test_a_repeat_reads_again_what_the_conflict_does_not_report(tmp_path):
     async with bench_in(tmp_path) as bench:
         await bench.ask(vtp.Set(b"b", b"taken"))
         waits, goes_on = bench.hold_next(vtp.Atomic)
-        answer = bench.submit(Exec([call("COPY a b"), call("SET c 1")]))
+        answer = bench.submit(transaction([call("COPY a b"), call("SET c 1")]))
         await waits.wait()
         await bench.ask(vtp.Set(b"a", b"1"))
         await bench.ask(vtp.Del((b"b",)))
@@ -213,22 +225,22 @@ async def test_an_unknown_outcome_is_an_error_for_all_and_is_not_repeated(tmp_pa
 async def test_a_batch_without_writes_commits_nothing_but_checks_its_watched_keys(tmp_path):
     async with bench_in(tmp_path) as bench:
         watched = await bench.watch(b"w")
-        assert await bench.submit(Exec([call("DEL k")], watched)) == [0]
+        assert await bench.submit(transaction([call("EXPIRE k 1 NX")], watched)) == [0]
         await bench.ask(vtp.Set(b"w", b"1"))
-        assert await bench.submit(Exec([call("GET k")], watched)) is NULL_ARRAY
+        assert await bench.submit(transaction([call("GET k")], watched)) is NULL_ARRAY
         assert bench.count(vtp.Atomic) == 0
 
 
 async def test_a_watch_sees_an_earlier_job_of_its_own_batch(tmp_path):
     async with bench_in(tmp_path) as bench:
-        job = Exec([call("SET k 1")], await bench.watch(b"k"))
+        job = transaction([call("SET k 1")], await bench.watch(b"k"))
         assert await asyncio.gather(bench.submit(job), bench.submit(job)) == [[OK], NULL_ARRAY]
 
 
 async def test_a_watched_key_is_guarded_until_the_commit(tmp_path):
     async with bench_in(tmp_path) as bench:
         waits, goes_on = bench.hold_next(vtp.Atomic)
-        answer = bench.submit(Exec([call("SET k 1")], await bench.watch(b"w")))
+        answer = bench.submit(transaction([call("SET k 1")], await bench.watch(b"w")))
         await waits.wait()
         await bench.ask(vtp.Set(b"w", b"1"))
         goes_on.set()
@@ -249,31 +261,32 @@ async def test_a_new_expiry_keeps_revision_and_version(tmp_path):
 async def test_a_right_that_is_revoked_while_a_job_waits_refuses_only_that_job(tmp_path):
     async with bench_in(tmp_path) as bench:
         waits, goes_on = bench.hold_next(vtp.Read)
-        allowed, refused = bench.submit("APPEND k x"), bench.submit("COPY k other")
+        bench.submit("SETNX k a")
         await waits.wait()
+        allowed, refused = bench.submit("APPEND k x"), bench.submit("COPY k other")
         denied = error_reply(ErrorCode.PERMISSION_DENIED)
-        bench.refusal = lambda command: denied if command.key == b"other" else None
+        bench.refusal = lambda command: denied if "b'other'" in repr(command) else None
         goes_on.set()
-        assert await allowed == 1
+        assert await allowed == 2
         assert (await refused).text.startswith("NOPERM")
         assert (await bench.item(b"other")).value is None
-        assert bench.recorded == [("COPY", "SRV-017"), ("APPEND", None)]
+        assert bench.recorded == [("SETNX", None), ("APPEND", None), ("COPY", "SRV-017")]
 
 
 async def test_scripts_of_a_batch_reach_their_runner_together_and_in_turn(tmp_path):
     async with bench_in(tmp_path) as bench:
         runner = Runner()
         runner.goes_on.set()
-        jobs = [Command(runner.script("INCR n")) for _ in range(3)]
-        jobs += [Exec([runner.script("INCR n"), call("INCR n"), runner.script("INCR n")])]
+        jobs = [Job([runner.script("INCR n")]) for _ in range(3)]
+        jobs += [transaction([runner.script("INCR n"), call("INCR n"), runner.script("INCR n")])]
         assert await asyncio.gather(*map(bench.submit, jobs)) == [1, 2, 3, [4, 5, 6]]
-        assert runner.batches == [3, 1, 1]
+        assert runner.batches == [4, 1]
 
 
 async def test_a_slow_job_delays_only_jobs_that_write_and_name_its_keys(tmp_path):
     async with bench_in(tmp_path) as bench:
         runner = Runner()
-        slow = bench.submit(Command(runner.script("INCR a")))
+        slow = bench.submit(Job([runner.script("INCR a")]))
         await runner.began.wait()
         delayed = bench.submit("COPY a b REPLACE")
         assert await bench.submit("APPEND b xx") == 2
@@ -290,7 +303,7 @@ async def test_a_job_for_two_busy_keys_does_not_starve_and_never_conflicts(tmp_p
                 await bench.submit(f"INCR {key}", user)
 
         first = [bench.submit("INCR a", "ann"), bench.submit("INCR b", "bob")]
-        answer = bench.submit(Exec([call("INCR a"), call("INCR b")]), "eve")
+        answer = bench.submit(transaction(["INCRBYFLOAT a 1", "INCRBYFLOAT b 1"]), "eve")
         await asyncio.gather(*first, *map(keep_busy, "aabb", ["ann", "bob"] * 2))
         assert bench.count(vtp.Atomic) == bench.count(vtp.Read)
         assert not bench.service._holders
@@ -313,14 +326,14 @@ async def test_jobs_that_exceed_a_limit_only_together_all_succeed(tmp_path):
         assert await asyncio.gather(*[bench.submit(f"COPY k {key}") for key in "abc"]) == [1] * 3
 
 
-@pytest.mark.parametrize(("limit", "size"), [("WRITTEN_BYTES_MAX", 410), ("REPLY_BYTES_MAX", 416)])
+@pytest.mark.parametrize(("limit", "size"), [("WRITTEN_BYTES_MAX", 410), ("REPLY_BYTES_MAX", 400)])
 async def test_a_job_that_is_too_large_changes_nothing_and_spares_its_batch(
     tmp_path, monkeypatch, limit, size
 ):
-    monkeypatch.setattr(_batch, limit, size)
+    monkeypatch.setattr(_evaluation, limit, size)
     async with bench_in(tmp_path) as bench:
         fits, exceeds = [
-            bench.submit(Exec([call(f"SETRANGE k {offset} {byte}"), call("GET k")]))
+            bench.submit(transaction([call(f"SETRANGE k {offset} {byte}"), call("GET k")]))
             for offset, byte in ((399, "x"), (400, "y"))
         ]
         assert (await fits)[0] == 400
@@ -332,37 +345,117 @@ async def test_a_job_that_writes_reads_no_more_keys_than_an_atomic_can_guard(tmp
     async with bench_in(tmp_path, max_keys_per_batch=1000) as bench:
 
         def job(count):
-            return Exec([call(["EXISTS", *range(count)]), call("SET k 1")])
+            return transaction([call(["EXISTS", *range(count)]), "SET k 1"])
 
         assert await bench.submit(job(vtp.GUARDS_MAX)) == [0, OK]
-        assert "may read 256" in (await bench.submit(job(vtp.GUARDS_MAX + 1))).text
+        assert "may depend on 256" in (await bench.submit(job(vtp.GUARDS_MAX + 1))).text
 
 
 async def test_keys_that_are_only_overwritten_do_not_count_as_read(tmp_path):
     async with bench_in(tmp_path, max_keys_per_batch=2) as bench:
-        assert await bench.submit(Exec([call(f"SET {key} 1") for key in "abcde"])) == [OK] * 5
-        assert await bench.submit(Exec([call(f"GET {key}") for key in "de"])) == [b"1"] * 2
-        error = await bench.submit(Exec([call(f"GET {key}") for key in "abc"]))
+        assert (
+            await bench.submit(
+                transaction(
+                    [f"SET {key} 1 EXAT {2**32}" for key in "ab"] + ["MSET c 1 d 1", "SET e 1"]
+                )
+            )
+            == [OK] * 4
+        )
+        assert await bench.submit(transaction([call(f"GET {key}") for key in "de"])) == [b"1"] * 2
+        error = await bench.submit(transaction([call(f"GET {key}") for key in "abc"]))
         assert "--max-keys-per-batch" in error.text
 
 
-@pytest.mark.parametrize(("limit", "bound"), [("JOBS_MAX", 2), ("WAITING_BYTES_MAX", 2 * 32)])
-async def test_jobs_beyond_the_bound_are_refused_until_others_have_ended(
-    tmp_path, monkeypatch, limit, bound
-):
-    monkeypatch.setattr(_service, limit, bound)
+async def test_a_waiting_job_of_a_closed_connection_does_not_run(tmp_path):
     async with bench_in(tmp_path) as bench:
-        first, second, third = await asyncio.gather(*[bench.submit("APPEND k x") for _ in range(3)])
-        assert (first, second) == (1, 2)
-        assert "try again" in third.text
-        assert await bench.submit("APPEND k x") == 3
+        waits, goes_on = bench.hold_next(vtp.Read)
+        answers = [bench.submit("APPEND k a")]
+        await waits.wait()
+        answers += [bench.submit("APPEND k b"), bench.submit("APPEND k c")]
+        bench.clients[1].is_connected = False
+        goes_on.set()
+        assert await asyncio.gather(*answers) == [1, ABANDONED, 2]
+
+
+async def test_jobs_of_closed_connections_are_freed_while_their_key_is_busy(tmp_path, monkeypatch):
+    monkeypatch.setattr(_service, "SWEEP_BYTES", 100_000)
+    async with bench_in(tmp_path) as bench:
+        waits, goes_on = bench.hold_next(vtp.Read)
+        first, answers = bench.submit("APPEND k a"), []
+        await waits.wait()
+        for _ in range(20):
+            answers.append(bench.submit("APPEND k " + "x" * 40_000))
+            bench.clients[-1].is_connected = False
+            assert sum(not answer.done() for answer in answers) <= 4
+        goes_on.set()
+        assert await asyncio.gather(first, *answers) == [1, *[ABANDONED] * 20]
+
+
+async def test_a_transaction_takes_no_effect_without_a_script_that_was_skipped(tmp_path):
+    async with bench_in(tmp_path) as bench:
+        runner = Runner()
+
+        async def skip(_excerpt, scripts):
+            return [ABANDONED] * len(scripts)
+
+        runner.run = skip
+        skipped = bench.submit(transaction(["APPEND k a", runner.script("INCR k")]))
+        assert await asyncio.gather(skipped, bench.submit("APPEND k b")) == [ABANDONED, 1]
+
+
+async def test_a_transaction_of_direct_commands_is_one_atomic_without_guards(tmp_path):
+    async with bench_in(tmp_path) as bench:
+        job = transaction(["INCR n", "PEXPIRE n 100000", "GET n", "SET k v NX", "DEL k x"])
+        assert await bench.submit(job) == [1, 1, b"1", OK, 1]
+        (atomic,) = bench.submitted
+        assert atomic.guards == ()
+
+
+@pytest.mark.parametrize(
+    ("commands", "replies", "guarded"),
+    [
+        (["INCR a", "APPEND b x", "GET b"], [1, 1, b"x"], [b"b"]),
+        (["INCR a", "SET b x", "INCR b", "GET a"], [1, OK, Error, b"1"], []),
+        (["MSET a 1 b 2", "STRLEN b", "INCR a", "INCR c"], [OK, 1, 2, 1], []),
+        (["INCR a", "DEL a b", "APPEND b x", "GET a"], [1, 1, 1, None], [b"a", b"b"]),
+        (["GET a", "APPEND b x"], [None, 1], [b"a", b"b"]),
+    ],
+)
+async def test_a_mixed_transaction_guards_only_keys_that_it_must_evaluate(
+    tmp_path, commands, replies, guarded
+):
+    async with bench_in(tmp_path) as bench:
+        values = await bench.submit(transaction(commands))
+        assert [Error if isinstance(value, Error) else value for value in values] == replies
+        assert sorted(guard.key for guard in bench.submitted[-1].guards) == guarded
+
+
+async def test_a_batch_that_grows_waits_for_memory_while_it_holds_none(tmp_path):
+    async with bench_in(tmp_path) as bench:
+        assert bench.budget.try_acquire(2**19)
+        jobs = [bench.submit(f"SETRANGE {key} 200000 x") for key in "abcd"]
+        while bench.count(vtp.Read) < 4 or bench.budget.reserved_bytes > 2**19:
+            await asyncio.sleep(0)
+        assert bench.count(vtp.Atomic) == 0
+        bench.budget.release(2**19)
+        assert await asyncio.gather(*jobs) == [200_001] * 4
+
+
+async def test_a_long_transaction_lets_others_run_between_its_steps(tmp_path, monkeypatch):
+    monkeypatch.setattr(_evaluation, "TURN_SECONDS", 0)
+    async with bench_in(tmp_path) as bench:
+        answer, recorded = bench.submit(transaction(["APPEND k x"] * 50)), set()
+        while not answer.done():
+            recorded.add(len(bench.recorded))
+            await asyncio.sleep(0)
+        assert recorded >= set(range(50))
 
 
 async def test_a_defect_answers_the_batch_and_frees_its_keys(tmp_path):
     async with bench_in(tmp_path) as bench:
         runner = Runner()
         runner.run = None
-        assert isinstance(await bench.submit(Command(runner.script("INCR n"))), Error)
+        assert isinstance(await bench.submit(Job([runner.script("INCR n")])), Error)
         assert len(bench.warnings) == 1
         assert await bench.submit("INCR n") == 1
 
@@ -370,7 +463,7 @@ async def test_a_defect_answers_the_batch_and_frees_its_keys(tmp_path):
 async def test_stopping_ends_a_running_job_and_begins_none_that_waits(tmp_path):
     async with bench_in(tmp_path) as bench:
         runner = Runner()
-        bench.submit(Command(runner.script("INCR n")))
+        bench.submit(Job([runner.script("INCR n")]))
         await runner.began.wait()
         bench.submit("INCR n")
         await bench.service.stop()

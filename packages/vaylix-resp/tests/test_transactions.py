@@ -7,7 +7,7 @@ import pytest
 
 import vaylix_protocol as vtp
 from support.resp import NULL_ARRAY, serve_resp
-from vaylix_resp import _batch, _transaction
+from vaylix_resp import _evaluation, _transaction
 from vaylix_resp._scripts.runner import Scripts
 
 
@@ -167,7 +167,7 @@ async def test_a_transaction_ends_at_the_script_with_which_its_reply_is_too_larg
         return await run(self, excerpt, scripts)
 
     monkeypatch.setattr(Scripts, "run", noting)
-    monkeypatch.setattr(_batch, "REPLY_BYTES_MAX", 1000)
+    monkeypatch.setattr(_evaluation, "REPLY_BYTES_MAX", 1000)
     async with serve_resp(tmp_path) as server:
         client = await server.login()
         for source in (b"return ('x'):rep(600)", b"return {err = ('x'):rep(600)}"):

@@ -23,7 +23,7 @@ NOW = 1_000_000
 KEYS = (b"a", b"b", b"c", b"d")
 LONG = b"v" * 500
 VALUES = (b"", b"9", b"-9", b"%d" % (2**63 - 1), LONG)
-SIMPLE = (*get_args(c.SimpleCommand), c.Read)
+SIMPLE = (*get_args(c.SimpleCommand), c.Read, c.PartialRead)
 CONTAINERS = (c.Exec, c.Atomic, c.Bounded)
 TRIALS = 200
 

@@ -3,37 +3,52 @@
 The ATOMIC guards revision and expiry of all that was read, so the jobs take effect at the commit as
 if nothing lay between it and the read. Without writes they take effect at the read.
 
+- A transaction that is alone in its batch passes the commands that the server knows on to the
+  ATOMIC. Their keys are neither read nor guarded; see `Job.partition`.
+- One such command, INCR, can fail. The server then undoes all, while Redis keeps the others. So the
+  next attempt finds the failing commands on a copy, and later attempts evaluate those.
 - After a conflict nothing has changed, and the jobs are evaluated again until the timeout.
 - After any other error they are not: its outcome may be unknown.
-- Jobs that exceed a limit together are split, so that each is refused only for its own size.
+- Jobs that are refused together are split, so that each is refused only for its own size or rights.
 """
 
 from __future__ import annotations
 
 import asyncio
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply
+from vaylix_resp import _evaluation
+from vaylix_resp._allowance import Allowance, AllowanceError
 from vaylix_resp._commands import Excerpt
-from vaylix_resp._jobs import Call, Exec, Script, refusal_of, reply_bytes, size_of
-from vaylix_resp._values import NULL_ARRAY, Error, error_of
+from vaylix_resp._evaluation import Evaluation, FailedError, Turn, too_much_written
+from vaylix_resp._jobs import ABANDONED, ENTRY_BYTES
+from vaylix_resp._pending import allows_all
+from vaylix_resp._sizes import over_quota
+from vaylix_resp._values import error_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Iterator, Sequence
 
-    from vaylix_resp._jobs import Job, Step
+    from vaylix_resp._direct import DirectPart
+    from vaylix_resp._pending import Pending
     from vaylix_resp._values import Value
     from vaylix_server.settings import Settings
-    from vaylix_server.wire_protocols import Client
+    from vaylix_server.wire_protocols import MemoryBudget
 
-# A log entry has at most 16 MiB. Not Final: tests lower them.
-WRITTEN_BYTES_MAX = 15 * 1024 * 1024
-REPLY_BYTES_MAX = 16 * 1024 * 1024
-
+# What the server may return at first. A batch that needs more asks again for this many times that.
+_RETURNED_BYTES_FIRST: Final = 32 * 1024
+_RETURNED_BYTES_FACTOR: Final = 8
+_RETURNED_BYTES_MAX: Final = 16 * 1024 * 1024
+# The result of a write within an ATOMIC takes no more, apart from values.
+_RESULT_BYTES: Final = 32
 _TOO_LARGE: Final = frozenset((ErrorCode.QUOTA_EXCEEDED.code, ErrorCode.FRAME_TOO_LARGE.code))
-_INVALID_COMMAND: Final = ErrorReply(ErrorCode.INVALID_OPTION.code, "", "")
+# Refusals that have changed nothing, and that may be due to a single job.
+_OF_SOME_JOB: Final = _TOO_LARGE | {ErrorCode.PERMISSION_DENIED.code}
+_OF_INCR: Final = frozenset((ErrorCode.NOT_AN_INTEGER.code, ErrorCode.NUMERIC_OVERFLOW.code))
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -56,232 +71,243 @@ class Limits:
         )
 
 
-def over_quota(message: str) -> ErrorReply:
-    """Return the refusal of something that is too large."""
-    return ErrorReply(ErrorCode.QUOTA_EXCEEDED.code, ErrorCode.QUOTA_EXCEEDED.title, message)
+async def carry_out(jobs: Sequence[Pending], limits: Limits, budget: MemoryBudget) -> None:
+    """Answer jobs of one user, none of them before it has taken effect."""
+    allowance, turn = Allowance(budget), Turn()
+    try:
+        await _Attempts(jobs, limits, allowance, turn).run()
+    except FailedError as failure:
+        refusal = failure.reply
+    else:
+        return
+    finally:
+        allowance.release()
+    jobs = [pending for pending in jobs if not pending.is_answered]
+    if refusal.code in _OF_SOME_JOB and len(jobs) > 1:
+        await carry_out(jobs[: len(jobs) // 2], limits, budget)
+        await carry_out(jobs[len(jobs) // 2 :], limits, budget)
+    elif refusal.code in _OF_SOME_JOB and jobs[0].shorten():
+        await carry_out(jobs, limits, budget)
+    else:
+        for pending in jobs:
+            await turn.work_through(pending.fail(error_of(refusal)))
 
 
-class Pending:
-    """A job of a client that has not been answered yet."""
+class _Attempts:
+    """The attempts of one batch. Only the items of a conflict outlive an attempt."""
 
-    def __init__(self, client: Client, job: Job, done: Callable[[Value], None]) -> None:
-        self.client = client
-        self.username = client.username
-        self.is_exec = isinstance(job, Exec)
-        self.steps: Sequence[Step] = job.steps if isinstance(job, Exec) else (job.step,)
-        self.watched = job.watched if isinstance(job, Exec) else ()
-        self.size_bytes = sum(map(size_of, self.steps))
-        self.may_write = False
-        # All that it names, and those of them whose entries matter.
-        self.keys = {guard.key for guard in self.watched}
-        self.read_keys = self.keys.copy()
-        for step in self.steps:
-            self._add(step)
-        self._done: Callable[[Value], None] | None = done
+    def __init__(
+        self, jobs: Sequence[Pending], limits: Limits, allowance: Allowance, turn: Turn
+    ) -> None:
+        self._jobs = jobs
+        self._limits = limits
+        self._allowance = allowance
+        self._turn = turn
+        self._returned_bytes_max = _RETURNED_BYTES_FIRST
+        self._conflict: vtp.AtomicResult | None = None
+        self._has_incr_failed = False
+        self._deadline: float | None = None
 
-    def _add(self, step: Step) -> None:
-        if isinstance(step, Call):
-            keys = step.command.keys(step.arguments)
-            self.keys.update(keys)
-            if not step.command.overwrites(step.arguments):
-                self.read_keys.update(keys)
-            self.may_write |= step.command.is_write
-        elif isinstance(step, Script):
-            self.keys.update(step.keys)
-            self.read_keys.update(step.keys)
-            self.may_write |= not step.is_read_only
+    async def run(self) -> None:
+        """Answer all jobs, or raise FailedError."""
+        while True:
+            await self._allowance.wait(2 * self._returned_bytes_max)
+            try:
+                if await self._attempt():
+                    return
+            except AllowanceError:
+                self._conflict = None
 
-    @property
-    def is_answered(self) -> bool:
-        """Whether it has been answered."""
-        return self._done is None
+    async def _attempt(self) -> bool:
+        """Return whether all jobs are answered. Otherwise nothing has changed."""
+        await self._turn.work_through(self._authorize())
+        jobs = self._jobs = [pending for pending in self._jobs if not pending.is_answered]
+        if not jobs:
+            return True
+        parts, keys = self._partition()
+        excerpt, read_bytes = await self._read(keys)
 
-    def authorize(self) -> bool:
-        """Return whether the server allows all steps now; if not, answer with its refusal."""
-        for step in self.steps:
-            refusal = refusal_of(self.client, step)
-            if refusal is not None:
-                error = error_of(refusal)
-                if self.is_exec:
-                    error = Error(f"EXECABORT Transaction discarded because of: {error.text}")
-                self.fail(refusal, error)
-                return False
+        def cover(size_bytes: int) -> None:
+            # Replies and writes are copied once more when they are encoded.
+            self._allowance.cover(read_bytes + 2 * size_bytes)
+
+        evaluation = Evaluation(excerpt, self._turn, cover)
+        replies = await evaluation.run(jobs, parts)
+        if await self._drop_abandoned(replies):
+            return False
+        if self._has_incr_failed and replies[0] is not None:
+            jobs[0].job.evaluate_failed(replies[0])
+            self._has_incr_failed = False
+            return False
+        if parts and replies[0] is not None:
+            cover(evaluation.reply_bytes + excerpt.written_bytes + self._returned_bytes_max)
+            results = await self._commit(excerpt, [part for part, _ in parts.values()])
+            if results is not None:
+                await self._turn.work_through(_fill_in(replies[0], parts, results))
+        else:
+            results = await self._commit(excerpt, [])
+        if results is None:
+            return False
+        for pending, values in zip(jobs, replies, strict=True):
+            await self._turn.work_through(pending.succeed(values))
         return True
 
-    def fail(self, refusal: ErrorReply, error: Error | None = None) -> None:
-        """Answer with an error of the server."""
-        for step in self.steps:
-            self.client.record(step.name, refusal)
-        self._answer(error or error_of(refusal), refusal)
+    def _authorize(self) -> Iterator[None]:
+        """Check again: connections, logins and rights may have ended while the jobs waited."""
+        live: list[Pending] = []
+        for pending in self._jobs:
+            if pending.is_answered:
+                continue
+            pending.has_begun = True
+            if pending.client.is_connected:
+                live.append(pending)
+            else:
+                yield from pending.fail(ABANDONED)
+        if len(live) > 1 or (live and len(live[0].job.steps) > 1):
+            keys = _union([pending.job.keys for pending in live])
+            may_write = any(pending.job.may_write for pending in live)
+            if (
+                all(pending.client.username == pending.username for pending in live)
+                and len(keys) <= self._limits.keys_max
+                and allows_all(live[0].client, keys, may_write=may_write)
+            ):
+                yield
+                return
+        for pending in live:
+            yield from pending.authorize()
 
-    def succeed(self, values: list[Value] | None) -> None:
-        """Answer with the reply of each step; None if a watched key has changed."""
-        if values is None:
-            self._answer(NULL_ARRAY, None)
-            return
-        for step, value in zip(self.steps, values, strict=True):
-            self.client.record(step.name, audited(value))
-        self._answer(values if self.is_exec else values[0], None)
+    def _partition(self) -> tuple[dict[int, DirectPart], set[bytes]]:
+        if len(self._jobs) == 1 and not self._has_incr_failed:
+            return self._jobs[0].job.partition()
+        return {}, _union([pending.job.keys for pending in self._jobs])
 
-    def _answer(self, value: Value, refusal: ErrorReply | None) -> None:
-        if self.is_exec:
-            self.client.record("EXEC", refusal)
-        done, self._done = self._done, None
-        assert done is not None
-        done(value)
-
-
-def audited(value: Value) -> ErrorReply | None:
-    """Return the failure that the audit log shows for a reply; it keeps only the code."""
-    return value.refusal or _INVALID_COMMAND if isinstance(value, Error) else None
-
-
-class _FailedError(Exception):
-    """An attempt has ended with this reply for all of its jobs."""
-
-    def __init__(self, reply: ErrorReply) -> None:
-        super().__init__(reply.message)
-        self.reply = reply
-
-
-async def carry_out(jobs: Sequence[Pending], limits: Limits) -> None:
-    """Answer jobs of one user, none of them before all have taken effect."""
-    try:
-        await _repeat_until_committed(jobs, limits)
-    except _FailedError as failure:
-        jobs = [job for job in jobs if not job.is_answered]
-        if len(jobs) > 1 and failure.reply.code in _TOO_LARGE:
-            await carry_out(jobs[: len(jobs) // 2], limits)
-            await carry_out(jobs[len(jobs) // 2 :], limits)
-        else:
-            for job in jobs:
-                job.fail(failure.reply)
-
-
-async def _repeat_until_committed(jobs: Sequence[Pending], limits: Limits) -> None:
-    clock = asyncio.get_running_loop().time
-    deadline = clock() + limits.timeout_seconds
-    keys = {key for job in jobs for key in job.keys}
-    read_keys = {key for job in jobs for key in job.read_keys}
-    stored = await _read(jobs, keys, read_keys, limits)
-    while True:
-        # Again, since rights may have been revoked while the jobs waited.
-        jobs = [job for job in jobs if job.authorize()]
-        if not jobs:
-            return
+    async def _read(self, keys: set[bytes]) -> tuple[Excerpt, int]:
+        """Return a copy of the keys, and the memory that it takes."""
+        jobs, limits = [pending.job for pending in self._jobs], self._limits
+        conflict, self._conflict = self._conflict, None
+        # Only a script can ask for the time without a key.
+        if not keys and not any(job.has_script for job in jobs):
+            return Excerpt((), 0), 0
+        read_keys = keys & _union([job.read_keys for job in jobs])
+        if len(read_keys) > limits.keys_max:
+            why = f"the request reads {len(read_keys)} keys, and may read {limits.keys_max}"
+            raise FailedError(over_quota(f"{why}; send less, or raise --max-keys-per-batch"))
+        self._allowance.cover(self._returned_bytes_max + ENTRY_BYTES * len(keys))
+        # A conflict brings the present items, which saves a round trip.
+        stored: vtp.Reply | None = conflict
+        if conflict is None or not conflict.items or read_keys - {i.key for i in conflict.items}:
+            value_keys = read_keys & _union([job.value_keys for job in jobs])
+            # Some key must be read in any case, for the time of the cluster.
+            named = (*value_keys, *(read_keys - value_keys)) or (min(keys, default=b"-"),)
+            stored = await self._submit(vtp.Read(named), value_count=len(value_keys))
+        assert isinstance(stored, vtp.Items | vtp.AtomicResult)
+        items = [item for item in stored.items if item.key in read_keys]
+        size = sum([len(item.value or b"") for item in items]) + ENTRY_BYTES * len(keys)
         # What is only overwritten counts as absent, and gets no guard.
-        unread = [vtp.Item(key, None, 0, 0) for key in keys - read_keys]
-        excerpt = Excerpt([*unread, *stored.items], stored.now_ms, limits.value_bytes_max)
-        replies = await _evaluate(jobs, excerpt)
-        conflict = await _commit(jobs, excerpt, limits)
-        if conflict is None:
-            break
-        if clock() >= deadline:
-            raise _FailedError(_contended(limits))
-        # The conflict brings the present items. Using them saves a round trip, and so gives a
-        # node that has lost a lead over the one that has won and must read first.
-        if read_keys <= {item.key for item in conflict.items}:
-            stored = vtp.Items(conflict.now_ms, conflict.items)
+        items += [vtp.Item(key, None, 0, 0) for key in keys - read_keys]
+        await self._turn.end_if_over()
+        return Excerpt(items, stored.now_ms, limits.value_bytes_max), size
+
+    async def _drop_abandoned(self, replies: list[list[Value] | None]) -> bool:
+        """Answer jobs that would take effect without one of their scripts; return whether any."""
+        has_dropped = False
+        for pending, values in zip(self._jobs, replies, strict=True):
+            job = pending.job
+            is_partial = job.has_script and values and (job.is_exec or len(values) > 1)
+            if is_partial and any(value is ABANDONED for value in values or ()):
+                await self._turn.work_through(pending.fail(ABANDONED))
+                has_dropped = True
+        return has_dropped
+
+    async def _commit(
+        self, excerpt: Excerpt, parts: list[vtp.AtomicPart]
+    ) -> Sequence[vtp.Reply] | None:
+        """Make the writes real. Return the results of `parts`, or None for another attempt."""
+        await self._turn.end_if_over()
+        writes = excerpt.writes(self._limits.keys_max)
+        if not writes and not parts:
+            return ()
+        atomic = vtp.Atomic(excerpt.guards(), (*parts, *writes))
+        size = sum(len(guard.key) for guard in atomic.guards) + sum(map(_size_of, writes))
+        _check(atomic, size + (self._jobs[0].job.size_bytes if parts else 0), self._limits)
+        await self._turn.end_if_over()
+        try:
+            reply = await self._submit(atomic)
+        except FailedError as failure:
+            if not parts or failure.reply.code not in _OF_INCR:
+                raise
+            self._has_incr_failed = True
         else:
-            stored = await _read(jobs, keys, read_keys, limits)
-    for job, values in zip(jobs, replies, strict=True):
-        job.succeed(values)
-
-
-async def _read(
-    jobs: Sequence[Pending], keys: set[bytes], read_keys: set[bytes], limits: Limits
-) -> vtp.Items:
-    if len(read_keys) > limits.keys_max:
-        raise _FailedError(
-            over_quota(
-                f"the request reads {len(read_keys)} keys, and may read {limits.keys_max}; "
-                "send less, or raise --max-keys-per-batch"
-            )
-        )
-    # Some key must be read in any case, for the time of the cluster.
-    reply = await _submit(jobs, vtp.Read(tuple(read_keys) or (min(keys, default=b"-"),)))
-    assert isinstance(reply, vtp.Items)
-    return reply if keys else vtp.Items(reply.now_ms, ())
-
-
-async def _evaluate(jobs: Sequence[Pending], excerpt: Excerpt) -> list[list[Value] | None]:
-    """Return the replies to the steps of each job; None where a watched key has changed."""
-    replies: list[list[Value] | None] = []
-    # Consecutive jobs that are one script each go to their runner together.
-    scripts: list[tuple[Client, Script, list[Value]]] = []
-    for job in jobs:
-        if scripts and job.watched:
-            await _run_scripts(scripts, excerpt)
-        if not all(map(excerpt.holds, job.watched)):
-            replies.append(None)
-            continue
-        values: list[Value] = []
-        replies.append(values)
-        if not job.is_exec and isinstance(job.steps[0], Script):
-            scripts.append((job.client, job.steps[0], values))
-            continue
-        if scripts:
-            await _run_scripts(scripts, excerpt)
-        await _evaluate_steps(job, excerpt, values)
-    if scripts:
-        await _run_scripts(scripts, excerpt)
-    return replies
-
-
-async def _evaluate_steps(job: Pending, excerpt: Excerpt, values: list[Value]) -> None:
-    """Add the reply of each step. Checking their size only at the end could take gigabytes."""
-    size = 0
-    for step in job.steps:
-        if isinstance(step, Script):
-            await _run_scripts([(job.client, step, values)], excerpt)
-        else:
-            values.append(excerpt.call(step.arguments) if isinstance(step, Call) else step.value)
-        size += reply_bytes(values[-1:])
-        if size > REPLY_BYTES_MAX:
-            why = f"the reply would have more than {REPLY_BYTES_MAX} bytes; ask for less"
-            raise _FailedError(over_quota(why))
-
-
-async def _run_scripts(scripts: list[tuple[Client, Script, list[Value]]], excerpt: Excerpt) -> None:
-    """Run scripts, add the reply of each to its list, and empty `scripts`."""
-    runner = scripts[0][1].runner
-    results = await runner.run(excerpt, [(client, script) for client, script, _ in scripts])
-    for (_, _, values), result in zip(scripts, results, strict=True):
-        values.append(result)
-    scripts.clear()
-
-
-async def _commit(
-    jobs: Sequence[Pending], excerpt: Excerpt, limits: Limits
-) -> vtp.AtomicResult | None:
-    """Make the writes real, if there are any. Return the result only of a conflict."""
-    writes = excerpt.writes(limits.keys_max)
-    if not writes:
+            assert isinstance(reply, vtp.AtomicResult)
+            if reply.succeeded:
+                return reply.results
+            self._conflict = reply
+        now = asyncio.get_running_loop().time()
+        self._deadline = self._deadline or now + self._limits.timeout_seconds
+        if now >= self._deadline:
+            raise FailedError(_contended(self._limits))
         return None
-    atomic = vtp.Atomic(excerpt.guards(), writes)
-    excess = _excess(atomic, limits)
-    if excess is not None:
-        raise _FailedError(over_quota(excess))
-    reply = await _submit(jobs, atomic)
-    assert isinstance(reply, vtp.AtomicResult)
-    return None if reply.succeeded else reply
 
-
-def _excess(atomic: vtp.Atomic, limits: Limits) -> str | None:
-    if len(atomic.guards) > vtp.GUARDS_MAX:
-        return (
-            f"the request reads {len(atomic.guards)} keys, and one that writes may read "
-            f"{vtp.GUARDS_MAX}; send less"
+    async def _submit(self, command: vtp.Read | vtp.Atomic, value_count: int = 0) -> vtp.Reply:
+        future: asyncio.Future[vtp.Reply] = asyncio.get_running_loop().create_future()
+        bytes_max = self._returned_bytes_max
+        if isinstance(command, vtp.Atomic):
+            bytes_max += _RESULT_BYTES * len(command.commands)
+        self._jobs[0].client.submit(
+            command, partial(_resolve, future), value_count=value_count, reply_bytes_max=bytes_max
         )
+        reply = await future
+        self._turn.begin()
+        if not isinstance(reply, ErrorReply):
+            return reply
+        # Quotas share this code. Those are refused a few times more, and then reported.
+        may_fit = reply.code in _TOO_LARGE and self._returned_bytes_max < _RETURNED_BYTES_MAX
+        if may_fit and (isinstance(command, vtp.Read) or any(map(_returns_data, command.commands))):
+            self._returned_bytes_max *= _RETURNED_BYTES_FACTOR
+            raise AllowanceError
+        raise FailedError(reply)
+
+
+def _resolve(future: asyncio.Future[vtp.Reply], reply: vtp.Reply) -> None:
+    if not future.done():
+        future.set_result(reply)
+
+
+def _returns_data(part: vtp.AtomicPart) -> bool:
+    if isinstance(part, vtp.Set):
+        return part.return_previous
+    return isinstance(part, vtp.Get | vtp.MGet | vtp.GetDel | vtp.GetEx)
+
+
+def _union(sets: list[set[bytes]]) -> set[bytes]:
+    return sets[0] if len(sets) == 1 else set().union(*sets)
+
+
+def _fill_in(
+    values: list[Value], parts: dict[int, DirectPart], results: Sequence[vtp.Reply]
+) -> Iterator[None]:
+    for (index, (_, shape)), result in zip(parts.items(), results, strict=False):
+        values[index] = shape(result)
+        yield
+
+
+def _check(atomic: vtp.Atomic, size_bytes: int, limits: Limits) -> None:
+    """Raise FailedError if the server would refuse an ATOMIC, in terms of the client's request."""
+    if len(atomic.guards) > vtp.GUARDS_MAX:
+        why = (
+            f"the request depends on {len(atomic.guards)} keys through WATCH, scripts or commands "
+            f"such as APPEND, and one that writes may depend on {vtp.GUARDS_MAX}; send less, or "
+            "use a pipeline without MULTI"
+        )
+        raise FailedError(over_quota(why))
     if len(atomic.commands) > limits.commands_max:
-        return (
+        why = (
             f"the request needs {len(atomic.commands)} writes, one for each expiry, and may have "
             f"{limits.commands_max}; send less, or raise --max-transaction-queue-len"
         )
-    size = sum(len(guard.key) for guard in atomic.guards) + sum(map(_size_of, atomic.commands))
-    if size > WRITTEN_BYTES_MAX:
-        return f"the request writes {size} bytes, and may write {WRITTEN_BYTES_MAX}; send less"
-    return None
+        raise FailedError(over_quota(why))
+    if size_bytes > _evaluation.WRITTEN_BYTES_MAX:
+        raise FailedError(too_much_written(size_bytes))
 
 
 def _size_of(part: vtp.AtomicPart) -> int:
@@ -291,16 +317,6 @@ def _size_of(part: vtp.AtomicPart) -> int:
         return sum(len(key) + 8 for key in part.keys)
     assert isinstance(part, vtp.ExpireMs | vtp.Persist)
     return len(part.key) + 16
-
-
-async def _submit(jobs: Sequence[Pending], command: vtp.Read | vtp.Atomic) -> vtp.Reply:
-    future: asyncio.Future[vtp.Reply] = asyncio.get_running_loop().create_future()
-    client = next((job.client for job in jobs if job.client.is_connected), jobs[0].client)
-    client.submit(command, lambda reply: None if future.done() else future.set_result(reply))
-    reply = await future
-    if isinstance(reply, ErrorReply):
-        raise _FailedError(reply)
-    return reply
 
 
 def _contended(limits: Limits) -> ErrorReply:

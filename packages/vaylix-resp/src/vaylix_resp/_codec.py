@@ -1,6 +1,7 @@
 """One connection of a Redis client without I/O, and what all connections share.
 
 Decoding stops at a `Pause`, since its command may change how the next ones are read and answered.
+Only commands that join the same `Pipeline` are decoded ahead.
 
 The server can serve other clients only between two calls. So a call ends after a bounded number of
 messages and arguments, and after an `Answer`, whose cost does not follow from its input.
@@ -20,7 +21,7 @@ from vaylix_resp._router import Router
 from vaylix_resp._runs import Receiver, new_decoder
 from vaylix_resp._scripts.runner import Scripts
 from vaylix_resp._service import JobService
-from vaylix_resp._sizes import arguments_max
+from vaylix_resp._sizes import arguments_max, payload_bytes
 from vaylix_resp._values import Error, encode, error_of
 from vaylix_server.wire_protocols import Answer, Pause
 
@@ -45,7 +46,7 @@ class RespService:
     def __init__(self, context: ServiceContext) -> None:
         self.settings = context.settings
         self.status = context.status
-        self.jobs = JobService(Limits.of(context.settings), context.warn)
+        self.jobs = JobService(Limits.of(context.settings), context.budget, context.warn)
         self.scripts = Scripts(context.warn, is_enabled=context.options["scripts"] == "on")
 
     async def start(self) -> None:
@@ -70,6 +71,9 @@ class RespCodec(Receiver):
         self._connection = connection = Connection(client, service.settings, service.status)
         self._router = Router(connection, outstanding, service.jobs, service.scripts)
         self._decoder = new_decoder(outstanding, self._payload_bytes_max)
+        # The command behind a `Pause`, if it was decoded to see whether it joins the pipeline.
+        self._next_command: list[bytes] | None = None
+        self._next_bytes = 0
         self._is_paused = False
         self._has_input_ended = False
         self._is_closed = False
@@ -77,7 +81,9 @@ class RespCodec(Receiver):
     @property
     def buffered_bytes(self) -> int:
         """See `Codec`."""
-        return self._parser.buffered_bytes
+        router = self._router
+        held_bytes = router.transaction.queued_bytes + router.pipeline.memory_bytes
+        return self._parser.buffered_bytes + self._next_bytes + held_bytes
 
     def limit_input(self, frame_bytes_max: int) -> None:
         """See `Codec`."""
@@ -137,6 +143,10 @@ class RespCodec(Receiver):
         """Add events until one must be the last; return whether more input is needed."""
         parser, decoder = self._parser, self._usable_decoder()
         parser.steps_left = STEPS_PER_CALL_MAX
+        if (arguments := self._next_command) is not None:
+            self._next_command, self._next_bytes = None, 0
+            if self._ends_call(arguments, events):
+                return False
         for _ in range(MESSAGES_PER_CALL_MAX):
             if decoder is not None and self._usable_decoder() is not None:
                 run = decoder.take(parser.data, parser.offset) if parser.is_at_command() else None
@@ -147,12 +157,27 @@ class RespCodec(Receiver):
             arguments = parser.next_command()
             if arguments is None:
                 return parser.steps_left > 0
-            if not arguments:
-                continue
-            events += self._events_of(arguments)
-            if self.one_at_a_time or self._has_stopped() or isinstance(events[-1], Answer):
+            if arguments and self._ends_call(arguments, events):
                 break
         return False
+
+    def _ends_call(self, arguments: list[bytes], events: list[CodecEvent]) -> bool:
+        """Add the events of a command; return whether they must be the last."""
+        events += self._events_of(arguments)
+        if self._is_paused:
+            self._fill_pipeline()
+        return self.one_at_a_time or self._has_stopped() or isinstance(events[-1], Answer)
+
+    def _fill_pipeline(self) -> None:
+        """Let the commands that have arrived behind an evaluated one share its `Pause`."""
+        parser, router = self._parser, self._router
+        while parser.buffered_bytes and router.pipeline.is_open:
+            arguments = parser.next_command()
+            if arguments is None:
+                return
+            if arguments and not router.join(arguments):
+                self._next_command, self._next_bytes = arguments, payload_bytes(arguments)
+                return
 
     def _has_stopped(self) -> bool:
         return self._is_paused or self._is_closed
@@ -182,7 +207,7 @@ class RespCodec(Receiver):
 
     def _resume(self, resume: Resume, events: Sequence[CodecEvent]) -> None:
         events = self._noted(events)
-        has_input = self._has_input_ended or self._parser.buffered_bytes > 0
+        has_input = self._has_input_ended or self._parser.buffered_bytes + self._next_bytes > 0
         self.has_more = has_input and not self._is_paused
         if not has_input:
             self._parser.release()
@@ -196,4 +221,5 @@ class RespCodec(Receiver):
 
     def _close(self) -> None:
         self._is_closed = True
+        self._next_command, self._next_bytes = None, 0
         self._parser = Parser(0)

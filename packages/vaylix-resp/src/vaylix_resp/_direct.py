@@ -16,6 +16,7 @@ from vaylix_resp._values import OK, Value, error_of
 # Turns a reply that is no error into Redis's.
 Shape: TypeAlias = Callable[[vtp.Reply], Value]
 Direct: TypeAlias = tuple[vtp.Command, Shape]
+DirectPart: TypeAlias = tuple[vtp.AtomicPart, Shape]
 
 # With these digits no expiry overflows, in seconds or in milliseconds, nor does a negated delta.
 _TIME: Final = re.compile(rb"[1-9][0-9]{0,14}")
@@ -34,6 +35,14 @@ def direct(arguments: list[bytes]) -> Direct | None:
     if not operands_min <= len(arguments) - 1 <= operands_max:
         return None
     return translate(*arguments[1:])
+
+
+def direct_part(arguments: list[bytes]) -> DirectPart | None:
+    """Do the same for a command within an ATOMIC."""
+    command, shape = direct(arguments) or (None, plain)
+    if isinstance(command, vtp.Atomic):
+        return None if command.guards else (command.commands[0], shape)
+    return (command, shape) if isinstance(command, vtp.AtomicPart) else None
 
 
 def value_of(reply: vtp.Reply, shape: Shape) -> Value:

@@ -6,24 +6,19 @@ from functools import partial
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 import vaylix_protocol as vtp
-from vaylix_resp._batch import audited
 from vaylix_resp._commands import find_command
 from vaylix_resp._databases import with_stored_keys
 from vaylix_resp._direct import direct
-from vaylix_resp._jobs import Call, Command, Fixed
+from vaylix_resp._jobs import Call, Fixed
 from vaylix_resp._keyless import (
     find_keyless,
     known_name,
     unknown_command,
 )
+from vaylix_resp._pending import audited
+from vaylix_resp._pipeline import Pipeline
 from vaylix_resp._scripts.requests import SCRIPT_COMMANDS, script_step
-from vaylix_resp._sizes import (
-    arguments_max,
-    check_argument_count,
-    explained,
-    payload_bytes,
-    too_large,
-)
+from vaylix_resp._sizes import arguments_max, check_argument_count, payload_bytes, too_large
 from vaylix_resp._transaction import Transaction
 from vaylix_resp._values import OK, Error, encode, error_of
 from vaylix_server.wire_protocols import Answer, Pause
@@ -42,6 +37,8 @@ if TYPE_CHECKING:
 
 Resume: TypeAlias = "Callable[[Sequence[CodecEvent]], None]"
 
+# A longer command is not worth preparing twice, which happens if it does not fit.
+_JOINING_WORDS_MAX: Final = 256
 _NOT_LOGGED_IN: Final = vtp.error_reply(vtp.ErrorCode.AUTH_REQUIRED)
 
 
@@ -54,10 +51,11 @@ class Router:
         self._connection = connection
         self._client = connection.client
         self._outstanding = outstanding
-        self._jobs = jobs
         self._arguments_max = arguments_max(connection.settings)
+        self._size_max = connection.settings.max_request_payload_bytes
+        self.pipeline = Pipeline(connection, jobs)
         self._step_of = partial(_step_of, connection, scripts)
-        self.transaction = Transaction(connection.client, jobs, self._step_of)
+        self.transaction = Transaction(connection, jobs, self._step_of)
         # A SELECT within MULTI acts as it is queued, and is undone unless EXEC runs.
         self._database_at_multi = 0
 
@@ -72,11 +70,26 @@ class Router:
             self._client.record(known_name(name), audited(error))
             return [self._answer(error)]
 
+    def join(self, arguments: list[bytes]) -> bool:
+        """Add a command to the open pipeline. If that returns False, `route` it after the `Pause`.
+
+        Only evaluated commands and scripts join. `route` words all errors.
+        """
+        if len(arguments) > _JOINING_WORDS_MAX or payload_bytes(arguments) > self._size_max:
+            return False
+        try:
+            arguments = with_stored_keys(self._connection.database, arguments)
+            command = find_command(arguments)
+            if command is not None:
+                return direct(arguments) is None and self.pipeline.add(Call(command, arguments))
+            name = arguments[0].upper()
+            is_eval = name in SCRIPT_COMMANDS and name != b"SCRIPT"
+            return is_eval and self.pipeline.add(self._step_of(arguments))
+        except Error:
+            return False
+
     def _route(self, name: bytes, arguments: list[bytes]) -> list[CodecEvent]:
-        size, size_max = (
-            payload_bytes(arguments),
-            self._connection.settings.max_request_payload_bytes,
-        )
+        size, size_max = payload_bytes(arguments), self._size_max
         if size > size_max:
             raise error_of(too_large("bytes in a command", size, size_max, "request-payload-bytes"))
         if not self.transaction.is_open and (found := direct(arguments)) is not None:
@@ -90,13 +103,13 @@ class Router:
             _check_without_login(arguments)
         if self.transaction.takes(name):
             outcome = self._in_transaction(arguments)
-            return [self._later(arguments, outcome) if callable(outcome) else self._answer(outcome)]
+            return [self._later(outcome) if callable(outcome) else self._answer(outcome)]
         keyless = find_keyless(arguments)
         if keyless is not None and name not in SCRIPT_COMMANDS:
             return self._route_keyless(keyless, arguments)
         command = find_command(arguments)
         step = self._step_of(arguments) if command is None else Call(command, arguments)
-        return [self._later(arguments, partial(self._jobs.submit, self._client, Command(step)))]
+        return [self.pipeline.begin(step)]
 
     def _in_transaction(self, arguments: list[bytes]) -> Value | Deferred:
         connection, was_open = self._connection, self.transaction.is_open
@@ -149,12 +162,8 @@ class Router:
         outstanding.version = self._connection.version
         resume([self._answer(value)])
 
-    def _later(self, arguments: list[bytes], deferred: Deferred) -> Pause:
-        def begin(resume: Resume) -> None:
-            settings = self._connection.settings
-            deferred(lambda value: resume([self._answer(explained(value, arguments, settings))]))
-
-        return Pause(begin)
+    def _later(self, deferred: Deferred) -> Pause:
+        return Pause(lambda resume: deferred(lambda value: resume([self._answer(value)])))
 
     def _answer(self, value: Value) -> Answer:
         return Answer(encode(value, self._connection.version))

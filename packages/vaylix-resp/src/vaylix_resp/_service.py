@@ -6,7 +6,9 @@ that wait meanwhile form the next batch, and a hot key pays one sync for all of 
 - A batch has jobs of one user, and takes no more once its READ begins.
 - A job that waits for one key does not hold its others, so that a slow batch delays only jobs for
   its own keys. If it has to wait a second time it holds them all, and so it cannot starve.
-- A job that cannot write waits for no other.
+- A job that cannot write waits for no other, nor does a transaction that needs no guard.
+
+The memory of a waiting job counts as a buffer of its connection, which the server bounds.
 """
 
 from __future__ import annotations
@@ -14,22 +16,23 @@ from __future__ import annotations
 import asyncio
 from typing import TYPE_CHECKING
 
-from vaylix_protocol import GUARDS_MAX, ErrorCode, ErrorReply, error_reply
-from vaylix_resp._batch import Pending, carry_out
+from vaylix_protocol import GUARDS_MAX, ErrorCode, error_reply
+from vaylix_resp._batch import carry_out
+from vaylix_resp._jobs import ABANDONED, Fixed, Job
+from vaylix_resp._pending import Pending, allows_all
+from vaylix_resp._values import error_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from vaylix_resp._batch import Limits
-    from vaylix_resp._jobs import Job
     from vaylix_resp._values import Value
-    from vaylix_server.wire_protocols import Client
+    from vaylix_server.wire_protocols import Client, MemoryBudget
 
-# A connection has one job at a time, but may close before the answer. Not Final: tests lower them.
-JOBS_MAX = 65_536
-WAITING_BYTES_MAX = 256 * 1024 * 1024
-# How many steps share a batch, which is evaluated without a pause.
+# Not Final: tests lower these. How many steps share a batch, which a conflict repeats as a whole.
 BATCH_STEPS_MAX = 512
+# Waiting jobs of closed connections are dropped whenever all jobs have grown by this much.
+SWEEP_BYTES = 8 * 1024 * 1024
 
 
 class _Batch:
@@ -45,53 +48,59 @@ class _Batch:
         # Jobs that get a batch when this one has ended.
         self.waiting: list[Pending] = []
 
-    def accepts(self, job: Pending, keys_max: int) -> bool:
+    def accepts(self, pending: Pending, keys_max: int) -> bool:
         return (
             not self.has_begun
-            and job.username == self.username
-            and self.step_count + len(job.steps) <= BATCH_STEPS_MAX
-            and len(self.keys) + len(job.keys - self.keys) <= keys_max
+            and pending.username == self.username
+            and self.step_count + len(pending.job.steps) <= BATCH_STEPS_MAX
+            and len(self.keys) + len(pending.job.keys - self.keys) <= keys_max
         )
 
-    def add(self, job: Pending) -> None:
-        self.jobs.append(job)
-        self.keys |= job.keys
-        self.step_count += len(job.steps)
+    def add(self, pending: Pending) -> None:
+        self.jobs.append(pending)
+        self.keys |= pending.job.keys
+        self.step_count += len(pending.job.steps)
 
 
 class JobService:
     """Carries out the jobs of all connections. For the event loop only."""
 
-    def __init__(self, limits: Limits, warn: Callable[[str], None]) -> None:
+    def __init__(self, limits: Limits, budget: MemoryBudget, warn: Callable[[str], None]) -> None:
         self.limits = limits
+        self._budget = budget
         self._warn = warn
-        self._keys_max = min(limits.keys_max, GUARDS_MAX)
+        # How many keys jobs may name together, or a connection may watch.
+        self.shared_keys_max = min(limits.keys_max, GUARDS_MAX)
         # The newest batch that names each key, until it ends.
         self._holders: dict[bytes, _Batch] = {}
         self._tasks: set[asyncio.Task[None]] = set()
-        self._job_count = 0
-        self._job_bytes = 0
+        # The memory of each job whose batch has not ended; their sum; its low since a sweep.
+        self._sizes: dict[Pending, int] = {}
+        self._job_bytes = self._swept_bytes = 0
         self._is_stopped = False
 
-    def submit(self, client: Client, job: Job, done: Callable[[Value], None]) -> None:
-        """Authorize, carry out and audit a job; `done` gets its reply, at once or later."""
+    def submit(self, client: Client, job: Job, done: Callable[[list[Value]], None]) -> None:
+        """Authorize, carry out and audit a job; `done` is as for `Pending`, at once or later.
+
+        The steps of a transaction were authorized when they were queued.
+        """
         pending = Pending(client, job, done)
-        if not pending.authorize():
-            return
-        if self._job_count >= JOBS_MAX or self._job_bytes + pending.size_bytes > WAITING_BYTES_MAX:
-            code = ErrorCode.RATE_LIMITED
-            why = (
-                "too many transactions and scripts are waiting, and nothing was applied; try again"
-            )
-            pending.fail(ErrorReply(code.code, code.title, why))
-            return
-        self._job_count += 1
-        self._job_bytes += pending.size_bytes
-        if pending.may_write:
+        if not job.is_exec:
+            if len(job.steps) == 1 or not allows_all(client, job.keys, may_write=job.may_write):
+                _exhaust(pending.authorize())
+                job = pending.job
+            if not job.keys and not job.has_script:
+                _exhaust(pending.succeed([s.value for s in job.steps if isinstance(s, Fixed)]))
+                return
+        self._sizes[pending] = size_bytes = job.memory_bytes
+        self._job_bytes += size_bytes
+        if self._job_bytes > self._swept_bytes + SWEEP_BYTES:
+            self._sweep()
+        if job.may_write and not job.is_direct:
             self._place(pending, has_waited=False)
         else:
             batch = _Batch(pending.username)
-            batch.add(pending)
+            batch.jobs.append(pending)
             self._begin(batch)
 
     async def stop(self) -> None:
@@ -101,21 +110,31 @@ class JobService:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
-    def _place(self, job: Pending, *, has_waited: bool) -> None:
-        holders = {self._holders[key] for key in job.keys if key in self._holders}
+    def _sweep(self) -> None:
+        """Free the waiting jobs whose connections have closed, and so account for them no more."""
+        for pending in list(self._sizes):
+            if not pending.has_begun and not pending.client.is_connected:
+                self._job_bytes -= self._sizes.pop(pending)
+                _exhaust(pending.fail(ABANDONED))
+                pending.job = Job()
+        self._swept_bytes = self._job_bytes
+
+    def _place(self, pending: Pending, *, has_waited: bool) -> None:
+        keys = pending.job.keys
+        holders = set(map(self._holders.__getitem__, self._holders.keys() & keys))
         batch = next(iter(holders), None)
-        if batch is None or len(holders) > 1 or not batch.accepts(job, self._keys_max):
+        if batch is None or len(holders) > 1 or not batch.accepts(pending, self.shared_keys_max):
             if batch is not None and not has_waited:
-                batch.waiting.append(job)
+                batch.waiting.append(pending)
                 return
-            batch = _Batch(job.username)
+            batch = _Batch(pending.username)
             batch.earlier_count = len(holders)
             for holder in holders:
                 holder.later.append(batch)
             if not holders:
                 self._begin(batch)
-        batch.add(job)
-        self._holders.update(dict.fromkeys(job.keys, batch))
+        batch.add(pending)
+        self._holders.update(dict.fromkeys(keys, batch))
 
     def _begin(self, batch: _Batch) -> None:
         """Begin in the loop's next turn; jobs that arrive in this one may still join."""
@@ -127,19 +146,19 @@ class JobService:
     async def _run(self, batch: _Batch) -> None:
         batch.has_begun = True
         try:
-            await carry_out(batch.jobs, self.limits)
+            await carry_out(batch.jobs, self.limits, self._budget)
         except Exception as error:  # noqa: BLE001 - a defect must not leave clients unanswered.
             # Without its text, which may quote keys and values.
             self._warn(f"a transaction or script failed with {type(error).__name__}")
-            for job in batch.jobs:
-                if not job.is_answered:
-                    job.fail(error_reply(ErrorCode.ENGINE_UNAVAILABLE))
+            for pending in batch.jobs:
+                if not pending.is_answered:
+                    _exhaust(pending.fail(error_of(error_reply(ErrorCode.ENGINE_UNAVAILABLE))))
         finally:
             self._end(batch)
 
     def _end(self, batch: _Batch) -> None:
-        self._job_count -= len(batch.jobs)
-        self._job_bytes -= sum(job.size_bytes for job in batch.jobs)
+        self._job_bytes -= sum([self._sizes.pop(pending, 0) for pending in batch.jobs])
+        self._swept_bytes = min(self._swept_bytes, self._job_bytes)
         for key in batch.keys:
             if self._holders.get(key) is batch:
                 del self._holders[key]
@@ -148,5 +167,11 @@ class JobService:
             if not later.earlier_count:
                 self._begin(later)
         # By user, so that alternating users do not get a batch for each job.
-        for job in sorted(batch.waiting, key=lambda job: job.username or ""):
-            self._place(job, has_waited=True)
+        for pending in sorted(batch.waiting, key=lambda pending: pending.username or ""):
+            if not pending.is_answered:
+                self._place(pending, has_waited=True)
+
+
+def _exhaust(work: Iterator[None]) -> None:
+    for _ in work:
+        pass

@@ -38,11 +38,15 @@ def payload_bytes(arguments: Sequence[bytes]) -> int:
     return sum(map(len, arguments)) + 6 * len(arguments)
 
 
+def over_quota(message: str) -> ErrorReply:
+    """Return the refusal of something that is too large."""
+    return ErrorReply(ErrorCode.QUOTA_EXCEEDED.code, ErrorCode.QUOTA_EXCEEDED.title, message)
+
+
 def too_large(what: str, count: int, limit: int, flag: str) -> ErrorReply:
     """Return the refusal of `count` of `what`, which exceed the `limit` that `--max-FLAG` sets."""
-    code = ErrorCode.QUOTA_EXCEEDED
     why = f"{count} {what} exceed the limit of {limit}; send less, or raise --max-{flag}"
-    return ErrorReply(code.code, code.title, why)
+    return over_quota(why)
 
 
 def explained(value: Value, arguments: Sequence[bytes], settings: Settings) -> Value:

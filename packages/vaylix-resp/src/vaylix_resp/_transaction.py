@@ -11,18 +11,19 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply
-from vaylix_resp._batch import audited, over_quota
 from vaylix_resp._commands import find_command
-from vaylix_resp._jobs import Call, Exec, Fixed, refusal_of, size_of
+from vaylix_resp._jobs import Call, Fixed, Job, size_of
+from vaylix_resp._pending import audited, refusal_of
+from vaylix_resp._sizes import explained, over_quota
 from vaylix_resp._values import OK, QUEUED, Error, error_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from vaylix_resp._jobs import Step
+    from vaylix_resp._keyless import Connection
     from vaylix_resp._service import JobService
     from vaylix_resp._values import Value
-    from vaylix_server.wire_protocols import Client
 
 # Passes a reply to the function that it gets, at once or later.
 Deferred: TypeAlias = "Callable[[Callable[[Value], None]], None]"
@@ -32,8 +33,8 @@ TRANSACTION_COMMANDS: Final = {b"MULTI": 1, b"EXEC": 1, b"DISCARD": 1, b"WATCH":
 # Not Final: a test lowers it.
 QUEUED_BYTES_MAX = 15 * 1024 * 1024
 
-# The objects of a step or of a watched key.
-_ENTRY_BYTES: Final = 400
+# An ATOMIC names no more.
+_KEYS_MAX: Final = 65_535
 # These act at once, also within MULTI.
 _NEVER_QUEUED: Final = frozenset((b"QUIT", b"RESET"))
 _ON_ALL_KEYS: Final = frozenset((b"KEYS", b"SCAN", b"DBSIZE", b"FLUSHDB", b"FLUSHALL"))
@@ -47,25 +48,24 @@ class Transaction:
     """
 
     def __init__(
-        self, client: Client, service: JobService, step_of: Callable[[list[bytes]], Step]
+        self, connection: Connection, service: JobService, step_of: Callable[[list[bytes]], Step]
     ) -> None:
-        self._client = client
+        self._client = connection.client
+        self._settings = connection.settings
         self._service = service
         self._step_of = step_of
         # Whether MULTI has begun a transaction.
         self.is_open = False
-        self._steps: list[Step] = []
-        self._queued_bytes = 0
-        self._is_aborted = False
-        self._watched: dict[bytes, vtp.RevisionGuard] = {}
-        self._watched_bytes = 0
-        self._has_watch_failed = False
+        self._job = Job(is_exec=True)
+        self._is_aborted = self._has_watch_failed = False
+        # Of the job between EXEC and its reply.
+        self._running_bytes = 0
 
     @property
     def queued_bytes(self) -> int:
-        """About how much memory the queue and the watched keys take."""
-        entries = len(self._steps) + len(self._watched)
-        return self._queued_bytes + self._watched_bytes + _ENTRY_BYTES * entries
+        """About how much memory the queue and the watched keys take, until EXEC is answered."""
+        job = self._job
+        return job.memory_bytes if job.steps or job.watched else self._running_bytes
 
     def takes(self, name: bytes) -> bool:
         """Return whether a command, by its name in upper case, is one for `handle` now."""
@@ -92,7 +92,7 @@ class Transaction:
     def reset(self) -> None:
         """Discard the transaction, and watch nothing."""
         self.is_open = self._is_aborted = self._has_watch_failed = False
-        self._steps, self._queued_bytes, self._watched, self._watched_bytes = [], 0, {}, 0
+        self._job = Job(is_exec=True)
 
     def _handle(self, name: bytes, arguments: list[bytes]) -> Value | Deferred:
         arity = TRANSACTION_COMMANDS.get(name)
@@ -139,39 +139,46 @@ class Transaction:
         return lambda done: done(self._add(step, refusal_of(self._client, step)))
 
     def _add(self, step: Step, refusal: ErrorReply | None) -> Value:
-        size = size_of(step)
-        refusal = refusal or self._excess(size)
+        refusal = refusal or self._excess(step)
         if refusal is not None:
             self._is_aborted = True
             self._client.record(step.name, refusal)
-            return error_of(refusal)
+            error = error_of(refusal)
+            if isinstance(step, Call):
+                return explained(error, step.arguments, self._settings)
+            return error
         # Nothing of an aborted transaction will run.
         if not self._is_aborted:
-            self._steps.append(step)
-            self._queued_bytes += size
+            self._job.add(step)
         return QUEUED
 
-    def _excess(self, size: int) -> ErrorReply | None:
+    def _excess(self, step: Step) -> ErrorReply | None:
         # The setting counts MULTI, too.
         steps_max = self._service.limits.commands_max - 1
-        if len(self._steps) >= steps_max:
+        if len(self._job.steps) >= steps_max:
             return over_quota(
                 f"a transaction may have {steps_max} commands; send less, use a pipeline without "
                 "MULTI, or raise --max-transaction-queue-len"
             )
-        if self._queued_bytes + size > QUEUED_BYTES_MAX:
+        if self._job.size_bytes + size_of(step) > QUEUED_BYTES_MAX:
             return over_quota(f"a transaction may have {QUEUED_BYTES_MAX} bytes; send less")
+        if not isinstance(step, Fixed) and self._job.key_count + len(step.keys) > _KEYS_MAX:
+            return over_quota(f"a transaction may name {_KEYS_MAX} keys; send less")
         return None
 
     def _exec(self) -> Deferred:
-        job = Exec(self._steps, tuple(self._watched.values()))
-        is_aborted, has_watch_failed = self._is_aborted, self._has_watch_failed
+        job, is_aborted, has_watch_failed = self._job, self._is_aborted, self._has_watch_failed
         self.reset()
         if is_aborted:
             raise Error("EXECABORT Transaction discarded because of previous errors.")
         if has_watch_failed:
             raise Error("EXECABORT Transaction discarded because of: a WATCH has failed")
-        return partial(self._service.submit, self._client, job)
+        self._running_bytes = job.memory_bytes
+        return lambda done: self._service.submit(self._client, job, partial(self._finish, done))
+
+    def _finish(self, done: Callable[[Value], None], replies: list[Value]) -> None:
+        self._running_bytes = 0
+        done(replies[0])
 
     def _watch(self, keys: Sequence[bytes], done: Callable[[Value], None]) -> None:
         def answer(reply: vtp.Reply) -> None:
@@ -181,9 +188,7 @@ class Transaction:
                 return
             assert isinstance(reply, vtp.Items)
             for item in reply.items:
-                guard = vtp.RevisionGuard(item.key, item.revision, item.expires_at_ms)
-                self._watched.setdefault(item.key, guard)
-            self._watched_bytes = sum(map(len, self._watched))
+                self._job.watch(vtp.RevisionGuard(item.key, item.revision, item.expires_at_ms))
             self._has_watch_failed = had_failed
             self._client.record("WATCH")
             done(OK)
@@ -191,11 +196,11 @@ class Transaction:
         # A client that sends EXEC without waiting for this reply must not write unguarded.
         had_failed, self._has_watch_failed = self._has_watch_failed, True
         read = vtp.Read(tuple(dict.fromkeys(keys)))
-        keys_max = min(self._service.limits.keys_max, vtp.GUARDS_MAX)
-        if len(self._watched.keys() | read.keys) > keys_max:
+        keys_max = self._service.shared_keys_max
+        if len(self._job.watched.keys() | read.keys) > keys_max:
             remedy = "" if keys_max == vtp.GUARDS_MAX else ", or raise --max-keys-per-batch"
             answer(over_quota(f"a connection may watch {keys_max} keys; watch fewer{remedy}"))
         elif (refusal := self._client.refusal(read)) is not None:
             answer(refusal)
         else:
-            self._client.submit(read, answer)
+            self._client.submit(read, answer, value_count=0)

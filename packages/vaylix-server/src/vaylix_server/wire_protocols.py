@@ -154,7 +154,7 @@ class Client(Protocol):
 
     @property
     def is_connected(self) -> bool:
-        """Whether the connection is still open."""
+        """Whether the connection is open. In a long `Pause`, the end of its input closes it."""
 
     @property
     def accepts_runs(self) -> bool:
@@ -172,12 +172,27 @@ class Client(Protocol):
         The rate limit and a failing audit log count, too. Call it during a `Pause`.
         """
 
-    def submit(self, command: Read | Atomic, done: Callable[[Reply], None]) -> None:
+    def submit(
+        self,
+        command: Read | Atomic,
+        done: Callable[[Reply], None],
+        *,
+        value_count: int | None = None,
+        reply_bytes_max: int | None = None,
+    ) -> None:
         """Carry out a command as this user, linearizably; `done` is called later.
 
         Reads and guards need no grant, and nothing is audited: the service asks `refusal` and calls
         `record` for the commands that the client has sent. After an error whose outcome is
         unknown, such as SRV-035, a write may have happened. It works on a closed connection, too.
+
+        Only the first `value_count` items of a READ get their values; later ones have b"" if their
+        key exists. `reply_bytes_max` bounds the values of a READ, and the reply to an ATOMIC that
+        writes: beyond it the command gets SRV-013 and has changed nothing. A conflict whose items
+        exceed it has none, unless a command of the ATOMIC returns values.
+
+        An ATOMIC that follows a conflict within one `Pause` reserves its guarded keys: if it
+        conflicts too, other writes to them wait up to 100 ms for the next attempt.
         """
 
     def record(self, name: str, refusal: ErrorReply | None = None) -> None:

@@ -5,7 +5,7 @@ from vaylix_resp._commands._excerpt import Excerpt
 from vaylix_resp._commands._keys import DATABASE_COUNT, parse_database
 from vaylix_resp._commands._numbers import parse_integer
 from vaylix_resp._commands._strings import wrong_arity
-from vaylix_resp._commands._table import COMMANDS, DataCommand, check_keys, find_command
+from vaylix_resp._commands._table import COMMANDS, DataCommand, find_command
 
 __all__ = [
     "COMMANDS",
@@ -14,7 +14,6 @@ __all__ = [
     "Entries",
     "Entry",
     "Excerpt",
-    "check_keys",
     "find_command",
     "parse_database",
     "parse_integer",

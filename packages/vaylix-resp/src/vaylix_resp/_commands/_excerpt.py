@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING
 
 import vaylix_protocol as vtp
 from vaylix_resp._commands._entries import Entries, Entry
-from vaylix_resp._commands._table import find_command
 from vaylix_resp._values import Error
 
 if TYPE_CHECKING:
@@ -14,17 +13,6 @@ if TYPE_CHECKING:
 
     from vaylix_resp._commands._table import DataCommand
     from vaylix_resp._values import Value
-
-_QUOTED_BYTES_MAX: Final = 128
-
-
-class Savepoint(NamedTuple):
-    """What `Excerpt.roll_back` restores."""
-
-    current: dict[bytes, Entry | None]
-    replaced: set[bytes]
-    changed: set[bytes]
-    written_bytes: int
 
 
 class Excerpt:
@@ -48,21 +36,8 @@ class Excerpt:
         return self._entries.written_bytes
 
     def evaluate(self, command: DataCommand, arguments: Sequence[bytes]) -> Value:
-        """Do the same as `call` for valid arguments whose keys are in the excerpt."""
+        """Return the reply to a command on keys of the excerpt. An `Error` has changed nothing."""
         try:
-            return command.evaluate(self._entries, arguments)
-        except Error as error:
-            return error.with_traceback(None)
-
-    def call(self, arguments: Sequence[bytes]) -> Value:
-        """Return the reply to a command, name first. One that is an `Error` changed nothing."""
-        try:
-            command = find_command(arguments)
-            if command is None:
-                return Error(f"ERR unknown command '{_quoted(arguments[0])}'")
-            for key in command.keys(arguments):
-                if key not in self._stored:
-                    return Error(f"ERR key '{_quoted(key)}' was not declared; pass it in KEYS")
             return command.evaluate(self._entries, arguments)
         except Error as error:
             return error.with_traceback(None)
@@ -79,7 +54,7 @@ class Excerpt:
         return items
 
     def observe(self, keys: Iterable[bytes]) -> None:
-        """Guard keys on which a result depends although no `call` of this excerpt has read them."""
+        """Guard keys on which a result depends although no command has read them here."""
         for key in keys:
             self._entries.get(key)
 
@@ -92,21 +67,6 @@ class Excerpt:
             and item.revision == guard.revision
             and item.expires_at_ms == guard.expires_at_ms
         )
-
-    def savepoint(self) -> Savepoint:
-        """Return the present state, for one `roll_back`."""
-        entries = self._entries
-        return Savepoint(
-            entries.current.copy(),
-            entries.replaced.copy(),
-            entries.changed.copy(),
-            entries.written_bytes,
-        )
-
-    def roll_back(self, savepoint: Savepoint) -> None:
-        """Undo the writes since a savepoint. What was read stays guarded."""
-        entries = self._entries
-        entries.current, entries.replaced, entries.changed, entries.written_bytes = savepoint
 
     def guards(self) -> tuple[vtp.RevisionGuard, ...]:
         """Return a guard on revision and expiry of each stored entry that a command has read."""
@@ -142,7 +102,3 @@ class Excerpt:
             *[vtp.MSet(tuple(pairs[i : i + keys_max])) for i in range(0, len(pairs), keys_max)],
             *parts,
         )
-
-
-def _quoted(name: bytes) -> str:
-    return name[:_QUOTED_BYTES_MAX].decode(errors="replace")

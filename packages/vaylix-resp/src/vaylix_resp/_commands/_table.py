@@ -10,10 +10,9 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 import vaylix_protocol as vtp
 from vaylix_resp._commands import _keys as keys
 from vaylix_resp._commands import _strings as strings
-from vaylix_resp._values import Error
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Mapping, Sequence
+    from collections.abc import Callable, Mapping, Sequence
 
     from vaylix_resp._commands._entries import Entries
     from vaylix_resp._values import Value
@@ -84,15 +83,6 @@ def find_command(arguments: Sequence[bytes]) -> DataCommand | None:
     if command is None or len(arguments) == command.arity or 0 < -command.arity <= len(arguments):
         return command
     raise strings.wrong_arity(command.name)
-
-
-def check_keys(names: Iterable[bytes]) -> None:
-    """Raise `Error` for a key that is not UTF-8."""
-    try:
-        for name in names:
-            name.decode()
-    except UnicodeDecodeError:
-        raise Error("ERR keys must be UTF-8; encode binary keys, for example in base64") from None
 
 
 def _reads(arguments: Sequence[bytes]) -> tuple[vtp.Command, ...]:

@@ -10,7 +10,7 @@ the same, it is then submitted once more.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply
@@ -18,6 +18,9 @@ from vaylix_server.commands.actions import Read, Submit
 from vaylix_server.commands.translate import bounded, reply_bytes_max_of, reply_of
 from vaylix_server.write.not_executed import not_executed
 from vaylix_server.write.run import Run
+from vaylix_storage import CommandFailure, FailureCode
+from vaylix_storage import commands as log
+from vaylix_storage.operations import returns_data
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -29,12 +32,23 @@ if TYPE_CHECKING:
     from vaylix_server.state.machine import Outcome
     from vaylix_storage.commands import Command
 
-__all__ = ["Submission"]
+__all__ = ["Submission", "Terms"]
 
 # Each further attempt needs another change of users while the command is in flight.
 ATTEMPTS_MAX = 16
+# Of the reply to an ATOMIC: its head, and each result without a value.
+_RESULT_BYTES_MAX: Final = 24
 _USERS_KEEP_CHANGING: Final = not_executed("users or roles keep changing; try again")
 _UNCONFIRMED_READ: Final = not_executed("the read could not be confirmed in time; try again")
+
+
+class Terms(NamedTuple):
+    """How a command is carried out; see `Client.submit` and `write.reservations`."""
+
+    admitted_rights: Rights | None
+    value_count: int | None
+    reply_bytes_max: int | None
+    reservation_id: int
 
 
 class Submission:
@@ -45,14 +59,15 @@ class Submission:
         caller: Caller,
         dispatcher: Dispatcher,
         request: Request,
-        admitted_rights: Rights | None,
+        terms: Terms,
         done: Callable[[Reply], None],
     ) -> None:
         caller.refresh_rights()
         self._caller = caller
         self._dispatcher = dispatcher
         self._request = request
-        self._rights = caller.rights if admitted_rights is None else admitted_rights
+        self._terms = terms
+        self._rights = caller.rights if terms.admitted_rights is None else terms.admitted_rights
         self._done = done
         self._command: Command | None = None
         self._attempts = 0
@@ -75,7 +90,7 @@ class Submission:
             assert isinstance(action, ErrorReply)
             self._finish(action)
             return
-        self._command = command = action.command
+        self._command = command = _partial(action.command, self._terms)
         self._attempts += 1
         if isinstance(action, Read) and path.read_gate.is_open:
             keyspace = caller.services.keyspace
@@ -86,7 +101,9 @@ class Submission:
         if isinstance(action, Read):
             run.add_read(request.request_id, command)
         else:
-            write = bounded(command, reply_bytes_max_of(vtp.FRAME_BYTES_MAX))
+            bytes_max, asked = reply_bytes_max_of(vtp.FRAME_BYTES_MAX), self._terms.reply_bytes_max
+            write = bounded(command, bytes_max if asked is None else min(asked, bytes_max))
+            run.reservation_id = self._terms.reservation_id
             run.add_write(request.request_id, write, request.payload_bytes)
         path.submit(run)
 
@@ -105,7 +122,10 @@ class Submission:
 
     def _answer(self, outcome: Outcome) -> None:
         assert self._command is not None
-        if not isinstance(outcome, ErrorReply):
+        if isinstance(outcome, CommandFailure) and _is_large_conflict(self._command, outcome):
+            now_ms = self._caller.run_path.read_time_ms()
+            self._finish(vtp.AtomicResult(now_ms, False, 0, (), (), False))  # noqa: FBT003
+        elif not isinstance(outcome, ErrorReply):
             self._finish(reply_of(self._command, outcome))
         elif outcome.code != ErrorCode.PERMISSION_DENIED.code or not self._has_same_rights():
             self._finish(outcome)
@@ -116,3 +136,24 @@ class Submission:
 
     def _finish(self, reply: Reply) -> None:
         self._caller.services.loop.call_soon(self._done, reply)
+
+
+def _partial(command: Command, terms: Terms) -> Command:
+    """Return a READ with the bounds of the terms. It is alone in its run, and so stays here."""
+    count, bytes_max = terms.value_count, terms.reply_bytes_max
+    if not isinstance(command, log.Read) or (count is None and bytes_max is None):
+        return command
+    count = len(command.keys) if count is None else count
+    return log.PartialRead(
+        command.keys, count, vtp.FRAME_BYTES_MAX if bytes_max is None else bytes_max
+    )
+
+
+def _is_large_conflict(command: Command, failure: CommandFailure) -> bool:
+    """Return whether an ATOMIC has failed only since the items of its conflict are too large."""
+    if failure.code is not FailureCode.REPLY_TOO_LARGE or not isinstance(command, log.Atomic):
+        return False
+    success_bytes_max = _RESULT_BYTES_MAX * (1 + len(command.commands))
+    return success_bytes_max <= failure.reply_bytes_max and not any(
+        map(returns_data, command.commands)
+    )

@@ -232,7 +232,7 @@ class CheckedCodec:
             return
         resume = unused.pop()
         self._client.end_pause()
-        if self._client.is_connected:
+        if self._client.has_session:
             resume(self._checked(events))
 
 

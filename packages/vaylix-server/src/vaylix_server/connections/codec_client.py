@@ -7,13 +7,15 @@ that may be obsolete becomes SRV-037. See `commands.freshness` for the same rule
 
 from __future__ import annotations
 
+from secrets import randbits
 from time import monotonic
 from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorReply, InvalidPayload, Request, error_reply
+from vaylix_server.access.authenticator import Presence
 from vaylix_server.commands.dispatcher import Dispatcher
-from vaylix_server.commands.submission import Submission
+from vaylix_server.commands.submission import Submission, Terms
 from vaylix_server.connections.checked_requests import NO_ID, checked_command, checked_name
 from vaylix_server.connections.latency import Latency
 from vaylix_server.telemetry.event_log import trace_of
@@ -29,6 +31,9 @@ if TYPE_CHECKING:
 
 __all__ = ["CodecClient"]
 
+# A client that has closed its sending side may wait for its replies, or may have left. After a
+# `Pause` this long it counts as gone. Not Final: tests lower it.
+PATIENT_SECONDS = 0.5
 _UNCONFIRMED: Final = not_executed(
     "this node cannot confirm that its users are current; try again, or use another node"
 )
@@ -50,6 +55,8 @@ class CodecClient:
         self._admitted_rights: Rights | None = None
         # Why this node could not confirm, for the current `Pause`, that it is current.
         self._doubt: ErrorReply | None = None
+        # Not 0 while the last ATOMIC of the current `Pause` has conflicted.
+        self._reservation_id = 0
         self._is_confirming = False
         self._has_failed = False
 
@@ -73,6 +80,13 @@ class CodecClient:
     @property
     def is_connected(self) -> bool:
         """See `Client`."""
+        if self._paused_at is None or monotonic() - self._paused_at < PATIENT_SECONDS:
+            return self.has_session
+        return self.has_session and self._caller.presence() is Presence.CONNECTED
+
+    @property
+    def has_session(self) -> bool:
+        """Whether replies can still be sent."""
         return self._caller.number in self._services.clients
 
     @property
@@ -104,12 +118,25 @@ class CodecClient:
             return self._doubt
         return refusal
 
-    def submit(self, command: vtp.Read | vtp.Atomic, done: Callable[[Reply], None]) -> None:
+    def submit(
+        self,
+        command: vtp.Read | vtp.Atomic,
+        done: Callable[[Reply], None],
+        *,
+        value_count: int | None = None,
+        reply_bytes_max: int | None = None,
+    ) -> None:
         """See `Client`."""
         if type(command) not in {vtp.Read, vtp.Atomic}:
             raise TypeError(f"only Read and Atomic can be submitted, not {type(command).__name__}")
+        for number in (value_count, reply_bytes_max):
+            if number is not None and (type(number) is not int or not 0 <= number < 2**63):
+                raise TypeError("value_count and reply_bytes_max must be natural numbers")
 
         def answer(reply: Reply) -> None:
+            if isinstance(reply, vtp.AtomicResult) and self._paused_at is not None:
+                is_repeated = not reply.succeeded
+                self._reservation_id = is_repeated * (self._reservation_id or randbits(62) + 1)
             try:
                 done(reply)
             except Exception as error:  # noqa: BLE001 - a plugin may fail in any way.
@@ -119,8 +146,8 @@ class CodecClient:
         if isinstance(request, ErrorReply):
             self._services.loop.call_soon(answer, request)
         else:
-            rights = self._admitted_rights
-            Submission(self._caller, self._dispatcher, request, rights, answer).start()
+            terms = Terms(self._admitted_rights, value_count, reply_bytes_max, self._reservation_id)
+            Submission(self._caller, self._dispatcher, request, terms, answer).start()
 
     def record(self, name: str, refusal: ErrorReply | None = None) -> None:
         """See `Client`."""
@@ -173,6 +200,7 @@ class CodecClient:
             self._latency.note_named(self._paused_at, self._recorded)
             self._recorded = []
         self._doubt = self._admitted_rights = self._paused_at = None
+        self._reservation_id = 0
 
     def log_defect(self, error: Exception) -> None:
         """Log the first defect of the plugin on this connection."""

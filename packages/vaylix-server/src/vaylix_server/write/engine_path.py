@@ -32,6 +32,7 @@ from vaylix_server.interfaces import (
 from vaylix_server.write.engine_batch import Batch, Submitted
 from vaylix_server.write.engine_executor import BatchExecutor
 from vaylix_server.write.gather import GATHERED_BYTES_MAX
+from vaylix_server.write.reservations import Reservations
 from vaylix_server.write.run_path import RunPath
 from vaylix_storage.operations import is_write
 
@@ -116,6 +117,7 @@ class EnginePath(RunPath):
         # Never consulted: the write path confirms reads.
         self.read_gate.close(lambda answer: answer(None))
         self._executor = BatchExecutor(access)
+        self._reservations = Reservations(self._enqueue)
         self._reads = _Lane(writes=False)
         self._writes = _Lane(writes=True)
         # In the order of their submission.
@@ -152,8 +154,15 @@ class EnginePath(RunPath):
         """Accept a run; it is carried out after all earlier ones of its session."""
         run.spell_out()
         assert run.commands, "changes of users and roles go into the log"
+        run.access_revision = self._access.revision
+        if run.reservation_id or self._reservations.is_active:
+            self._reservations.offer(run)
+        else:
+            self._enqueue(run)
+
+    def _enqueue(self, run: Run) -> None:
         self._submitted_count += 1
-        self._waiting.append(Submitted(self._submitted_count, self._access.revision, run))
+        self._waiting.append(Submitted(self._submitted_count, run.access_revision, run))
         self._waiting_bytes += run.payload_bytes
         self.is_full = self._has_too_much()
         if not self._turn_scheduled:
@@ -166,6 +175,7 @@ class EnginePath(RunPath):
 
     def when_applied(self, callback: Callable[[], None]) -> None:
         """Call back, later, once all that was submitted so far is applied or has failed."""
+        self._reservations.end_all()
         self._applied_waiters.append((self._submitted_count, callback))
         self._loop.call_soon(self._notify_applied)
 

@@ -71,6 +71,7 @@ class Run:
         "principal",
         "readable",
         "request_ids",
+        "reservation_id",
         "source",
         "span",
         "started",
@@ -109,6 +110,8 @@ class Run:
         self.is_served = False
         # An earlier write of its connection has failed, so it must not go to another leader.
         self.is_behind_gap = False
+        # Not 0 for the repeated attempts of one ATOMIC; see `reservations`.
+        self.reservation_id = 0
 
     @property
     def count(self) -> int:

@@ -49,6 +49,7 @@ from vaylix_protocol import ErrorCode, ErrorReply, error_reply
 from vaylix_server.write.apply import UNANSWERED_BATCHES_MAX, Applier
 from vaylix_server.write.gather import Gatherer, Proposal
 from vaylix_server.write.persist import OVERLAP_COMMANDS
+from vaylix_server.write.reservations import Reservations
 from vaylix_server.write.run_path import RunPath
 
 if TYPE_CHECKING:
@@ -102,6 +103,7 @@ class WritePath(RunPath):
         self._clock = clock
         self._persister = persister
         self._gatherer = Gatherer(machine, metrics)
+        self._reservations = Reservations(self._gather_admitted)
         self.ack_mode = ack_mode
         self._applier = Applier(machine, ack_mode, persister)
         self._on_failure = on_failure
@@ -194,6 +196,10 @@ class WritePath(RunPath):
     def submit(self, run: Run) -> None:
         """Accept a run of at least one command; its owner is called back with the outcome."""
         assert run.count or run.change is not None, "an empty run has no outcome"
+        if run.reservation_id or self._reservations.is_active:
+            run.access_revision = self._machine.access.revision
+            self._reservations.offer(run)
+            return
         gatherer = self._gatherer
         gatherer.add(run)
         self._submitted_count += 1
@@ -208,7 +214,8 @@ class WritePath(RunPath):
 
     def submit_single(self, run: Run) -> None:
         """Begin the batch of the only writer now: nothing would join it in this turn."""
-        if self._turn_scheduled or run.owner is not self._only_writer or self._gatherer.runs:
+        is_alone = run.owner is self._only_writer and not self._gatherer.runs
+        if self._turn_scheduled or not is_alone or self._reservations.is_active:
             self.submit(run)
             return
         self._gatherer.add(run)
@@ -217,6 +224,12 @@ class WritePath(RunPath):
 
     def submit_admitted(self, run: Run) -> None:
         """Accept a run that was admitted under its `access_revision`, which may be outdated."""
+        if run.reservation_id or self._reservations.is_active:
+            self._reservations.offer(run)
+        else:
+            self._gather_admitted(run)
+
+    def _gather_admitted(self, run: Run) -> None:
         self._gatherer.add_admitted(run)
         self._submitted_count += 1
         self.is_full = self.is_full or self._has_too_much()
@@ -224,11 +237,13 @@ class WritePath(RunPath):
 
     def unanswered_runs(self) -> list[Run]:
         """Return the runs whose owners have not been called back, in the order of submission."""
+        self._reservations.end_all()
         in_flight = [run for proposal in self._in_flight for run in proposal.runs]
         return self._applier.unanswered_runs() + in_flight + self._gatherer.runs
 
     def when_applied(self, callback: Callable[[], None]) -> None:
         """Call back, later, once all that was submitted so far is applied or has failed."""
+        self._reservations.end_all()
         if self._finished_count == self._submitted_count:
             self._loop.call_soon(callback)
         else:
@@ -249,6 +264,7 @@ class WritePath(RunPath):
         What the ack mode still holds back then is answered as being in doubt: nothing will come
         any more that could change its mind.
         """
+        self._reservations.end_all()
         while self._has_work():
             waiter: asyncio.Future[None] = self._loop.create_future()
             self._drain_waiters.append(waiter)

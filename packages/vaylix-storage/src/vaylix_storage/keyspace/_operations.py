@@ -303,7 +303,7 @@ _RECORDS: Final[tuple[Operation[Any], ...]] = (
     ),
     Operation(
         c.PartialRead, semantics.read_partly, operands=_KEYS, returns=_VALUE_PER_KEY,
-        access=Access.READ, writes=False, grows=False, can_fail=False, since=5,
+        access=Access.READ, writes=False, grows=False, can_fail=True, since=5,
         value_keys=lambda command: command.keys[: command.value_count],
     ),
     Operation(

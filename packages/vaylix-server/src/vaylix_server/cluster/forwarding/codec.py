@@ -42,6 +42,7 @@ class ForwardedRun(msgspec.Struct, frozen=True, array_like=True):
     """Commands of one connection, or one change of users or roles, and who has asked for them.
 
     `access_revision` is the state of users and roles under which the follower has admitted them.
+    A leader of an older release ignores `reservation_id`.
     """
 
     principal: Principal
@@ -49,6 +50,7 @@ class ForwardedRun(msgspec.Struct, frozen=True, array_like=True):
     commands: list[Command]
     has_reads: bool
     change: UserCommand | None
+    reservation_id: int = 0
 
 
 def _named_types(hint: object) -> dict[str, type]:
@@ -76,7 +78,8 @@ def encode_run(run: Run) -> bytes:
     """Encode a run that is spelled out."""
     assert run.span is None
     has_reads = len(run.logged) < len(run.commands)
-    return _ENCODE((run.principal, run.access_revision, run.commands, has_reads, run.change))
+    fields = (run.principal, run.access_revision, run.commands, has_reads, run.change)
+    return _ENCODE((*fields, run.reservation_id) if run.reservation_id else fields)
 
 
 def decode_run(data: bytes) -> ForwardedRun:

@@ -207,6 +207,7 @@ class Receiver:
         run.started = self._driver.now()
         run.access_revision = forwarded.access_revision
         run.change = forwarded.change
+        run.reservation_id = forwarded.reservation_id
         run.commands = commands
         run.logged = list(filter(is_write, commands)) if forwarded.has_reads else commands
         run.payload_bytes = len(data)

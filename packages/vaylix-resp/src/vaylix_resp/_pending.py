@@ -1,0 +1,138 @@
+"""A job between its arrival and its reply: authorization, audit records and the answer."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+import vaylix_protocol as vtp
+from vaylix_protocol import ErrorCode, ErrorReply
+from vaylix_resp._jobs import Call, Fixed, Job, Script
+from vaylix_resp._values import NULL_ARRAY, Error, error_of
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Iterator
+
+    from vaylix_resp._jobs import Step
+    from vaylix_resp._values import Value
+    from vaylix_server.wire_protocols import Client
+
+_INVALID_COMMAND: Final = ErrorReply(ErrorCode.INVALID_OPTION.code, "", "")
+
+
+class Pending:
+    """A job that has not been answered yet. Its generators yield after each step.
+
+    `done` gets the reply to EXEC, or those to the first commands of any other job: at least one.
+    """
+
+    __slots__ = ("_done", "client", "has_begun", "job", "username")
+
+    def __init__(self, client: Client, job: Job, done: Callable[[list[Value]], None]) -> None:
+        self.client = client
+        self.username = client.username
+        self.job = job
+        self.has_begun = False
+        self._done: Callable[[list[Value]], None] | None = done
+
+    @property
+    def is_answered(self) -> bool:
+        """Whether it has been answered."""
+        return self._done is None
+
+    def authorize(self) -> Iterator[None]:
+        """Ask the server about each step. A refusal is that step's reply, or aborts an EXEC."""
+        job = self.job
+        refused: dict[int, Step] = {}
+        for index, step in enumerate(job.steps):
+            refusal = refusal_of(self.client, step)
+            if refusal is not None and job.is_exec:
+                text = f"EXECABORT Transaction discarded because of: {error_of(refusal).text}"
+                yield from self.fail(Error(text, refusal))
+                return
+            if refusal is not None:
+                refused[index] = Fixed(step.name, error_of(refusal))
+            yield
+        if refused:
+            self.job = Job([refused.get(index, step) for index, step in enumerate(job.steps)])
+
+    def shorten(self) -> bool:
+        """Leave the later half of the commands to another job; return whether that is possible."""
+        steps = self.job.steps
+        if self.job.is_exec or len(steps) == 1:
+            return False
+        self.job = Job(steps[: len(steps) // 2])
+        return True
+
+    def fail(self, error: Error) -> Iterator[None]:
+        """Answer with an error. Outside of a transaction, a fixed reply does not depend on it."""
+        steps = self.job.steps
+        if not self.job.is_exec:
+            yield from self.succeed([s.value if isinstance(s, Fixed) else error for s in steps])
+            return
+        refusal = audited(error)
+        for step in steps:
+            self.client.record(step.name, refusal)
+            yield
+        self._answer([error], refusal)
+
+    def succeed(self, values: list[Value] | None) -> Iterator[None]:
+        """Answer with the reply of each step; None if a watched key has changed."""
+        if values is None:
+            self._answer([NULL_ARRAY], None)
+            return
+        record = self.client.record
+        for step, value in zip(self.job.steps, values, strict=True):
+            record(step.name, audited(value))
+            yield
+        self._answer([values] if self.job.is_exec else values, None)
+
+    def _answer(self, replies: list[Value], refusal: ErrorReply | None) -> None:
+        if self.job.is_exec:
+            self.client.record("EXEC", refusal)
+        done, self._done = self._done, None
+        assert done is not None
+        done(replies)
+
+
+def audited(value: Value) -> ErrorReply | None:
+    """Return the failure that the audit log shows for a reply; it keeps only the code."""
+    return (value.refusal or _INVALID_COMMAND) if isinstance(value, Error) else None
+
+
+def refusal_of(client: Client, step: Step) -> ErrorReply | None:
+    """Return why the server would refuse a step to this client now."""
+    if isinstance(step, Call):
+        for needed in step.command.needs(step.arguments):
+            if (refusal := client.refusal(needed)) is not None:
+                return refusal
+    elif isinstance(step, Script):
+        # Without a key, the login, the rate limit and the audit log still count.
+        keys = tuple(dict.fromkeys(step.keys))
+        return _keys_refusal(client, keys) if keys else client.refusal(vtp.Ping())
+    return None
+
+
+def _keys_refusal(client: Client, keys: tuple[bytes, ...]) -> ErrorReply | None:
+    """Return a refusal unless the user may read or write each of a script's keys.
+
+    Refusing its commands later would not do: errors and the running time could reveal a value.
+    """
+    refusal = client.refusal(vtp.MGet(keys))
+    if refusal is None or client.refusal(vtp.Del(keys)) is None:
+        return None
+    # Asking for each of more keys would hold the loop for too long.
+    if 1 < len(keys) <= vtp.GUARDS_MAX:
+        return next(filter(None, (_keys_refusal(client, (key,)) for key in keys)), None)
+    return refusal
+
+
+def allows_all(client: Client, keys: Collection[bytes], *, may_write: bool) -> bool:
+    """Return whether the user may do anything with these keys, so that no step needs a check.
+
+    The sizes of values are not covered. The commands check those when they store a value.
+    """
+    named = tuple(keys)
+    needs: list[vtp.Command] = [vtp.MGet(named) if named else vtp.Ping()]
+    if may_write and named:
+        needs += [vtp.Del(named), vtp.Set(named[0], b"")]
+    return all(client.refusal(needed) is None for needed in needs)

@@ -1,0 +1,132 @@
+"""Lets a guarded ATOMIC succeed on keys that other clients write all the time.
+
+An attempt reads, computes and commits. Under a steady stream of writes one of them always comes in
+between, so repeating it is not enough. A repeated attempt therefore carries a `reservation_id`:
+
+1. From that attempt on, writes to its guarded keys are held back. If it conflicts, the items that
+   it returns stay current.
+2. The next run with the same id goes first, and the held runs follow in their order.
+3. A reservation also ends when its attempt does not conflict, and `HOLD_SECONDS` after a conflict.
+
+The runs of one owner stay in order, so later runs of an owner with a held run are held, too.
+Correctness never depends on a reservation, since the guards are checked all the same. So all
+reservations may end at any time, and a leader of an older release may ignore the id.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import TYPE_CHECKING
+
+from vaylix_protocol import ErrorReply
+from vaylix_storage import AtomicResult
+from vaylix_storage.commands import Atomic, Bounded
+from vaylix_storage.operations import is_write, keys_of
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from vaylix_server.state.machine import Outcome
+    from vaylix_server.write.run import Run, RunOwner
+
+__all__ = ["Reservations"]
+
+# Not Final: tests change these. Beyond either maximum all reservations end.
+HOLD_SECONDS = 0.1
+HELD_RUNS_MAX = 16_384
+HELD_BYTES_MAX = 8 * 1024 * 1024
+
+
+class _Reservation:
+    """Stands in for the owner of the attempt that reserves, to learn its outcome."""
+
+    def __init__(self, run: Run, end: Callable[[_Reservation], None]) -> None:
+        command = run.commands[0]
+        command = command.command if isinstance(command, Bounded) else command
+        self.keys = {guard.key for guard in command.guards} if type(command) is Atomic else set()
+        self.id = run.reservation_id
+        self._owner = run.owner
+        self._end = end
+
+    def settle(self, run: Run, results: Sequence[Outcome]) -> None:
+        result = results[0]
+        if isinstance(result, ErrorReply) or (type(result) is AtomicResult and result.succeeded):
+            self._end(self)
+        else:
+            asyncio.get_running_loop().call_later(HOLD_SECONDS, self._end, self)
+        self._owner.settle(run, results)
+
+    def fail(self, run: Run, reply: ErrorReply) -> None:
+        self._end(self)
+        self._owner.fail(run, reply)
+
+    def flush(self) -> None:
+        self._owner.flush()
+
+
+class Reservations:
+    """Stands in front of a path, which `submit` enters. All methods run on the loop's thread."""
+
+    def __init__(self, submit: Callable[[Run], None]) -> None:
+        self._submit = submit
+        # While this is false, a run without a `reservation_id` need not be offered.
+        self.is_active = False
+        self._by_id: dict[int, _Reservation] = {}
+        self._keys: set[bytes] = set()
+        self._held: list[Run] = []
+        self._held_owners: set[RunOwner] = set()
+        self._held_bytes = 0
+
+    def offer(self, run: Run) -> None:
+        """Submit a run now or later. It needs the `access_revision` under which it was admitted."""
+        own = self._by_id.get(run.reservation_id)
+        if own is not None:
+            self._submit(run)
+            self._end(own)
+        elif run.change is not None:
+            # No write may fall behind a change of the rights that have admitted it.
+            self.end_all()
+            self._submit(run)
+        elif run.owner in self._held_owners or self._writes_reserved_key(run):
+            self._hold(run)
+        else:
+            if run.reservation_id:
+                run.owner = self._by_id[run.reservation_id] = own = _Reservation(run, self._end)
+                self._keys |= own.keys
+                self.is_active = True
+            self._submit(run)
+
+    def end_all(self) -> None:
+        """Submit all runs that are held."""
+        self._by_id.clear()
+        self._keys.clear()
+        self.is_active = False
+        for run in self._pop_held():
+            self._submit(run)
+
+    def _writes_reserved_key(self, run: Run) -> bool:
+        if not self._keys or not run.logged_count:
+            return False
+        commands = run.logged if run.span is None else run.span.commands()
+        return any(not self._keys.isdisjoint(keys_of(each)) and is_write(each) for each in commands)
+
+    def _hold(self, run: Run) -> None:
+        self._held.append(run)
+        self._held_owners.add(run.owner)
+        self._held_bytes += run.payload_bytes
+        if len(self._held) > HELD_RUNS_MAX or self._held_bytes > HELD_BYTES_MAX:
+            self.end_all()
+
+    def _end(self, reservation: _Reservation) -> None:
+        if self._by_id.get(reservation.id) is not reservation:
+            return
+        del self._by_id[reservation.id]
+        self._keys -= reservation.keys
+        self.is_active = bool(self._by_id)
+        for run in self._pop_held():
+            self.offer(run)
+
+    def _pop_held(self) -> list[Run]:
+        held, self._held, self._held_bytes = self._held, [], 0
+        self._held_owners.clear()
+        return held
