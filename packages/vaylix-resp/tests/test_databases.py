@@ -182,8 +182,15 @@ async def test_a_select_within_multi_stays_only_if_exec_runs(tmp_path):
         assert replies[4:] == [[b"zero", "OK", "OK"], b"one", "RESET", "OK", b"zero"]
 
 
+async def test_a_scan_of_an_empty_database_ends_at_once(tmp_path):
+    async with serve_resp(tmp_path) as server:
+        client = await server.login()
+        await client.ask_all("SELECT 1", *(["SET", number, "v"] for number in range(50)))
+        assert await client.ask_all("SELECT 0", "SCAN 0 COUNT 1") == ["OK", [b"0", []]]
+
+
 def test_the_work_of_mapping_one_command_has_a_bound():
-    for key, count_max in ((b"k", 65_535), (b"\xff" * 27, 2**21 // 128)):
+    for key, count_max in ((b"k", 65_535), (b"\xff" * 15, 2**19 // 32)):
         assert len(with_stored_keys(1, [b"DEL", *[key] * count_max])) == 1 + count_max
         with pytest.raises(Error, match="send less"):
             with_stored_keys(1, [b"DEL", *[key] * (count_max + 1)])

@@ -30,9 +30,7 @@ _ESCAPED_ESCAPE: Final = b"".join([b"%b%02x" % (ESCAPE, byte) for byte in ESCAPE
 _BACKSLASH: Final = ESCAPE + b"!"
 # These bound the time for one command. No list of the protocol is longer than the first.
 _KEYS_MAX: Final = 65_535
-_ESCAPED_BYTES_MAX: Final = 2 * 1024 * 1024
-# To escape a key takes as long as for this many more bytes.
-_ESCAPE_COST_BYTES: Final = 100
+_ESCAPES_MAX: Final = 512 * 1024
 _EVALS: Final = frozenset((b"EVAL", b"EVALSHA", b"EVAL_RO", b"EVALSHA_RO"))
 
 
@@ -90,24 +88,26 @@ def with_stored_keys(database: int, arguments: list[bytes]) -> list[bytes]:
     positions = _key_positions(name, arguments)
     keys = arguments[positions]
     joined = b"\0".join(keys)
-    is_text = joined.isascii() or _is_text_without_escape(joined)
-    if not keys or (is_text and not database and b"@db" not in joined):
+    escapes = 0 if joined.isascii() else _escape_count(joined)
+    if not keys or (not escapes and not database and b"@db" not in joined):
         return arguments
     if len(keys) > _KEYS_MAX:
         raise Error(f"ERR a command may have {_KEYS_MAX} keys at most; send less")
-    if not is_text and len(joined) + _ESCAPE_COST_BYTES * len(keys) > _ESCAPED_BYTES_MAX:
+    if escapes and escapes + _work_beside_escapes(joined, len(keys)) > _ESCAPES_MAX:
         raise Error("ERR too many or too long binary keys in a command; send less")
     stored = arguments.copy()
-    stored[positions] = [_prefixed(database, key if is_text else escaped(key)) for key in keys]
+    stored[positions] = [_prefixed(database, escaped(key) if escapes else key) for key in keys]
     return stored
 
 
-def _is_text_without_escape(data: bytes) -> bool:
-    try:
-        data.decode()
-    except UnicodeDecodeError:
-        return False
-    return ESCAPE not in data
+def _escape_count(data: bytes) -> int:
+    valid = data.decode(errors="ignore").encode()
+    return len(data) - len(valid) + len(ESCAPE) * data.count(ESCAPE)
+
+
+def _work_beside_escapes(data: bytes, key_count: int) -> int:
+    """Return how many escapes take as long as the rest of the work of `escaped`, as measured."""
+    return data.count(b"\\") + len(data) // 16 + 16 * key_count
 
 
 def _with_destination(database: int, name: bytes, arguments: list[bytes]) -> list[bytes]:
