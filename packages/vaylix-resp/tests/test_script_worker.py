@@ -291,6 +291,14 @@ async def test_scripts_with_large_arguments_reach_the_worker_in_separate_batches
     assert len(batches) == 3
 
 
+async def test_the_runner_stops_after_the_script_with_which_the_replies_are_too_large():
+    mib = runner.RESULT_BYTES_MAX // 2**21
+    large = f"redis.call('incr', KEYS[1]) return ('x'):rep(2^10):rep({mib} * 2^10)"
+    async with new_trial() as trial:
+        assert len(await trial.run(large, large, INCR, INCR)) == 2
+        assert await trial.run(INCR) == [3]
+
+
 async def test_a_script_whose_writes_exceed_a_message_changes_nothing():
     scripts = Scripts(lambda _: None)
     keys = KEYS[: OUTCOME_BYTES_MAX // 2**20 + 1]

@@ -223,6 +223,18 @@ async def test_a_script_sees_the_keys_of_its_database_by_the_names_of_its_client
         assert "key '@db1/b' was not declared" in error.text
 
 
+async def test_a_script_may_declare_and_read_as_many_keys_as_a_command(tmp_path):
+    source = """for _, key in ipairs(KEYS) do
+            redis.call('get', key) redis.call('ttl', key) redis.call('exists', key)
+        end
+        return #KEYS"""
+    async with serve_resp(tmp_path, max_keys_per_batch=3000) as server:
+        client = await server.login()
+        assert await client.ask(["EVAL", source, 3000, *range(3000)]) == 3000
+        refusal = await client.ask(["EVAL", source, 3001, *[0] * 3001])
+        assert "--max-keys-per-batch" in refusal.text
+
+
 async def test_script_exists_takes_as_many_digests_as_the_cache_has_scripts(tmp_path):
     async with serve_resp(tmp_path) as server:
         client = await server.login()

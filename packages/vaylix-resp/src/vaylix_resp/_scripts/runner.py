@@ -36,19 +36,32 @@ LOAD: Final = "SCRIPT"
 BATCH_SECONDS_MAX = 0.1
 # A batch takes no further script once it has so many bytes of sources, keys and arguments.
 BATCH_BYTES_MAX: Final = 256 * 1024
+# A call of `Scripts.run` takes no further outcome once it has so many bytes of them.
+RESULT_BYTES_MAX: Final = 16 * 1024**2
 # For the pacer: sending a batch, and taking an outcome, apart from their sizes.
 _BATCH_UNITS: Final = 50
 _OUTCOME_UNITS: Final = 5
 _DECODER: Final = msgspec.msgpack.Decoder(Outcome)
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, slots=True)
 class _Run:
     """A script of a client, and its reply once it has left the queue."""
 
     client: Client
     script: Script
     reply: Value = None
+
+
+@dataclass(slots=True)
+class _Progress:
+    """The state of one call of `Scripts.run`."""
+
+    excerpt: Excerpt
+    waiting: deque[_Run]
+    # How many scripts the next batch may have.
+    count_max: int
+    result_bytes: int = 0
 
 
 class Scripts:
@@ -64,15 +77,19 @@ class Scripts:
         self._has_warned = False
 
     async def run(self, excerpt: Excerpt, scripts: Sequence[tuple[Client, Script]]) -> list[Value]:
-        """Evaluate scripts in turn on an excerpt, and return the reply of each."""
+        """Evaluate scripts in turn on an excerpt, and return the reply of each.
+
+        After `RESULT_BYTES_MAX` of replies and writes the list ends; the others have no effect.
+        """
         runs = [_Run(client, script) for client, script in scripts]
-        waiting, count_max = deque(runs), len(runs)
-        while waiting:
+        progress = _Progress(excerpt, deque(runs), len(runs))
+        while progress.waiting:
+            if progress.result_bytes >= RESULT_BYTES_MAX:
+                del runs[runs.index(progress.waiting[0]) :]
+                break
             async with self._lock:
                 try:
-                    if not await self._run_batch(excerpt, waiting, count_max):
-                        # The later scripts run again; one by one, so that this happens only once.
-                        count_max = 1
+                    await self._run_batch(progress)
                 except BaseException:
                     # Outcomes may be under way, which the next batch would take for its own.
                     await self.stop()
@@ -85,31 +102,31 @@ class Scripts:
         if worker is not None:
             await worker.close()
 
-    async def _run_batch(self, excerpt: Excerpt, waiting: deque[_Run], count_max: int) -> bool:
-        """Answer and remove at least one script; return False if others have run in vain."""
-        batch, size = _take_batch(waiting, count_max)
+    async def _run_batch(self, progress: _Progress) -> None:
+        """Answer and remove at least one of the waiting scripts."""
+        batch, size = _take_batch(progress.waiting, progress.count_max)
         if not batch:
-            return True
+            return
         try:
             worker = await self._running_worker()
             if self._pacer.spend(_BATCH_UNITS + size // 8):
                 await self._pacer.pause()
-            await worker.send(_encode(excerpt, batch))
-            return await self._take_outcomes(worker, Effects(excerpt, self._pacer), batch)
+            await worker.send(_encode(progress.excerpt, batch))
+            await self._take_outcomes(worker, batch, progress)
         except WorkerError as error:
             await self.stop()
             run = batch.popleft()
             run.reply = run.script.failure = Error(f"ERR {error}; nothing was changed")
-            return True
-        finally:
-            waiting.extendleft(reversed(batch))
+        progress.waiting.extendleft(reversed(batch))
 
     async def _take_outcomes(
-        self, worker: WorkerProcess, effects: Effects, batch: deque[_Run]
-    ) -> bool:
-        """Answer and remove the scripts that the worker runs; see `_run_batch`."""
+        self, worker: WorkerProcess, batch: deque[_Run], progress: _Progress
+    ) -> None:
+        """Answer and remove the scripts of a batch, as far as their outcomes count."""
+        effects = Effects(progress.excerpt, self._pacer)
         while batch:
-            run, outcome = batch[0], await self._next_outcome(worker)
+            run, (outcome, size) = batch[0], await self._next_outcome(worker)
+            progress.result_bytes += size
             reply = await reply_of(outcome.reply, self._pacer)
             refusal = await effects.apply(run.client, run.script, outcome)
             run.reply = refusal or self._completed(run.script, outcome, reply)
@@ -118,12 +135,14 @@ class Scripts:
                 run.script.failure = reply if isinstance(reply, Error) else None
                 await self.stop()
             if outcome.is_last or outcome.ends_batch:
-                break
-            if refusal is not None and outcome.writes:
-                # The later scripts have seen these writes.
+                return
+            # If the later scripts have seen refused writes, they run again; one by one, so that
+            # this happens only once.
+            is_undone = refusal is not None and bool(outcome.writes)
+            if is_undone or progress.result_bytes >= RESULT_BYTES_MAX:
+                progress.count_max = 1
                 await self._discard_outcomes(worker, len(batch))
-                return False
-        return True
+                return
 
     def _completed(self, script: Script, outcome: Outcome, reply: Value) -> Value:
         """Return the reply of a script that was not refused."""
@@ -137,7 +156,8 @@ class Scripts:
         data = encode(reply, 2)
         return Encoded(data, data)
 
-    async def _next_outcome(self, worker: WorkerProcess) -> Outcome:
+    async def _next_outcome(self, worker: WorkerProcess) -> tuple[Outcome, int]:
+        """Return an outcome and its size in bytes."""
         message = await worker.receive()
         try:
             outcome = _DECODER.decode(message)
@@ -147,12 +167,12 @@ class Scripts:
         elements = len(outcome.reply) + len(outcome.commands) + len(outcome.writes)
         if self._pacer.spend(_OUTCOME_UNITS + elements + len(message) // UNIT_BYTES):
             await self._pacer.pause()
-        return outcome
+        return outcome, len(message)
 
     async def _discard_outcomes(self, worker: WorkerProcess, count: int) -> None:
         try:
             for _ in range(count):
-                outcome = await self._next_outcome(worker)
+                outcome, _ = await self._next_outcome(worker)
                 if outcome.is_last:
                     await self.stop()
                 if outcome.is_last or outcome.ends_batch:
