@@ -6,6 +6,8 @@ import sys
 from concurrent.futures import ThreadPoolExecutor
 from urllib.parse import urlsplit
 
+import flask
+import flask_caching
 import limits
 import pytest
 import redis
@@ -30,6 +32,15 @@ def url(shared_url):
     with redis.Redis.from_url(shared_url) as client:
         client.flushall()
     return shared_url
+
+
+@pytest.fixture
+def cache_url(url):
+    """A database of its own for a cache, which must leave database 0 alone."""
+    with redis.Redis.from_url(url) as client:
+        client.set("other", "kept")
+        yield url.removesuffix("0") + "1"
+        assert (client.keys(), client.get("other")) == ([b"other"], b"kept")
 
 
 @pytest.fixture(params=[2, 3], ids=["RESP2", "RESP3"])
@@ -172,10 +183,97 @@ session.cycle_key()
 assert SessionStore(session.session_key)["user"] == "ann"
 assert not session.exists(first)
 
+items = {f"item:{number}": number for number in range(1000)}
+cache.set_many(items)
+assert cache.get_many(items) == items
+cache.delete_many(items)
+assert not cache.get_many(items)
+
 cache.clear()
 assert cache.get("a") is None and not session.exists(session.session_key)
 """
 
 
-def test_the_cache_and_the_sessions_of_django_work(url):
-    subprocess.run([sys.executable, "-c", DJANGO, url], check=True)
+def test_the_cache_and_the_sessions_of_django_work(cache_url):
+    subprocess.run([sys.executable, "-c", DJANGO, cache_url], check=True)
+
+
+DJANGO_REDIS = """
+import sys
+from django.conf import settings
+
+default = {"BACKEND": "django_redis.cache.RedisCache", "LOCATION": sys.argv[1]}
+settings.configure(CACHES={"default": default})
+from django.core.cache import cache
+
+assert cache.add("a", 1, 3600) and not cache.add("a", 2)
+assert (cache.incr("a", 5), cache.decr("a"), cache.incr("new", ignore_key_check=True)) == (6, 5, 1)
+try:
+    cache.incr("absent")
+except ValueError:
+    pass
+else:
+    sys.exit("incr has created a key")
+assert 0 < cache.ttl("a") <= 3600 < cache.pttl("a")
+assert cache.persist("a") and cache.ttl("a") is None and cache.ttl("absent") == 0
+assert cache.expire("a", 7200) and cache.ttl("a") > 3600 and cache.touch("a", 3600)
+assert cache.incr_version("a") == 2 and cache.get("a", version=2) == 5
+
+with cache.lock("lock", timeout=3600) as lock:
+    assert not cache.lock("lock").acquire(blocking=False)
+    assert lock.extend(3600)
+assert not cache.has_key("lock")
+
+for page in ("x" * 300_000, "y" * 300_000):
+    assert cache.set("page", page) and cache.get("page") == page
+
+items = {f"item:{number}": number for number in range(1000)}
+cache.set_many(items)
+assert cache.get_many(items) == items
+assert set(cache.keys("item:*")) == set(cache.iter_keys("item:*")) == set(items)
+assert cache.delete_many(items) == 1000
+cache.set_many(items)
+assert cache.delete_pattern("item:*") == 1000
+assert not cache.get_many(items) and cache.has_key("page")
+cache.set_many(items)
+cache.clear()
+assert cache.keys("*") == []
+"""
+
+
+def test_django_redis_counts_locks_and_clears_a_large_cache(cache_url):
+    subprocess.run([sys.executable, "-c", DJANGO_REDIS, cache_url], check=True)
+
+
+def test_flask_caching_caches_large_pages_and_clears_a_large_cache(cache_url):
+    app = flask.Flask(__name__)
+    config = {"CACHE_TYPE": "RedisCache", "CACHE_REDIS_URL": cache_url}
+    cache = flask_caching.Cache(app, config=config)
+    letters = iter("abcdef")
+
+    @app.route("/")
+    @cache.cached()
+    def page():
+        return next(letters) * 300_000
+
+    @cache.memoize()
+    def letter(_):
+        return next(letters)
+
+    browser = app.test_client()
+    items = {f"item:{number}": number for number in range(1000)}
+    with app.app_context():
+        assert browser.get("/").text == browser.get("/").text == "a" * 300_000
+        assert [letter(1), letter(1), letter(2)] == ["b", "b", "c"]
+        cache.delete_memoized(letter)
+        assert letter(1) == "d"
+        assert [cache.add("a", 1), cache.add("a", 2), cache.cache.inc("a", 5)] == [True, False, 6]
+
+        cache.set_many(items)
+        assert cache.get_dict(*items) == items
+        cache.delete_many(*items)
+        assert set(cache.get_many(*items)) == {None}
+        cache.set_many(items)
+        assert cache.clear()
+        assert set(cache.get_many(*items)) == {None}
+        assert browser.get("/").text == "e" * 300_000

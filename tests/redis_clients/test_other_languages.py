@@ -25,7 +25,7 @@ def node_project(tmp_path_factory):
     return home
 
 
-@pytest.mark.parametrize("script", ["node_redis.js", "ioredis.js"])
+@pytest.mark.parametrize("script", ["node_redis.js", "ioredis.js", "keyv.js"])
 def test_a_client_for_node_works(node_project, url, script):
     subprocess.run([program("node"), script, url], cwd=node_project, check=True, timeout=60)
 
