@@ -543,5 +543,15 @@ def deployments(session: nox.Session) -> None:
     session.run("pytest", *(session.posargs or ["tests/deployments"]))
 
 
+@nox.session(default=False)
+def cockroach(session: nox.Session) -> None:
+    """Test the data engine on three nodes of CockroachDB; needs `cockroach`, `unshare` and `ip`."""
+    _sync(session, "test")
+    # With only loopback, no node can report to anybody.
+    isolated = ("unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && "$@"', "-")
+    command = session.posargs or ["pytest", "tests/cockroach"]
+    session.run(*isolated, *command, external=True)
+
+
 if __name__ == "__main__":
     nox.main()

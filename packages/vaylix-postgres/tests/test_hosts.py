@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING
 
 import pytest
@@ -43,3 +45,34 @@ async def test_a_read_only_primary_serves_reads_only_if_it_is_the_only_host(
     await alone.close()
     with pytest.raises(EngineUnavailableError, match="read-only"):
         await PostgresStore(url.replace("host=", f"host={postgres.home},")).read([b"a"])
+
+
+async def test_one_timeout_leaves_a_silent_host_however_many_connections_are_idle(
+    postgres: Postgres,
+) -> None:
+    is_silent, relays = False, []
+
+    async def copy(reader, writer) -> None:
+        with closing(writer), suppress(OSError):
+            while data := await reader.read(65536):
+                if not is_silent:
+                    writer.write(data)
+
+    async def relay(reader, writer) -> None:
+        relays.append(asyncio.current_task())
+        other = await asyncio.open_unix_connection(postgres.home / ".s.PGSQL.5432")
+        await asyncio.gather(copy(reader, other[1]), copy(other[0], writer))
+
+    first = postgres.home / "relay"
+    first.mkdir()
+    listener = await asyncio.start_unix_server(relay, first / ".s.PGSQL.5432")
+    store = PostgresStore(postgres.new_database().replace("host=", f"host={first},"))
+    await asyncio.gather(*(store.read([b"a"]) for _ in range(4)))
+    assert len(relays) == 4
+    is_silent = True
+    listener.close()
+    with pytest.raises(TimeoutError):
+        await asyncio.wait_for(store.read([b"a"]), 0.1)
+    assert (await asyncio.wait_for(store.read([b"a"]), 60)).entries == {}
+    await store.close()
+    await asyncio.gather(*relays)

@@ -13,7 +13,8 @@ import psycopg
 import pytest
 
 import vaylix_protocol as vtp
-from vaylix_postgres import PostgresStore, _store, _sweep, vaylix_data_engines
+from vaylix_postgres import PostgresStore, _store, vaylix_data_engines
+from vaylix_postgres._postgres import dialect, sweep
 from vaylix_server.settings import Settings
 from vaylix_server.testing import (
     ENGINE_CHECKS,
@@ -220,7 +221,7 @@ async def test_the_sweep_reads_no_key_that_is_still_alive(postgres: Postgres) ->
     await store.transact(keys, lambda _: dict.fromkeys(keys, Entry(b"v", 1, 2**60)))
     await store.close()
     with psycopg.connect(url) as connection:
-        *before, removal = (*_store._BEGIN_WRITE[1:], *_sweep.SWEEP)
+        *before, removal = (*dialect.Postgres.begin_write[1:], *sweep.SWEEP)
         for statement in before:
             connection.execute(statement.sql)
         plan = connection.execute(b"EXPLAIN ANALYZE " + removal.sql).fetchall()

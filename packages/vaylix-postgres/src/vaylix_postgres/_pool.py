@@ -2,53 +2,62 @@
 
 from __future__ import annotations
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
-import psycopg
+from vaylix_postgres._cockroach import Cockroach
+from vaylix_postgres._connection import Connection, Statement
+from vaylix_postgres._postgres.dialect import Postgres
 
-from vaylix_postgres._connection import Connection
-from vaylix_postgres._schema import ensure_schema
+if TYPE_CHECKING:
+    from vaylix_postgres._dialect import Dialect
 
 __all__ = ["Pool"]
 
-_READ_ONLY: Final = "25006"
+_VERSION: Final = Statement(b"SELECT version()")
 
 
 class Pool:
-    """Connections to a database whose schema exists."""
+    """Connections to a database whose schema exists, each with the dialect of that database."""
 
     def __init__(self, conninfo: str) -> None:
         self._conninfo = conninfo
-        self._idle: list[Connection] = []
+        self._idle: list[tuple[Connection, Dialect]] = []
 
-    async def acquire(self) -> Connection:
+    async def acquire(self) -> tuple[Connection, Dialect]:
         """Return an idle connection, or a new one."""
         while self._idle:
-            connection = self._idle.pop()
+            connection, dialect = self._idle.pop()
             if not connection.is_disconnected:
-                return connection
+                return connection, dialect
             await connection.close()
         connection = await Connection.open(self._conninfo)
         try:
-            await ensure_schema(connection)
+            (version,) = await connection.run(_VERSION)
+            is_cockroach = (version.get_value(0, 0) or b"").startswith(b"CockroachDB")
+            dialect = Cockroach() if is_cockroach else Postgres()
+            await dialect.ensure_schema(connection)
         except BaseException:
             await connection.close()
             raise
-        return connection
+        return connection, dialect
 
-    def release(self, connection: Connection) -> None:
+    def release(self, connection: Connection, dialect: Dialect) -> None:
         """Keep a connection for the next call."""
         assert connection.is_idle
-        self._idle.append(connection)
+        self._idle.append((connection, dialect))
 
-    async def discard(self, connection: Connection, error: BaseException) -> None:
-        """Close a connection that has failed."""
-        await connection.close()
-        if isinstance(error, psycopg.Error) and error.sqlstate == _READ_ONLY:
-            # Another host may have taken over, and the idle connections would read stale data.
+    async def discard(self, connection: Connection) -> None:
+        """Close a connection that has failed, and the idle ones, which lead to the same host.
+
+        If that host is silent, each would cost a timeout. If another has taken over, they would
+        read stale data.
+        """
+        try:
             await self.close()
+        finally:
+            await connection.close()
 
     async def close(self) -> None:
         """Close the idle connections."""
         while self._idle:
-            await self._idle.pop().close()
+            await self._idle.pop()[0].close()

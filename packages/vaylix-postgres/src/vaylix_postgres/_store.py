@@ -19,10 +19,9 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 import psycopg
 
-from vaylix_postgres import _entries, _revisions
 from vaylix_postgres._connection import Connection, Statement, StatementError, text_of
+from vaylix_postgres._dialect import COMMIT, Dialect, view_of
 from vaylix_postgres._pool import Pool
-from vaylix_postgres._sweep import SWEEP
 from vaylix_postgres._url import conninfo_of
 from vaylix_server.interfaces import (
     EngineKeys,
@@ -38,16 +37,6 @@ if TYPE_CHECKING:
 
 __all__ = ["PostgresStore"]
 
-# The planner would read all of a small or new table, which is a conflict with every write.
-_USE_INDEXES: Final = Statement(b"SET LOCAL enable_seqscan = off")
-_BEGIN_READ: Final = (Statement(b"BEGIN ISOLATION LEVEL SERIALIZABLE READ ONLY"), _USE_INDEXES)
-_BEGIN_WRITE: Final = (
-    Statement(b"BEGIN ISOLATION LEVEL SERIALIZABLE"),
-    _USE_INDEXES,
-    # A server that vanishes in a transaction would keep its locks until TCP times out.
-    Statement(b"SET LOCAL idle_in_transaction_session_timeout = '5s'"),
-)
-_COMMIT: Final = Statement(b"COMMIT")
 _COMPLETION_UNKNOWN: Final = "40003"
 
 # A conflict shows when the winner commits, and that is the best moment to start again: a loser
@@ -70,33 +59,36 @@ class PostgresStore:
 
     async def read(self, keys: Sequence[bytes]) -> EngineView:
         """Return the entries that exist under `keys`, from one snapshot."""
-        with_revisions = isinstance(keys, EngineKeys) and keys.with_revisions
-        return await self._run(partial(_query, _entries.read(keys), with_revisions=with_revisions))
+        revisions = () if isinstance(keys, EngineKeys) and keys.with_revisions else None
+        return await self._run(partial(_query, lambda dialect: dialect.read(keys), revisions))
 
     async def transact(self, keys: Sequence[bytes], change: Change) -> None:
         """Read, change, write and commit; retry on a conflict."""
         tracked = change if isinstance(change, TrackedChange) else TrackedChange(change)
-        read, then, with_revisions = _entries.read(keys), _entries.CLOCK, False
-        if isinstance(keys, EngineKeys) and keys.with_revisions:
-            then, with_revisions = _revisions.reserve(keys.revision_count), True
+        count = (
+            keys.revision_count if isinstance(keys, EngineKeys) and keys.with_revisions else None
+        )
 
-        async def attempt(connection: Connection) -> None:
-            *_, rows, clock = await connection.run(*_BEGIN_WRITE, read, then)
-            changes = tracked(_entries.view_of(rows, clock, with_revisions=with_revisions))
+        async def attempt(connection: Connection, dialect: Dialect) -> None:
+            then = dialect.clock if count is None else dialect.reserve(count)
+            *_, found, clock = await connection.run(*dialect.begin_write, dialect.read(keys), then)
+            rows = dialect.rows_of(found)
+            revisions = None if count is None else dialect.revisions_of(clock, rows, count)
+            view = view_of(rows, clock, revisions)
+            changes = tracked(view)
             tracked.mark_uncommitted()
             if changes:
-                await connection.run(*_entries.write(changes))
-            await _commit(connection, tracked)
+                await connection.run(*dialect.write(changes, rows, view))
+            await _commit(connection, dialect, tracked)
 
         await self._run(attempt)
 
     async def scan(self, position: int, count: int) -> EngineView:
         """Return the next entries from a position on, without their values."""
-        query = _entries.scan(position, count)
-        return await self._run(partial(_query, query, with_revisions=False))
+        return await self._run(partial(_query, lambda dialect: dialect.scan(position, count), None))
 
     async def tend(self) -> int:
-        """Run maintenance: record the time of this sweep, and remove some expired entries.
+        """Run maintenance: probe that writes work, and remove some expired entries.
 
         If several servers do so concurrently, one proceeds and the others retry later.
         """
@@ -106,32 +98,30 @@ class PostgresStore:
         """Close all connections."""
         await self._pool.close()
 
-    async def _run(self, attempt: Callable[[Connection], Awaitable[_T]]) -> _T:
+    async def _run(self, attempt: Callable[[Connection, Dialect], Awaitable[_T]]) -> _T:
         """Run `attempt` on a pooled connection, which is closed if it has failed."""
         try:
-            connection = await self._pool.acquire()
+            connection, dialect = await self._pool.acquire()
             try:
-                result = await _retry_conflicts(attempt, connection)
+                result = await _retry_conflicts(partial(attempt, connection, dialect), connection)
             except BaseException as error:
                 is_fault = isinstance(error, psycopg.Error | OutcomeUnknownError)
                 if is_fault or not connection.is_idle:
-                    await self._pool.discard(connection, error)
+                    await self._pool.discard(connection)
                 else:
-                    self._pool.release(connection)
+                    self._pool.release(connection, dialect)
                 raise
         except psycopg.Error as error:
             raise EngineUnavailableError(text_of(error)) from error
-        self._pool.release(connection)
+        self._pool.release(connection, dialect)
         return result
 
 
-async def _retry_conflicts(
-    attempt: Callable[[Connection], Awaitable[_T]], connection: Connection
-) -> _T:
+async def _retry_conflicts(attempt: Callable[[], Awaitable[_T]], connection: Connection) -> _T:
     conflicts = 0
     while True:
         try:
-            return await attempt(connection)
+            return await attempt()
         except StatementError as error:
             if not error.is_conflict:
                 raise
@@ -147,30 +137,36 @@ async def _retry_conflicts(
             await asyncio.sleep(random.uniform(0, _BACKOFF_SECONDS_MAX))  # noqa: S311
 
 
-async def _query(query: Statement, connection: Connection, *, with_revisions: bool) -> EngineView:
-    *_, rows, clock, _ = await connection.run(*_BEGIN_READ, query, _entries.CLOCK, _COMMIT)
-    return _entries.view_of(rows, clock, with_revisions=with_revisions)
+async def _query(
+    query: Callable[[Dialect], Statement],
+    revisions: Sequence[int] | None,
+    connection: Connection,
+    dialect: Dialect,
+) -> EngineView:
+    *_, found, clock, _ = await connection.run(
+        *dialect.begin_read, query(dialect), dialect.clock, COMMIT
+    )
+    return view_of(dialect.rows_of(found), clock, revisions)
 
 
-async def _sweep(connection: Connection) -> int:
+async def _sweep(connection: Connection, dialect: Dialect) -> int:
     try:
-        *_, removed, _ = await connection.run(*_BEGIN_WRITE, *SWEEP, _COMMIT)
+        return await dialect.sweep(connection)
     except StatementError as error:
         if not error.is_conflict:
             raise
         await connection.roll_back()
         return 0
-    return removed.command_tuples or 0
 
 
-async def _commit(connection: Connection, change: TrackedChange) -> None:
+async def _commit(connection: Connection, dialect: Dialect, change: TrackedChange) -> None:
     """Commit; an error leaves the outcome unknown unless the database has rolled back."""
     if connection.is_disconnected:
         # This raises the reason, such as the timeout of an idle transaction, and commits nothing.
-        await connection.run(_entries.CLOCK)
+        await connection.run(dialect.clock)
     change.mark_committing()
     try:
-        await connection.run(_COMMIT)
+        await connection.run(COMMIT)
     except psycopg.Error as error:
         is_decided = isinstance(error, StatementError) and connection.is_idle
         if is_decided and error.sqlstate != _COMPLETION_UNKNOWN:

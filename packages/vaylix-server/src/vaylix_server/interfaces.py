@@ -188,7 +188,7 @@ class EngineView:
     # Unix time in ms by the engine's clock, which all servers of one engine share.
     now_ms: int
     # As many as `EngineKeys.revision_count` asks for, ascending, above 1 and below 2**53. If the
-    # transaction commits, they are above all that earlier commits used, of those that named one of
+    # transaction commits, they are above all that earlier commits used, of those that wrote one of
     # its keys; also if that key is gone.
     revisions: Sequence[int] = ()
 

@@ -14,14 +14,16 @@ import asyncio
 import random
 import tempfile
 from collections.abc import Awaitable, Callable
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
 from vaylix_replication.testing.simulation.linearizability import Interval, is_linearizable
 from vaylix_server.hookspecs import hookimpl
+from vaylix_server.interfaces import EngineKeys, ValuesTooLargeError
 from vaylix_server.settings import Settings
 from vaylix_server.testing import _engine_revisions as revisions
 from vaylix_server.testing._memory import serve_in_memory
@@ -48,10 +50,15 @@ _KEYS: Final = (b"a", b"b", b"c")
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class EngineUnderTest:
-    """An engine, and the URL of its database."""
+    """An engine, and the URL of its database.
+
+    For a database of several nodes, `second_url` names another node. The second server of a check
+    uses it, so that stale reads between nodes are found.
+    """
 
     engine: DataEngine
     url: str
+    second_url: str | None = None
 
     @hookimpl
     def vaylix_data_engines(self) -> list[DataEngine]:
@@ -110,6 +117,27 @@ async def check_keeps_odd_entries(tested: EngineUnderTest) -> None:
         assert (await store.read([*entries, b"missing"])).entries == entries
         await store.transact(list(entries), lambda _: dict.fromkeys(entries))
         assert (await store.read(list(entries))).entries == {}
+    finally:
+        await store.close()
+
+
+async def check_bounds_the_values_of_a_read(tested: EngineUnderTest) -> None:
+    """Raise `ValuesTooLargeError` beyond the limit, and count no value that is not needed."""
+    store = tested.engine.open(tested.url)
+    entries = dict.fromkeys(_KEYS, Entry(bytes(1000), 1, 0))
+    try:
+        if not declares(store, "accepts_engine_keys"):
+            return
+        await _write(store, entries)
+        within = EngineKeys(_KEYS, without_value=_KEYS[:1], value_bytes_max=2000)
+        found = (await store.read(within)).entries
+        assert found.keys() == entries.keys(), "an entry without its value is missing"
+        assert all(found[key] == entries[key] for key in _KEYS[1:]), "a needed value differs"
+        beyond = EngineKeys(_KEYS, without_value=_KEYS[:1], value_bytes_max=1999)
+        for call in (store.read, lambda keys: store.transact(keys, lambda _: {})):
+            with suppress(ValuesTooLargeError):
+                await call(beyond)
+                raise AssertionError("values beyond `value_bytes_max` were fetched")
     finally:
         await store.close()
 
@@ -249,6 +277,20 @@ async def check_revisions_follow_commits(tested: EngineUnderTest) -> None:
     await _check_revisions(tested, revisions.guards_exclude)
 
 
+async def check_revisions_outlast_a_sweep(tested: EngineUnderTest) -> None:
+    """Give a key a higher revision than before, also after `tend` has removed what was left."""
+    await _check_revisions(tested, partial(revisions.revisions_outlast, partial(_sweep, tested)))
+
+
+async def _sweep(tested: EngineUnderTest) -> None:
+    store = tested.engine.open(tested.url)
+    try:
+        while await store.tend():
+            pass
+    finally:
+        await store.close()
+
+
 async def _check_revisions(
     tested: EngineUnderTest, rule: Callable[[Sequence[WireClient]], Awaitable[None]]
 ) -> None:
@@ -278,11 +320,15 @@ def _step(reply: vtp.Reply, written: int) -> Callable[[int], int | None]:
     return lambda state: state if state == read else None
 
 
+def _two_urls(tested: EngineUnderTest) -> tuple[str, str]:
+    return tested.url, tested.second_url or tested.url
+
+
 @asynccontextmanager
 async def _two_stores(tested: EngineUnderTest) -> AsyncIterator[Sequence[EngineStore]]:
     """Yield two connected stores on one database."""
     async with AsyncExitStack() as opened:
-        stores = [tested.engine.open(tested.url) for _ in range(2)]
+        stores = [tested.engine.open(url) for url in _two_urls(tested)]
         for store in stores:
             opened.push_async_callback(store.close)
             await store.tend()
@@ -294,15 +340,12 @@ async def _two_servers(
     tested: EngineUnderTest,
 ) -> AsyncIterator[Sequence[Callable[[], Awaitable[WireClient]]]]:
     """Run two servers on one database; yield a connect function for each."""
-    settings = Settings(
-        storage_backend="memory",
-        disable_auth=True,
-        data_engine=_NAME,
-        data_engine_url=tested.url,
-    )
     async with AsyncExitStack() as opened:
         servers = []
-        for _ in range(2):
+        for url in _two_urls(tested):
+            settings = Settings(
+                storage_backend="memory", disable_auth=True, data_engine=_NAME, data_engine_url=url
+            )
             directory = Path(opened.enter_context(tempfile.TemporaryDirectory()))
             serving = serve_in_memory(directory, settings, extra_plugins=[tested])
             servers.append((await opened.enter_async_context(serving)).handshake)
@@ -312,6 +355,7 @@ async def _two_servers(
 ENGINE_CHECKS: Final[tuple[EngineCheck, ...]] = (
     check_answers_as_the_memory_does,
     check_keeps_odd_entries,
+    check_bounds_the_values_of_a_read,
     check_scans_in_order,
     check_transactions_do_not_mix,
     check_is_linearizable,
@@ -320,4 +364,5 @@ ENGINE_CHECKS: Final[tuple[EngineCheck, ...]] = (
     check_revisions_follow_values,
     check_reported_revisions_are_stored,
     check_revisions_follow_commits,
+    check_revisions_outlast_a_sweep,
 )

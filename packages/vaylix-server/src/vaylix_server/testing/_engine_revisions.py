@@ -9,11 +9,16 @@ from typing import TYPE_CHECKING, Final
 import vaylix_protocol as vtp
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Awaitable, Callable, Sequence
 
     from vaylix_server.testing._memory import WireClient
 
-__all__ = ["batches_keep_revisions_apart", "guards_exclude", "revisions_follow_values"]
+__all__ = [
+    "batches_keep_revisions_apart",
+    "guards_exclude",
+    "revisions_follow_values",
+    "revisions_outlast",
+]
 
 _KEY: Final = b"key"
 _HOUR_MS: Final = 3_600_000
@@ -41,10 +46,21 @@ async def revisions_follow_values(clients: Sequence[WireClient]) -> None:
         for renewal in (vtp.Expire(_KEY, 3600), vtp.Persist(_KEY)):
             await other.ask(renewal)
             assert await _revision(writer) == latest, f"{renewal} changes the revision"
-    for end in (remove, vtp.Atomic((), (vtp.ExpireMs(_KEY, 1),))):
+    await revisions_outlast(lambda: asyncio.sleep(0), clients)
+
+
+async def revisions_outlast(
+    meanwhile: Callable[[], Awaitable[None]], clients: Sequence[WireClient]
+) -> None:
+    """Require a higher revision for a key that was removed or has expired."""
+    store = vtp.Set(_KEY, b"1")
+    await clients[0].ask(store)
+    latest = await _revision(clients[0])
+    for end in (vtp.Del((_KEY,)), vtp.Atomic((), (vtp.ExpireMs(_KEY, 1),))):
         await clients[0].ask(end)
         while await _revision(clients[1]):
             pass
+        await meanwhile()
         await clients[1].ask(store)
         before, latest = latest, await _revision(clients[0])
         assert before < latest, f"the revision does not grow after {end}"

@@ -5,8 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from vaylix_postgres._connection import Statement
-from vaylix_postgres._entries import NOW
-from vaylix_postgres._revisions import FOLLOW_CLOCK
+from vaylix_postgres._postgres.revisions import FOLLOW_CLOCK, NOW
 
 __all__ = ["SWEEP"]
 

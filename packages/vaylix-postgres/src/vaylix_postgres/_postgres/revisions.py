@@ -12,14 +12,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from vaylix_postgres._arrays import bigint
-from vaylix_postgres._connection import Statement
-from vaylix_postgres._entries import NOW
+__all__ = ["FOLLOW_CLOCK", "IS_MIGRATED", "MIGRATE", "NOW", "RESERVE"]
 
-__all__ = ["FOLLOW_CLOCK", "IS_MIGRATED", "MIGRATE", "reserve"]
+NOW: Final = b"(extract(epoch FROM clock_timestamp()) * 1000)::bigint"
 
 # The setting lasts until the end of the transaction, and keeps the trigger from firing.
-_RESERVE: Final = (
+RESERVE: Final = (
     b"""
 SELECT %b, ARRAY(SELECT nextval('vaylix_revisions') FROM generate_series(1, $1::bigint)),
     set_config('vaylix.assigns_revisions', 'on', true)"""
@@ -98,8 +96,3 @@ BEGIN
         WHEN (current_setting('vaylix.assigns_revisions', true) IS DISTINCT FROM 'on')
         EXECUTE FUNCTION vaylix_assign_revision();
 END $$""" % {b"is_migrated": IS_MIGRATED, b"follow_clock": FOLLOW_CLOCK, b"function": _FUNCTION}
-
-
-def reserve(count: int) -> Statement:
-    """Return the query for the time and new revisions; the transaction then assigns them itself."""
-    return Statement(_RESERVE, (bigint(count),))

@@ -11,7 +11,7 @@ from typing import Final
 import psycopg
 
 from vaylix_postgres._connection import Connection, Statement, StatementError
-from vaylix_postgres._revisions import IS_MIGRATED, MIGRATE
+from vaylix_postgres._postgres.revisions import IS_MIGRATED, MIGRATE
 
 __all__ = ["ensure_schema"]
 

@@ -1,0 +1,123 @@
+"""What differs between databases: the SQL. Connections, retries and the commit do not."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from typing import TYPE_CHECKING, ClassVar, Final, NamedTuple
+
+from vaylix_postgres._arrays import bigint, bytea_array
+from vaylix_postgres._connection import Statement
+from vaylix_server.interfaces import EngineKeys, EngineView, ValuesTooLargeError
+from vaylix_storage import Entry, make_entry
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping, Sequence
+
+    from psycopg.pq.abc import PGresult
+
+    from vaylix_postgres._connection import Connection
+
+__all__ = ["COMMIT", "Dialect", "Row", "number_of", "view_of"]
+
+COMMIT: Final = Statement(b"COMMIT")
+
+
+class Row(NamedTuple):
+    """A row of `vaylix_entries`. No entry has version 0, so such a row stands for none."""
+
+    value: bytes
+    version: int
+    expires_at_ms: int
+    revision: int
+
+
+class Dialect(ABC):
+    """The statements for one kind of database. Queries return a key and the columns of `Row`."""
+
+    begin_read: ClassVar[tuple[Statement, ...]]
+    begin_write: ClassVar[tuple[Statement, ...]]
+    # Its first column is the Unix time in ms.
+    clock: ClassVar[Statement]
+    # These take the parameters of `named`; the last one also the keys without value, and a limit.
+    read_values: ClassVar[bytes]
+    read_no_values: ClassVar[bytes]
+    read_some_values: ClassVar[bytes]
+
+    def read(self, keys: Sequence[bytes]) -> Statement:
+        """Return the query for the entries under `keys`, with the values that are needed."""
+        named = self.named(keys)
+        if not isinstance(keys, EngineKeys):
+            return Statement(self.read_values, named)
+        if len(keys.without_value) == len(keys):
+            return Statement(self.read_no_values, named)
+        if len(keys) == 1:
+            return Statement(self.read_values, named)
+        skipped = bytea_array([self.stored_key(key) for key in keys.without_value])
+        return Statement(self.read_some_values, (*named, skipped, bigint(keys.value_bytes_max)))
+
+    def rows_of(self, result: PGresult) -> dict[bytes, Row]:
+        """Decode the result of `read` or `scan`; a value that is NULL was beyond the limit."""
+        rows: dict[bytes, Row] = {}
+        for row in range(result.ntuples):
+            stored, value = result.get_value(row, 0), result.get_value(row, 1)
+            assert stored is not None
+            if value is None:
+                raise ValuesTooLargeError
+            numbers = [number_of(result, row, column) for column in (2, 3, 4)]
+            rows[self.key_of(stored)] = Row(value, *numbers)
+        return rows
+
+    def stored_key(self, key: bytes) -> bytes:
+        """Return what the first column holds for a key."""
+        return key
+
+    def key_of(self, stored: bytes) -> bytes:
+        """Return the key for the first column."""
+        return stored
+
+    @abstractmethod
+    async def ensure_schema(self, connection: Connection) -> None:
+        """Create and migrate what is missing; any number of connections may do so at once."""
+
+    @abstractmethod
+    def named(self, keys: Collection[bytes]) -> tuple[bytes, ...]:
+        """Return the parameters that select the rows of keys."""
+
+    @abstractmethod
+    def scan(self, position: int, count: int) -> Statement:
+        """Return the query for the next entries from a position on, without their values."""
+
+    @abstractmethod
+    def reserve(self, count: int) -> Statement:
+        """Return a query like `clock`, whose result `revisions_of` needs."""
+
+    @abstractmethod
+    def revisions_of(self, reserved: PGresult, rows: Mapping[bytes, Row], count: int) -> list[int]:
+        """Return new revisions, ascending, for a transaction that has read these rows."""
+
+    @abstractmethod
+    def write(
+        self, changes: Mapping[bytes, Entry | None], rows: Mapping[bytes, Row], view: EngineView
+    ) -> list[Statement]:
+        """Return the statements that store and remove entries, after `rows` were read."""
+
+    @abstractmethod
+    async def sweep(self, connection: Connection) -> int:
+        """Write without touching a key, and remove some expired entries; return how many."""
+
+
+def view_of(
+    rows: Mapping[bytes, Row], clock: PGresult, revisions: Sequence[int] | None
+) -> EngineView:
+    """Return the entries among the rows; with `revisions` None, each has revision 1."""
+    entries = {
+        key: make_entry(value, version, expires_at_ms, 1 if revisions is None else revision)
+        for key, (value, version, expires_at_ms, revision) in rows.items()
+        if version
+    }
+    return EngineView(entries, number_of(clock, 0, 0), revisions or ())
+
+
+def number_of(result: PGresult, row: int, column: int) -> int:
+    """Return a `bigint` as an unsigned number."""
+    return int.from_bytes(result.get_value(row, column) or b"")

@@ -1,0 +1,1 @@
+"""The dialect of PostgreSQL, and of databases that run its SQL."""

@@ -1,0 +1,113 @@
+"""The statements that read and write entries."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from vaylix_postgres._arrays import bigint, bigint_array, bigints_of, bytea_array
+from vaylix_postgres._connection import Statement
+from vaylix_postgres._dialect import COMMIT, Dialect
+from vaylix_postgres._postgres import revisions
+from vaylix_postgres._postgres.schema import ensure_schema
+from vaylix_postgres._postgres.sweep import SWEEP
+from vaylix_storage import Entry, position_of
+
+if TYPE_CHECKING:
+    from collections.abc import Collection, Mapping
+
+    from psycopg.pq.abc import PGresult
+
+    from vaylix_postgres._connection import Connection
+    from vaylix_postgres._dialect import Row
+    from vaylix_server.interfaces import EngineView
+
+__all__ = ["Postgres"]
+
+# The planner would read all of a small or new table, which is a conflict with every write.
+_USE_INDEXES: Final = Statement(b"SET LOCAL enable_seqscan = off")
+
+# No join, since each statement is planned anew. IS TRUE keeps the keys out of the index
+# condition, which would otherwise search for every combination of position and key.
+_NAMED: Final = b"position = ANY($1::bigint[]) AND (key = ANY($2::bytea[])) IS TRUE"
+_SELECT: Final = b"SELECT key, %b, version, expires_at_ms, revision FROM vaylix_entries WHERE %b"
+# Values beyond the limit are NULL. The length of a value is known without fetching it.
+_READ_SOME_VALUES: Final = _SELECT % (
+    b"""
+CASE WHEN key = ANY($3::bytea[]) THEN ''::bytea
+     WHEN sum(octet_length(value)) FILTER (WHERE key <> ALL($3::bytea[]))
+          OVER (ROWS UNBOUNDED PRECEDING) <= $4::bigint THEN value END""",
+    _NAMED,
+)
+_SCAN: Final = _SELECT % (
+    b"''::bytea",
+    b"position >= $1::bigint ORDER BY position, key LIMIT $2::bigint",
+)
+# It locks the rows in the order of the arrays, also those that its condition leaves unchanged.
+_WRITE: Final = b"""
+INSERT INTO vaylix_entries (position, key, value, version, expires_at_ms, revision)
+SELECT * FROM unnest(
+    $1::bigint[], $2::bytea[], $3::bytea[], $4::bigint[], $5::bigint[], $6::bigint[])
+ON CONFLICT (position, key) DO UPDATE SET
+    value = excluded.value, version = excluded.version, expires_at_ms = excluded.expires_at_ms,
+    revision = excluded.revision
+WHERE excluded.version <> 0"""
+_REMOVE: Final = b"DELETE FROM vaylix_entries WHERE %b" % _NAMED
+# No entry has version 0.
+_LOCK_ONLY: Final = Entry(b"", 0, 0)
+
+
+class Postgres(Dialect):
+    """See `Dialect`."""
+
+    begin_read = (Statement(b"BEGIN ISOLATION LEVEL SERIALIZABLE READ ONLY"), _USE_INDEXES)
+    begin_write = (
+        Statement(b"BEGIN ISOLATION LEVEL SERIALIZABLE"),
+        _USE_INDEXES,
+        # A server that vanishes in a transaction would keep its locks until TCP times out.
+        Statement(b"SET LOCAL idle_in_transaction_session_timeout = '5s'"),
+    )
+    clock = Statement(b"SELECT " + revisions.NOW)
+    read_values = _SELECT % (b"value", _NAMED)
+    read_no_values = _SELECT % (b"''::bytea", _NAMED)
+    read_some_values = _READ_SOME_VALUES
+
+    async def ensure_schema(self, connection: Connection) -> None:
+        await ensure_schema(connection)
+
+    def named(self, keys: Collection[bytes]) -> tuple[bytes, ...]:
+        return bigint_array([position_of(key) for key in keys]), bytea_array(keys)
+
+    def scan(self, position: int, count: int) -> Statement:
+        return Statement(_SCAN, (bigint(position), bigint(count)))
+
+    def reserve(self, count: int) -> Statement:
+        return Statement(revisions.RESERVE, (bigint(count),))
+
+    def revisions_of(self, reserved: PGresult, rows: Mapping[bytes, Row], count: int) -> list[int]:
+        del rows, count
+        return sorted(bigints_of(reserved.get_value(0, 1) or b""))
+
+    def write(
+        self, changes: Mapping[bytes, Entry | None], rows: Mapping[bytes, Row], view: EngineView
+    ) -> list[Statement]:
+        """Lock all rows in the order of the primary key first, so that no two writers deadlock."""
+        del rows, view
+        ordered = sorted([(position_of(key), key) for key in changes])
+        keys = [key for _, key in ordered]
+        entries = [changes[key] or _LOCK_ONLY for key in keys]
+        columns = (
+            bigint_array([position for position, _ in ordered]),
+            bytea_array(keys),
+            bytea_array([entry.value for entry in entries]),
+            bigint_array([entry.version for entry in entries]),
+            bigint_array([entry.expires_at_ms for entry in entries]),
+            bigint_array([entry.revision for entry in entries]),
+        )
+        statements = [Statement(_WRITE, columns)]
+        if removed := [key for key in keys if changes[key] is None]:
+            statements.append(Statement(_REMOVE, self.named(removed)))
+        return statements
+
+    async def sweep(self, connection: Connection) -> int:
+        *_, removed, _ = await connection.run(*self.begin_write, *SWEEP, COMMIT)
+        return removed.command_tuples or 0
