@@ -26,6 +26,7 @@ from vaylix_server.testing import (
     EngineUnderTest,
     MemoryEngine,
     WireClient,
+    free_ports,
     serve_in_memory,
 )
 from vaylix_server.testing._engine_kit import EngineCheck
@@ -463,3 +464,40 @@ async def test_health_names_failing_writes_although_tending_succeeds(
             assert code_of(await client.ask(vtp.Set(b"a", b"1"))) == "SRV-003"
         assert b"no space left" in (await health(client))[b"reason"]
         assert ": resolved" not in server.output.getvalue()
+
+
+async def test_a_start_without_the_engine_is_refused_until_it_is_left_on_purpose(tmp_path) -> None:
+    async with serve_in_memory(tmp_path, WITH_ENGINE, extra_plugins=[MemoryEngine()]):
+        pass
+    marker = tmp_path / "data" / "data-engine"
+    member = Settings(node_id="n1", cluster_peers=f"n1@127.0.0.1:{free_ports(1)[0]}")
+    for settings in (Settings(), member):
+        with pytest.raises(StartupError, match=f"--data-engine in-memory.*delete {marker}"):
+            async with serve_in_memory(tmp_path, settings):
+                pass
+    async with serve_in_memory(tmp_path, WITH_ENGINE, extra_plugins=[MemoryEngine()]):
+        pass
+    marker.unlink()
+    async with serve_in_memory(tmp_path) as server:
+        assert await (await server.login()).ask(vtp.Set(b"a", b"1")) == vtp.Ok()
+
+
+async def test_a_directory_with_keys_of_its_own_leaves_its_engine_with_a_warning(tmp_path) -> None:
+    async with serve_in_memory(tmp_path) as server:
+        await (await server.login()).ask(vtp.Set(b"own", b"1"))
+    async with serve_in_memory(tmp_path, WITH_ENGINE, extra_plugins=[MemoryEngine()]):
+        pass
+    async with serve_in_memory(tmp_path) as server:
+        assert await (await server.login()).ask(vtp.GetDel(b"own")) == vtp.Value(b"1")
+        assert "last kept by --data-engine in-memory" in server.output.getvalue()
+    async with serve_in_memory(tmp_path) as server:
+        assert "--data-engine" not in server.output.getvalue()
+
+
+async def test_info_says_who_keeps_the_data_and_backup_names_export(tmp_path) -> None:
+    async with serve_in_memory(tmp_path, WITH_ENGINE, extra_plugins=[MemoryEngine()]) as server:
+        client = await server.login()
+        facts = dict((await client.ask(vtp.Info())).pairs)
+        assert b"left to the data engine in-memory" in facts[b"security.storage_encryption"]
+        for command in (vtp.Backup(), vtp.RestoreFrom("dump.json")):
+            assert "`vaylix-client export` and `import`" in (await client.ask(command)).message

@@ -85,6 +85,10 @@ _UPGRADE_HINT = (
     "revisions, locks and watches need a newer server, in a cluster on every member, and a data "
     "engine that supports them"
 )
+_ENGINE_HINT = (
+    "the server keeps its keys in the data engine {}; an engine has no prefixes, so name each "
+    "key, and locks and watches need one that stores revisions"
+)
 
 Outcome: TypeAlias = Reply | ClientError
 
@@ -355,7 +359,10 @@ class Session(Generic[W]):
             return not_sent_after(health)
         if isinstance(health, ErrorReply) and health.code != ErrorCode.UNSUPPORTED_COMMAND.code:
             return server_error(health)
+        facts = dict(health.pairs) if isinstance(health, Entries) else {}
         error.hint = _UPGRADE_HINT
+        if (engine := facts.get(b"data_engine")) is not None:
+            error.hint = _ENGINE_HINT.format(engine.decode(errors="replace"))
         return error
 
     def _handle_events(self, events: list[Event]) -> None:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING
 from vaylix_protocol import Compression, ConnectionSettings
 from vaylix_server.access.authenticator import Authenticator
 from vaylix_server.access.lockout import LockoutPolicy, LockoutTable
+from vaylix_server.app.engine_marker import adopt_engine
 from vaylix_server.audit.opening import open_trail
 from vaylix_server.cluster.assembly import make_driver, make_node
 from vaylix_server.cluster.disk.watch import watch_disks
@@ -154,6 +155,7 @@ class Foundation:
             return self._open_member(stored, storage, started)
         try:
             machine = rebuild(storage)
+            self._adopt_engine(machine)
             current = storage.snapshots.current
             snapshot_index = 0 if current is None else current.index
             self.metrics.entries_replayed = machine.last_applied - snapshot_index
@@ -186,6 +188,7 @@ class Foundation:
             restored_entry = machine.restored_entry or describe_state(machine)
             # Before clients come: the snapshot may have old passwords and rights.
             replay(storage, machine, storage.group_log.hard_state.commit)
+            self._adopt_engine(machine)
             if stored is not None:
                 own = with_secret(stored, machine, storage)
         except (StorageError, OSError) as error:
@@ -232,6 +235,11 @@ class Foundation:
         return Composition(
             storage=storage, services=services, is_password_current=True, cluster=services.cluster
         )
+
+    def _adopt_engine(self, machine: StateMachine) -> None:
+        directory, has_keys = self.settings.data_dir, machine.keyspace.table.entry_count > 0
+        if self.backend.is_durable and directory.exists():
+            adopt_engine(directory, self.settings.data_engine, has_keys=has_keys, log=self.log)
 
     def _start_facts(self, started: float) -> StartFacts:
         return StartFacts(

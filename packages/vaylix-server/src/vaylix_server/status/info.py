@@ -100,6 +100,8 @@ class Diagnostics:
         pairs += report.leadership()
         if scope := self._maintenance_scope():
             pairs.append(("maintenance_scope", scope))
+        if self._settings.data_engine is not None:
+            pairs.append(("data_engine", self._settings.data_engine))
         return _entries(pairs)
 
     @property
@@ -269,6 +271,9 @@ class Diagnostics:
     def _security_info(self) -> dict[str, object]:
         settings, certificates = self._settings, self._certificates
         key_id = self._storage.encryption_key_id
+        encryption = "enabled" if key_id else "disabled"
+        if settings.data_engine is not None:
+            encryption = f"left to the data engine {settings.data_engine}, which gets clear values"
         return {
             "security.auth_required": not settings.disable_auth,
             "security.auth_mode": "disabled" if settings.disable_auth else "password",
@@ -282,7 +287,7 @@ class Diagnostics:
             "security.cert_days_remaining": certificates.days_left,
             "security.last_tls_reload_success_at_ms": certificates.reloaded_ms,
             "security.last_tls_reload_failure_at_ms": certificates.failed_ms,
-            "security.storage_encryption": "enabled" if key_id else "disabled",
+            "security.storage_encryption": encryption,
             "security.storage_key_id": key_id,
         }
 

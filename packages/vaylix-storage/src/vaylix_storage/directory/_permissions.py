@@ -32,6 +32,7 @@ _OWN_NAMES: Final = frozenset(
         "LOCK",
         "UNFINISHED",
         "cluster-state.json",
+        "data-engine",
         "fence.json",
         "keyring.bin",
         "maintenance.mode",

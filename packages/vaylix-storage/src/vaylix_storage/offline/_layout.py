@@ -34,7 +34,9 @@ __all__ = [
 ]
 
 # Files that an operator keeps in the directory beside the data.
-OTHER_NAMES: Final = frozenset({"LOCK", "maintenance.mode", "migration.json", "restore.json"})
+OTHER_NAMES: Final = frozenset(
+    {"LOCK", "data-engine", "maintenance.mode", "migration.json", "restore.json"}
+)
 OTHER_DIRECTORIES: Final = frozenset({"backups"})
 
 _SMALL_BYTES_MAX: Final = 1024 * 1024

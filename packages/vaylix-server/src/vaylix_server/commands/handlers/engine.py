@@ -62,7 +62,11 @@ refuse_list: Final = _refusing(lambda _: "use SCAN, then MGET")
 refuse_prefix: Final = _refusing(lambda _: "name the keys instead of a prefix; SCAN finds them")
 refuse_clear: Final = _refusing(lambda engine: engine.how_to_clear)
 refuse_save: Final = _refusing(lambda _: "it keeps all keys itself")
-refuse_backup: Final = _refusing(lambda engine: engine.how_to_back_up)
+refuse_backup: Final = _refusing(
+    lambda engine: (
+        f"copy the keys with `vaylix-client export` and `import`, or {engine.how_to_back_up}"
+    )
+)
 _refuse_revisions: Final = _refusing(
     lambda _: (
         "it stores no revisions; upgrade its plugin to one that declares stores_revisions, "

@@ -1,0 +1,49 @@
+"""A data directory remembers its data engine.
+
+A server that was started without it by mistake would be ready and empty, and would grant locks
+that clients of the other servers hold.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from vaylix_protocol import ErrorCode
+from vaylix_server.errors import StartupError
+from vaylix_storage import RealVfs, replace_file_durably
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from vaylix_server.telemetry.event_log import EventLog
+
+__all__ = ["adopt_engine"]
+
+_FILE_NAME: Final = "data-engine"
+
+
+def adopt_engine(directory: Path, engine: str | None, *, has_keys: bool, log: EventLog) -> None:
+    """Record the engine of this start; raise `StartupError` if another is expected, or OSError."""
+    path, vfs = directory / _FILE_NAME, RealVfs()
+    if not vfs.exists(path):
+        if engine is not None:
+            replace_file_durably(vfs, path, f"{engine}\n".encode())
+        return
+    before = path.read_text(encoding="utf-8", errors="replace").strip()
+    if engine == before:
+        return
+    what = f"the keys of {directory} were last kept by --data-engine {before}"
+    if engine is not None or not has_keys:
+        code = ErrorCode.INVALID_ARGUMENTS
+        remedy = (
+            f"start with that flag and its URL; to leave the engine on purpose, copy the keys with "
+            f"`vaylix-client export`, and delete {path}"
+        )
+        raise StartupError(code.code, code.title, what, remedy)
+    log.warning(
+        "server.startup",
+        f"{what}; without that flag this server has only its own older keys, and shares no lock "
+        "with the servers of the engine",
+    )
+    vfs.unlink(path)
+    vfs.sync_directory(directory)
