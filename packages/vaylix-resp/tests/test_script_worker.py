@@ -14,9 +14,10 @@ import msgspec
 import pytest
 
 import vaylix_protocol as vtp
+from vaylix_resp import _evaluation
 from vaylix_resp._commands import Excerpt
 from vaylix_resp._jobs import ABANDONED
-from vaylix_resp._scripts import cache, pacing, runner
+from vaylix_resp._scripts import cache, runner
 from vaylix_resp._scripts.messages import OUTCOME_BYTES_MAX, TOKENS_MAX, Outcome, Write
 from vaylix_resp._scripts.requests import script_step
 from vaylix_resp._scripts.runner import Scripts
@@ -254,34 +255,33 @@ async def test_the_server_does_not_trust_the_worker(monkeypatch, name, user, out
         assert trial.values == [b"0", b"secret"]
 
 
-KEYS = [b"%d" % number for number in range(10_000)]
+KEYS = [b"%d" % number for number in range(100)]
 
 
 @pytest.mark.parametrize(
     ("count", "outcome"),
     [
-        (1, Outcome([(b"*", TOKENS_MAX - 1), *ONE * (TOKENS_MAX - 1)])),
-        (1, Outcome([(b"*", 15), *[(b"$", bytes(pacing.TURN_UNITS * 256))] * 15])),
+        (1, Outcome([(b"*", 100), *ONE * 100])),
         (1, Outcome(ONE, commands=tuple((b"GET", key) for key in KEYS))),
         (1, Outcome(ONE, writes=tuple(Write(key, b"x") for key in KEYS))),
-        (20, Outcome(ONE)),
+        (100, Outcome(ONE)),
     ],
-    ids=["elements", "bytes", "commands", "writes", "keys"],
+    ids=["elements", "commands", "writes", "scripts"],
 )
-async def test_large_scripts_and_outcomes_take_several_turns_of_the_loop(
-    monkeypatch, count, outcome
-):
+async def test_the_loop_can_serve_others_after_each_part_of_an_outcome(monkeypatch, count, outcome):
+    monkeypatch.setattr(_evaluation, "TURN_SECONDS", 0)
     answer_with(monkeypatch, outcome)
     scripts = Scripts(lambda _: None)
     excerpt = Excerpt([vtp.Item(key, None, 0, 0) for key in KEYS], 1)
-    step = script_step(scripts, [b"EVAL", b"", b"10000", *KEYS], len(KEYS))
+    step = script_step(scripts, [b"EVAL", b"", b"100", *KEYS], len(KEYS))
     task = asyncio.create_task(scripts.run(excerpt, [(User(), step)] * count))
     turns = 0
     while not task.done():
         await asyncio.sleep(0)
         turns += 1
     assert not isinstance(task.result()[0], Error)
-    assert turns > 6
+    # A write is authorized first, and then applied.
+    assert turns > 100 + len(outcome.writes)
 
 
 async def test_scripts_with_large_arguments_reach_the_worker_in_separate_batches(monkeypatch):

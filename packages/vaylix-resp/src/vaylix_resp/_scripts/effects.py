@@ -6,7 +6,7 @@ user may make them and call all its commands.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from vaylix_resp._commands import COMMANDS, find_command
 from vaylix_resp._scripts.messages import command_words_max
@@ -15,28 +15,24 @@ from vaylix_resp._values import Error, error_of
 
 if TYPE_CHECKING:
     from vaylix_resp._commands import Excerpt
+    from vaylix_resp._evaluation import Turn
     from vaylix_resp._jobs import Script
     from vaylix_resp._scripts.messages import Arguments, Outcome, Write
-    from vaylix_resp._scripts.pacing import Pacer
     from vaylix_server.wire_protocols import Client
-
-# For the pacer: authorizing a word of a command, and applying a write.
-_WORD_UNITS: Final = 3
-_WRITE_UNITS: Final = 5
 
 
 class Effects:
     """The effects of one batch of scripts on an excerpt."""
 
-    def __init__(self, excerpt: Excerpt, pacer: Pacer) -> None:
+    def __init__(self, excerpt: Excerpt, turn: Turn) -> None:
         self._excerpt = excerpt
-        self._pacer = pacer
+        self._turn = turn
         # By user. On a hot key, most scripts of a batch call the same commands.
         self._allowed: dict[str | None, set[Arguments]] = {}
 
     async def apply(self, client: Client, script: Script, outcome: Outcome) -> Error | None:
         """Carry out all writes; or none, and return the refusal or raise InvalidResultError."""
-        excerpt, pacer, declared = self._excerpt, self._pacer, set(script.keys)
+        excerpt, turn, declared = self._excerpt, self._turn, set(script.keys)
         words = sum(map(len, outcome.commands))
         writes_max = 0 if script.is_read_only else len(declared)
         if words > command_words_max(len(script.keys)) or len(outcome.writes) > writes_max:
@@ -54,13 +50,11 @@ class Effects:
                 if (refusal := _refusal(client, declared, arguments)) is not None:
                     return refusal
                 allowed.add(arguments)
-            if pacer.spend(_WORD_UNITS * len(arguments)):
-                await pacer.pause()
+                await turn.end_if_over()
         for arguments in writes:
             reply = excerpt.evaluate(COMMANDS[arguments[0]], arguments)
             assert not isinstance(reply, Error)
-            if pacer.spend(_WRITE_UNITS):
-                await pacer.pause()
+            await turn.end_if_over()
         return None
 
 

@@ -5,19 +5,18 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from vaylix_resp._scripts.messages import LINE_BYTES_MAX
-from vaylix_resp._scripts.pacing import UNIT_BYTES
 from vaylix_resp._scripts.process import InvalidResultError
 from vaylix_resp._values import Encoded, Error, Value
 
 if TYPE_CHECKING:
+    from vaylix_resp._evaluation import Turn
     from vaylix_resp._scripts.messages import Token
-    from vaylix_resp._scripts.pacing import Pacer
 
 # How many further elements each unit of a token's number announces.
 _ELEMENTS: Final = {b"*": 1, b"~": 1, b"%": 2}
 
 
-async def reply_of(tokens: list[Token], pacer: Pacer) -> Value:
+async def reply_of(tokens: list[Token], turn: Turn) -> Value:
     """Return the reply; raises InvalidResultError unless the tokens are exactly one."""
     if len(tokens) == 1:
         kind, content = tokens[0]
@@ -34,13 +33,11 @@ async def reply_of(tokens: list[Token], pacer: Pacer) -> Value:
         resp2.append(old)
         resp3.append(new)
         missing += (_ELEMENTS[kind] * int(content) if kind in _ELEMENTS else 0) - 1
-        if pacer.spend(1 + len(new) // UNIT_BYTES):
-            await pacer.pause()
+        await turn.end_if_over()
     if missing:
         raise InvalidResultError
     data = b"".join(resp2)
-    if pacer.spend(len(data) // UNIT_BYTES):
-        await pacer.pause()
+    await turn.end_if_over()
     return Encoded(data, data if resp2 == resp3 else b"".join(resp3))
 
 

@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from vaylix_resp._evaluation import Turn
 from vaylix_resp._jobs import ABANDONED, size_of
 from vaylix_resp._scripts.cache import ScriptCache, digest_of
 from vaylix_resp._scripts.effects import Effects
 from vaylix_resp._scripts.messages import Batch, Call, Outcome
-from vaylix_resp._scripts.pacing import UNIT_BYTES, Pacer
 from vaylix_resp._scripts.process import InvalidResultError, WorkerError, WorkerProcess
 from vaylix_resp._scripts.replies import reply_of
 from vaylix_resp._values import Encoded, Error, Value, encode
@@ -38,9 +38,6 @@ BATCH_SECONDS_MAX = 0.1
 BATCH_BYTES_MAX: Final = 256 * 1024
 # A call of `Scripts.run` takes no further outcome once it has so many bytes of them.
 RESULT_BYTES_MAX: Final = 16 * 1024**2
-# For the pacer: sending a batch, and taking an outcome, apart from their sizes.
-_BATCH_UNITS: Final = 50
-_OUTCOME_UNITS: Final = 5
 _DECODER: Final = msgspec.msgpack.Decoder(Outcome)
 
 
@@ -73,7 +70,8 @@ class Scripts:
         self._warn = warn
         self._worker: WorkerProcess | None = None
         self._lock = asyncio.Lock()
-        self._pacer = Pacer()
+        # It spans batches: a quick worker answers without the server having to wait.
+        self._turn = Turn()
         self._has_warned = False
 
     async def run(self, excerpt: Excerpt, scripts: Sequence[tuple[Client, Script]]) -> list[Value]:
@@ -104,13 +102,11 @@ class Scripts:
 
     async def _run_batch(self, progress: _Progress) -> None:
         """Answer and remove at least one of the waiting scripts."""
-        batch, size = _take_batch(progress.waiting, progress.count_max)
+        batch = _take_batch(progress.waiting, progress.count_max)
         if not batch:
             return
         try:
             worker = await self._running_worker()
-            if self._pacer.spend(_BATCH_UNITS + size // 8):
-                await self._pacer.pause()
             await worker.send(_encode(progress.excerpt, batch))
             await self._take_outcomes(worker, batch, progress)
         except WorkerError as error:
@@ -123,11 +119,11 @@ class Scripts:
         self, worker: WorkerProcess, batch: deque[_Run], progress: _Progress
     ) -> None:
         """Answer and remove the scripts of a batch, as far as their outcomes count."""
-        effects = Effects(progress.excerpt, self._pacer)
+        effects = Effects(progress.excerpt, self._turn)
         while batch:
             run, (outcome, size) = batch[0], await self._next_outcome(worker)
             progress.result_bytes += size
-            reply = await reply_of(outcome.reply, self._pacer)
+            reply = await reply_of(outcome.reply, self._turn)
             refusal = await effects.apply(run.client, run.script, outcome)
             run.reply = refusal or self._completed(run.script, outcome, reply)
             batch.popleft()
@@ -163,10 +159,7 @@ class Scripts:
             outcome = _DECODER.decode(message)
         except msgspec.DecodeError:
             raise InvalidResultError from None
-        # Small elements cost more than their bytes.
-        elements = len(outcome.reply) + len(outcome.commands) + len(outcome.writes)
-        if self._pacer.spend(_OUTCOME_UNITS + elements + len(message) // UNIT_BYTES):
-            await self._pacer.pause()
+        await self._turn.end_if_over()
         return outcome, len(message)
 
     async def _discard_outcomes(self, worker: WorkerProcess, count: int) -> None:
@@ -199,8 +192,8 @@ class Scripts:
         return worker
 
 
-def _take_batch(waiting: deque[_Run], count_max: int) -> tuple[deque[_Run], int]:
-    """Remove the next scripts; return those that must run, and their size in bytes."""
+def _take_batch(waiting: deque[_Run], count_max: int) -> deque[_Run]:
+    """Remove the next scripts; return those that must run."""
     batch: deque[_Run] = deque()
     size = 0
     while waiting and len(batch) < count_max and size < BATCH_BYTES_MAX:
@@ -212,7 +205,7 @@ def _take_batch(waiting: deque[_Run], count_max: int) -> tuple[deque[_Run], int]
         else:
             batch.append(run)
             size += size_of(run.script)
-    return batch, size
+    return batch
 
 
 def _encode(excerpt: Excerpt, batch: deque[_Run]) -> bytes:
