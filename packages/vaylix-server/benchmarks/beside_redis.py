@@ -39,7 +39,11 @@ class Row(NamedTuple):
 
     @property
     def is_in_mean(self) -> bool:
-        return self.value_bytes == 64 and self.protocol == "vtp2" and self.workload != "script"
+        return self.value_bytes == 64 and self.protocol == "vtp2" and not self.is_evaluated
+
+    @property
+    def is_evaluated(self) -> bool:
+        return self.workload in ("script", "append")
 
 
 ROWS = (
@@ -73,6 +77,7 @@ RESP_ROWS = (
     *(row for row in ROWS if row.name in ("GET", "SET", "SET EX", "INCR")),
     *(row for row in ROWS if row.workload in ("mget", "mset")),
     Row("script on one key", "script", keys=1),
+    Row("APPEND", "append"),
 )
 
 
@@ -139,6 +144,13 @@ def measure(
     ]
 
 
+def relative_to_incr(binary: Path, ours: Target, row: Row, options: argparse.Namespace) -> float:
+    """Return the rate of pipelines of 100 on one connection, relative to those of INCR."""
+    rows = (row, row._replace(workload="incr"))
+    own, incr = [measure(binary, [ours], each, "1x100", options)[0].rate for each in rows]
+    return own / incr
+
+
 def print_row(*cells: str) -> None:
     print("| " + " | ".join(cells) + " |", flush=True)
 
@@ -174,6 +186,9 @@ def main() -> None:
                     cells += [f"{each.cpu_us:.2f}" for each in (ours, theirs)] * options.cpu
                     ratios[shape] += [ratio] * row.is_in_mean
                 print_row(row.name, *cells)
+                if row.workload == "append":
+                    share = relative_to_incr(binary, servers[0], row, options)
+                    print_row("100 APPEND in a pipeline, relative to 100 INCR", f"{share:.2f}")
     if all(ratios.values()):
         means = [
             f"**{statistics.geometric_mean(found):.2f}**" if column == "ratio" else ""

@@ -9,7 +9,7 @@ unsigned ZSTD_isError(size_t code);
 enum { HEADER = 14, KEY_BYTES = 14, BATCH_KEYS = 10, VALUE_MAX = 1 << 16, REQUEST_MAX = (BATCH_KEYS + 1) * VALUE_MAX };
 enum { STEP_REQUESTS_MAX = 5, CACHED_KEYS = 1000, SHA_BYTES = 40 };
 
-typedef enum { NONE, PING, GET, SET, SET_EX, SET_NX_PX, UNLOCK, DEL, EXISTS, INCR, EXPIRE, MGET, MSET, MULTI, EXEC, SCRIPT, COMMANDS } command_t;
+typedef enum { NONE, PING, GET, SET, SET_EX, SET_NX_PX, UNLOCK, DEL, EXISTS, INCR, EXPIRE, MGET, MSET, MULTI, EXEC, SCRIPT, APPEND, COMMANDS } command_t;
 
 static const struct {
     const char *name;
@@ -33,6 +33,7 @@ static const struct {
     [MULTI] = {"MULTI", 0x1C},
     [EXEC] = {"EXEC", 0x1D},
     [SCRIPT] = {"EVALSHA", 0, "limit:", 1},
+    [APPEND] = {"APPEND", 0, "trail:", 1, 0, 0, {"x"}},
 };
 
 // Each step is one of the choices, by their shares in percent.
@@ -55,7 +56,8 @@ static const workload_t WORKLOADS[] = {
     {"multi", {{100, {MULTI, SET, INCR, EXPIRE, EXEC}}}},
     {"mixed", {{70, {GET}}, {30, {SET}}}},
     {"everyday", {{70, {GET}}, {15, {SET_EX}}, {5, {INCR}}, {5, {DEL}}, {5, {MGET}}}},
-    {"script", {{100, {SCRIPT}}}},              // RESP only
+    {"script", {{100, {SCRIPT}}}},              // these two are for RESP only
+    {"append", {{100, {APPEND}}}},
     {"fill", {{100, {SET}}}},                   // these two write each key once, and stop
     {"fillex", {{100, {SET_EX}}}},
     {"login", {{100, {NONE}}}},                 // connects, logs in and closes, one after the other
