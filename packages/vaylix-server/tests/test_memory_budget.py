@@ -172,3 +172,19 @@ async def test_replies_that_nobody_reads_are_bounded_within_one_turn_of_the_loop
         while metrics.connections_evicted < 28:
             await asyncio.sleep(0.001)
         assert await reader.ask(vtp.Exists(b"k")) == vtp.Bool(True)
+
+
+async def test_a_batch_returns_a_bounded_amount_of_large_values(tmp_path, monkeypatch):
+    monkeypatch.setattr("vaylix_server.connections.value_gate.VALUE_BYTES_MAX", 2 * OUT_BYTES_MAX)
+    async with serve_in_memory(tmp_path, PLAIN) as server, asyncio.timeout(20):
+        clients, value = [await server.handshake() for _ in range(10)], bytes(OUT_BYTES_MAX)
+        await clients[0].ask(vtp.Set(b"large", value))
+        metrics = server.server.services.metrics
+        for client in clients:
+            pipeline = (vtp.Incr(b"n"), vtp.Get(b"large"), vtp.Ping())
+            client.send_bytes(b"".join(frame(client, each, n) for n, each in enumerate(pipeline)))
+        await turns(1)
+        assert metrics.reads_behind_writes == 2
+        for number, client in enumerate(clients, 1):
+            replies = [await client.receive() for _ in range(3)]
+            assert replies == [vtp.Integer(number), vtp.Value(value), vtp.Value(b"PONG")]

@@ -9,6 +9,7 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, Final
 
+import vaylix_protocol as vtp
 from vaylix_server.commands.translate import bounded, bounded_page, readable_part
 from vaylix_server.connections.admission import NativeAdmission, may_be_single_read
 from vaylix_server.connections.flow_control import (
@@ -36,6 +37,7 @@ if TYPE_CHECKING:
     from vaylix_server.commands.caller import Caller
     from vaylix_server.connections.latency import Latency
     from vaylix_server.connections.replies import ReplyQueue
+    from vaylix_server.connections.value_gate import ValueGate
     from vaylix_server.state.machine import Outcome
     from vaylix_server.write.run import RunOwner
     from vaylix_server.write.run_cursor import RunCursor
@@ -43,6 +45,8 @@ if TYPE_CHECKING:
     from vaylix_storage.encoded import Span
 
 __all__ = ["DataPath", "first_as_requests"]
+
+_VALUE_READS: Final = (vtp.Get, vtp.MGet, vtp.Read)
 
 # Compiled code need not look up a name that is final.
 _monotonic: Final = time.monotonic
@@ -62,12 +66,16 @@ class DataPath:
         replies: ReplyQueue,
         latency: Latency,
         audit: RequestAudit | None,
+        value_gate: ValueGate,
     ) -> None:
         services = caller.services
         self._owner: RunOwner | None = owner
         self._caller = caller
         self._replies = replies
         self._latency = latency
+        self._value_gate = value_gate
+        # Set when `serve` has done nothing, since the gate is full; the session resets it.
+        self.awaits_gate = False
         # None unless every command is recorded.
         self.audit = audit if services.settings.audit_commands else None
         self._admission = NativeAdmission(caller, self.audit)
@@ -108,6 +116,11 @@ class DataPath:
             if weight >= count - 1 + VALUE_WEIGHT:
                 bytes_max = self._capacity() * VALUE_WEIGHT_BYTES
                 value_bytes = span.limit_values(self._keyspace, now_ms, bytes_max)
+                if value_bytes >= OUT_BYTES_MAX:
+                    if self._value_gate.is_full:
+                        self.awaits_gate = True
+                        return True
+                    self._count_values(self._open_run(started), value_bytes)
                 if value_bytes >= bytes_max:
                     count, write_count, weight = span.count, span.write_count, span.weight
                 weight = max(weight, value_bytes // VALUE_WEIGHT_BYTES)
@@ -161,6 +174,13 @@ class DataPath:
         self._latency.note_answered(started, 1)
         return True
 
+    def would_wait_at_gate(self, command: object) -> bool:
+        """Return whether a request may be a read that joins a run while the gate is full.
+
+        The size of its values is known only after its checks, which cannot be repeated.
+        """
+        return self._value_gate.is_full and self._must_wait() and type(command) in _VALUE_READS
+
     def write(self, request_id: bytes, action: Submit) -> None:
         """Add a command that is logged and applied; its result becomes the reply."""
         command, command_bytes, run = action.command, action.payload_bytes, self._open_run()
@@ -210,7 +230,7 @@ class DataPath:
         return max(1, SESSION_WEIGHT_MAX - self._replies.weight)
 
     def _weight_of(self, command: Command) -> int:
-        """Return the weight of a command with that of large values, like `Span.limit_values`."""
+        """Return the weight of a command of the open run, and count its large values."""
         weight, value_bytes = command_weight(command), 0
         if VALUE_WEIGHT <= weight < SESSION_WEIGHT_MAX:
             now_ms = self._write_path.read_time_ms()
@@ -219,7 +239,13 @@ class DataPath:
                 # The native table copies each value.
                 if value_bytes >= SESSION_WEIGHT_MAX * VALUE_WEIGHT_BYTES:
                     break
+        if value_bytes >= OUT_BYTES_MAX:
+            self._count_values(self._open_run(), value_bytes)
         return max(weight, value_bytes // VALUE_WEIGHT_BYTES)
+
+    def _count_values(self, run: Run, value_bytes: int) -> None:
+        run.value_bytes += value_bytes
+        self._value_gate.add(value_bytes)
 
     def _note_reader(self) -> None:
         assert self._owner is not None

@@ -97,6 +97,8 @@ class Hold(enum.Flag):
     WAIT = enum.auto()
     # The codec has asked for a `Pause`.
     CODEC = enum.auto()
+    # The runs of all sessions together will return too many large values; see `ValueGate`.
+    VALUES = enum.auto()
     # Evicted connections have not freed their memory yet.
     MEMORY = enum.auto()
     # The connection is being closed, or is lost.

@@ -6,6 +6,7 @@ import asyncio
 from typing import TYPE_CHECKING, Protocol
 
 from vaylix_server.connections.outbox import Outbox
+from vaylix_server.connections.value_gate import ValueGate
 from vaylix_server.status.clients import OpenConnection
 
 if TYPE_CHECKING:
@@ -42,6 +43,7 @@ class SessionRegistry:
     def __init__(self, *, slots: int, metrics: Metrics) -> None:
         self._slots = slots
         self.outbox = Outbox()
+        self.value_gate = ValueGate()
         self._metrics = metrics
         # By number, oldest first.
         self.members: dict[int, Member] = {}

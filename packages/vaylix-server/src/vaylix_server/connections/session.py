@@ -119,7 +119,9 @@ class Session:
         self.replies = ReplyQueue(codec, services.keyspace, services.metrics)
         audit = self._dispatcher.audit
         self._latency = Latency(services, audit)
-        self._data_path = DataPath(self, caller, self.replies, self._latency, audit)
+        self._data_path = DataPath(
+            self, caller, self.replies, self._latency, audit, registry.value_gate
+        )
         self._confirmed = None if services.cluster is None else ConfirmedReads(caller, self.replies)
         self._connected_at = services.loop.time()
         # Measures the time since the last request or answer.
@@ -390,13 +392,24 @@ class Session:
         self._close_run()
         if self._data_path.serve(run, span, now_ms, started):
             self._pending.append(run)
+            if self._data_path.awaits_gate:
+                self._wait_at_gate()
         return True
+
+    def _wait_at_gate(self) -> None:
+        self._data_path.awaits_gate = False
+        self._hold(Hold.VALUES)
+        self._registry.value_gate.when_open(partial(self._release, Hold.VALUES))
 
     def _handle_request(self, request: Request, now_ms: int) -> None:
         confirmed, run = self._confirmed, self._data_path.run
         self._data_path.last_kind = self._latency.kind = kind = type(request.command)
         if run is not None and run.source is not None:
             self._close_run()
+        if self._data_path.would_wait_at_gate(request.command):
+            self._pending.append(request)
+            self._wait_at_gate()
+            return
         if confirmed is not None and confirmed.applies_to(request):
             confirmation = confirmed.take()
             if confirmation is None:
@@ -646,6 +659,8 @@ class Session:
     def settle(self, run: Run, results: Sequence[Outcome]) -> None:
         """Encode the replies of the oldest run."""
         self._latency.note_settled(run)
+        if run.value_bytes:
+            self._registry.value_gate.remove(run.value_bytes)
         if run.is_served and run.access_revision != self._services.access.revision:
             # It may have been admitted under rights that were outdated even then.
             run.readable = self._caller.readable_by(run.principal)

@@ -76,6 +76,7 @@ class Run:
         "span",
         "started",
         "username",
+        "value_bytes",
         "watchers",
         "weight",
     )
@@ -104,6 +105,8 @@ class Run:
         self.started = started or time.monotonic()
         # What the owner charges itself for the run until it is settled; its own unit.
         self.weight = 0
+        # The large values that it will return, as far as its owner counts them.
+        self.value_bytes = 0
         # Set by `ServePath`: the state of users and roles under which it was admitted, and that a
         # refusal by a deposed leader is not its answer.
         self.access_revision = 0
