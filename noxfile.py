@@ -486,6 +486,7 @@ def soak(session: nox.Session) -> None:
 def minimums(session: nox.Session) -> None:
     """Run the tests with the oldest dependencies that the packages allow."""
     editable = [f"--editable=packages/{package}" for package in PACKAGES]
+    editable[PACKAGES.index("vaylix-client")] += "[import]"
     session.install("--resolution=lowest-direct", *editable)
     # The tools of the tests as locked: a new release of one must not fail this session.
     tools = Path(session.virtualenv.location, "tools.txt")
