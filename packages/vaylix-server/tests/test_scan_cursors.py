@@ -16,11 +16,11 @@ OWN = [b"app:%d" % number for number in range(30)]
 @asynccontextmanager
 async def restricted_user(directory, keys, *, has_engine=False):
     engine = {"data_engine": "in-memory", "data_engine_url": "anywhere"} if has_engine else {}
-    settings = Settings(max_keys_per_batch=len(keys), **engine)
+    settings = Settings(max_keys_per_batch=20_000, **engine)
     async with serve_in_memory(directory, settings, extra_plugins=[MemoryEngine()]) as server:
-        admin = await server.login()
+        admin, pairs = await server.login(), tuple((key, b"") for key in keys)
         for command in (
-            vtp.MSet(tuple((key, b"") for key in keys)),
+            *(vtp.MSet(pairs[start : start + 20_000]) for start in range(0, len(pairs), 20_000)),
             vtp.CreateUser("ann", PASSWORD),
             vtp.CreateRole("app"),
             vtp.GrantPermission("read", "app:*", "app"),
@@ -60,7 +60,8 @@ async def test_pages_are_the_same_with_and_without_foreign_keys(tmp_path, ask, h
 
 @pytest.mark.parametrize("has_engine", [False, True])
 async def test_a_page_of_only_foreign_keys_advances_and_names_none(tmp_path, has_engine):
-    foreign = [b"other:%d" % number for number in range(20_000)]
+    # The table skips keys without the prefix of the pattern, so its pages cover more of them.
+    foreign = [b"other:%d" % number for number in range(20_000 if has_engine else 140_000)]
     async with restricted_user(tmp_path, [OWN[0], *foreign], has_engine=has_engine) as ann:
         pages = await pages_of(ann, 10)
     assert [key for page in pages for key in page.keys] == [OWN[0]]
