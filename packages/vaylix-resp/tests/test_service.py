@@ -283,6 +283,20 @@ async def test_scripts_of_a_batch_reach_their_runner_together_and_in_turn(tmp_pa
         assert runner.batches == [4, 1]
 
 
+async def test_scripts_of_a_user_for_different_keys_share_a_batch_unless_only_one_writes(tmp_path):
+    async with bench_in(tmp_path) as bench:
+        runner = Runner()
+        runner.goes_on.set()
+        answers = [bench.submit(Job([runner.script(f"INCR {key}")])) for key in "abca"]
+        for key in "xy":
+            answers += [
+                bench.submit(Job([replace(runner.script(f"GET {key}"), is_read_only=True)]))
+            ]
+        answers += [bench.submit(Job([runner.script("INCR d")]), "bob"), bench.submit("APPEND e x")]
+        assert await asyncio.gather(*answers) == [1, 1, 1, 2, None, None, 1, 1]
+        assert (sorted(runner.batches), bench.count(vtp.Atomic)) == ([1, 2, 4], 3)
+
+
 async def test_a_slow_job_delays_only_jobs_that_write_and_name_its_keys(tmp_path):
     async with bench_in(tmp_path) as bench:
         runner = Runner()

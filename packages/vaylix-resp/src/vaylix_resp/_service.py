@@ -7,6 +7,7 @@ that wait meanwhile form the next batch, and a hot key pays one sync for all of 
 - A job that waits for one key does not hold its others, so that a slow batch delays only jobs for
   its own keys. If it has to wait a second time it holds them all, and so it cannot starve.
 - A job that cannot write waits for no other, nor does a transaction that needs no guard.
+- Scripts for free keys that arrive in one turn share a batch, since they share the worker anyway.
 
 The memory of a waiting job counts as a buffer of its connection, which the server bounds.
 """
@@ -73,6 +74,8 @@ class JobService:
         self.shared_keys_max = min(limits.keys_max, GUARDS_MAX)
         # The newest batch that names each key, until it ends.
         self._holders: dict[bytes, _Batch] = {}
+        # The newest batch of scripts for free keys, by user and by whether they may write.
+        self._script_batches: dict[tuple[str | None, bool], _Batch] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         # The memory of each job whose batch has not ended; their sum; its low since a sweep.
         self._sizes: dict[Pending, int] = {}
@@ -99,9 +102,7 @@ class JobService:
         if job.may_write and not job.is_direct:
             self._place(pending, has_waited=False)
         else:
-            batch = _Batch(pending.username)
-            batch.jobs.append(pending)
-            self._begin(batch)
+            self._free_batch(pending).add(pending)
 
     async def stop(self) -> None:
         """End all work, without answers: the connections have closed."""
@@ -123,18 +124,30 @@ class JobService:
         keys = pending.job.keys
         holders = set(map(self._holders.__getitem__, self._holders.keys() & keys))
         batch = next(iter(holders), None)
-        if batch is None or len(holders) > 1 or not batch.accepts(pending, self.shared_keys_max):
-            if batch is not None and not has_waited:
+        if batch is None:
+            batch = self._free_batch(pending)
+        elif len(holders) > 1 or not batch.accepts(pending, self.shared_keys_max):
+            if not has_waited:
                 batch.waiting.append(pending)
                 return
             batch = _Batch(pending.username)
             batch.earlier_count = len(holders)
             for holder in holders:
                 holder.later.append(batch)
-            if not holders:
-                self._begin(batch)
         batch.add(pending)
         self._holders.update(dict.fromkeys(keys, batch))
+
+    def _free_batch(self, pending: Pending) -> _Batch:
+        """Return a batch for a job that waits for no other."""
+        job = pending.job
+        is_shared, kind = job.has_script and not job.is_exec, (pending.username, job.may_write)
+        batch = self._script_batches.get(kind) if is_shared else None
+        if batch is None or not batch.accepts(pending, self.shared_keys_max):
+            batch = _Batch(pending.username)
+            self._begin(batch)
+            if is_shared:
+                self._script_batches[kind] = batch
+        return batch
 
     def _begin(self, batch: _Batch) -> None:
         """Begin in the loop's next turn; jobs that arrive in this one may still join."""
@@ -145,6 +158,8 @@ class JobService:
 
     async def _run(self, batch: _Batch) -> None:
         batch.has_begun = True
+        # The other batches in it begin in this turn, too.
+        self._script_batches.clear()
         try:
             await carry_out(batch.jobs, self.limits, self._budget)
         except Exception as error:  # noqa: BLE001 - a defect must not leave clients unanswered.
