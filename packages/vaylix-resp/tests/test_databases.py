@@ -153,6 +153,13 @@ async def test_flushdb_names_the_permission_that_it_lacks(tmp_path):
         assert await admin.ask_all("DBSIZE", "SELECT 0", "DBSIZE") == [1, "OK", 1]
 
 
+async def test_clear_alone_allows_flushdb_while_only_database_0_is_used(tmp_path):
+    async with serve_resp(tmp_path) as server:
+        admin, client = await server.login(), await user_with(server, "clear on *")
+        await admin.ask("SET k v")
+        assert (await client.ask("FLUSHDB"), await admin.ask("DBSIZE")) == ("OK", 0)
+
+
 async def test_grants_on_prefixes_cover_binary_keys_and_their_patterns(tmp_path):
     async with serve_resp(tmp_path) as server:
         grants = [f"{each} on {keys}" for each in ("read", "write") for keys in ("s:*", "␛ac␛ed*")]

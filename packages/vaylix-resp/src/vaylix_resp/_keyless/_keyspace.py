@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
@@ -137,9 +138,13 @@ def flush_database(connection: Connection, arguments: list[bytes]) -> Exchange:
     """FLUSHDB, page by page. A key that is written meanwhile may stay.
 
     CLEAR is no shortcut while the other databases are empty: it would delete a key that another
-    client stores there between that check and its commit.
+    client stores there between that check and its commit. Only a user who may not scan and delete
+    needs that way, which was the only one before there were databases.
     """
     _check_mode(arguments)
+    may = partial(connection.status.permits, connection.client)
+    if may("clear") and not (may("read") and may("write")) and _is_only_database(connection):
+        return (yield from flush_all(connection, arguments))
     for permission in ("clear", "read", "write"):
         _require(connection, permission, "FLUSHDB")
     prefix, cursor = PREFIXES[connection.database], 0
@@ -154,6 +159,12 @@ def flush_database(connection: Connection, arguments: list[bytes]) -> Exchange:
                 raise error_of(reply)
         if not cursor:
             return OK
+
+
+def _is_only_database(connection: Connection) -> bool:
+    """Return whether database 0 is selected, and this node has no keys in any other."""
+    others = map(connection.status.key_counts, range(1, len(PREFIXES)))
+    return not connection.database and all(each is not None and not each[0] for each in others)
 
 
 def _batches(connection: Connection, names: Sequence[bytes]) -> list[tuple[bytes, ...]]:
