@@ -199,6 +199,28 @@ def test_large_values_and_pipelines_arrive_whole(
         runner.run(talk())
 
 
+def test_a_large_reply_is_encrypted_in_parts(files, monkeypatch):
+    """The buffer of OpenSSL would keep the size of the reply for as long as the connection."""
+    value, sizes = os.urandom(2_000_000), []
+    settings = files.settings(max_value_bytes=4 << 20, max_request_payload_bytes=4 << 20)
+
+    async def talk() -> None:
+        async with serve(settings) as running:
+            client = await running.connect()
+            assert await client.ask(Set(b"k", value)) == Ok()
+            kind = asyncio.selector_events._SelectorSocketTransport
+            write = kind.write
+            monkeypatch.setattr(
+                kind, "write", lambda self, data: (sizes.append(len(data)), write(self, data))
+            )
+            assert await client.ask(Get(b"k")) == Value(value)
+            client.close()
+
+    with asyncio.Runner(loop_factory=asyncio.new_event_loop) as runner:
+        runner.run(talk())
+    assert max(sizes) < 300_000 < sum(sizes)
+
+
 async def test_versions_below_the_oldest_accepted_are_refused(files: Files) -> None:
     context = files.client()
     context.maximum_version = ssl.TLSVersion.TLSv1_2

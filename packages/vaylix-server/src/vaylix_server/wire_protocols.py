@@ -115,7 +115,10 @@ class Codec(Protocol):
 
     @property
     def buffered_bytes(self) -> int:
-        """How much input waits for the rest of its message, or for the next call."""
+        """The memory of the input that waits: for the rest of its message, or in a transaction.
+
+        It counts against the server's memory budget, and is asked for often.
+        """
 
     def limit_input(self, frame_bytes_max: int) -> None:
         """Accept no larger message than this from now on."""
@@ -134,7 +137,7 @@ class Codec(Protocol):
         """Return the bytes of a reply, which may be none."""
 
     def reject(self, refusal: ErrorReply) -> bytes:
-        """Return what a client gets for which the server has no connection left."""
+        """Return the last message of a client for which there is no connection slot or memory."""
 
 
 class Client(Protocol):
