@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+import vaylix_protocol as vtp
 from vaylix_resp._commands import find_command
 from vaylix_resp._values import Error
 from vaylix_server.settings import Settings
@@ -125,6 +126,16 @@ async def serve_resp(directory, **settings):
         finally:
             for client in server.clients:
                 client.writer.close()
+
+
+async def login_with(server, **patterns):
+    """Log in a new user who has each permission on one pattern."""
+    password = "a-long-password-1"
+    grants = [vtp.GrantPermission(name, pattern, "app") for name, pattern in patterns.items()]
+    commands = [vtp.CreateUser("ann", password), vtp.CreateRole("app"), *grants]
+    admin = await server.memory.login()
+    assert set(await admin.ask_all([*commands, vtp.GrantRole("app", "ann")])) == {vtp.Ok()}
+    return await server.login("ann", password)
 
 
 class Valkey:

@@ -1,18 +1,20 @@
 """Transactions, evaluated commands and scripts: with a data engine, on a follower, at a stop."""
 
 import asyncio
-from contextlib import asynccontextmanager, closing
+from contextlib import ExitStack, asynccontextmanager, closing
 
 import pytest
 
 import vaylix_protocol as vtp
 from support.local_cluster import LocalCluster, lose_messages, until
-from support.resp import NULL_ARRAY, RespClient, RespServer
+from support.resp import NULL_ARRAY, RespClient, RespServer, serve_resp
 from vaylix_replication.messages import Append, ReadIndexReply
 from vaylix_resp._scripts.runner import Scripts
 from vaylix_server import Settings
+from vaylix_server.connections import codec_client
 from vaylix_server.interfaces import OutcomeUnknownError
 from vaylix_server.testing import MemoryEngine, serve_in_memory
+from vaylix_server.write import reservations
 
 LISTEN = "resp=127.0.0.1:0"
 PASSWORD = "a-long-password-1"
@@ -137,3 +139,70 @@ async def knows_ann(node):
 async def counts(client):
     *_, end = await client.ask_all("MULTI", "INCR n", "EXEC")
     return isinstance(end, list)
+
+
+async def add_beside_increments(client, rivals, monkeypatch):
+    """Add to a number in every way, while other clients have INCRs of it under way."""
+    monkeypatch.setattr(reservations, "HOLD_SECONDS", 1000)
+    submitted, submit = [], codec_client.CodecClient.submit
+
+    def counting(self, command, done, **terms):
+        submitted.append(command)
+        # Without a reservation; with one, which conflicts; under that reservation.
+        assert sum(isinstance(each, vtp.Atomic) for each in submitted) <= 3
+        submit(self, command, done, **terms)
+
+    monkeypatch.setattr(codec_client.CodecClient, "submit", counting)
+
+    async def increment(rival):
+        count = 0
+        while not adding.done():
+            count += isinstance(await rival.ask("INCR n"), int)
+        return count
+
+    async def add():
+        mixed = ["MULTI", "INCR n", "EXPIRE n 1000 NX", "EXEC"]
+        for commands in [["INCRBYFLOAT n 1"], [SCRIPT], mixed, ["MULTI", "INCR n", "EXEC"]] * 3:
+            submitted.clear()
+            assert isinstance((await client.ask_all(*commands))[-1], bytes | int | list)
+
+    adding = asyncio.create_task(add())
+    *counts, _ = await asyncio.gather(*map(increment, rivals), adding)
+    assert int(await client.ask("GET n")) == sum(counts) + 12
+
+
+async def test_a_job_needs_three_attempts_at_most_beside_plain_writes(tmp_path, monkeypatch):
+    async with serve_resp(tmp_path) as server:
+        client, *rivals = [await server.login() for _ in range(4)]
+        await add_beside_increments(client, rivals, monkeypatch)
+
+
+async def test_a_job_succeeds_beside_plain_writes_in_front_of_a_data_engine(tmp_path, monkeypatch):
+    async with two_clients_of(Engine(), tmp_path) as (client, rival):
+        await add_beside_increments(client, [rival], monkeypatch)
+
+
+async def test_a_job_at_a_follower_succeeds_beside_plain_writes_at_all_nodes(tmp_path, monkeypatch):
+    settings = {"listen": LISTEN, "replication_ack_timeout_ms": 100_000, "disable_auth": False}
+    async with LocalCluster(tmp_path, **settings) as cluster:
+        leader, follower, other = await cluster.roles()
+        login = (leader.settings.user, leader.settings.password)
+        with ExitStack() as stack:
+            nodes = (follower, leader, leader, follower, other)
+            client, *rivals = clients = [await login_at(node, *login) for node in nodes]
+            for each in clients:
+                stack.enter_context(closing(each.writer))
+            await add_beside_increments(client, rivals, monkeypatch)
+
+
+async def test_a_script_does_not_run_if_its_client_has_left_while_it_waited(tmp_path, monkeypatch):
+    monkeypatch.setattr(codec_client, "PATIENT_SECONDS", 0)
+    async with LocalCluster(tmp_path, 1, listen=LISTEN, disable_auth=False) as cluster:
+        (node,) = cluster.nodes
+        await node.wait_for(role="leader")
+        client = await login_at(node, node.settings.user, node.settings.password)
+        with closing(client.writer):
+            client.send(SCRIPT)
+            client.writer.write_eof()
+            assert "did not run" in (await client.receive()).text
+        assert await node.ask(vtp.Get(b"n")) == vtp.NotFound()

@@ -206,6 +206,19 @@ async def test_conflicts_end_with_an_error_after_the_timeout(tmp_path):
         assert (await bench.item(b"k")).value == b"other"
 
 
+async def test_jobs_on_other_keys_share_a_batch_but_not_its_timeout(tmp_path):
+    async with bench_in(tmp_path, timeout_seconds=0.01) as bench:
+        assert await asyncio.gather(*[bench.submit(f"APPEND {key} x") for key in "ab"]) == [1, 1]
+        assert bench.count(vtp.Atomic) == 1
+
+        async def interfere(_):
+            await bench.ask(vtp.Set(b"a", b"other"))
+
+        bench.before = interfere
+        error, length = await asyncio.gather(*[bench.submit(f"APPEND {key} x") for key in "ab"])
+        assert ("TRN-016" in error.text, length) == (True, 2)
+
+
 async def test_an_unknown_outcome_is_an_error_for_all_and_is_not_repeated(tmp_path):
     async with bench_in(tmp_path) as bench:
 
@@ -447,7 +460,7 @@ async def test_a_mixed_transaction_guards_only_keys_that_it_must_evaluate(
 async def test_a_batch_that_grows_waits_for_memory_while_it_holds_none(tmp_path):
     async with bench_in(tmp_path) as bench:
         assert bench.budget.try_acquire(2**19)
-        jobs = [bench.submit(f"SETRANGE {key} 200000 x") for key in "abcd"]
+        jobs = [bench.submit(f"SETRANGE {key} 200000 x", user=key) for key in "abcd"]
         while bench.count(vtp.Read) < 4 or bench.budget.reserved_bytes > 2**19:
             await asyncio.sleep(0)
         assert bench.count(vtp.Atomic) == 0

@@ -6,19 +6,10 @@ import json
 import pytest
 
 import vaylix_protocol as vtp
-from support.resp import NULL_ARRAY, serve_resp
+from support.resp import NULL_ARRAY, login_with, serve_resp
 from vaylix_resp import _evaluation, _transaction
 from vaylix_resp._scripts.runner import Scripts
-
-
-async def login_with(server, **patterns):
-    """Log in a new user who has each permission on one pattern."""
-    password = "a-long-password-1"
-    grants = [vtp.GrantPermission(name, pattern, "app") for name, pattern in patterns.items()]
-    commands = [vtp.CreateUser("ann", password), vtp.CreateRole("app"), *grants]
-    admin = await server.memory.login()
-    assert set(await admin.ask_all([*commands, vtp.GrantRole("app", "ann")])) == {vtp.Ok()}
-    return await server.login("ann", password)
+from vaylix_server.connections.codec_client import CodecClient
 
 
 async def test_a_failing_command_leaves_the_others_and_a_refused_one_aborts_all(tmp_path):
@@ -184,3 +175,90 @@ async def test_the_flags_that_the_manual_names_allow_a_transaction_on_many_keys(
         store = ["MSET", *[word for key in range(1000) for word in (key, "v")]]
         expiries = [f"EXPIRE {key} 1000" for key in range(1000)]
         assert (await client.ask_all("MULTI", store, *expiries, "EXEC"))[-1] == ["OK", *[1] * 1000]
+
+
+async def test_transactions_of_ten_thousand_commands_work_with_the_defaults(tmp_path):
+    keys = range(10_000)
+    async with serve_resp(tmp_path) as server:
+        client = await server.login()
+
+        async def executed(commands):
+            return (await client.ask_all("MULTI", *commands, "EXEC"))[-1]
+
+        assert await executed(f"SET {key} {key or 'x'} EX 1000" for key in keys) == ["OK"] * 10_000
+        assert await client.ask(["EXISTS", *keys]) == 10_000
+        failed, *sums = await executed(f"INCR {key}" for key in keys)
+        assert (failed.word, sums) == ("ERR", list(range(2, 10_001)))
+        assert await executed(f"DEL {key}" for key in keys) == [1] * 10_000
+
+
+async def test_a_transaction_is_bounded_in_the_keys_that_it_names(tmp_path, monkeypatch):
+    monkeypatch.setattr(_transaction, "KEYS_MAX", 4)
+    async with serve_resp(tmp_path) as server:
+        client = await server.login()
+        assert (await client.ask_all("MULTI", "DEL a b", "DEL a b", "EXEC"))[-1] == [0, 0]
+        *_, error, end = await client.ask_all("MULTI", "DEL a b", "DEL a b c", "EXEC")
+        assert ("may name 4 keys" in error.text, end.word) == (True, "EXECABORT")
+
+
+async def test_commands_that_use_no_value_work_on_values_of_any_size(tmp_path):
+    keys = "abcde"
+    async with serve_resp(tmp_path) as server:
+        client = await server.login()
+        await client.ask_all(*[f"SETRANGE {key} 4000000 x" for key in keys])
+        assert await client.ask_all(["EXISTS", *keys], ["TOUCH", *keys]) == [5, 5]
+        assert await client.ask("MSETNX a 1 b 1 c 1 d 1 e 1") == 0
+        for command, reply in [
+            ("TYPE {}", "string"),
+            ("EXPIRETIME {}", -1),
+            ("EXPIRE {} 1000 NX", 1),
+            ("SETNX {} v", 0),
+        ]:
+            sent = [["WATCH", *keys], "MULTI", *map(command.format, keys), "EXEC"]
+            assert (await client.ask_all(*sent))[-1] == [reply] * 5
+        *_, error = await client.ask_all("MULTI", *map("STRLEN {}".format, keys), "EXEC")
+        assert error.text.endswith("[SRV-013]")
+        *_, replies = await client.ask_all("MULTI", "GET a", *map("DEL {}".format, keys), "EXEC")
+        assert (len(replies[0]), replies[1:]) == (4_000_001, [1] * 5)
+
+
+async def test_a_conflict_on_large_values_is_repeated_like_any_other(tmp_path, monkeypatch):
+    run, writes = _evaluation.Evaluation.run, [vtp.Expire(b"k", 5000)]
+
+    async def disturbed(*arguments):
+        if writes:
+            await (await server.memory.login()).ask(writes.pop())
+        return await run(*arguments)
+
+    async with serve_resp(tmp_path) as server:
+        client = await server.login()
+        await client.ask("SETRANGE k 100000 x")
+        monkeypatch.setattr(_evaluation.Evaluation, "run", disturbed)
+        assert await client.ask("EXPIRE k 1000 NX") == 0
+
+
+async def test_the_keys_of_a_script_are_authorized_before_they_are_read(tmp_path, monkeypatch):
+    read, submit = [], CodecClient.submit
+
+    def noting(self, command, done, **terms):
+        read.append(command)
+        submit(self, command, done, **terms)
+
+    async with serve_resp(tmp_path) as server:
+        client = await login_with(server, read="r:*", write="w:*")
+        monkeypatch.setattr(CodecClient, "submit", noting)
+        script = ["EVAL", "return 1", 3, "r:1", "w:1"]
+        assert (await client.ask([*script, "secret"])).word == "NOPERM"
+        *_, error, end = await client.ask_all("MULTI", [*script, "secret"], "EXEC")
+        assert (error.word, end.word, read) == ("NOPERM", "EXECABORT", [])
+        assert await client.ask([*script, "r:1"]) == 1
+
+
+async def test_the_text_of_an_error_does_not_choose_its_audit_record(tmp_path):
+    path = tmp_path / "audit.log"
+    async with serve_resp(tmp_path, audit_log_path=path, audit_commands=True) as server:
+        client = await server.login()
+        for command in (["EVAL", "return {err = 'ERR [SRV-017]'}", 0], "EXPIRE k 1 [SRV-017]"):
+            assert (await client.ask(command)).text.endswith("[SRV-017]")
+    log = path.read_text()
+    assert ('"EVAL"' in log, '"EXPIRE"' in log, "SRV-017" in log) == (True, True, False)

@@ -245,8 +245,17 @@ class _Attempts:
         now = asyncio.get_running_loop().time()
         self._deadline = self._deadline or now + self._limits.timeout_seconds
         if now >= self._deadline:
-            raise FailedError(_contended(self._limits))
+            await self._give_up(atomic.guards)
         return None
+
+    async def _give_up(self, guards: Sequence[vtp.Guard]) -> None:
+        """Answer the jobs whose keys have caused the last conflict; the others may go on."""
+        items = () if self._conflict is None else self._conflict.items
+        present = {vtp.RevisionGuard(item.key, item.revision, item.expires_at_ms) for item in items}
+        changed = {guard.key for guard in guards if guard not in present}
+        contended = [each for each in self._jobs if not changed.isdisjoint(each.job.keys)]
+        for pending in contended or self._jobs:
+            await self._turn.work_through(pending.fail(error_of(_contended(self._limits))))
 
     async def _submit(self, command: vtp.Read | vtp.Atomic, value_count: int = 0) -> vtp.Reply:
         future: asyncio.Future[vtp.Reply] = asyncio.get_running_loop().create_future()

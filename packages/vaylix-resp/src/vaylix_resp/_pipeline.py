@@ -8,7 +8,7 @@ answer only the first of them, as when their replies are large. The others then 
 from __future__ import annotations
 
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from vaylix_resp._jobs import Call, Job, Script
 from vaylix_resp._sizes import explained
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 STEPS_MAX = 256
 BYTES_MAX = 256 * 1024
 # Each script may keep the worker from other clients for a second.
-SCRIPTS_MAX: Final = 16
+SCRIPTS_MAX = 16
 
 
 class Pipeline:

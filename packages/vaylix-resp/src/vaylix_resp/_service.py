@@ -4,10 +4,11 @@ One batch at a time writes a key, so the jobs of this node do not conflict with 
 that wait meanwhile form the next batch, and a hot key pays one sync for all of them.
 
 - A batch has jobs of one user, and takes no more once its READ begins.
+- Commands and scripts outside of MULTI also share a batch if their keys differ, when they arrive
+  in one turn of the loop. Scripts share only with scripts, since they may be slow.
 - A job that waits for one key does not hold its others, so that a slow batch delays only jobs for
   its own keys. If it has to wait a second time it holds them all, and so it cannot starve.
 - A job that cannot write waits for no other, nor does a transaction that needs no guard.
-- Scripts for free keys that arrive in one turn share a batch, since they share the worker anyway.
 
 The memory of a waiting job counts as a buffer of its connection, which the server bounds.
 """
@@ -74,8 +75,8 @@ class JobService:
         self.shared_keys_max = min(limits.keys_max, GUARDS_MAX)
         # The newest batch that names each key, until it ends.
         self._holders: dict[bytes, _Batch] = {}
-        # The newest batch of scripts for free keys, by user and by whether they may write.
-        self._script_batches: dict[tuple[str | None, bool], _Batch] = {}
+        # The batch that jobs on free keys may join: by user, `has_script` and `may_write`.
+        self._open: dict[tuple[str | None, bool, bool], _Batch] = {}
         self._tasks: set[asyncio.Task[None]] = set()
         # The memory of each job whose batch has not ended; their sum; its low since a sweep.
         self._sizes: dict[Pending, int] = {}
@@ -102,7 +103,7 @@ class JobService:
         if job.may_write and not job.is_direct:
             self._place(pending, has_waited=False)
         else:
-            self._free_batch(pending).add(pending)
+            self._batch_without_waiting(pending).add(pending)
 
     async def stop(self) -> None:
         """End all work, without answers: the connections have closed."""
@@ -125,7 +126,7 @@ class JobService:
         holders = set(map(self._holders.__getitem__, self._holders.keys() & keys))
         batch = next(iter(holders), None)
         if batch is None:
-            batch = self._free_batch(pending)
+            batch = self._batch_without_waiting(pending)
         elif len(holders) > 1 or not batch.accepts(pending, self.shared_keys_max):
             if not has_waited:
                 batch.waiting.append(pending)
@@ -137,16 +138,16 @@ class JobService:
         batch.add(pending)
         self._holders.update(dict.fromkeys(keys, batch))
 
-    def _free_batch(self, pending: Pending) -> _Batch:
-        """Return a batch for a job that waits for no other."""
+    def _batch_without_waiting(self, pending: Pending) -> _Batch:
+        """Return a batch that begins in the next turn, and has room for the job."""
         job = pending.job
-        is_shared, kind = job.has_script and not job.is_exec, (pending.username, job.may_write)
-        batch = self._script_batches.get(kind) if is_shared else None
+        kind = (pending.username, job.has_script, job.may_write)
+        batch = None if job.is_exec else self._open.get(kind)
         if batch is None or not batch.accepts(pending, self.shared_keys_max):
             batch = _Batch(pending.username)
             self._begin(batch)
-            if is_shared:
-                self._script_batches[kind] = batch
+            if not job.is_exec:
+                self._open[kind] = batch
         return batch
 
     def _begin(self, batch: _Batch) -> None:
@@ -158,8 +159,7 @@ class JobService:
 
     async def _run(self, batch: _Batch) -> None:
         batch.has_begun = True
-        # The other batches in it begin in this turn, too.
-        self._script_batches.clear()
+        self._open.clear()
         try:
             await carry_out(batch.jobs, self.limits, self._budget)
         except Exception as error:  # noqa: BLE001 - a defect must not leave clients unanswered.

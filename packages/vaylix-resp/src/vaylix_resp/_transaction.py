@@ -30,11 +30,10 @@ Deferred: TypeAlias = "Callable[[Callable[[Value], None]], None]"
 
 # Redis's arity of each command.
 TRANSACTION_COMMANDS: Final = {b"MULTI": 1, b"EXEC": 1, b"DISCARD": 1, b"WATCH": -2, b"UNWATCH": 1}
-# Not Final: a test lowers it.
+# Not Final: tests lower these. An ATOMIC names no more keys.
+KEYS_MAX = 65_535
 QUEUED_BYTES_MAX = 15 * 1024 * 1024
 
-# An ATOMIC names no more.
-_KEYS_MAX: Final = 65_535
 # These act at once, also within MULTI.
 _NEVER_QUEUED: Final = frozenset((b"QUIT", b"RESET"))
 _ON_ALL_KEYS: Final = frozenset((b"KEYS", b"SCAN", b"DBSIZE", b"FLUSHDB", b"FLUSHALL"))
@@ -162,8 +161,8 @@ class Transaction:
             )
         if self._job.size_bytes + size_of(step) > QUEUED_BYTES_MAX:
             return over_quota(f"a transaction may have {QUEUED_BYTES_MAX} bytes; send less")
-        if not isinstance(step, Fixed) and self._job.key_count + len(step.keys) > _KEYS_MAX:
-            return over_quota(f"a transaction may name {_KEYS_MAX} keys; send less")
+        if not isinstance(step, Fixed) and self._job.key_count + len(step.keys) > KEYS_MAX:
+            return over_quota(f"a transaction may name {KEYS_MAX} keys; send less")
         return None
 
     def _exec(self) -> Deferred:
