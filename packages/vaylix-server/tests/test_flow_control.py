@@ -161,9 +161,9 @@ async def test_when_the_write_path_is_full_sessions_wait_and_nothing_is_refused(
         held = 0
         hold = Session._hold
 
-        def watched(session: Session, reason: Hold) -> None:
+        def watched(session: Session, reason: int) -> None:
             nonlocal held
-            held += reason is Hold.BACKPRESSURE
+            held += reason == Hold.BACKPRESSURE
             hold(session, reason)
 
         monkeypatch.setattr(gather, "GATHERED_COMMANDS_MAX", 100)

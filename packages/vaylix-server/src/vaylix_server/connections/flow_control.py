@@ -10,7 +10,6 @@ A value beyond 256 KiB weighs by its size in the keyspace when its command is ac
 
 from __future__ import annotations
 
-import enum
 import select
 import socket
 from typing import TYPE_CHECKING, Final
@@ -75,34 +74,37 @@ KEEPALIVE_INTERVAL_SECONDS: Final = 10
 KEEPALIVE_PROBES: Final = 6
 
 
-class Hold(enum.Flag):
-    """Why a session processes no requests."""
+class Hold:
+    """Why a session processes no requests, as bits.
 
-    NOTHING = 0
+    Not an `enum.Flag`, whose operations take a microsecond each: a `Pause` needs six of them.
+    """
+
+    NOTHING: Final = 0
     # The client does not read its replies quickly enough.
-    OUTPUT = enum.auto()
+    OUTPUT: Final = 1 << 0
     # Its unanswered requests weigh `SESSION_WEIGHT_MAX` or more.
-    IN_FLIGHT = enum.auto()
+    IN_FLIGHT: Final = 1 << 1
     # All sessions together have submitted more than the write path accepts.
-    BACKPRESSURE = enum.auto()
+    BACKPRESSURE: Final = 1 << 2
     # It has occupied the loop for `TURN_SECONDS`, and other sessions come first.
-    TURN = enum.auto()
+    TURN: Final = 1 << 3
     # A login, snapshot, backup or restore is running, and later requests have to wait for it.
-    BARRIER = enum.auto()
+    BARRIER: Final = 1 << 4
     # A read waits until this node is known to be current.
-    CONFIRMATION = enum.auto()
+    CONFIRMATION: Final = 1 << 5
     # READ PREFIX waits for the index of the keys, or for its turn.
-    PREFIX = enum.auto()
+    PREFIX: Final = 1 << 6
     # A WAIT is open. Reading goes on until the next request, which ends it.
-    WAIT = enum.auto()
+    WAIT: Final = 1 << 7
     # The codec has asked for a `Pause`.
-    CODEC = enum.auto()
+    CODEC: Final = 1 << 8
     # The runs of all sessions together will return too many large values; see `ValueGate`.
-    VALUES = enum.auto()
+    VALUES: Final = 1 << 9
     # Evicted connections have not freed their memory yet.
-    MEMORY = enum.auto()
+    MEMORY: Final = 1 << 10
     # The connection is being closed, or is lost.
-    ENDING = enum.auto()
+    ENDING: Final = 1 << 11
 
 
 def peer_of(transport: asyncio.Transport) -> tuple[str, str]:

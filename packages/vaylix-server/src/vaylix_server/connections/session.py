@@ -109,8 +109,8 @@ class Session:
         self._sender: Sender | None = None
         self._caller = caller
         self._dispatcher = Dispatcher(caller)
-        self._holds = Hold.NOTHING
-        # Always `bool(self._holds)`: read for each request, and a plain bool is much quicker.
+        self._holds: int = Hold.NOTHING
+        # Always `bool(self._holds)`.
         self._is_held = False
         # Events that were decoded and not yet processed, the next one last.
         self._pending: list[object] = []
@@ -466,13 +466,13 @@ class Session:
         self.replies.reply_bytes_max = reply_bytes_max_of(negotiation.max_frame_bytes)
         self._data_path.begin()
 
-    def _hold(self, reason: Hold) -> None:
+    def _hold(self, reason: int) -> None:
         if not self._is_held and self._transport is not None:
             self._transport.pause_reading()
         self._holds |= reason
         self._is_held = True
 
-    def _release(self, reason: Hold) -> None:
+    def _release(self, reason: int) -> None:
         self._holds &= ~reason
         self._is_held = bool(self._holds)
         self._work(self._loop_time(), None)
