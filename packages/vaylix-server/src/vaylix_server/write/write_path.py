@@ -79,9 +79,11 @@ def _errno_of(error: BaseException | None) -> int | None:
     """Return the number of the system's error among an exception and its causes."""
     while error is not None and not isinstance(error, (MemoryError, OSError)):
         error = error.__cause__
-    if isinstance(error, OSError):
-        return error.errno
-    return None if error is None else errno.ENOMEM
+    if isinstance(error, MemoryError):
+        return errno.ENOMEM
+    # A plugin can put anything there, and compiled code checks the type.
+    number: object = getattr(error, "errno", None)
+    return number if isinstance(number, int) else None
 
 
 class WritePath(RunPath):
