@@ -307,7 +307,11 @@ async def test_a_reply_too_large_for_its_client_ends_that_connection_only(tmp_pa
 
 @pytest.mark.parametrize("log_requests", [False, True], ids=["in runs", "one by one"])
 @pytest.mark.parametrize("read", [vtp.Get(b"large"), vtp.GetEx(b"large", None, True)])
-async def test_few_large_values_wait_behind_a_slow_write(tmp_path, read, log_requests) -> None:
+async def test_few_large_values_wait_behind_a_slow_write(
+    tmp_path, monkeypatch, read, log_requests
+) -> None:
+    # The bound for all sessions together would come before that of one.
+    monkeypatch.setattr("vaylix_server.connections.value_gate.VALUE_BYTES_MAX", 1 << 30)
     backend, value = FailingBackend(), bytes(4 << 20)
     limits = {"max_value_bytes": len(value), "max_request_payload_bytes": 5 << 20}
     settings = replace(OF_TEST, log_requests=log_requests, **limits)
