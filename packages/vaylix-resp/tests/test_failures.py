@@ -196,7 +196,7 @@ async def test_a_job_at_a_follower_succeeds_beside_plain_writes_at_all_nodes(tmp
 
 
 async def test_a_script_does_not_run_if_its_client_has_left_while_it_waited(tmp_path, monkeypatch):
-    monkeypatch.setattr(codec_client, "PATIENT_SECONDS", 0)
+    monkeypatch.setattr(codec_client, "HALF_CLOSED_SECONDS", 0)
     async with LocalCluster(tmp_path, 1, listen=LISTEN, disable_auth=False) as cluster:
         (node,) = cluster.nodes
         await node.wait_for(role="leader")

@@ -113,9 +113,11 @@ class JobService:
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     def _sweep(self) -> None:
-        """Free the waiting jobs whose connections have closed, and so account for them no more."""
+        """Free the waiting jobs of closed connections, which the server no longer counts."""
+        # An answer can submit the next job of its connection, which must not sweep again.
+        self._swept_bytes = self._job_bytes
         for pending in list(self._sizes):
-            if not pending.has_begun and not pending.client.is_connected:
+            if not (pending.has_begun or pending.is_answered or pending.client.is_connected):
                 self._job_bytes -= self._sizes.pop(pending)
                 _exhaust(pending.fail(ABANDONED))
                 pending.job = Job()

@@ -33,7 +33,7 @@ __all__ = ["CodecClient"]
 
 # A client that has closed its sending side may wait for its replies, or may have left. After a
 # `Pause` this long it counts as gone. Not Final: tests lower it.
-PATIENT_SECONDS = 0.5
+HALF_CLOSED_SECONDS = 0.25
 _UNCONFIRMED: Final = not_executed(
     "this node cannot confirm that its users are current; try again, or use another node"
 )
@@ -80,7 +80,7 @@ class CodecClient:
     @property
     def is_connected(self) -> bool:
         """See `Client`."""
-        if self._paused_at is None or monotonic() - self._paused_at < PATIENT_SECONDS:
+        if self._paused_at is None or monotonic() - self._paused_at < HALF_CLOSED_SECONDS:
             return self.has_session
         return self.has_session and self._caller.presence() is Presence.CONNECTED
 
