@@ -375,10 +375,8 @@ def describe_checkout(checkout: Path) -> dict[str, Section]:
         modules += names
         project = tomllib.loads(path.read_text(encoding="utf-8"))
         programs += project["project"].get("scripts", ())
-        table = project
-        for key in ("tool", "hatch", "build", "targets", "wheel", "hooks", "mypyc", "include"):
-            table = table.get(key, {})
-        compiled |= {_module_of(Path(file).relative_to("src")) for file in table}
+        files = project["tool"].get("vaylix", {}).get("mypyc", ())
+        compiled |= {_module_of(Path(file).relative_to("src")) for file in files}
     return {
         **describe_modules(modules, compiled),
         **{f"program {name}": describe_program(name) for name in programs},
