@@ -3,17 +3,21 @@
 import asyncio
 import ctypes
 import gc
+import inspect
 import os
 import random
 import signal
+import ssl
 import threading
 from functools import partial
 
 import pytest
+import trustme
 import uvloop
 
+from support.client_kinds import KINDS, call, following, opened
 from vaylix_client import Pool, blocking, connect
-from vaylix_client.testing import Fault, toy_server_thread
+from vaylix_client.testing import Fault, ToyServer, toy_server_thread
 from vaylix_protocol import Get
 
 
@@ -56,6 +60,33 @@ def test_a_forked_process_has_connections_of_its_own(server, in_child, kind):
         assert in_child(lambda: client.get("yours")) == "b'child'"
         assert client.get("mine") == b"parent"
         assert server.connection_count == 2, "the connection of the parent was left alone"
+
+
+@pytest.mark.filterwarnings("ignore:.*multi-threaded.*fork:DeprecationWarning")
+@pytest.mark.parametrize("kind", KINDS)
+def test_closing_in_a_forked_process_leaves_the_connections_of_the_parent_open(in_child, kind):
+    authority, trusting = trustme.CA(), ssl.create_default_context()
+    authority.configure_trust(trusting)
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.issue_cert("127.0.0.1").configure_cert(context)
+
+    def close(client):
+        asyncio.events._set_running_loop(None)
+        closing = client.close()
+        return asyncio.run(closing) if inspect.iscoroutine(closing) else closing
+
+    async def fork_beside_a_watch(server):
+        async with opened(kind, server.url, ssl=trusting) as client:
+            await call(client.ping)
+            watch = client.watch("k")
+            await following(watch)
+            assert in_child(lambda: close(client)) == "None"
+            await call(client.set, "k", "v")
+            assert (await following(watch)).value == b"v"
+            assert server.connection_count == 2
+
+    with toy_server_thread(ToyServer(tls=context)) as toy:
+        asyncio.run(fork_beside_a_watch(toy))
 
 
 @pytest.mark.filterwarnings("ignore:.*multi-threaded.*fork:DeprecationWarning")

@@ -26,7 +26,7 @@ __all__ = ["IS_BACKGROUND", "Login", "RefusedLogins"]
 # User and password, or `None` for a connection that does not log in.
 Login: TypeAlias = tuple[str, str] | None
 
-# Set by a background task that makes calls through a client of the application.
+# Set by a background task. It covers its own dials, and its calls through a client or pool.
 IS_BACKGROUND: Final = ContextVar("vaylix_is_background", default=False)
 
 REPEAT_SECONDS = 120.0
@@ -53,9 +53,7 @@ class RefusedLogins:
     def check(self, login: Login, now: float, *, is_background: bool) -> None:
         """Raise the `AuthenticationError` of a login that must not be tried now."""
         refusal = self._refusal_of(login)
-        if refusal is not None and (
-            is_background or IS_BACKGROUND.get() or now < refusal.repeat_at
-        ):
+        if refusal is not None and (is_background or now < refusal.repeat_at):
             error = copy(refusal.error)
             error.hint = "; ".join(filter(None, (error.hint, _NOT_REPEATED)))
             raise error

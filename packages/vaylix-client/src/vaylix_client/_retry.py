@@ -31,7 +31,7 @@ def is_repeated(call: Call[object], error: ClientError, attempts: int, retries_m
     return call.reads_only and error.retryable and attempts <= retries_max
 
 
-def backoff_seconds(attempts: int, jitter: float = 0.0) -> float:
+def backoff_seconds(attempts: int, jitter: float) -> float:
     """Return the pause after that many failed attempts. It doubles from 50 ms to 1 s."""
     return _pause(_PAUSE_SECONDS_MIN * 2.0 ** min(attempts - 1, _DOUBLINGS_MAX), jitter)
 

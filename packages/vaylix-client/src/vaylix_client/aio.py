@@ -377,7 +377,7 @@ class Client(ClientState[Link], AsyncCommands):
             # It is still open if another client of the pool has found its node replaced.
             self._link.abort(REPLACED)
         try:
-            link = await dial_leader(self._route, self._login, self._address, is_background=False)
+            link = await dial_leader(self._route, self._login, self._address)
         except ClientError as error:
             return error
         self._link, self._address = link, link.address

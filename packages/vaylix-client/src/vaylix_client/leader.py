@@ -30,7 +30,7 @@ async def find_leader(url: str, **options: Unpack[ConnectOptions]) -> tuple[str,
     """
     settings = resolve(url, options)
     login = (settings.user, settings.password) if settings.authenticate else None
-    link = await dial_leader(_Search(settings), login, None, is_background=False)
+    link = await dial_leader(_Search(settings), login, None)
     await link.close()
     if settings.socket_path is not None:
         return settings.host, settings.port

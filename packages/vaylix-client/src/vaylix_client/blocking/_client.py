@@ -310,9 +310,7 @@ class Client(ClientState[SocketLink], BlockingCommands):
             self._link.poll()
             if self._link.is_usable:
                 return self._link
-        self._link = dial_leader(
-            self._route, self._login, self._address, deadline=deadline, is_background=False
-        )
+        self._link = dial_leader(self._route, self._login, self._address, deadline=deadline)
         self._address = self._link.address
         return self._link
 

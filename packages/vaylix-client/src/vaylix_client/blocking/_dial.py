@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_client._forks import random_fraction
 from vaylix_client._leader_watch import LeaderWatch
+from vaylix_client._logins import IS_BACKGROUND
 from vaylix_client._os_errors import is_from_system
 from vaylix_client._route import NodeStatus, Route
 from vaylix_client._search import Attempt, Search
@@ -83,19 +84,17 @@ def dial_leader(
     left_address: str | None,
     node_seconds: Callable[[], float] = lambda: inf,
     deadline: float = inf,
-    *,
-    is_background: bool = True,
 ) -> SocketLink:
     """Return a connection to the one server of a route, or to the node that leads the cluster.
 
     `left_address` is that of the connection that it replaces. `node_seconds` says how long the
     caller can wait for one attempt, and `deadline` is a monotonic time that ends all of them.
-    Only a call of the application may repeat a refused login. Raise the same as `dial`.
+    A background task sets `IS_BACKGROUND` first. Raise the same as `dial`.
     """
     search = Search(
         route, login, node_seconds, deadline, now=time.monotonic, random=random_fraction
     )
-    for step in search.steps(left_address, is_background=is_background):
+    for step in search.steps(left_address, is_background=IS_BACKGROUND.get()):
         if not isinstance(step, Attempt):
             time.sleep(step.seconds)
             continue
