@@ -1,4 +1,4 @@
-"""Uses the blocking client from greenlets: `green_program.py LIBRARY before|after URL`.
+"""Uses the blocking client from greenlets: `green_program.py LIBRARY before|after URL [CA_FILE]`.
 
 The greenlets wait for each other, so the program never ends if one of them blocks the process.
 """
@@ -6,7 +6,7 @@ The greenlets wait for each other, so the program never ends if one of them bloc
 import importlib
 import sys
 
-library, order, url = sys.argv[1:]
+library, order, url, *ca_file = sys.argv[1:]
 
 
 def patch():
@@ -20,7 +20,10 @@ if order == "before":
     patch()
 blocking = importlib.import_module("vaylix_client.blocking")
 errors = importlib.import_module("vaylix_client.errors")
-pool = blocking.Pool(url, size_max=2)
+ssl = importlib.import_module("ssl")
+options = {"ssl": ssl.create_default_context(cafile=ca_file[0])} if ca_file else {}
+untrusting = ssl.create_default_context()
+pool = blocking.Pool(url, size_max=2, **options)
 pool.set("count", "0")
 # Its connection is made now, and interrupted at the end.
 early_states = pool.watch("never written")
@@ -34,6 +37,14 @@ GREENLETS = 10
 
 def result(greenlet):
     return greenlet.get() if library == "gevent" else greenlet.wait()
+
+
+def is_refused(where, context):
+    try:
+        blocking.connect(where, ssl=context).close()
+    except errors.ConnectError as error:
+        return "CERTIFICATE_VERIFY_FAILED" in str(error)
+    return False
 
 
 def count():
@@ -62,6 +73,12 @@ def watch_until_closed():
     return "written"
 
 
+blocking.connect(url, **options).close()
+if ca_file:
+    assert is_refused(url, untrusting), "the authority is not checked"
+    assert is_refused(url.replace("localhost", "127.0.0.1"), options["ssl"]), (
+        "the name is not checked"
+    )
 closed = green.spawn(watch_until_closed)
 watching = green.spawn(watch_until_counted)
 for each in [green.spawn(hold_until_renewed), *(green.spawn(count) for _ in range(GREENLETS))]:

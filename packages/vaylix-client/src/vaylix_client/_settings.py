@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ssl as ssl_module
 import warnings
 from dataclasses import dataclass, field
 from ipaddress import ip_address
@@ -12,6 +11,7 @@ from vaylix_client.errors import configuration_error
 from vaylix_client.url import DEFAULT_HOST, DEFAULT_PORT, ConnectionUrl, parse_url
 
 if TYPE_CHECKING:
+    import ssl as ssl_module
     from os import PathLike
 
 __all__ = ["ConnectOptions", "Settings", "TlsSettings", "merge", "resolve"]
@@ -206,7 +206,8 @@ def _tls(parsed: ConnectionUrl, options: ConnectOptions, *, from_url: bool) -> T
         raise configuration_error("a local socket has no TLS; leave ssl out")
     if bool(client_cert) != bool(client_key):
         raise configuration_error("tls_client_cert and tls_client_key must be provided together")
-    if isinstance(wanted, ssl_module.SSLContext):
+    # Not `isinstance`: gevent or eventlet may have replaced the class since the context was made.
+    if not isinstance(wanted, bool) and hasattr(wanted, "wrap_socket"):
         if ca_cert or client_cert:
             raise configuration_error("an SSLContext brings its own certificates")
         return TlsSettings(context=wanted)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import ssl
 import time
 from math import inf
 from typing import TYPE_CHECKING, Final
@@ -161,12 +162,20 @@ def _open_socket(settings: Settings, deadline: float, number: int) -> socket.soc
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if context is not None:
             sock.settimeout(max(0.001, deadline - time.monotonic()))
-            sock = context.wrap_socket(sock, server_hostname=settings.tls_name)
+            sock = _with_tls(sock, context, settings.tls_name)
         sock.setblocking(False)  # noqa: FBT003 - the name of the method says what it means
     except BaseException:
         sock.close()
         raise
     return sock
+
+
+def _with_tls(sock: socket.socket, context: ssl.SSLContext, name: str) -> socket.socket:
+    if issubclass(type(context), ssl.SSLContext):
+        return context.wrap_socket(sock, server_hostname=name)
+    # gevent or eventlet has replaced the classes since the context was made, and its `wrap_socket`
+    # fails. The sockets of both take a context of the original class.
+    return ssl.SSLSocket(sock, server_hostname=name, _context=context)
 
 
 def _local_socket(path: str, deadline: float) -> socket.socket:
