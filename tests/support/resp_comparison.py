@@ -47,11 +47,16 @@ class _Client:
         pass
 
 
+def _echo(_client, job, done):
+    replies = [list(getattr(step, "arguments", ())) for step in job.steps]
+    done([replies] if job.is_exec else replies)
+
+
 def new_service(settings=_SETTINGS):
-    """Return a service that answers each job with a null, and so needs no event loop."""
+    """Return a service that answers each command with its words, and so needs no event loop."""
     context = ServiceContext(settings=settings, options={"scripts": "off"}, warn=print)
     service = PROTOCOL.new_service(context)
-    service.jobs.submit = lambda _client, _job, done: done(None)
+    service.jobs.submit = _echo
     return service
 
 
@@ -97,8 +102,9 @@ class Conversation:
             elif isinstance(event, Answer):
                 self.output += event.data
             elif isinstance(event, Pause):
-                assert not pending
-                event.begin(pending.extend)
+                # Only the error for malformed input behind a pipeline may be decoded already.
+                assert not pending or isinstance(pending[-1], vtp.ConnectionBroken)
+                event.begin(lambda events: pending.extendleft(reversed(events)))
             else:
                 self.last_event = type(event)
 
