@@ -79,6 +79,13 @@ def test_random_damaged_and_split_input_gives_the_same_commands_and_replies(seed
     assert native_count > 100
 
 
+def test_other_commands_are_split_as_by_the_parser_whatever_their_number_of_words():
+    commands = [["PING", *["a\r\n"] * count] for count in range(40)] + [["ECHO", ""], []]
+    native = compare([b"".join(map(encoded, commands))])
+    assert native.output.startswith(b"+PONG\r\n$3\r\na\r\n\r\n-ERR")
+    assert native.output.endswith(b"$0\r\n\r\n")
+
+
 def test_a_command_beyond_the_payload_limit_is_not_taken():
     stream = b"".join(encoded(["SET", "k", "v" * size]) for size in range(50, 100))
     native = compare([stream], Settings(max_request_payload_bytes=100))

@@ -154,12 +154,23 @@ class RespCodec(Receiver):
                     parser.offset = decoder.end
                     events.append(run)
                     continue
-            arguments = parser.next_command()
+            arguments = self._next_arguments(decoder)
             if arguments is None:
                 return parser.steps_left > 0
             if arguments and self._ends_call(arguments, events):
                 break
         return False
+
+    def _next_arguments(self, decoder: Decoder | None) -> list[bytes] | None:
+        """Do as `Parser.next_command`; natively if the command is short and complete."""
+        parser = self._parser
+        if decoder is not None and parser.steps_left > 0 and parser.is_at_command():
+            arguments = decoder.split(parser.data, parser.offset)
+            if arguments is not None:
+                parser.offset = decoder.end
+                parser.steps_left -= 1 + len(arguments)
+                return arguments
+        return parser.next_command()
 
     def _ends_call(self, arguments: list[bytes], events: list[CodecEvent]) -> bool:
         """Add the events of a command; return whether they must be the last."""
@@ -171,8 +182,9 @@ class RespCodec(Receiver):
     def _fill_pipeline(self) -> None:
         """Let the commands that have arrived behind an evaluated one share its `Pause`."""
         parser, router = self._parser, self._router
+        decoder = self._usable_decoder() if parser.buffered_bytes else None
         while parser.buffered_bytes and router.pipeline.is_open:
-            arguments = parser.next_command()
+            arguments = self._next_arguments(decoder)
             if arguments is None:
                 return
             if arguments and not router.join(arguments):

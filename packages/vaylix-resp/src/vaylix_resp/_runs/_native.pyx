@@ -30,6 +30,7 @@ include "replies.pxi"
 
 cdef enum:
     COMMANDS_MAX = 1024
+    SPLIT_WORDS_MAX = 32
 
 RUN_COMMANDS_MAX = COMMANDS_MAX
 cdef object RequestRun = wire_protocols.RequestRun
@@ -163,6 +164,26 @@ cdef class Decoder:
             close_output(&out)
         self.end = end
         return run
+
+    def split(self, bytes data not None, size_t offset):
+        cdef const uint8_t* base = <const uint8_t*>PyBytes_AS_STRING(data)
+        cdef size_t size = len(data), count = 0, position
+        cdef Argument words[SPLIT_WORDS_MAX]
+        cdef Input source
+        if offset >= size:
+            return None
+        source.at = base + offset
+        source.end = source.at + min(size - offset, self.message_bytes_max)
+        if not read_length(&source, c'*', &count) or not 0 < count <= SPLIT_WORDS_MAX:
+            return None
+        for position in range(count):
+            if not read_argument(&source, &words[position]):
+                return None
+        arguments = []
+        for position in range(count):
+            arguments.append((<const char*>words[position].data)[: words[position].size])
+        self.end = source.at - base
+        return arguments
 
     cdef Source source_of(self, bytes data, size_t start, Taken* taken, size_t count):
         cdef Source source = Source.__new__(Source)
