@@ -30,8 +30,8 @@ CONTRADICTIONS = {
     # A hello states the version of the package, and no server acts on it.
     *(
         f"{release} [module vaylix_protocol] ConnectionSettings(): "
-        f"the default of `client_version` was '0.10.0' and is '{version('vaylix-protocol')}'"
-        for release in ("3ed27ce", "79324c4")
+        f"the default of `client_version` was '{old}' and is '{version('vaylix-protocol')}'"
+        for release, old in (("3ed27ce", "0.10.0"), ("79324c4", "0.10.0"), ("71d06f0", "0.11.0"))
     ),
     # The releases name the first argument differently. Both keywords are accepted.
     "79324c4 [module vaylix_audit] AuditLog(): `path` took the position of `site`",

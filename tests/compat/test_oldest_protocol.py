@@ -18,7 +18,10 @@ pytestmark = pytest.mark.long
 ROOT = Path(__file__).resolve().parents[2]
 PROTOCOL, CLIENT = "packages/vaylix-protocol", "packages/vaylix-client"
 # The versions of vaylix-protocol before that of the checkout, oldest first.
-RELEASES = {"0.10.0": "79324c418507699d39e764601490e34818e3e889"}
+RELEASES = {
+    "0.10.0": "79324c418507699d39e764601490e34818e3e889",
+    "0.11.0": "71d06f0689028c3898748eed2ec7470296fab0ae",
+}
 PROGRAM = """
 import asyncio, importlib, pkgutil, sys
 import vaylix_client, vaylix_protocol
