@@ -146,11 +146,11 @@ async def add_beside_increments(client, rivals, monkeypatch):
     monkeypatch.setattr(reservations, "HOLD_SECONDS", 1000)
     submitted, submit = [], codec_client.CodecClient.submit
 
-    def counting(self, command, done, **terms):
+    def counting(self, command, done):
         submitted.append(command)
         # Without a reservation; with one, which conflicts; under that reservation.
         assert sum(isinstance(each, vtp.Atomic) for each in submitted) <= 3
-        submit(self, command, done, **terms)
+        submit(self, command, done)
 
     monkeypatch.setattr(codec_client.CodecClient, "submit", counting)
 

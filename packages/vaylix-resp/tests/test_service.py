@@ -44,7 +44,12 @@ class Client:
     def record(self, name, refusal=None):
         self.bench.recorded.append((name, refusal and refusal.code))
 
-    def submit(self, command, done, **_):
+    def submit(self, command, done):
+        # The server behind this bench speaks VTP2, which has no bounds.
+        if isinstance(command, vtp.Read):
+            command = vtp.Read(command.keys)
+        else:
+            command = vtp.Atomic(command.guards, command.commands)
         self.bench.submitted.append(command)
         self.bench.tasks.create_task(self.bench.forward(command, done))
 

@@ -240,9 +240,9 @@ async def test_a_conflict_on_large_values_is_repeated_like_any_other(tmp_path, m
 async def test_the_keys_of_a_script_are_authorized_before_they_are_read(tmp_path, monkeypatch):
     read, submit = [], CodecClient.submit
 
-    def noting(self, command, done, **terms):
+    def noting(self, command, done):
         read.append(command)
-        submit(self, command, done, **terms)
+        submit(self, command, done)
 
     async with serve_resp(tmp_path) as server:
         client = await login_with(server, read="r:*", write="w:*")

@@ -29,6 +29,7 @@ from vaylix_resp._jobs import ABANDONED, ENTRY_BYTES
 from vaylix_resp._pending import allows_all
 from vaylix_resp._sizes import over_quota
 from vaylix_resp._values import error_of
+from vaylix_server.wire_protocols import BoundedAtomic, BoundedRead
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
@@ -199,7 +200,9 @@ class _Attempts:
             value_keys = read_keys & _union([job.value_keys for job in jobs])
             # Some key must be read in any case, for the time of the cluster.
             named = (*value_keys, *(read_keys - value_keys)) or (min(keys, default=b"-"),)
-            stored = await self._submit(vtp.Read(named), value_count=len(value_keys))
+            stored = await self._submit(
+                BoundedRead(named, len(value_keys), self._returned_bytes_max)
+            )
         assert isinstance(stored, vtp.Items | vtp.AtomicResult)
         items = [item for item in stored.items if item.key in read_keys]
         size = sum([len(item.value or b"") for item in items]) + ENTRY_BYTES * len(keys)
@@ -227,7 +230,8 @@ class _Attempts:
         writes = excerpt.writes(self._limits.keys_max)
         if not writes and not parts:
             return ()
-        atomic = vtp.Atomic(excerpt.guards(), (*parts, *writes))
+        bytes_max = self._returned_bytes_max + _RESULT_BYTES * (len(parts) + len(writes))
+        atomic = BoundedAtomic(excerpt.guards(), (*parts, *writes), bytes_max=bytes_max)
         size = sum(len(guard.key) for guard in atomic.guards) + sum(map(_size_of, writes))
         _check(atomic, size + (self._jobs[0].job.size_bytes if parts else 0), self._limits)
         await self._turn.end_if_over()
@@ -257,14 +261,9 @@ class _Attempts:
         for pending in contended or self._jobs:
             await self._turn.work_through(pending.fail(error_of(_contended(self._limits))))
 
-    async def _submit(self, command: vtp.Read | vtp.Atomic, value_count: int = 0) -> vtp.Reply:
+    async def _submit(self, command: BoundedRead | BoundedAtomic) -> vtp.Reply:
         future: asyncio.Future[vtp.Reply] = asyncio.get_running_loop().create_future()
-        bytes_max = self._returned_bytes_max
-        if isinstance(command, vtp.Atomic):
-            bytes_max += _RESULT_BYTES * len(command.commands)
-        self._jobs[0].client.submit(
-            command, partial(_resolve, future), value_count=value_count, reply_bytes_max=bytes_max
-        )
+        self._jobs[0].client.submit(command, partial(_resolve, future))
         reply = await future
         self._turn.begin()
         if not isinstance(reply, ErrorReply):

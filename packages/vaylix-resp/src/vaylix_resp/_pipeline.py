@@ -10,7 +10,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING
 
-from vaylix_resp._jobs import Call, Job, Script
+from vaylix_resp._jobs import Call, Fixed, Job, Script
 from vaylix_resp._sizes import explained
 from vaylix_resp._values import Error, encode
 from vaylix_server.wire_protocols import Answer, Pause
@@ -69,7 +69,8 @@ class Pipeline:
         """Append a step, unless its keys are too many; return whether it was appended."""
         job = self._job
         assert job is not None
-        if job.key_count + len(getattr(step, "keys", ())) > self._service.shared_keys_max:
+        key_count = 0 if isinstance(step, Fixed) else len(step.keys)
+        if job.key_count + key_count > self._service.shared_keys_max:
             return False
         job.add(step)
         self._script_count += isinstance(step, Script)

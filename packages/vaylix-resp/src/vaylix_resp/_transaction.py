@@ -16,6 +16,7 @@ from vaylix_resp._jobs import Call, Fixed, Job, size_of
 from vaylix_resp._pending import audited, refusal_of
 from vaylix_resp._sizes import explained, over_quota
 from vaylix_resp._values import OK, QUEUED, Error, error_of
+from vaylix_server.wire_protocols import BoundedRead
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -202,4 +203,4 @@ class Transaction:
         elif (refusal := self._client.refusal(read)) is not None:
             answer(refusal)
         else:
-            self._client.submit(read, answer, value_count=0)
+            self._client.submit(BoundedRead(read.keys, value_count=0, bytes_max=0), answer)

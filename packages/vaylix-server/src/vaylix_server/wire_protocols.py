@@ -12,15 +12,17 @@ from typing import TYPE_CHECKING, Protocol, TypeAlias
 
 import msgspec
 
-from vaylix_protocol import ConnectionBroken, ConnectionClosed, Request
+from vaylix_protocol import Atomic, ConnectionBroken, ConnectionClosed, Read, Request
 from vaylix_server.settings.limits import check_default_limits
 
 if TYPE_CHECKING:
-    from vaylix_protocol import Atomic, Command, ErrorReply, Read, Reply
+    from vaylix_protocol import Command, ErrorReply, Reply
     from vaylix_server.settings import Settings
 
 __all__ = [
     "Answer",
+    "BoundedAtomic",
+    "BoundedRead",
     "Client",
     "Codec",
     "CodecEvent",
@@ -140,6 +142,25 @@ class Codec(Protocol):
         """Return the last message of a client for which there is no connection slot or memory."""
 
 
+class BoundedRead(Read, frozen=True, gc=False):
+    """A READ for `Client.submit` that copies the values of only its first `value_count` keys.
+
+    Later items have b"" if their key exists. It gets SRV-013 if the values exceed `bytes_max`.
+    """
+
+    value_count: int
+    bytes_max: int
+
+
+class BoundedAtomic(Atomic, frozen=True, gc=False, kw_only=True):
+    """An ATOMIC for `Client.submit` that writes, unless its reply exceeds `bytes_max`: SRV-013.
+
+    If no command returns a value, a conflict whose items exceed the bound comes without them.
+    """
+
+    bytes_max: int
+
+
 class Client(Protocol):
     """The client of a codec, as the server knows it. All methods run on the event loop."""
 
@@ -175,24 +196,12 @@ class Client(Protocol):
         The rate limit and a failing audit log count, too. Call it during a `Pause`.
         """
 
-    def submit(
-        self,
-        command: Read | Atomic,
-        done: Callable[[Reply], None],
-        *,
-        value_count: int | None = None,
-        reply_bytes_max: int | None = None,
-    ) -> None:
+    def submit(self, command: Read | Atomic, done: Callable[[Reply], None]) -> None:
         """Carry out a command as this user, linearizably; `done` is called later.
 
         Reads and guards need no grant, and nothing is audited: the service asks `refusal` and calls
         `record` for the commands that the client has sent. After an error whose outcome is
         unknown, such as SRV-035, a write may have happened. It works on a closed connection, too.
-
-        Only the first `value_count` items of a READ get their values; later ones have b"" if their
-        key exists. `reply_bytes_max` bounds the values of a READ, and the reply to an ATOMIC that
-        writes: beyond it the command gets SRV-013 and has changed nothing. A conflict whose items
-        exceed it has none, unless a command of the ATOMIC returns values.
 
         An ATOMIC that follows a conflict within one `Pause` reserves its guarded keys: if it
         conflicts too, other writes to them wait up to 100 ms for the next attempt.

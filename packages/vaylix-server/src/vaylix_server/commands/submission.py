@@ -43,11 +43,11 @@ _UNCONFIRMED_READ: Final = not_executed("the read could not be confirmed in time
 
 
 class Terms(NamedTuple):
-    """How a command is carried out; see `Client.submit` and `write.reservations`."""
+    """How a command is carried out; see `BoundedRead`, `BoundedAtomic` and `write.reservations`."""
 
     admitted_rights: Rights | None
     value_count: int | None
-    reply_bytes_max: int | None
+    bytes_max: int
     reservation_id: int
 
 
@@ -101,8 +101,8 @@ class Submission:
         if isinstance(action, Read):
             run.add_read(request.request_id, command)
         else:
-            bytes_max, asked = reply_bytes_max_of(vtp.FRAME_BYTES_MAX), self._terms.reply_bytes_max
-            write = bounded(command, bytes_max if asked is None else min(asked, bytes_max))
+            bytes_max = min(self._terms.bytes_max, reply_bytes_max_of(vtp.FRAME_BYTES_MAX))
+            write = bounded(command, bytes_max)
             run.reservation_id = self._terms.reservation_id
             run.add_write(request.request_id, write, request.payload_bytes)
         path.submit(run)
@@ -140,13 +140,9 @@ class Submission:
 
 def _partial(command: Command, terms: Terms) -> Command:
     """Return a READ with the bounds of the terms. It is alone in its run, and so stays here."""
-    count, bytes_max = terms.value_count, terms.reply_bytes_max
-    if not isinstance(command, log.Read) or (count is None and bytes_max is None):
+    if not isinstance(command, log.Read) or terms.value_count is None:
         return command
-    count = len(command.keys) if count is None else count
-    return log.PartialRead(
-        command.keys, count, vtp.FRAME_BYTES_MAX if bytes_max is None else bytes_max
-    )
+    return log.PartialRead(command.keys, terms.value_count, terms.bytes_max)
 
 
 def _is_large_conflict(command: Command, failure: CommandFailure) -> bool:

@@ -19,6 +19,7 @@ from vaylix_server.commands.submission import Submission, Terms
 from vaylix_server.connections.checked_requests import NO_ID, checked_command, checked_name
 from vaylix_server.connections.latency import Latency
 from vaylix_server.telemetry.event_log import trace_of
+from vaylix_server.wire_protocols import BoundedAtomic, BoundedRead
 from vaylix_server.write.not_executed import not_executed
 from vaylix_server.write.run import FutureOwner
 
@@ -118,20 +119,9 @@ class CodecClient:
             return self._doubt
         return refusal
 
-    def submit(
-        self,
-        command: vtp.Read | vtp.Atomic,
-        done: Callable[[Reply], None],
-        *,
-        value_count: int | None = None,
-        reply_bytes_max: int | None = None,
-    ) -> None:
+    def submit(self, command: vtp.Read | vtp.Atomic, done: Callable[[Reply], None]) -> None:
         """See `Client`."""
-        if type(command) not in {vtp.Read, vtp.Atomic}:
-            raise TypeError(f"only Read and Atomic can be submitted, not {type(command).__name__}")
-        for number in (value_count, reply_bytes_max):
-            if number is not None and (type(number) is not int or not 0 <= number < 2**63):
-                raise TypeError("value_count and reply_bytes_max must be natural numbers")
+        command, value_count, bytes_max = _with_bounds(command)
 
         def answer(reply: Reply) -> None:
             if isinstance(reply, vtp.AtomicResult) and self._paused_at is not None:
@@ -146,7 +136,7 @@ class CodecClient:
         if isinstance(request, ErrorReply):
             self._services.loop.call_soon(answer, request)
         else:
-            terms = Terms(self._admitted_rights, value_count, reply_bytes_max, self._reservation_id)
+            terms = Terms(self._admitted_rights, value_count, bytes_max, self._reservation_id)
             Submission(self._caller, self._dispatcher, request, terms, answer).start()
 
     def record(self, name: str, refusal: ErrorReply | None = None) -> None:
@@ -221,6 +211,26 @@ class CodecClient:
         session = self._services.clients.get(self._caller.number)
         if session is not None:
             session.end("")
+
+
+def _with_bounds(
+    command: vtp.Read | vtp.Atomic,
+) -> tuple[vtp.Read | vtp.Atomic, int | None, int]:
+    """Return the plain command, and its `value_count` and `bytes_max`. TypeError is a defect."""
+    if type(command) is BoundedRead:
+        return vtp.Read(command.keys), _natural(command.value_count), _natural(command.bytes_max)
+    if type(command) is BoundedAtomic:
+        atomic = vtp.Atomic(command.guards, command.commands, command.once)
+        return atomic, None, _natural(command.bytes_max)
+    if type(command) not in {vtp.Read, vtp.Atomic}:
+        raise TypeError(f"only Read and Atomic can be submitted, not {type(command).__name__}")
+    return command, None, vtp.FRAME_BYTES_MAX
+
+
+def _natural(number: object) -> int:
+    if type(number) is not int or not 0 <= number < 2**63:
+        raise TypeError("a bound must be a natural number")
+    return number
 
 
 def _request_of(command: vtp.Command) -> Request | ErrorReply:

@@ -78,10 +78,8 @@ class _Client:
         del command
         return _REFUSAL
 
-    def submit(
-        self, command: vtp.Read | vtp.Atomic, done: Callable[[vtp.Reply], None], **terms: int | None
-    ) -> None:
-        del command, terms
+    def submit(self, command: vtp.Read | vtp.Atomic, done: Callable[[vtp.Reply], None]) -> None:
+        del command
         asyncio.get_running_loop().call_soon(done, _REFUSAL)
 
     def record(self, name: str, refusal: vtp.ErrorReply | None = None) -> None:
