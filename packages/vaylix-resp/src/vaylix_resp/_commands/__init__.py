@@ -1,8 +1,9 @@
 """The string and key commands with Redis's meaning. Pure: the script worker imports it, too."""
 
+from vaylix_protocol.redis_keys import DATABASE_COUNT
 from vaylix_resp._commands._entries import Entries, Entry
 from vaylix_resp._commands._excerpt import Excerpt
-from vaylix_resp._commands._keys import DATABASE_COUNT, parse_database
+from vaylix_resp._commands._keys import parse_database
 from vaylix_resp._commands._numbers import parse_integer
 from vaylix_resp._commands._strings import wrong_arity
 from vaylix_resp._commands._table import COMMANDS, DataCommand, find_command

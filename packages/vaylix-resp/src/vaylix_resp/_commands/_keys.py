@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from vaylix_protocol.redis_keys import DATABASE_COUNT
 from vaylix_resp._commands._numbers import I64_MAX, I64_MIN, parse_integer
 from vaylix_resp._commands._strings import invalid_expire_time
 from vaylix_resp._values import OK, Error, Status
@@ -13,8 +14,6 @@ if TYPE_CHECKING:
 
     from vaylix_resp._commands._entries import Entries
     from vaylix_resp._values import Value
-
-DATABASE_COUNT: Final = 16
 
 _QUOTED_BYTES_MAX: Final = 128
 _SAME_KEY: Final = "ERR source and destination objects are the same"
