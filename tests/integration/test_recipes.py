@@ -48,7 +48,7 @@ def play(url, scenario):
 
 
 def test_each_block_has_its_test():
-    assert [language for language, _ in BLOCKS] == ["python", "sh", *["python"] * 4]
+    assert [language for language, _ in BLOCKS] == ["python", "sh", *["python"] * 6]
 
 
 def test_a_holder_whose_lock_has_expired_writes_nothing(url, recipes):
@@ -155,6 +155,54 @@ def test_a_leader_whose_work_ends_or_is_fenced_off_campaigns_again(url, recipes)
     play(url, scenario)
 
 
+def test_an_instance_is_listed_until_it_stops_and_returns_after_a_loss(url, recipes):
+    async def scenario(client):
+        lists = asyncio.Queue()
+
+        async def listed(*addresses):
+            while await lists.get() != list(addresses):
+                pass
+
+        async with asyncio.TaskGroup() as tasks:
+            watcher = tasks.create_task(recipes.discover(client, "api", lists.put_nowait))
+            first, second = (
+                tasks.create_task(recipes.register(client, "api", name, f"{name}:1"))
+                for name in "ab"
+            )
+            await listed(b"a:1", b"b:1")
+            first.cancel()
+            await listed(b"b:1")
+            await client.delete("services/api/b")
+            await listed()
+            await listed(b"b:1")
+            second.cancel()
+            await listed()
+            watcher.cancel()
+
+    play(url, scenario)
+
+
+def test_a_semaphore_admits_as_many_as_its_size_and_no_more(url, recipes):
+    async def scenario(client):
+        inside, counts, is_full = set(), [], asyncio.Event()
+
+        async def work():
+            async with recipes.semaphore(client, "exports", 3) as lock:
+                inside.add(lock)
+                counts.append(len(inside))
+                if len(inside) == 3:
+                    is_full.set()
+                await is_full.wait()
+                await client.ping()
+                inside.remove(lock)
+
+        await asyncio.gather(*(work() for _ in range(10)))
+        assert (len(counts), max(counts)) == (10, 3)
+        assert await client.read_prefix("exports/") == []
+
+    play(url, scenario)
+
+
 def test_each_configuration_is_of_one_moment(url, recipes):
     async def scenario(client):
         states = asyncio.Queue()
@@ -200,8 +248,14 @@ def test_a_lock_needs_the_rights_to_read_and_write_its_key_and_no_others(url):
             with pytest.raises(errors.PermissionDeniedError, match="read and write"):
                 worker.lock("locks/a").__enter__()
             admin.grant_permission("read", "locker", pattern="locks/*")
-            with worker.lock("locks/a"), pytest.raises(errors.LockTimeoutError):
-                worker.lock("locks/a", wait=0.05).__enter__()
+            with admin.lock("locks/a"), pytest.raises(errors.LockTimeoutError):
+                worker.lock("locks/a", wait=0.05).acquire()
+            with worker.lock("locks/a") as lock:
+                lock.set_value("changed")
+                with worker.transaction() as tx:
+                    tx.check(lock)
+                    tx.set("locks/a/note", "")
+                assert admin.read("locks/a").lock_value == b"changed"
         assert not admin.exists("locks/a")
 
 

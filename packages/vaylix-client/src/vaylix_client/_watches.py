@@ -43,7 +43,6 @@ __all__ = [
     "follow_prefix",
     "poll_seconds",
     "wait_call",
-    "wait_for_change",
     "watch_settings",
 ]
 
@@ -82,25 +81,6 @@ def watch_settings(settings: Settings, late_reply_seconds: float) -> Settings:
 def wait_call(selectors: Sequence[Selector], seconds: float) -> Call[tuple[int, ...]]:
     """Return the WAIT that gives the positions of the selectors whose tags differ."""
     return call_of(Wait(round(seconds * 1000), tuple(selectors)), positions)
-
-
-def wait_for_change(runtime: Runtime, selector: Selector, seconds: float | None) -> Steps[bool]:
-    """Return true once the tag differs, false after `seconds`; a failover is waited out."""
-    deadline = inf if seconds is None else runtime.now() + seconds
-    failures = 0
-    while (left := deadline - runtime.now()) > 0:
-        if runtime.is_closed():
-            raise CLOSED.not_sent()
-        try:
-            if (yield Poll(selector, left)):
-                return True
-            failures = 0
-        except ClientError as error:
-            if not is_transient(error):
-                raise
-            failures += 1
-            yield Pause(max(0.0, min(runtime.backoff(failures), deadline - runtime.now())))
-    return False
 
 
 @dataclass(slots=True)
