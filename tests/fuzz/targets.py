@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 from contextlib import suppress
 from functools import partial
+from operator import attrgetter
 from random import Random
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -25,6 +26,7 @@ if TYPE_CHECKING:
 
 SEED_BYTES_MAX = 600
 _NOW_MS = 1_700_000_000_000
+_fields_of = attrgetter("value", "version", "expires_at_ms", "revision")
 # Small, so that spans shrink.
 _VALUES_BYTES_MAX = 8
 # Between the messages of one input. A mutation then moves no length that stands elsewhere.
@@ -95,12 +97,16 @@ def _admission() -> encoded.Admission:
     )
 
 
-def _state(keyspace: Keyspace, now_ms: int) -> object:
+def _check_same_state(native: Keyspace, reference: Keyspace, now_ms: int) -> None:
     # The two tables free dead keys in different orders.
-    while keyspace.expire_step(now_ms, 1000):
-        pass
-    entries = keyspace.table.entries().items()
-    return {key: (e.value, e.version, e.expires_at_ms, e.revision) for key, e in entries}
+    for keyspace in (native, reference):
+        while keyspace.expire_step(now_ms, 1000):
+            pass
+    # To list the reference would visit all its shards, which takes longer than the rest.
+    entries = native.table.entries()
+    assert len(entries) == reference.table.entry_count
+    for key, entry in entries.items():
+        assert _fields_of(entry) == _fields_of(reference.table.find(key, 0))
 
 
 def _check_single_read(
@@ -152,7 +158,7 @@ def _pinned_values(
 
 
 def _check_summaries(leader: Keyspace, reference: Keyspace, now_ms: int) -> None:
-    keys = [b"missing", *sorted(reference.table.entries())]
+    keys = [b"missing", *sorted(leader.table.entries())]
     known = {1, *list(reference.table.compare_groups(keys, now_ms, set())[3])[::2]}
     found, expected = (
         (table.summarize(keys, now_ms), table.compare_groups(keys, now_ms, known))
@@ -190,8 +196,8 @@ def _run_executor(data: bytes) -> None:
         assert len(accepted) != 1
     _check_summaries(leader, reference, now_ms)
     assert all(view == value for view, value in pinned)
-    assert _state(leader, now_ms) == _state(reference, now_ms)
-    assert _state(followers[0], now_ms) == _state(followers[1], now_ms)
+    _check_same_state(leader, reference, now_ms)
+    _check_same_state(followers[1], followers[0], now_ms)
 
 
 def _executor_seeds() -> Iterator[bytes]:
@@ -233,7 +239,7 @@ def _resp_seeds() -> Iterator[bytes]:
         "PSETEX k 9 v,GETSET k v,GETDEL k,GETEX k EX 9,GETEX k PERSIST,MGET k n,MSET k v n 1,"
         "DEL k n,UNLINK k,EXISTS k,INCR n,DECR n,INCRBY n 300,DECRBY n -70000,EXPIRE k 9,"
         "PEXPIRE k 9,EXPIREAT k 1700000002,PEXPIREAT k 9,PERSIST k,TTL k,PTTL k,DELIFEQ k v,"
-        "PING,MULTI,SELECT 2,RESET"
+        "PING,MULTI,SELECT 2,RESET,APPEND k v,MOVE k 1"
     )
     for version, line in itertools.product((2, 3), lines.split(",")):
         stream = b"".join(map(resp_command, (f"HELLO {version}", "SET k 1", line, "GET k")))
