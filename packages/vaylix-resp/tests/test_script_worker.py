@@ -198,6 +198,24 @@ async def test_a_batch_asks_once_for_the_permission_of_each_command(monkeypatch)
     assert [type(command) for command in asked] == [vtp.Add, vtp.Set]
 
 
+@pytest.mark.parametrize(
+    ("calls", "value", "expires_at_ms"),
+    [
+        (["'set', K, 1", "'pexpireat', K, 4e12"], b"1", 4 * 10**12),
+        (["'set', K, 1, 'pxat', 4e12", "'persist', K"], b"1", 0),
+        (["'pexpireat', K, 4e12", "'set', K, 1"], b"1", 0),
+        (["'pexpireat', K, 4e12", "'persist', K", "'pexpireat', K, 5e12"], b"0", 5 * 10**12),
+        (["'set', K, 1", "'del', K"], None, 0),
+        (["'del', K", "'set', K, ''"], b"", 0),
+    ],
+)
+async def test_a_batch_leaves_a_key_as_its_scripts_would_in_turn(calls, value, expires_at_ms):
+    async with new_trial() as trial:
+        await trial.run(*[f"local K = KEYS[1] redis.call({call})" for call in calls])
+        (item,) = trial.excerpt.items([b"k"])
+    assert (item.value, item.expires_at_ms) == (value, expires_at_ms)
+
+
 def answer_with(monkeypatch, outcome):
     """Replace the worker by one that has this outcome at once; return the batches that it gets."""
     batches = []

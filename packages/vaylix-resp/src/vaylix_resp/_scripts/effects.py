@@ -29,33 +29,41 @@ class Effects:
         self._turn = turn
         # By user. On a hot key, most scripts of a batch call the same commands.
         self._allowed: dict[str | None, set[Arguments]] = {}
+        # For each key its last new value or deletion, and the later changes of its expiry.
+        self._writes: dict[bytes, tuple[Write, ...]] = {}
 
-    async def apply(self, client: Client, script: Script, outcome: Outcome) -> Error | None:
-        """Carry out all writes; or none, and return the refusal or raise InvalidResultError."""
-        excerpt, turn, declared = self._excerpt, self._turn, set(script.keys)
+    async def accept(self, client: Client, script: Script, outcome: Outcome) -> Error | None:
+        """Keep all writes for `apply`; or none, and return why or raise InvalidResultError."""
+        declared = set(script.keys)
         words = sum(map(len, outcome.commands))
         writes_max = 0 if script.is_read_only else len(declared)
         if words > command_words_max(len(script.keys)) or len(outcome.writes) > writes_max:
             raise InvalidResultError
-        writes, needed = [], [*outcome.commands]
+        needed = [*outcome.commands]
         for write in outcome.writes:
-            if write.key not in declared or len(write.value or b"") > excerpt.value_bytes_max:
+            if write.key not in declared or len(write.value or b"") > self._excerpt.value_bytes_max:
                 raise InvalidResultError
-            arguments = _command_of(write)
-            writes.append(arguments)
-            needed.append(arguments if write.value is None else (b"SET", write.key, b""))
+            needed.append(_command_of(write) if write.value is None else (b"SET", write.key, b""))
         allowed = self._allowed.setdefault(client.username, set())
         for arguments in needed:
             if arguments not in allowed:
                 if (refusal := _refusal(client, declared, arguments)) is not None:
                     return refusal
                 allowed.add(arguments)
-                await turn.end_if_over()
-        for arguments in writes:
-            reply = excerpt.evaluate(COMMANDS[arguments[0]], arguments)
-            assert not isinstance(reply, Error)
-            await turn.end_if_over()
+                await self._turn.end_if_over()
+        for write in outcome.writes:
+            replaces = write.value is not None or write.is_deleted
+            earlier = () if replaces else self._writes.get(write.key, ())
+            self._writes[write.key] = (*earlier, write)
         return None
+
+    async def apply(self) -> None:
+        """Carry out the accepted writes. A hot key is written once for all scripts."""
+        for writes in self._writes.values():
+            for arguments in map(_command_of, writes):
+                reply = self._excerpt.evaluate(COMMANDS[arguments[0]], arguments)
+                assert not isinstance(reply, Error)
+            await self._turn.end_if_over()
 
 
 def _command_of(write: Write) -> Arguments:

@@ -105,26 +105,27 @@ class Scripts:
         batch = _take_batch(progress.waiting, progress.count_max)
         if not batch:
             return
+        effects = Effects(progress.excerpt, self._turn)
         try:
             worker = await self._running_worker()
             await worker.send(_encode(progress.excerpt, batch))
-            await self._take_outcomes(worker, batch, progress)
+            await self._take_outcomes(worker, batch, effects, progress)
         except WorkerError as error:
             await self.stop()
             run = batch.popleft()
             run.reply = run.script.failure = Error(f"ERR {error}; nothing was changed")
+        await effects.apply()
         progress.waiting.extendleft(reversed(batch))
 
     async def _take_outcomes(
-        self, worker: WorkerProcess, batch: deque[_Run], progress: _Progress
+        self, worker: WorkerProcess, batch: deque[_Run], effects: Effects, progress: _Progress
     ) -> None:
         """Answer and remove the scripts of a batch, as far as their outcomes count."""
-        effects = Effects(progress.excerpt, self._turn)
         while batch:
             run, (outcome, size) = batch[0], await self._next_outcome(worker)
             progress.result_bytes += size
             reply = await reply_of(outcome.reply, self._turn)
-            refusal = await effects.apply(run.client, run.script, outcome)
+            refusal = await effects.accept(run.client, run.script, outcome)
             run.reply = refusal or self._completed(run.script, outcome, reply)
             batch.popleft()
             if outcome.is_last:
