@@ -189,7 +189,7 @@ def test_without_a_writable_home_there_is_a_prompt_and_one_line_about_the_histor
         ("show grants ", ["for"]),
         ("show grants for r", ["role"]),
         ("get ", []),
-        ("help exp", ["expire"]),
+        ("help exp", ["expire", "export"]),
         ("get k", []),
         ("zz", []),
     ],

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from contextlib import closing
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -15,7 +16,7 @@ from vaylix_client.blocking import Client
 from vaylix_client.blocking._dial import dial
 from vaylix_client.blocking._link import RawCommand
 from vaylix_client.contexts import reads_only
-from vaylix_client.errors import ClientError, ConnectError, InvalidCallError
+from vaylix_client.errors import ClientError, ConnectError, InvalidCallError, server_error
 from vaylix_client.hints import DEFAULT_LOGIN_HINT, login_hint
 from vaylix_protocol import Auth, CountReply, DbSize, ErrorCode, ErrorReply, Ok
 
@@ -169,6 +170,17 @@ class ShellConnection:
                 call_timeout_seconds=Settings.call_timeout_seconds,
             )
         )
+
+    def log_in_client(self) -> Client:
+        """Connect and log in, and return `client()` in place of this connection."""
+        with closing(self):
+            self.open()
+            reply = self.log_in()
+            if isinstance(reply, ErrorReply):
+                error = server_error(reply)
+                error.hint = self.hint_for(reply)
+                raise error
+            return self.client()
 
     def count_keys(self) -> int | None:
         """Return the number of keys, if the server tells it. Not for use in a transaction."""

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from vaylix_client.contexts import Context, Contexts
 
-__all__ = ["Flags", "ShellSettings", "shell_settings"]
+__all__ = ["Flags", "ShellSettings", "secret_in", "shell_settings"]
 
 # The published client waits as long as it takes for a reply; a snapshot may take minutes. Only a
 # server that cannot be reached is given up.
@@ -142,18 +142,19 @@ def _password(
     if flags.password is not None:
         return flags.password
     if flags.password_file is not None:
-        return _secret_in(Path(flags.password_file))
+        return secret_in(Path(flags.password_file))
     if url.password is not None:
         return None
     if context is not None and context.password_file is not None:
-        return _secret_in(context.password_file)
+        return secret_in(context.password_file)
     if environment.get("VAYLIX_PASSWORD"):
         return environment["VAYLIX_PASSWORD"]
     file = environment.get("VAYLIX_PASSWORD_FILE")
-    return _secret_in(Path(file)) if file else None
+    return secret_in(Path(file)) if file else None
 
 
-def _secret_in(file: Path) -> str:
+def secret_in(file: Path) -> str:
+    """Return the password in a file. Raise `ConfigurationError`."""
     try:
         return decode_secret(file.read_bytes(), f"the password file {file}")
     except TextFileError as error:

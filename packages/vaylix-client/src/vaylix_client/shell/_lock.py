@@ -3,23 +3,20 @@
 from __future__ import annotations
 
 import os
-import signal
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from math import inf
-from typing import TYPE_CHECKING, NoReturn
+from typing import TYPE_CHECKING
 
 from vaylix_client import _lock_clock as clock
-from vaylix_client.errors import server_error
 from vaylix_client.shell._connection import ShellConnection
 from vaylix_client.shell._exit_codes import DENIED
 from vaylix_client.shell._fence import NAME_VARIABLE, TOKEN_VARIABLE
 from vaylix_client.shell._job import run_job
-from vaylix_protocol import ErrorReply
+from vaylix_client.shell._signals import exit_on_termination
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from vaylix_client.blocking import Client
     from vaylix_client.shell._flags import ShellSettings
     from vaylix_client.shell._own_commands import LockRequest
     from vaylix_client.shell._screen import Screen
@@ -35,11 +32,9 @@ def run_locked(
         screen.refuse(f"the context {settings.name} is read_only; nothing was sent")
         return DENIED
     with ExitStack() as stack:
-        client = stack.enter_context(_log_in(ShellConnection(settings, screen, ask)))
-        for number in (signal.SIGHUP, signal.SIGTERM):
-            # Before and after the job, they must not leave the lock behind.
-            if signal.getsignal(number) is signal.SIG_DFL:
-                stack.callback(signal.signal, number, signal.signal(number, _exit))
+        client = stack.enter_context(ShellConnection(settings, screen, ask).log_in_client())
+        # Before and after the job, a signal must not leave the lock behind.
+        stack.enter_context(exit_on_termination())
         value = os.fsencode(request.value)
         with client.lock(request.name, ttl=request.ttl, wait=request.wait, value=value) as lock:
             lease = lock._acquired()  # noqa: SLF001 - the same family of classes
@@ -49,18 +44,3 @@ def run_locked(
                 lambda: -inf if lease.is_lost(clock.now()) else lease.valid_until,
                 request.grace,
             )
-
-
-def _log_in(connection: ShellConnection) -> Client:
-    with closing(connection):
-        connection.open()
-        reply = connection.log_in()
-        if isinstance(reply, ErrorReply):
-            error = server_error(reply)
-            error.hint = connection.hint_for(reply)
-            raise error
-        return connection.client()
-
-
-def _exit(number: int, _frame: object) -> NoReturn:
-    raise SystemExit(128 + number)

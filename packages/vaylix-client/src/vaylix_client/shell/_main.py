@@ -22,7 +22,14 @@ from vaylix_client.shell._flags import Flags, ShellSettings, shell_settings
 from vaylix_client.shell._input import GivenInput, PipedInput, ends_lines_with_cr
 from vaylix_client.shell._loop import run_shell
 from vaylix_client.shell._operands import read_value, with_dump, with_empty_value
-from vaylix_client.shell._own_commands import LockRequest, asks_for_help, parse_lock
+from vaylix_client.shell._own_commands import (
+    ExportRequest,
+    ImportRequest,
+    LockRequest,
+    asks_for_help,
+    parse_lock,
+    parse_transfer,
+)
 from vaylix_client.shell._screen import Screen, as_reply, complain
 from vaylix_client.shell._streams import (
     StreamError,
@@ -49,6 +56,8 @@ Examples:
   vaylix-client get visits               one command
   vaylix-client --file seed.txt --fail   a script, up to the first refused line
   vaylix-client backup > dump.json       and back: vaylix-client restore < dump.json
+  vaylix-client export keys.jsonl        and back: vaylix-client import keys.jsonl
+  vaylix-client import redis://host      also etcd, Consul, .env; see: vaylix-client help import
   vaylix-client --value-file a.png set logo    and back: vaylix-client --output raw get logo
   vaylix-client read config/db           value, revision and time to live
   vaylix-client add visits 5 ex 60       add to a number
@@ -78,6 +87,7 @@ class _Work:
     is_quiet: bool
     is_strict: bool
     lock: LockRequest | None
+    transfer: ExportRequest | ImportRequest | None
     fence: RevisionGuard | None
 
 
@@ -160,6 +170,9 @@ def main(
     if "--fenced" in words and lock is None:
         # As an operand it would leave the write unguarded.
         raise click.UsageError("--fenced goes before the command")
+    transfer = parse_transfer(words)
+    if is_fenced and transfer is not None:
+        raise click.UsageError("--fenced does not go with import or export")
     work = _Work(
         words=words if value_file is None else with_empty_value(words),
         commands=commands,
@@ -168,6 +181,7 @@ def main(
         is_quiet=is_quiet or is_given or file is not None,
         is_strict=is_strict or is_given or is_fenced,
         lock=lock,
+        transfer=transfer,
         fence=fence_of(os.environ) if is_fenced else None,
     )
     sys.exit(_run(Flags(ssl=ssl == "true", **flags), work))  # type: ignore[arg-type] # by click
@@ -193,6 +207,11 @@ def _run(flags: Flags, work: _Work) -> int:
             from vaylix_client.shell._lock import run_locked  # noqa: PLC0415
 
             return run_locked(settings, screen, ask, work.lock)
+        if work.transfer is not None:
+            # Imported here, so that other commands start without its modules.
+            from vaylix_client.shell._transfer import run_transfer  # noqa: PLC0415
+
+            return run_transfer(settings, screen, ask, work.transfer)
         value = None if work.value_file is None else read_value(work.value_file)
         with _lines(work, settings) as lines:
             return run_shell(settings, lines, screen, ask, value=value, fence=work.fence)

@@ -1,7 +1,9 @@
-"""The commands of the shell itself, `watch` and `lock`: their arguments, help and completion."""
+"""The commands of the shell itself, such as `lock`: their arguments, help and completion."""
 
 from __future__ import annotations
 
+import os
+import re
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, TypeVar
 
@@ -17,11 +19,14 @@ __all__ = [
     "EXPLANATIONS",
     "OVERVIEW",
     "WATCH_OPERANDS",
+    "ExportRequest",
+    "ImportRequest",
     "LockRequest",
     "WatchRequest",
     "asks_for_help",
     "own_completions",
     "parse_lock",
+    "parse_transfer",
     "parse_watch",
 ]
 
@@ -29,11 +34,16 @@ T = TypeVar("T")
 
 WATCH_OPERANDS: Final = "[--prefix] <key>"
 _LOCK_USAGE: Final = "lock <name> [option ...] -- <command> [argument ...]"
+_EXPORT_USAGE: Final = "export [--prefix <prefix>] [file]"
+_IMPORT_USAGE: Final = "import [option ...] <file | - | redis://host[:port][/database]>"
+_FORMATS: Final = ("jsonl", "backup", "etcd", "consul", "env")
 _GRACE_SECONDS: Final = 5
 OVERVIEW: Final = f"""\
 Of vaylix-client itself:
   watch {WATCH_OPERANDS}
-  {_LOCK_USAGE}"""
+  {_LOCK_USAGE}
+  {_EXPORT_USAGE}
+  {_IMPORT_USAGE}"""
 EXPLANATIONS: Final = {
     "watch": f"""\
 watch {WATCH_OPERANDS}
@@ -51,6 +61,23 @@ watch {WATCH_OPERANDS}
     --value <text>     what others see in the lock, such as the name of this host
     --grace <seconds>  from SIGTERM to SIGKILL when the command must end; default {_GRACE_SECONDS}
   Example: vaylix-client lock jobs/nightly --wait 0 -- ./job.sh""",
+    "export": f"""\
+{_EXPORT_USAGE}
+  Write keys as JSON lines, by default to standard output. Not at the prompt.
+  An export is no snapshot while others write.
+    --prefix <prefix>  only the keys that begin with it; * and ? are plain characters
+  Example: vaylix-client export --prefix config/ config.jsonl""",
+    "import": f"""\
+{_IMPORT_USAGE}
+  Copy keys from a file, standard input, or the strings of a running Redis. Not at the prompt.
+  A file is an export, a backup, the output of `etcdctl get -w json` or `consul kv export`,
+  or a .env file. It is checked whole before the first write.
+    --prefix <prefix>       put this before each key
+    --on-conflict <action>  for a key with another value: fail (default), skip or replace
+    --dry-run               report, and write nothing
+    --format <format>       {", ".join(_FORMATS)}; default: by the content
+    --source-password-file <path>  the password of Redis; or set VAYLIX_SOURCE_PASSWORD
+  Example: vaylix-client import --dry-run redis://127.0.0.1:6379/0""",
 }
 
 
@@ -73,6 +100,26 @@ class LockRequest:
     wait: float | None
     value: str
     grace: float
+
+
+@dataclass(frozen=True, kw_only=True)
+class ExportRequest:
+    """The arguments of `export`."""
+
+    file: str
+    prefix: bytes
+
+
+@dataclass(frozen=True, kw_only=True)
+class ImportRequest:
+    """The arguments of `import`."""
+
+    source: str
+    prefix: bytes
+    on_conflict: str
+    is_dry: bool
+    format_name: str | None
+    password_file: str | None
 
 
 def parse_watch(words: Sequence[str]) -> WatchRequest:
@@ -104,8 +151,29 @@ def parse_lock(words: Sequence[str]) -> LockRequest:
     return _parse(LockRequest, parameters, words[:end], _LOCK_USAGE, command=command)
 
 
+def parse_transfer(words: Sequence[str]) -> ExportRequest | ImportRequest | None:
+    """Parse `export` or `import`; return None for other commands. Raise `click.UsageError`."""
+    name = words[0].lower() if words else ""
+    prefix = click.Option(["--prefix"], type=_key_text, default="")
+    if name == "export":
+        file = click.Argument(["file"], default="-")
+        return _parse(ExportRequest, [file, prefix], words[1:], _EXPORT_USAGE)
+    if name != "import":
+        return None
+    actions = click.Choice(["fail", "skip", "replace"])
+    parameters = [
+        click.Argument(["source"]),
+        prefix,
+        click.Option(["--on-conflict"], type=actions, default="fail"),
+        click.Option(["--dry-run", "is_dry"], is_flag=True),
+        click.Option(["--format", "format_name"], type=click.Choice(_FORMATS)),
+        click.Option(["--source-password-file", "password_file"]),
+    ]
+    return _parse(ImportRequest, parameters, words[1:], _IMPORT_USAGE)
+
+
 def asks_for_help(words: Sequence[str]) -> bool:
-    """Whether these arguments are one of the two commands with `--help`."""
+    """Whether these arguments are one of these commands with `--help`."""
     return len(words) == 2 and words[0].lower() in EXPLANATIONS and words[1] in {"-h", "--help"}
 
 
@@ -115,6 +183,13 @@ def own_completions(typed: str, *, is_topic: bool) -> list[str]:
     if before:
         return ["--prefix"] if before == ["watch"] and "--prefix".startswith(last) else []
     return [name for name in (EXPLANATIONS if is_topic else ["watch"]) if name.startswith(last)]
+
+
+def _key_text(text: str) -> bytes:
+    try:
+        return os.fsencode(text).decode().encode()
+    except UnicodeError:
+        raise click.BadParameter("keys are UTF-8 text") from None
 
 
 def _seconds(text: str) -> float:
@@ -143,5 +218,6 @@ def _parse(
     try:
         return kind(**parser.make_context(None, list(words)).params, **more)
     except click.UsageError as error:
-        why = error.format_message().rstrip(".")
+        # A misplaced URL may hold a password.
+        why = re.sub(r"://.*@", "://...@", error.format_message()).rstrip(".")
         raise click.UsageError(f"{why[0].lower()}{why[1:]}; usage: {usage}") from None

@@ -44,6 +44,8 @@ _REMARKS: Final = {
     **dict.fromkeys(_OTHER_TYPES.split(), 'all values are byte strings; see "help set"'),
     "atomic": "ATOMIC is for programs: see transaction() and check() of the Python client",
     "cls": "Ctrl-L clears the screen",
+    "export": 'outside of the prompt, run "vaylix-client export <file>"',
+    "import": 'outside of the prompt, run "vaylix-client import <source>"',
     "lock": 'outside of the prompt, run "vaylix-client lock <name> -- <command>"',
     **dict.fromkeys(
         ("subscribe", "wait", "watch"),

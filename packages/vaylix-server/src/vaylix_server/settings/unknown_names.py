@@ -24,6 +24,7 @@ _OTHER_NAMES: Final = (
     "pure",
     "runtime_gid",
     "runtime_uid",
+    "source_password",
     "storage_key",
     "url",
 )

@@ -1,0 +1,69 @@
+"""What every source of an import yields."""
+
+from __future__ import annotations
+
+from collections import Counter
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from vaylix_client.errors import configuration_error
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Sequence
+
+    from vaylix_client.errors import ConfigurationError
+
+__all__ = ["Entry", "Source", "largest_of", "missing_extra", "shown_key"]
+
+_SHOWN_CHARACTERS: Final = 80
+
+
+class Entry(msgspec.Struct, frozen=True, gc=False):
+    """A key as it will be stored. `expires_at_ms` is Unix time; it and `line` are 0 for none."""
+
+    key: bytes
+    value: bytes
+    expires_at_ms: int = 0
+    line: int = 0
+
+
+@dataclass(kw_only=True)
+class Source:
+    """An open source. `name` is what messages call it, and holds no password.
+
+    `largest` has the result of `largest_of`, if the source was read in advance. `remarks` counts
+    the keys that are not imported as they are, by reason; it is complete after the last entry.
+    """
+
+    name: str
+    entries: Iterable[Entry] = ()
+    count: int | None = None
+    largest: Sequence[Entry] = ()
+    remarks: Counter[str] = field(default_factory=Counter)
+    warnings: list[str] = field(default_factory=list)
+
+
+def largest_of(entries: Sequence[Entry]) -> list[Entry]:
+    """Return the entries with the longest key, the longest value, and the largest request."""
+    if not entries:
+        return []
+    return [
+        max(entries, key=lambda entry: len(entry.key)),
+        max(entries, key=lambda entry: len(entry.value)),
+        max(entries, key=lambda entry: 3 * len(entry.key) + len(entry.value)),
+    ]
+
+
+def shown_key(key: bytes) -> str:
+    """Return a key for a message: quoted, and cut if it is long."""
+    text = key.decode(errors="replace")
+    return repr(text[:_SHOWN_CHARACTERS]) + ("..." if len(text) > _SHOWN_CHARACTERS else "")
+
+
+def missing_extra(what: str, library: str) -> ConfigurationError:
+    """Return the error for a source whose library is not installed."""
+    return configuration_error(
+        f'an import from {what} needs {library}; run: pip install "vaylix-client[import]"'
+    )

@@ -1,0 +1,68 @@
+"""Writes the keys of a server as JSON lines."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING, BinaryIO
+
+import msgspec
+
+from vaylix_client._transfer.formats import Line
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from vaylix_client._transfer.server import Server
+
+__all__ = ["export", "replacing"]
+
+
+def export(server: Server, prefix: bytes, out: BinaryIO, advance: Callable[[int], None]) -> int:
+    """Write the keys below a literal prefix, and return their number.
+
+    `advance` gets the size of each page. Raise `ClientError`, and `OSError` for the output.
+    """
+    encode, total = msgspec.json.Encoder().encode, 0
+    for keys in server.scan(prefix):
+        for item in server.read(keys):
+            if item.value is None:
+                continue
+            key, expires_at_ms = item.key.decode(), item.expires_at_ms or None
+            try:
+                line = Line(key, item.value.decode(), None, expires_at_ms)
+            except UnicodeDecodeError:
+                line = Line(key, None, item.value, expires_at_ms)
+            out.write(encode(line) + b"\n")
+            total += 1
+        advance(len(keys))
+    return total
+
+
+@contextmanager
+def replacing(path: Path) -> Iterator[BinaryIO]:
+    """Yield a file that only its owner can read. It gets the name once it is whole and durable.
+
+    A device or a pipe is written directly. Raise `OSError`.
+    """
+    if path.exists() and not path.is_file():
+        with path.open("wb") as file:
+            yield file
+        return
+    path = Path(os.path.realpath(path))
+    descriptor, partial = tempfile.mkstemp(".partial", ".vaylix-export-", path.parent)
+    try:
+        with os.fdopen(descriptor, "wb") as file:
+            yield file
+            file.flush()
+            os.fsync(descriptor)
+        Path(partial).replace(path)
+    finally:
+        Path(partial).unlink(missing_ok=True)
+    directory = os.open(path.parent, os.O_RDONLY)
+    try:
+        os.fsync(directory)
+    finally:
+        os.close(directory)

@@ -1,0 +1,218 @@
+"""The formats of files: how each is recognised, and the entries in it.
+
+Readers raise `FormatError`. Its message may name a key, and never holds a value.
+"""
+
+from __future__ import annotations
+
+import io
+import re
+from typing import TYPE_CHECKING, Annotated, Final, TypeVar
+
+import msgspec
+
+from vaylix_client._transfer.entries import Entry, missing_extra
+from vaylix_protocol.redis_keys import escaped
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator, Mapping
+
+    from vaylix_client._transfer.entries import Source
+
+__all__ = ["DOCUMENT_READERS", "FormatError", "Line", "format_of", "read_lines", "refusal_of"]
+
+T = TypeVar("T")
+
+_UNREADABLE: Final = {
+    rb"(REDIS\d{4}|VALKEY\d{3})[\xf0-\xff]": "is an RDB file of Redis or Valkey; load it with "
+    "`valkey-server --port 6390 --dir DIRECTORY --dbfilename FILE`, "
+    "and import redis://127.0.0.1:6390",
+    rb"\*\d+\r\n\$\d+\r\n": "is an append-only file of Redis or Valkey; "
+    "start a server on it, and import its redis:// URL",
+    rb"(?s).{16}\xed\xda\x0c\xed": "is a snapshot of etcd; start an etcd on the result of "
+    "`etcdutl snapshot restore`, and import the output of `etcdctl get --prefix '' -w json`",
+    rb"\x1f\x8b|\x28\xb5\x2f\xfd|\xfd7zXZ|PK\x03\x04": "is compressed; unpack it first. "
+    "For a snapshot of Consul, restore it and import the output of `consul kv export`",
+}
+_FIRST_FIELDS: Final = {
+    **dict.fromkeys(("version", "created_at_ms", "entries"), "backup"),
+    **dict.fromkeys(("header", "kvs", "count"), "etcd"),
+}
+# As milliseconds these times are in 1970, so every such key would be left out as expired.
+_UNIX_SECONDS: Final = range(10**9, 10**10)
+
+
+class FormatError(ValueError):
+    """A line of a file breaks the rules of its format."""
+
+    def __init__(self, line: int, why: str) -> None:
+        super().__init__(f"line {line}: {why}")
+
+
+class _Record(msgspec.Struct, omit_defaults=True, gc=False):
+    key: str
+    value: str | None = None
+    value_base64: bytes | None = None
+    expires_at_ms: Annotated[int, msgspec.Meta(ge=1, le=2**63 - 1)] | None = None
+
+
+class Line(_Record, forbid_unknown_fields=True):
+    """A line of an export. Unknown fields are refused: a misspelt expiry must not be lost."""
+
+
+class _Backup(msgspec.Struct):
+    version: int
+    entries: list[msgspec.Raw]
+    warning: str = ""
+
+
+class _EtcdRange(msgspec.Struct):
+    header: msgspec.Raw
+    kvs: list[msgspec.Raw] = []
+    more: bool = False
+    count: int = 0
+
+
+class _EtcdPair(msgspec.Struct, gc=False):
+    key: bytes
+    value: bytes = b""
+    lease: int = 0
+
+
+class _ConsulPair(msgspec.Struct, gc=False):
+    key: str
+    # Required, so that another list of keys and values is not decoded as base64.
+    flags: int
+    value: bytes | None
+
+
+def refusal_of(head: bytes) -> str | None:
+    """Return what a file that begins so is, and the way to import it; None if it may be text."""
+    return next((why for start, why in _UNREADABLE.items() if re.match(start, head)), None)
+
+
+def format_of(head: str) -> str:
+    """Return the format of a text that begins so."""
+    start = re.match(r'\s*(?:(\[)|\{\s*"?(\w*))', head)
+    if start is None:
+        return "env"
+    return "consul" if start[1] else _FIRST_FIELDS.get(start[2], "jsonl")
+
+
+def read_lines(lines: Iterable[str], prefix: bytes) -> Iterator[Entry]:
+    """Yield the entries of JSON lines. Surrogates stand for bytes that could not be decoded."""
+    decode = msgspec.json.Decoder(Line).decode
+    for number, line in enumerate(lines, start=1):
+        # Files that were joined have a byte order mark each.
+        if not (text := line.lstrip("\ufeff").strip()):
+            continue
+        try:
+            record = decode(text)
+        except UnicodeError:
+            raise FormatError(number, "the text is not valid UTF-8; save it as UTF-8") from None
+        except (msgspec.DecodeError, RecursionError) as error:
+            expected = 'each line must be one object, such as {"key": "a", "value": "1"}'
+            raise FormatError(number, f"{error}; {expected}") from None
+        yield _entry_of(record, prefix, number)
+
+
+def _entry_of(record: _Record, prefix: bytes, line: int) -> Entry:
+    value = record.value_base64 if record.value is None else record.value.encode()
+    if value is None or (record.value is not None and record.value_base64 is not None):
+        raise FormatError(line, "an entry needs either `value` or `value_base64`")
+    expires_at_ms = record.expires_at_ms or 0
+    if expires_at_ms in _UNIX_SECONDS:
+        raise FormatError(line, f"`expires_at_ms` {expires_at_ms} is in seconds; multiply by 1000")
+    return Entry(prefix + record.key.encode(), value, expires_at_ms, line)
+
+
+def _read_backup(text: str, prefix: bytes, source: Source) -> Iterator[Entry]:
+    backup = _decode(text, _Backup, "a Vaylix backup")
+    if backup.version not in {1, 2}:
+        raise FormatError(1, f"the backup has version {backup.version}; use a newer client")
+    if backup.warning:
+        source.warnings.append(f"the backup says: {backup.warning}")
+    for line, record in _decode_each(text, backup.entries, _Record):
+        yield _entry_of(record, prefix, line)
+
+
+def _read_etcd(text: str, prefix: bytes, source: Source) -> Iterator[Entry]:
+    found = _decode(text, _EtcdRange, "the output of `etcdctl get -w json`")
+    if found.more or found.count > len(found.kvs):
+        why = f"the file has {len(found.kvs)} of {found.count} keys"
+        raise FormatError(1, f"{why}; run etcdctl without --limit and --count-only")
+    has_values = False
+    for line, pair in _decode_each(text, found.kvs, _EtcdPair):
+        key = pair.key
+        if key.decode(errors="ignore").encode() != key:
+            key = escaped(key)
+            source.remarks["keys that are not UTF-8, stored with escapes such as ␛ff"] += 1
+        if pair.lease:
+            source.remarks["keys with a lease, which do not expire here"] += 1
+        has_values = has_values or bool(pair.value)
+        yield Entry(prefix + key, pair.value, 0, line)
+    if found.kvs and not has_values:
+        source.warnings.append("all values are empty, as after `etcdctl get --keys-only`")
+
+
+def _read_consul(text: str, prefix: bytes, source: Source) -> Iterator[Entry]:
+    pairs = _decode(text, list[msgspec.Raw], "the output of `consul kv export`")
+    for line, pair in _decode_each(text, pairs, _ConsulPair):
+        if pair.flags:
+            source.remarks["keys whose flags are not kept"] += 1
+        if pair.key.endswith("/") and not pair.value:
+            source.remarks["folders, stored as keys with an empty value"] += 1
+        yield Entry(prefix + pair.key.encode(), pair.value or b"", 0, line)
+
+
+def _read_env(text: str, prefix: bytes, source: Source) -> Iterator[Entry]:
+    try:
+        from dotenv.parser import parse_stream  # noqa: PLC0415 - an optional dependency
+    except ImportError:
+        raise missing_extra("a .env file", "python-dotenv") from None
+    for binding in parse_stream(io.StringIO(text, newline=None)):
+        # The parser counts the blank lines before a binding as its part.
+        original = binding.original.string
+        line = binding.original.line + original[: -len(original.lstrip())].count("\n")
+        if binding.error or (binding.key is not None and binding.value is None):
+            why = "expected NAME=value with balanced quotes, as in a .env file"
+            raise FormatError(line, f"{why}; `vaylix-client help import` lists the other formats")
+        if binding.key is not None and binding.value is not None:
+            if "${" in binding.value:
+                source.remarks["values with ${...}, which is not expanded"] += 1
+            yield Entry(prefix + binding.key.encode(), binding.value.encode(), 0, line)
+
+
+def _decode(text: str, kind: type[T], expected: str) -> T:
+    try:
+        return msgspec.json.decode(text, type=kind)
+    except (msgspec.DecodeError, RecursionError) as error:
+        offset = re.search(r"\(byte (\d+)\)", str(error))
+        end = int(offset[1]) if offset else -1 if "truncated" in str(error) else 0
+        line = text.encode().count(b"\n", 0, end) + 1
+        raise FormatError(line, f"{error}; expected {expected}, or use --format") from None
+
+
+def _decode_each(text: str, parts: list[msgspec.Raw], kind: type[T]) -> Iterator[tuple[int, T]]:
+    """Yield each part of a document, with the line on which it begins."""
+    data, line, end = text.encode(), 1, 0
+    decode = msgspec.json.Decoder(kind).decode
+    for number, part in enumerate(parts, start=1):
+        start = data.index(part, end)
+        line += data.count(b"\n", end, start)
+        end = start + len(part)
+        try:
+            record = decode(part)
+        except msgspec.DecodeError as error:
+            raise FormatError(line, f"entry {number}: {error}") from None
+        yield line, record
+        line += data.count(b"\n", start, end)
+
+
+# These formats are read into memory as a whole.
+DOCUMENT_READERS: Final[Mapping[str, Callable[[str, bytes, Source], Iterator[Entry]]]] = {
+    "backup": _read_backup,
+    "etcd": _read_etcd,
+    "consul": _read_consul,
+    "env": _read_env,
+}

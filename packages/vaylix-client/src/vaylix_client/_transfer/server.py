@@ -1,0 +1,252 @@
+"""Reads and writes many keys of a Vaylix server, in requests that its limits allow.
+
+Every request here can be repeated safely, so a lost connection or a new leader costs a pause.
+A server before 0.11 has neither READ nor ATOMIC. It gets a request for each key, and tells the
+expiry to the second only.
+"""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, TypeVar
+
+import vaylix_protocol as vtp
+from vaylix_client._call import call_of, unexpected
+from vaylix_client._forks import random_fraction
+from vaylix_client._retry import backoff_seconds
+from vaylix_client._steps import is_transient
+from vaylix_client._transfer.entries import shown_key
+from vaylix_client.errors import (
+    ClientError,
+    InvalidCallError,
+    NotLeaderError,
+    PermissionDeniedError,
+    QuotaExceededError,
+)
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator, Sequence
+
+    from vaylix_client._transfer.entries import Entry
+    from vaylix_client.blocking import Client
+
+__all__ = ["Server"]
+
+T = TypeVar("T")
+
+_RETRY_SECONDS: Final = 15
+# With frames of 8 MiB, this bounds the replies in memory.
+_PIPELINE_REQUESTS: Final = 16
+_REQUEST_BYTES: Final = 256 * 1024
+# Upper bounds for the fields of a request beside keys and values, and for those of each entry.
+_REQUEST_OVERHEAD_BYTES: Final = 64
+_ENTRY_OVERHEAD_BYTES: Final = 48
+_SCAN_KEYS: Final = 4096
+
+
+class Server:
+    """The server behind a client. Methods raise `ClientError`."""
+
+    def __init__(self, client: Client) -> None:
+        self._client = client
+        self._has_atomic = "atomic" in client.health().get("extensions", "").lower().split(",")
+        info: dict[str, str] = {}
+        with suppress(PermissionDeniedError):
+            info = client.info()
+        # Empty for a user who may not see them; refusals then show what fits.
+        self._limits = {
+            name.removeprefix("runtime.max_"): int(text)
+            for name, text in info.items()
+            if name.startswith("runtime.max_") and text.isdigit()
+        }
+        self._batch_keys = min(vtp.GUARDS_MAX, self._limits.get("keys_per_batch", vtp.GUARDS_MAX))
+        self.now_ms = 0
+        """The time of the server at the last read."""
+
+    def scan(self, prefix: bytes) -> Iterator[list[bytes]]:
+        """Yield the keys below a literal prefix, in pages."""
+        # A pattern cannot escape its wildcards. As such they match themselves, among others.
+        pattern, cursor = prefix.decode().partition("*")[0] + "*", 0
+        while True:
+            page = self._send(vtp.Scan(cursor, pattern, _SCAN_KEYS))
+            assert isinstance(page, vtp.ScanPage)
+            yield [key for key in page.keys if key.startswith(prefix)]
+            if not (cursor := page.cursor):
+                return
+
+    def read(self, keys: Sequence[bytes]) -> Iterator[vtp.Item]:
+        """Yield the item of each key, in order."""
+        if not self._has_atomic:
+            yield from self._read_singly(keys)
+            return
+        size = self._batch_keys
+        batches = [keys[start : start + size] for start in range(0, len(keys), size)]
+        for _, reply in self._exchange(
+            batches, lambda some: vtp.Read(tuple(some)), lambda key: key
+        ):
+            assert isinstance(reply, vtp.Items)
+            self.now_ms = reply.now_ms
+            yield from reply.items
+
+    def write(
+        self, entries: Sequence[Entry], *, overwrites: bool
+    ) -> Iterator[tuple[Sequence[Entry], bool]]:
+        """Yield each batch of the entries, and whether it was written.
+
+        Unless it `overwrites`, a batch is not written if one of its keys exists.
+        """
+
+        def command_of(batch: Sequence[Entry]) -> vtp.Command:
+            if not self._has_atomic:
+                return self._set(batch[0], overwrites=overwrites)
+            guards = () if overwrites else [vtp.RevisionGuard(each.key, 0) for each in batch]
+            expiries = [
+                vtp.ExpireMs(each.key, each.expires_at_ms, is_absolute=True)
+                for each in batch
+                if each.expires_at_ms
+            ]
+            pairs = tuple([(each.key, each.value) for each in batch])
+            return vtp.Atomic(tuple(guards), (vtp.MSet(pairs), *expiries))
+
+        batches = list(self._batches(entries))
+        for batch, reply in self._exchange(batches, command_of, lambda entry: entry.key):
+            if isinstance(reply, vtp.AtomicResult):
+                yield batch, reply.succeeded
+            else:
+                yield batch, reply != vtp.Bool(value=False)
+
+    def refusal_of(self, entry: Entry) -> str | None:
+        """Return why the server would refuse an entry for its size, and the remedy; or None."""
+        sizes = {
+            "key_bytes": ("the key has", len(entry.key)),
+            "value_bytes": ("the value has", len(entry.value)),
+            "request_payload_bytes": (
+                "the request needs",
+                _bytes_of(entry) + _REQUEST_OVERHEAD_BYTES,
+            ),
+        }
+        if sizes["request_payload_bytes"][1] > vtp.FRAME_BYTES_MAX:
+            return f"the value has {len(entry.value)} bytes, more than any request holds; split it"
+        excesses = [
+            f"{what} {size} bytes and the server allows {self._limits[name]}, "
+            f"so raise its --max-{name.replace('_', '-')}"
+            for name, (what, size) in sizes.items()
+            if size > self._limits.get(name, size)
+        ]
+        if self._limits or not self._has_atomic:
+            return "; ".join(excesses) or None
+        try:
+            # A guard is subject to the limits of a write, and changes nothing.
+            self._send(vtp.Atomic((vtp.ValueGuard(entry.key, entry.value),), ()))
+        except QuotaExceededError as error:
+            return error.message
+        except InvalidCallError as error:
+            return f"{error.message}; a user who may run INFO can use --max-request-payload-bytes"
+        return None
+
+    def _batches(self, entries: Sequence[Entry]) -> Iterator[Sequence[Entry]]:
+        keys_max = self._batch_keys if self._has_atomic else 1
+        # An ATOMIC has one MSET, and a command for each expiry.
+        expiries_max = self._limits.get("transaction_queue_len", 128) - 1
+        bytes_max = min(_REQUEST_BYTES, self._limits.get("request_payload_bytes", _REQUEST_BYTES))
+        start, size, expiries = 0, _REQUEST_OVERHEAD_BYTES, 0
+        for index, entry in enumerate(entries):
+            size += _bytes_of(entry)
+            expiries += bool(entry.expires_at_ms)
+            is_full = index - start == keys_max or size > bytes_max or expiries > expiries_max
+            if is_full and index > start:
+                yield entries[start:index]
+                start, size = index, _REQUEST_OVERHEAD_BYTES + _bytes_of(entry)
+                expiries = bool(entry.expires_at_ms)
+        if entries:
+            yield entries[start:]
+
+    def _set(self, entry: Entry, *, overwrites: bool) -> vtp.Set:
+        condition = vtp.SetCondition.NONE if overwrites else vtp.SetCondition.NX
+        lifetime = vtp.Expiration(vtp.TimeUnit.MILLISECONDS, entry.expires_at_ms - self.now_ms)
+        return vtp.Set(entry.key, entry.value, condition, lifetime if entry.expires_at_ms else None)
+
+    def _read_singly(self, keys: Sequence[bytes]) -> Iterator[vtp.Item]:
+        for start in range(0, len(keys), _PIPELINE_REQUESTS):
+            some = keys[start : start + _PIPELINE_REQUESTS]
+            self.now_ms = time.time_ns() // 1_000_000
+            commands = [kind(key) for key in some for kind in (vtp.Get, vtp.Ttl)]
+            outcomes = self._pipeline(commands)
+            replies = [
+                self._send(command) if isinstance(outcome, ClientError) else outcome
+                for command, outcome in zip(commands, outcomes, strict=True)
+            ]
+            for key, value, ttl in zip(some, replies[::2], replies[1::2], strict=True):
+                assert isinstance(ttl, vtp.Integer)
+                # TTL answers -1 without an expiry, and -2 without a key.
+                data = value.data if isinstance(value, vtp.Value) and ttl.value != -2 else None
+                yield vtp.Item(key, data, 0, 0 if ttl.value < 0 else self.now_ms + 1000 * ttl.value)
+
+    def _exchange(
+        self,
+        batches: Sequence[Sequence[T]],
+        command_of: Callable[[Sequence[T]], vtp.Command],
+        key_of: Callable[[T], bytes],
+    ) -> Iterator[tuple[Sequence[T], vtp.Reply]]:
+        """Yield each batch with its reply, in order. A refused batch is sent again in halves.
+
+        That adapts to unknown limits and large values, and finds the key to name in an error.
+        """
+        for start in range(0, len(batches), _PIPELINE_REQUESTS):
+            some = batches[start : start + _PIPELINE_REQUESTS]
+            outcomes = self._pipeline([command_of(batch) for batch in some])
+            for batch, outcome in zip(some, outcomes, strict=True):
+                try:
+                    yield batch, self._settled(outcome, lambda: command_of(batch))  # noqa: B023
+                except (QuotaExceededError, PermissionDeniedError, InvalidCallError) as error:
+                    if len(batch) == 1:
+                        error.hint = f"this concerns the key {shown_key(key_of(batch[0]))}"
+                        raise
+                    for half in (batch[: len(batch) // 2], batch[len(batch) // 2 :]):
+                        yield from self._exchange([half], command_of, key_of)
+
+    def _settled(
+        self, outcome: vtp.Reply | ClientError, command: Callable[[], vtp.Command]
+    ) -> vtp.Reply:
+        if not isinstance(outcome, ClientError):
+            return outcome
+        if not is_transient(outcome):
+            raise outcome
+        return self._send(command())
+
+    def _pipeline(self, commands: Sequence[vtp.Command]) -> list[vtp.Reply | ClientError]:
+        pending = []
+        with suppress(ClientError), self._client.pipeline() as pipeline:
+            pending = [pipeline.execute(call_of(command, _accepted)) for command in commands]
+        outcomes: list[vtp.Reply | ClientError] = []
+        for each in pending:
+            try:
+                outcomes.append(each.result())
+            except ClientError as error:
+                outcomes.append(error)
+        return outcomes
+
+    def _send(self, command: vtp.Command) -> vtp.Reply:
+        deadline, attempts = time.monotonic() + _RETRY_SECONDS, 0
+        while True:
+            try:
+                return self._client.execute(call_of(command, _accepted))
+            except ClientError as error:
+                # The client has already looked for the leader.
+                is_final = isinstance(error, NotLeaderError) or not is_transient(error)
+                if is_final or time.monotonic() > deadline:
+                    raise
+            attempts += 1
+            time.sleep(backoff_seconds(attempts, random_fraction()))
+
+
+def _accepted(reply: vtp.Reply) -> vtp.Reply:
+    if isinstance(reply, vtp.ErrorReply):
+        raise unexpected(reply)
+    return reply
+
+
+def _bytes_of(entry: Entry) -> int:
+    """Return the most that an entry adds to a request: guard, pair and expiry each name the key."""
+    return 3 * len(entry.key) + len(entry.value) + _ENTRY_OVERHEAD_BYTES

@@ -1,0 +1,26 @@
+"""Signals that ask a command to end, while it has something to clean up."""
+
+from __future__ import annotations
+
+import signal
+from contextlib import ExitStack, contextmanager
+from typing import TYPE_CHECKING, NoReturn
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+__all__ = ["exit_on_termination"]
+
+
+@contextmanager
+def exit_on_termination() -> Iterator[None]:
+    """Let SIGHUP and SIGTERM raise `SystemExit`, unless they are ignored or handled."""
+    with ExitStack() as stack:
+        for number in (signal.SIGHUP, signal.SIGTERM):
+            if signal.getsignal(number) is signal.SIG_DFL:
+                stack.callback(signal.signal, number, signal.signal(number, _exit))
+        yield
+
+
+def _exit(number: int, _frame: object) -> NoReturn:
+    raise SystemExit(128 + number)

@@ -1,0 +1,155 @@
+"""`import` and `export`: their sources and targets, progress and summary."""
+
+from __future__ import annotations
+
+import os
+import sys
+from contextlib import ExitStack, contextmanager, suppress
+from itertools import count
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from vaylix_client._os_errors import describe_os_error
+from vaylix_client._transfer.exporter import export, replacing
+from vaylix_client._transfer.files import open_file
+from vaylix_client._transfer.importer import Importer
+from vaylix_client._transfer.server import Server
+from vaylix_client.errors import ServerError, configuration_error, unusable_file
+from vaylix_client.shell._connection import ShellConnection
+from vaylix_client.shell._exit_codes import DENIED
+from vaylix_client.shell._flags import secret_in
+from vaylix_client.shell._own_commands import ExportRequest
+from vaylix_client.shell._screen import complain
+from vaylix_client.shell._signals import exit_on_termination
+from vaylix_client.shell._streams import check_standard_streams, unwritable_output
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from vaylix_client._transfer.entries import Source
+    from vaylix_client._transfer.importer import Tally
+    from vaylix_client.blocking import Client
+    from vaylix_client.shell._flags import ShellSettings
+    from vaylix_client.shell._own_commands import ImportRequest
+    from vaylix_client.shell._screen import Screen
+
+__all__ = ["run_transfer"]
+
+_PASSWORD_VARIABLE: Final = "VAYLIX_SOURCE_PASSWORD"  # noqa: S105 - its name
+_PROGRESS_KEYS: Final = 2048
+_CONFLICT_OUTCOMES: Final = {"fail": "in conflict", "skip": "skipped", "replace": "replaced"}
+
+
+def run_transfer(
+    settings: ShellSettings,
+    screen: Screen,
+    ask: Callable[[str], str] | None,
+    request: ExportRequest | ImportRequest,
+) -> int:
+    """Return the exit code. Raise `ClientError`."""
+    if settings.read_only and not (isinstance(request, ExportRequest) or request.is_dry):
+        screen.refuse(f"the context {settings.name} is read_only; nothing was sent")
+        return DENIED
+    with ShellConnection(settings, screen, ask).log_in_client() as client, exit_on_termination():
+        if isinstance(request, ExportRequest):
+            _export(client, request)
+        else:
+            _import(client, request, screen)
+    return 0
+
+
+def _export(client: Client, request: ExportRequest) -> None:
+    server, expected, is_piped = Server(client), None, request.file == "-"
+    if not request.prefix:
+        # A data engine does not count, and a user may lack the permission.
+        with suppress(ServerError):
+            expected = client.dbsize()
+    try:
+        with (
+            # With a buffer of its own: an unbuffered standard output may take only a part.
+            open(sys.stdout.fileno(), "wb", closefd=False)
+            if is_piped
+            else replacing(Path(request.file)) as out,
+            _progress("Exporting", expected, is_hidden=out.isatty()) as advance,
+        ):
+            total = export(server, request.prefix, out, advance)
+    except OSError as error:
+        if is_piped:
+            raise unwritable_output(error) from error
+        why = f"{request.file}: {describe_os_error(error)}"
+        raise unusable_file(why, "free some space, or name another file") from error
+    complain(f"Exported {_keys(total)}. An export is no snapshot while others write.")
+
+
+def _import(client: Client, request: ImportRequest, screen: Screen) -> None:
+    with ExitStack() as stack:
+        source = _open_source(request, stack)
+        importer = Importer(Server(client), source, request.on_conflict, is_dry=request.is_dry)
+        try:
+            with _progress("Comparing" if request.is_dry else "Importing", source.count) as advance:
+                importer.run(advance)
+        except BaseException:
+            verb = "Stopped after writing" + ("" if importer.tally.is_exact else " at least")
+            complain(_summary(verb, importer.tally, source, request))
+            raise
+    screen.write(_summary("Imported", importer.tally, source, request))
+
+
+def _open_source(request: ImportRequest, stack: ExitStack) -> Source:
+    if "://" not in request.source:
+        check_standard_streams(is_read=request.source == "-")
+        with _progress("Checking", None) as advance:
+            file = open_file(request.source, request.format_name, request.prefix, advance)
+            return stack.enter_context(file)
+    if not request.source.startswith(("redis://", "rediss://")):
+        raise configuration_error("the source must be a file, -, or a redis:// or rediss:// URL")
+    # Imported here, since redis-py is optional and slow to load.
+    from vaylix_client._transfer.live_redis import open_redis  # noqa: PLC0415
+
+    password = os.environ.get(_PASSWORD_VARIABLE) or None
+    if request.password_file is not None:
+        password = secret_in(Path(request.password_file))
+    return stack.enter_context(open_redis(request.source, password, request.prefix))
+
+
+def _summary(verb: str, tally: Tally, source: Source, request: ImportRequest) -> str:
+    conflict = _CONFLICT_OUTCOMES[request.on_conflict]
+    counts = {
+        "already there with the same value": tally.unchanged,
+        f"{conflict}, since they exist with another value": tally.conflicts,
+        "left out, since they have expired": tally.expired,
+        **source.remarks,
+    }
+    if request.is_dry:
+        verb = "Dry run: nothing was written. Would import"
+    lines = [f"{verb} {_keys(tally.written)} from {source.name}."]
+    lines += [f"  {what}: {number:,}" for what, number in counts.items() if number]
+    return "\n".join(lines + [f"  note: {text}" for text in source.warnings])
+
+
+def _keys(number: int) -> str:
+    return "1 key" if number == 1 else f"{number:,} keys"
+
+
+@contextmanager
+def _progress(
+    label: str, length: int | None, *, is_hidden: bool = False
+) -> Iterator[Callable[[int], None]]:
+    """Show a bar if the standard error is a terminal. Yield the function that advances it."""
+    if is_hidden or sys.stderr is None or not sys.stderr.isatty():
+        yield lambda _: None
+        return
+    # Without a length, click needs an iterable of unknown size.
+    with click.progressbar(
+        count(),
+        length,
+        label=label.ljust(9),
+        show_pos=True,
+        file=sys.stderr,
+        update_min_steps=_PROGRESS_KEYS,
+    ) as bar:
+        yield bar.update
+        bar.update_min_steps = 0
+        bar.update(0)

@@ -1,0 +1,544 @@
+"""`vaylix-client import` and `export` against real servers, a real Valkey and real dumps."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import pty
+import re
+import shlex
+import shutil
+import signal
+import stat
+import subprocess
+import sys
+import time
+import uuid
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+import pytest
+import redis
+
+from compat.record import export as export_release
+from compat.record import git
+from support.processes import eventually
+from support.resp_process import program
+from support.tool_runs import Ended
+from vaylix_client._transfer.server import Server
+from vaylix_client.blocking import connect
+from vaylix_client.shell import main
+from vaylix_server.app.server import compose
+from vaylix_server.settings import Settings
+from vaylix_server.testing import ClusterProcesses, MemoryEngine, ServerProcess, free_ports
+
+ROOT = Path(__file__).resolve().parents[2]
+DUMPS = Path(__file__).with_name("dumps")
+CLIENT = Path(sys.executable).with_name("vaylix-client")
+LATER_MS = 4_000_000_000_123
+PASSWORD = "a long Password 1"
+
+
+def url_of(server, login="vaylix:vaylix"):
+    return f"vaylix://{login}@127.0.0.1:{server.address[1]}"
+
+
+@pytest.fixture(scope="module")
+def redis_port():
+    return free_ports(1)[0]
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory, redis_port):
+    with ServerProcess(
+        tmp_path_factory.mktemp("data"), f"--listen=resp=127.0.0.1:{redis_port}"
+    ) as process:
+        yield process
+
+
+@pytest.fixture
+def client(server):
+    with connect(url_of(server)) as connected:
+        connected.clear()
+        yield connected
+
+
+@pytest.fixture
+def shell(server, client, capfd, tmp_path, monkeypatch):
+    """Run the command in this process, in an empty directory."""
+    monkeypatch.chdir(tmp_path)
+
+    def run(*words, url=None):
+        with pytest.raises(SystemExit) as end:
+            main.main(["--url", url or url_of(server), *map(str, words)])
+        return Ended(int(end.value.code or 0), *capfd.readouterr())
+
+    return run
+
+
+@contextmanager
+def valkey_on(directory, *flags):
+    port, bus = free_ports(2)
+    command = [program("valkey-server"), "--bind", "127.0.0.1", "--port", str(port), "--save", ""]
+    command += ["--cluster-port", str(bus), *flags]
+    with subprocess.Popen(command, cwd=directory, stdout=subprocess.PIPE) as process:
+        try:
+            assert any(b"Ready to accept" in line for line in process.stdout)
+            yield port
+        finally:
+            process.kill()
+
+
+@pytest.fixture
+def valkey(tmp_path):
+    with valkey_on(tmp_path) as port:
+        yield port
+
+
+def redis_at(port, **options):
+    return redis.Redis("127.0.0.1", port, **options)
+
+
+def written(records, name="keys.jsonl"):
+    Path(name).write_text("".join(f"{json.dumps(record)}\n" for record in records))
+    return name
+
+
+def numbered(count, prefix="k", **more):
+    return [
+        {"key": f"{prefix}{number:05}", "value": str(number), **more} for number in range(count)
+    ]
+
+
+def exported(ended):
+    assert ended.code == 0, ended
+    return sorted(map(json.loads, ended.out.split("\n")[:-1]), key=lambda line: line["key"])
+
+
+def contents(client):
+    return {key: client.get(key) for key in client.scan()}
+
+
+def confined(client, server, pattern):
+    name = f"u{uuid.uuid4().hex}"
+    client.create_user(name, PASSWORD)
+    client.create_role(name)
+    for permission in ("read", "write"):
+        client.grant_permission(permission, name, pattern=pattern)
+    client.grant_role(name, name)
+    return url_of(server, f"{name}:{PASSWORD.replace(' ', '%20')}")
+
+
+RECORDS = [
+    {"key": "", "value": "no name"},
+    {"key": "binary", "value_base64": "/wAB", "expires_at_ms": LATER_MS},
+    {"key": "empty", "value": ""},
+    {"key": "größe", "value": "two\r\nlines\u2028\0"},
+]
+
+
+def test_an_export_has_exactly_what_was_imported(shell):
+    records = sorted(RECORDS + numbered(4200, expires_at_ms=LATER_MS), key=lambda each: each["key"])
+    assert shell("import", written(records)).out == "Imported 4,204 keys from keys.jsonl.\n"
+    ended = shell("export")
+    assert exported(ended) == records
+    assert ended.err == "Exported 4,204 keys. An export is no snapshot while others write.\n"
+
+
+def test_a_backup_is_imported(shell, client):
+    shell("import", written(RECORDS))
+    Path("dump.json").write_text(shell("backup").out)
+    client.clear()
+    assert shell("import", "dump.json").code == 0
+    assert exported(shell("export")) == RECORDS
+
+
+@pytest.mark.parametrize("prefix", ["a*", "a?", "a[b]", "a\\"])
+def test_the_prefix_of_an_export_is_literal(shell, prefix):
+    keys = ["a*1", "a?1", "a[b]1", "a\\1", "ab1"]
+    shell("import", written({"key": key, "value": ""} for key in keys))
+    assert exported(shell("export", "--prefix", prefix)) == [{"key": f"{prefix}1", "value": ""}]
+
+
+def test_a_dump_of_etcd_is_imported_and_its_leases_and_binary_keys_are_reported(shell, client):
+    ended = shell("import", DUMPS / "etcd.json")
+    assert contents(client) == {
+        "/bin/value": b"\xff\0\1",
+        "/bin/␛ff": b"binary key",
+        "/config/db": b"postgres://db/app",
+        "/config/empty": b"",
+        "/config/größe": "zwölf".encode(),
+        "/services/a": b"up",
+    }
+    assert "with a lease, which do not expire here: 1" in ended.out
+    assert "escapes such as ␛ff: 1" in ended.out
+    assert "Imported 0 keys" in shell("import", DUMPS / "etcd-empty.json").out
+    assert "--keys-only" in shell("import", "--prefix=x", DUMPS / "etcd-keys-only.json").out
+
+
+def test_a_dump_of_consul_is_imported_and_its_flags_and_folders_are_reported(shell, client):
+    ended = shell("import", "--prefix", "c/", DUMPS / "consul.json")
+    assert contents(client) == {
+        "c/bin/value": b"\xff\0\1",
+        "c/config/": b"",
+        "c/config/db": b"postgres://db/app",
+        "c/config/größe": "zwölf".encode(),
+    }
+    assert "flags are not kept: 1" in ended.out
+    assert "folders, stored as keys with an empty value: 1" in ended.out
+
+
+TEXTS = {
+    "env": "# note\nexport A=\"é\n2\"\nB = '${A}' # note\n",
+    "jsonl": '{"key": "A", "value": "é\\n2"}\n\n{"value": "${A}", "key": "B"}',
+    "consul": '[{"key": "A", "flags": 0, "value": "w6kKMg=="},\n'
+    '{"key": "B", "flags": 0, "value": "JHtBfQ=="}]\n',
+}
+
+
+@pytest.mark.parametrize("text", TEXTS.values(), ids=TEXTS)
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
+def test_a_file_as_windows_saves_it_gives_the_same_keys(shell, client, text, encoding):
+    Path("file").write_bytes(f"\ufeff\n{text}".replace("\n", "\r\n").encode(encoding))
+    assert shell("import", "file").code == 0
+    assert contents(client) == {"A": "é\n2".encode(), "B": b"${A}"}
+
+
+GOOD = b'{"key": "a", "value": "1"}\n\n'
+BAD_FILES = {
+    "cut": (GOOD + b'{"key": "b", "val', "line 3: Input data was truncated"),
+    "number": (GOOD + b'{"key": "b", "value": 1}', "line 3: Expected `str"),
+    "unknown": (GOOD + b'{"key": "b", "value": "", "ttl": 5}', "unknown field `ttl`"),
+    "no value": (GOOD + b'{"key": "b"}', "line 3: an entry needs either"),
+    "two values": (GOOD + b'{"key": "b", "value": "", "value_base64": ""}', "needs either"),
+    "base64": (GOOD + b'{"key": "b", "value_base64": "?"}', "line 3: Invalid base64"),
+    "seconds": (GOOD + b'{"key": "b", "value": "", "expires_at_ms": 1900000000}', "in seconds"),
+    "latin-1": (GOOD + b'{"key": "b", "value": "\xe9"}', "line 3: the text is not valid UTF-8"),
+    "no mark": (GOOD.decode().encode("utf-16-le"), "NUL characters"),
+    "env quote": (b'A=1\n\nB="secret\n', "line 3: expected NAME=value"),
+    "env name": (b"A=1\n\n\nsecret\n", "line 4: expected NAME=value"),
+    "list": (b'[\n{"key": "a", "value": "abcd"}]', "line 2: entry 1: Object missing"),
+    "document": (b'{"header": {},\n"kvs": [}', "line 2: JSON is malformed"),
+    "limit": ((DUMPS / "etcd-limit.json").read_bytes(), "has 2 of 6 keys"),
+    "rdb": ((DUMPS / "valkey.rdb").read_bytes(), "is an RDB file of Redis or Valkey; load it"),
+    "snapshot": ((DUMPS / "etcd-snapshot-head.db").read_bytes(), "is a snapshot of etcd; start"),
+}
+
+
+@pytest.mark.parametrize(("data", "cause"), BAD_FILES.values(), ids=BAD_FILES)
+def test_a_bad_file_is_refused_with_line_and_cause_and_writes_nothing(shell, client, data, cause):
+    Path("file").write_bytes(data)
+    ended = shell("import", "file")
+    assert (ended.code, client.dbsize()) == (2, 0)
+    assert cause in ended.err
+    assert "secret" not in ended.err
+
+
+def test_a_line_has_a_bound(shell, monkeypatch):
+    monkeypatch.setattr("vaylix_client._transfer.files._LINE_CHARACTERS_MAX", 100)
+    ended = shell("import", written([{"key": "a", "value": "x" * 100}]))
+    assert "line 1: the line is longer" in ended.err
+
+
+def test_the_format_can_be_named(shell, client):
+    Path("file").write_text("[a]=1\n")
+    assert "--format" in shell("import", "file").err
+    assert shell("import", "--format=env", "file").code == 0
+    assert contents(client) == {"[a]": b"1"}
+
+
+@pytest.mark.parametrize("is_confined", [False, True])
+@pytest.mark.parametrize(
+    ("record", "flag"),
+    [
+        ({"key": "k" * 1023, "value": ""}, "--max-key-bytes"),
+        ({"key": "k", "value": "x" * 262_145}, "--max-value-bytes"),
+        ({"key": "k", "value": "x" * 2**20}, "--max-request-payload-bytes"),
+    ],
+)
+def test_an_entry_above_a_limit_is_found_before_the_first_write(
+    shell, client, server, record, flag, is_confined
+):
+    url = confined(client, server, "a/*") if is_confined else None
+    ended = shell("import", "--prefix=a/", written([*numbered(4100), record]), url=url)
+    assert (ended.code, client.dbsize()) == (1, 0)
+    assert "line 4101" in ended.err
+    assert flag in ended.err
+
+
+def test_a_confined_user_works_within_limits_that_it_cannot_see(shell, tmp_path):
+    flags = ("--max-keys-per-batch=7", "--max-transaction-queue-len=4")
+    with ServerProcess(tmp_path / "data", *flags) as small, connect(url_of(small)) as admin:
+        url = confined(admin, small, "a/*")
+        records = numbered(40, "a/", expires_at_ms=LATER_MS)
+        assert shell("import", written(records), url=url).code == 0
+        assert exported(shell("export", "--prefix=a/", url=url)) == records
+        denied = shell("import", written([*records, {"key": "b", "value": ""}]), url=url)
+        assert denied.code == 4
+        assert "the key 'b'" in denied.err
+
+
+def test_values_of_four_mebibytes_are_exported(shell, redis_port):
+    records = [{"key": key, "value": key * 4 * 2**20} for key in "abc"]
+    with redis_at(redis_port, password="vaylix") as port:
+        for record in records:
+            port.set(record["key"], record["value"])
+    assert exported(shell("export")) == records
+
+
+@pytest.mark.parametrize(
+    ("action", "code", "left", "report"),
+    [
+        ("fail", 1, {"k00001": b"old"}, "line 2, key 'k00001': the key exists"),
+        ("skip", 0, {"k00000": b"0", "k00001": b"old"}, "skipped, since they exist"),
+        ("replace", 0, {"k00000": b"0", "k00001": b"1"}, "replaced, since they exist"),
+    ],
+)
+@pytest.mark.parametrize("is_concurrent", [False, True])
+def test_only_replace_overwrites_a_key(
+    shell, client, monkeypatch, action, code, left, report, is_concurrent
+):
+    write = Server.write
+
+    def write_after_another_client(*arguments, **options):
+        client.set("k00001", "old")
+        return write(*arguments, **options)
+
+    if is_concurrent:
+        monkeypatch.setattr(Server, "write", write_after_another_client)
+    else:
+        client.set("k00001", "old")
+    ended = shell("import", f"--on-conflict={action}", written(numbered(2)))
+    assert (ended.code, contents(client)) == (code, left)
+    assert report in ended.out + ended.err or (is_concurrent and action == "replace")
+
+
+def test_a_stopped_import_says_what_it_wrote_and_can_be_repeated(shell, client):
+    client.set("k04099", "old")
+    assert "writing 4,096 keys" in shell("import", written(numbered(4100))).err
+    assert client.dbsize() == 4097
+    client.delete("k04099")
+    assert shell("import", "keys.jsonl").out == (
+        "Imported 4 keys from keys.jsonl.\n  already there with the same value: 4,096\n"
+    )
+
+
+def test_only_replace_changes_the_expiry_of_an_equal_value(shell):
+    shell("import", written(numbered(1, expires_at_ms=LATER_MS)))
+    shell("import", written(numbered(1)))
+    assert exported(shell("export")) == numbered(1, expires_at_ms=LATER_MS)
+    shell("import", "--on-conflict=replace", "keys.jsonl")
+    assert exported(shell("export")) == numbered(1)
+
+
+def test_a_dry_run_counts_all_conflicts_and_writes_nothing(shell, client):
+    client.mset({"k00000": "old", "k00001": "old"})
+    ended = shell("import", "--dry-run", written(numbered(5)))
+    assert (ended.code, client.dbsize()) == (1, 2)
+    assert "Would import 3 keys" in ended.err
+    assert "in conflict, since they exist with another value: 2" in ended.err
+
+
+def test_the_last_entry_of_a_key_counts_and_an_expired_one_is_left_out(shell, client):
+    gone = {"key": "gone", "value": "", "expires_at_ms": 1_700_000_000_000}
+    ended = shell("import", written([*numbered(2), gone, {"key": "k00000", "value": "last"}]))
+    assert contents(client) == {"k00000": b"last", "k00001": b"1"}
+    assert "have expired: 1" in ended.out
+    assert "a later entry has the same key: 1" in ended.out
+
+
+@pytest.mark.parametrize("database", [0, 3])
+def test_an_application_finds_its_redis_keys_on_the_redis_port(shell, valkey, redis_port, database):
+    strings = {b"plain": b"\xff", b"\xff\0": b"binary", b"@db1/x": b"", "␛".encode(): b"escape"}
+    with redis_at(valkey, db=database) as source, redis_at(valkey, db=5) as other:
+        source.mset(strings)
+        source.pexpireat("plain", LATER_MS)
+        source.hset("hash", "a", "1")
+        source.rpush("list", "a")
+        other.set("elsewhere", "1")
+    ended = shell("import", f"redis://127.0.0.1:{valkey}/{database}")
+    with redis_at(redis_port, db=database, password="vaylix") as target:
+        assert {key: target.get(key) for key in target.scan_iter()} == strings
+        assert target.pexpiretime("plain") == LATER_MS
+    for remark in ("of type hash: 1", "of type list: 1", "in database 5 (URL with /5): 1"):
+        assert remark in ended.out
+
+
+def test_an_older_redis_cluster_node_is_imported_and_named(shell, client, tmp_path):
+    flags = ("--cluster-enabled", "yes", "--rename-command", "PEXPIRETIME", "")
+    with valkey_on(tmp_path, *flags) as port, redis_at(port) as node:
+        node.execute_command("CLUSTER", "ADDSLOTSRANGE", 0, 16383)
+        eventually(lambda: "ok" in str(node.execute_command("CLUSTER INFO")["cluster_state"]))
+        for number in range(50):
+            node.set(number, number, ex=5000)
+        ended = shell("import", f"redis://127.0.0.1:{port}")
+    assert "one node of a Redis Cluster" in ended.out
+    assert client.dbsize() == 50
+    assert 4000 < client.ttl("7") <= 5001
+
+
+def test_the_password_of_redis_comes_from_a_variable_or_a_file(shell, valkey, monkeypatch):
+    with redis_at(valkey) as source:
+        source.config_set("requirepass", "se/cret")
+    url = f"redis://127.0.0.1:{valkey}"
+    assert shell("import", url).code == 4
+    Path("password").write_text("se/cret\n")
+    assert shell("import", url, "--source-password-file=password").code == 0
+    monkeypatch.setenv("VAYLIX_SOURCE_PASSWORD", "se/cret")
+    assert shell("import", url).code == 0
+
+
+@pytest.mark.parametrize(
+    ("words", "code"),
+    [
+        ("redis://:hunter2@127.0.0.1:{port}", 4),
+        ("redis://:hunter2@127.0.0.1:{closed}", 3),
+        ("redis://:hunter2/x@127.0.0.1:{port}", 2),
+        ("redis://:hunter2@127.0.0.1:{port}/16", 2),
+        ("redis://127.0.0.1:{port}?pasword=hunter2", 2),
+        ("valkey://:hunter2@127.0.0.1:{port}", 2),
+        ("file redis://:hunter2@127.0.0.1:{port}", 2),
+    ],
+)
+def test_no_error_shows_the_password_of_redis(shell, redis_port, words, code):
+    words = words.format(port=redis_port, closed=free_ports(1)[0]).replace("//:", "//nobody:")
+    ended = shell("import", *words.split())
+    assert ended.code == code
+    assert "hunter2" not in ended.out + ended.err
+
+
+def test_a_missing_library_is_named_with_the_extra(shell, monkeypatch):
+    monkeypatch.delitem(sys.modules, "vaylix_client._transfer.live_redis", raising=False)
+    monkeypatch.setitem(sys.modules, "redis", None)
+    monkeypatch.setitem(sys.modules, "dotenv.parser", None)
+    Path(".env").write_text("A=1")
+    for source in (".env", f"redis://127.0.0.1:{free_ports(1)[0]}"):
+        assert 'pip install "vaylix-client[import]"' in shell("import", source).err
+
+
+def test_an_exported_file_is_private_and_whole_or_not_there(shell, server, tmp_path):
+    shell("import", written(numbered(300)))
+    assert shell("export", "out").code == 0
+    before = Path("out").read_bytes()
+    assert (stat.S_IMODE(Path("out").stat().st_mode), before.count(b"\n")) == (0o600, 300)
+    command = shlex.join([str(CLIENT), "--url", url_of(server), "export", "out"])
+    full = subprocess.run(
+        f"ulimit -f 1; {command}",
+        shell=True,
+        capture_output=True,
+        text=True,
+        check=False,
+        env=os.environ | {"PYTHONDONTWRITEBYTECODE": "1"},
+    )
+    assert (full.returncode, full.stderr.count("\n")) == (2, 1)
+    assert Path("out").read_bytes() == before
+    assert sorted(path.name for path in tmp_path.iterdir()) == ["keys.jsonl", "out"]
+
+
+@pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 143)])
+def test_an_interrupted_export_leaves_no_file(shell, monkeypatch, tmp_path, number, code):
+    monkeypatch.setattr(Server, "read", lambda *_: signal.raise_signal(number))
+    previous = signal.signal(signal.SIGINT, signal.default_int_handler)
+    try:
+        assert shell("export", "out").code == code
+    finally:
+        signal.signal(signal.SIGINT, previous)
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_an_export_into_a_closed_pipe_ends_quietly(server, client):
+    client.set("a", "1")
+    reader, writer = os.pipe()
+    os.close(reader)
+    command = [CLIENT, "--url", url_of(server), "export"]
+    done = subprocess.run(command, stdout=writer, stderr=subprocess.PIPE, check=False)
+    os.close(writer)
+    assert (done.returncode, done.stderr) == (141, b"")
+
+
+def test_a_terminal_shows_the_progress(shell, server):
+    ours, theirs = pty.openpty()
+    command = [CLIENT, "--url", url_of(server), "import", written(numbered(3))]
+    subprocess.run(command, stdout=subprocess.DEVNULL, stderr=theirs, check=True)
+    os.close(theirs)
+    shown = b""
+    with suppress(OSError), os.fdopen(ours, "rb", buffering=0) as terminal:
+        while some := terminal.read(4096):
+            shown += some
+    assert re.search(rb"Importing +\[#+\] +3/3", shown), shown
+
+
+def test_the_commands_of_the_manual_work(server, client, valkey, tmp_path):
+    with redis_at(valkey) as source, redis_at(valkey, db=3) as other:
+        source.mset({"a": "1", "b": "2"})
+        source.hset("hash", "a", "1")
+        other.set("c", "3")
+    for name in ("etcd.json", "consul.json"):
+        shutil.copy(DUMPS / name, tmp_path)
+    (tmp_path / ".env").write_text("name=shop\n")
+    page = (ROOT / "docs" / "import.md").read_text(encoding="utf-8").replace("6379", str(valkey))
+    commands = re.findall(r"^vaylix-client .*", page, re.MULTILINE)
+    done = subprocess.run(
+        ["bash", "-eo", "pipefail", "-c", "\n".join(commands)],
+        cwd=tmp_path,
+        env={"PATH": f"{CLIENT.parent}:{os.environ['PATH']}", "VAYLIX_URL": url_of(server)},
+        capture_output=True,
+        text=True,
+        check=True,
+    )
+    assert re.findall(r"```text\n(.*?)```", page, re.DOTALL)[0] in done.stdout
+    assert "Would import 0 keys from the standard input" in done.stdout
+    assert client.get("copy/app/name") == b"shop"
+
+
+def test_keys_go_into_a_data_engine_and_out_of_it(shell, tmp_path):
+    records = numbered(600, expires_at_ms=LATER_MS)
+    engine = {"data_engine": "in-memory", "data_engine_url": "anywhere"}
+
+    async def use():
+        settings = Settings(**engine, port=0, data_dir=tmp_path / "data")
+        async with compose(settings, extra_plugins=[MemoryEngine()]) as server:
+            command = (CLIENT, "--url", f"vaylix://{server.address}")
+            for words in (("import", written(records)), ("export", "--prefix=k001", "out")):
+                process = await asyncio.create_subprocess_exec(*command, *words)
+                assert await process.wait() == 0
+
+    asyncio.run(use())
+    assert exported(Ended(0, Path("out").read_text(), "")) == records[100:200]
+
+
+@pytest.mark.long
+def test_an_import_goes_on_at_the_next_leader(shell, tmp_path, monkeypatch):
+    with ClusterProcesses(tmp_path / "cluster") as cluster:
+        alive, write = [cluster.nodes[cluster.wait_for_leader()]], Server.write
+
+        def write_without_a_leader(*arguments, **options):
+            while alive:
+                alive.pop().kill()
+            return write(*arguments, **options)
+
+        monkeypatch.setattr(Server, "write", write_without_a_leader)
+        hosts = ",".join(f"127.0.0.1:{node.address[1]}" for node in cluster.nodes.values())
+        url = f"vaylix://vaylix:{cluster.password}@{hosts}"
+        ended = shell("import", written(numbered(5000)), url=url)
+        assert ended.code == 0, ended
+        assert exported(shell("export", url=url)) == numbered(5000)
+
+
+@pytest.mark.long
+def test_keys_go_into_a_server_without_atomic_and_out_of_it(shell, tmp_path):
+    if git("rev-parse", "--is-shallow-repository").strip() == b"true":
+        pytest.skip("this shallow clone lacks the release")
+    export_release("79324c418507699d39e764601490e34818e3e889", tmp_path, "packages")
+    sources = os.pathsep.join(map(str, tmp_path.glob("packages/*/src")))
+    environment = {"PYTHONPATH": sources, "VAYLIX_PURE": "1"}
+    with ServerProcess(tmp_path / "data", environment=environment) as old:
+        url, started = url_of(old), time.monotonic()
+        assert shell("read", "a", url=url).code != 0
+        assert shell("import", written(RECORDS), url=url).code == 0
+        assert "same value: 4" in shell("import", "keys.jsonl", url=url).out
+        found = exported(shell("export", url=url))
+    error_ms = found[1].pop("expires_at_ms") - LATER_MS
+    assert abs(error_ms) <= 1000 * (1 + time.monotonic() - started)
+    assert found == [RECORDS[0], {"key": "binary", "value_base64": "/wAB"}, *RECORDS[2:]]
