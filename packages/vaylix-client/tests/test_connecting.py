@@ -82,6 +82,16 @@ def test_each_attempt_gets_a_part_of_the_time(url, limits, waits):
     assert simulation.waits == waits
 
 
+def test_a_timer_that_fires_early_causes_no_further_attempt():
+    def hang_a_little_less(attempt):
+        simulation.now -= 0.0005
+        return simulation.hang(attempt)
+
+    simulation = Simulation("vaylix://db", connect_timeout_seconds=0.2)
+    simulation.search(hang_a_little_less)
+    assert simulation.waits == [0.2]
+
+
 def test_an_attempt_in_the_last_moment_does_not_decide_the_error():
     def hang_at_the_end(attempt):
         return simulation.hang(attempt) if simulation.now > 1000.6 else None

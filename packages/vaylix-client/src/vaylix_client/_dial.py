@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import ssl
 import time
-from contextlib import ExitStack
 from functools import partial
 from math import inf
 from typing import TYPE_CHECKING, Final
@@ -32,13 +32,11 @@ from vaylix_client.errors import ClientError
 from vaylix_protocol import Auth, Health
 
 if TYPE_CHECKING:
-    import ssl
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable
 
     from vaylix_client._logins import Login
     from vaylix_client._session import Outcome
     from vaylix_client._settings import Settings
-    from vaylix_client._wire import Address
     from vaylix_protocol import Reply
 
 __all__ = ["dial", "dial_leader"]
@@ -158,29 +156,27 @@ async def _connect(
         return
     name = None if context is None else settings.tls_name
     connect = partial(loop.create_connection, lambda: link, ssl=context, server_hostname=name)
-    if number == 0:
-        await connect(settings.host, settings.port)
+    *others, last = await _addresses(settings, number)
+    for address in others:
+        try:
+            await connect(*address)
+        except (ssl.SSLError, ConnectionResetError, ConnectionAbortedError):
+            # The node was reached, and the handshake has failed.
+            raise
+        except OSError:
+            continue
         return
-    # The loop would begin at the same address again, which may be that of a node that hangs.
-    found = await loop.getaddrinfo(settings.host, settings.port, type=socket.SOCK_STREAM)
-    await connect(sock=await _connected_socket(rotated(found, number)))
+    await connect(*last)
 
 
-async def _connected_socket(addresses: Sequence[Address]) -> socket.socket:
-    """Try the addresses in turn. Raise the error of the last one."""
-    failure = OSError("the name of the host has no address")
-    for family, kind, protocol, _, address in addresses:
-        with ExitStack() as unless_connected:
-            try:
-                sock = unless_connected.enter_context(socket.socket(family, kind, protocol))
-                sock.setblocking(False)  # noqa: FBT003 - the name of the method says what it means
-                await asyncio.get_running_loop().sock_connect(sock, address)
-            except OSError as error:
-                failure = error
-                continue
-            unless_connected.pop_all()
-            return sock
-    raise failure
+async def _addresses(settings: Settings, number: int) -> list[tuple[str, int]]:
+    """Return the hosts and ports to try. The loop would always begin at the first of a name."""
+    if number > 0:
+        loop = asyncio.get_running_loop()
+        found = await loop.getaddrinfo(settings.host, settings.port, type=socket.SOCK_STREAM)
+        if len(found) > 1:
+            return [(str(each[0]), int(each[1])) for *_, each in rotated(found, number)]
+    return [(settings.host, settings.port)]
 
 
 def _check(failure: Cause | None, settings: Settings) -> None:

@@ -122,6 +122,9 @@ class Search:
                 hello_seconds = seconds
             limited = replace(node, connect_timeout_seconds=seconds)
             yield Attempt(node, limited, hello_seconds, number)
+            if hello_seconds >= left:
+                # Not left to the clock: a timer can fire a millisecond early.
+                return
             share, number = 2 * hello_seconds, number + 1
 
     def _in_cluster(self, left_address: str | None) -> Iterator[Attempt | Pause]:
