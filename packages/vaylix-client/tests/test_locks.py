@@ -814,12 +814,15 @@ async def test_the_release_of_a_cancelled_acquire_does_not_overtake_its_request(
         slow.pause_reading()
         task = asyncio.create_task(driver.token())
         await spin(20)
-        task.cancel()
-        await spin(1)
         async with driver.client.acquire():
-            await spin(50)
+            # This call is next in line for the slow connection, so a release gets the other one.
+            call = asyncio.create_task(driver.client.ping())
+            await spin(5)
+            task.cancel()
+            await spin(20)
+        await spin(50)
         slow.resume_reading()
-        await asyncio.wait({task})
+        await asyncio.wait({task, call})
         await until(lambda: len(server.sent(Set)) == 2)
         assert not server.store.values
 
