@@ -235,6 +235,25 @@ def test_a_bad_file_is_refused_with_line_and_cause_and_writes_nothing(shell, cli
     assert "secret" not in ended.err
 
 
+def test_an_empty_file_is_pointed_out(shell):
+    ended = shell("import", written([]))
+    assert ended.code == 0
+    assert "keys.jsonl is empty" in ended.out
+
+
+def test_a_read_only_context_refuses_an_import(server, client, tmp_path):
+    settings = tmp_path / "vaylix" / "config.toml"
+    settings.parent.mkdir()
+    settings.write_text(
+        f'[contexts.safe]\nurls = ["vaylix://127.0.0.1:{server.address[1]}"]\nread_only = true\n'
+    )
+    command = [CLIENT, "--context=safe", "import", DUMPS / "consul.json"]
+    variables = {"XDG_CONFIG_HOME": str(tmp_path)}
+    assert subprocess.run(command, env=variables, check=False).returncode == 4
+    assert subprocess.run([*command, "--dry-run"], env=variables, check=False).returncode == 0
+    assert client.dbsize() == 0
+
+
 def test_a_line_has_a_bound(shell, monkeypatch):
     monkeypatch.setattr("vaylix_client._transfer.files._LINE_CHARACTERS_MAX", 100)
     ended = shell("import", written([{"key": "a", "value": "x" * 100}]))
@@ -466,6 +485,7 @@ def test_a_terminal_shows_the_progress(shell, server):
     with suppress(OSError), os.fdopen(ours, "rb", buffering=0) as terminal:
         while some := terminal.read(4096):
             shown += some
+    assert re.search(rb"Checking +\[#+\] +3", shown), shown
     assert re.search(rb"Importing +\[#+\] +3/3", shown), shown
 
 

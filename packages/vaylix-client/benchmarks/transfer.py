@@ -7,6 +7,7 @@ Values have 100 bytes, and every tenth key expires. The import from Redis needs 
 
 import argparse
 import json
+import os
 import shutil
 import subprocess
 import sys
@@ -29,9 +30,16 @@ print(f"{sys.argv[1]}: {time.monotonic() - started:.1f} s; the client used "
       f"{used.ru_utime + used.ru_stime:.1f} s of CPU and {used.ru_maxrss // 1024} MiB")"""
 
 
+def cpu_seconds(server: ServerProcess) -> float:
+    fields = Path(f"/proc/{server.pid}/stat").read_text().rpartition(")")[2].split()
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+
 def measure(title: str, server: ServerProcess, *words: str | Path) -> None:
     command = [CLIENT, "--url", f"vaylix://127.0.0.1:{server.address[1]}", *words]
+    before = cpu_seconds(server)
     subprocess.run([sys.executable, "-c", METER, title, *command], check=True)
+    print(f"  the server used {cpu_seconds(server) - before:.1f} s of CPU", flush=True)
 
 
 def fill(port: int, keys: int) -> None:

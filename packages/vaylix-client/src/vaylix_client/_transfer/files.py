@@ -110,6 +110,8 @@ def _reader(
     text = head[mark_bytes:].decode(encoding, errors="replace")
     if "\0" in text:
         raise invalid_file(f"{source.name} contains NUL characters; save it as UTF-8 text")
+    if not head:
+        source.warnings.append(f"{source.name} is empty; check the command that wrote it")
     format_name = format_name or formats.format_of(text)
     if format_name == "jsonl":
         return lambda: formats.read_lines(_lines(file, encoding), prefix)

@@ -86,6 +86,13 @@ class _ConsulPair(msgspec.Struct, gc=False):
     value: bytes | None
 
 
+_EXPECTED: Final[Mapping[type, str]] = {
+    _Record: "expected a Vaylix backup",
+    _EtcdPair: "expected the output of `etcdctl get -w json`",
+    _ConsulPair: "expected the output of `consul kv export`, as the file is a JSON list",
+}
+
+
 def refusal_of(head: bytes) -> str | None:
     """Return what a file that begins so is, and the way to import it; None if it may be text."""
     return next((why for start, why in _UNREADABLE.items() if re.match(start, head)), None)
@@ -95,7 +102,7 @@ def format_of(head: str) -> str:
     """Return the format of a text that begins so."""
     start = re.match(r'\s*(?:(\[)|\{\s*"?(\w*))', head)
     if start is None:
-        return "env"
+        return "env" if head.strip() else "jsonl"
     return "consul" if start[1] else _FIRST_FIELDS.get(start[2], "jsonl")
 
 
@@ -127,7 +134,7 @@ def _entry_of(record: _Record, prefix: bytes, line: int) -> Entry:
 
 
 def _read_backup(text: str, prefix: bytes, source: Source) -> Iterator[Entry]:
-    backup = _decode(text, _Backup, "a Vaylix backup")
+    backup = _decode(text, _Backup, _EXPECTED[_Record])
     if backup.version not in {1, 2}:
         raise FormatError(1, f"the backup has version {backup.version}; use a newer client")
     if backup.warning:
@@ -137,7 +144,7 @@ def _read_backup(text: str, prefix: bytes, source: Source) -> Iterator[Entry]:
 
 
 def _read_etcd(text: str, prefix: bytes, source: Source) -> Iterator[Entry]:
-    found = _decode(text, _EtcdRange, "the output of `etcdctl get -w json`")
+    found = _decode(text, _EtcdRange, _EXPECTED[_EtcdPair])
     if found.more or found.count > len(found.kvs):
         why = f"the file has {len(found.kvs)} of {found.count} keys"
         raise FormatError(1, f"{why}; run etcdctl without --limit and --count-only")
@@ -156,7 +163,7 @@ def _read_etcd(text: str, prefix: bytes, source: Source) -> Iterator[Entry]:
 
 
 def _read_consul(text: str, prefix: bytes, source: Source) -> Iterator[Entry]:
-    pairs = _decode(text, list[msgspec.Raw], "the output of `consul kv export`")
+    pairs = _decode(text, list[msgspec.Raw], _EXPECTED[_ConsulPair])
     for line, pair in _decode_each(text, pairs, _ConsulPair):
         if pair.flags:
             source.remarks["keys whose flags are not kept"] += 1
@@ -190,7 +197,7 @@ def _decode(text: str, kind: type[T], expected: str) -> T:
         offset = re.search(r"\(byte (\d+)\)", str(error))
         end = int(offset[1]) if offset else -1 if "truncated" in str(error) else 0
         line = text.encode().count(b"\n", 0, end) + 1
-        raise FormatError(line, f"{error}; expected {expected}, or use --format") from None
+        raise FormatError(line, f"{error}; {expected}; --format names another format") from None
 
 
 def _decode_each(text: str, parts: list[msgspec.Raw], kind: type[T]) -> Iterator[tuple[int, T]]:
@@ -204,7 +211,7 @@ def _decode_each(text: str, parts: list[msgspec.Raw], kind: type[T]) -> Iterator
         try:
             record = decode(part)
         except msgspec.DecodeError as error:
-            raise FormatError(line, f"entry {number}: {error}") from None
+            raise FormatError(line, f"entry {number}: {error}; {_EXPECTED[kind]}") from None
         yield line, record
         line += data.count(b"\n", start, end)
 

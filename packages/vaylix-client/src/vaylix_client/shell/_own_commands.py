@@ -36,6 +36,7 @@ WATCH_OPERANDS: Final = "[--prefix] <key>"
 _LOCK_USAGE: Final = "lock <name> [option ...] -- <command> [argument ...]"
 _EXPORT_USAGE: Final = "export [--prefix <prefix>] [file]"
 _IMPORT_USAGE: Final = "import [option ...] <file | - | redis://host[:port][/database]>"
+_FLAGS_FIRST: Final = "vaylix-client [--url and other connection flags]"
 _FORMATS: Final = ("jsonl", "backup", "etcd", "consul", "env")
 _GRACE_SECONDS: Final = 5
 OVERVIEW: Final = f"""\
@@ -157,7 +158,7 @@ def parse_transfer(words: Sequence[str]) -> ExportRequest | ImportRequest | None
     prefix = click.Option(["--prefix"], type=_key_text, default="")
     if name == "export":
         file = click.Argument(["file"], default="-")
-        return _parse(ExportRequest, [file, prefix], words[1:], _EXPORT_USAGE)
+        return _parse(ExportRequest, [file, prefix], words[1:], f"{_FLAGS_FIRST} {_EXPORT_USAGE}")
     if name != "import":
         return None
     actions = click.Choice(["fail", "skip", "replace"])
@@ -169,7 +170,7 @@ def parse_transfer(words: Sequence[str]) -> ExportRequest | ImportRequest | None
         click.Option(["--format", "format_name"], type=click.Choice(_FORMATS)),
         click.Option(["--source-password-file", "password_file"]),
     ]
-    return _parse(ImportRequest, parameters, words[1:], _IMPORT_USAGE)
+    return _parse(ImportRequest, parameters, words[1:], f"{_FLAGS_FIRST} {_IMPORT_USAGE}")
 
 
 def asks_for_help(words: Sequence[str]) -> bool:

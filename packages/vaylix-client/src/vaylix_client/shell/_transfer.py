@@ -79,7 +79,7 @@ def _export(client: Client, request: ExportRequest) -> None:
         if is_piped:
             raise unwritable_output(error) from error
         why = f"{request.file}: {describe_os_error(error)}"
-        raise unusable_file(why, "free some space, or name another file") from error
+        raise unusable_file(why, "name a file that can be written, on a disk with space") from error
     complain(f"Exported {_keys(total)}. An export is no snapshot while others write.")
 
 
@@ -153,3 +153,5 @@ def _progress(
         yield bar.update
         bar.update_min_steps = 0
         bar.update(0)
+        bar.finish()
+        bar.render_progress()
