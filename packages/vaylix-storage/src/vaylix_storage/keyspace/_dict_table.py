@@ -112,12 +112,12 @@ class DictTable:
         return None if entry is None else (entry.revision, entry.expires_at_ms)
 
     def summarize(self, keys: list[bytes], now_ms: int) -> tuple[int, int, int]:
-        return summarize(self.stamp, keys, now_ms)
+        return summarize(self._contents.shards, keys, now_ms)
 
     def compare_groups(
         self, keys: list[bytes], now_ms: int, known: set[int]
     ) -> tuple[int, int, set[int], dict[int, list[bytes]]]:
-        return compare_groups(self.stamp, keys, now_ms, known)
+        return compare_groups(self._contents.shards, keys, now_ms, known)
 
     def next_version(self, key: bytes, now_ms: int) -> int:
         entry = self.find(key, now_ms)
