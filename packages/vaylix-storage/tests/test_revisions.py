@@ -19,6 +19,7 @@ from vaylix_storage import (
 )
 from vaylix_storage import commands as c
 from vaylix_storage.errors import CorruptionError
+from vaylix_storage.logical_backup import BackupHeader, revision_advance
 from vaylix_storage.operations import is_write
 from vaylix_storage.testing import random_command
 
@@ -197,3 +198,14 @@ def test_revisions_stay_exact_as_floats_after_any_advance(keyspace: Keyspace) ->
     advance = c.AdvanceRevisions(c.U64_MAX)
     run(keyspace, advance, advance, c.Set(b"a", b""), c.Set(b"b", b""), now_ms=c.U64_MAX)
     assert revisions(keyspace) == {b"a": 2**53 - 2**49 + 1, b"b": 2**53 - 2**49 + 2}
+
+
+def test_a_dump_whose_time_is_in_microseconds_advances_no_revisions() -> None:
+    now_ms = 1_800_000_000_000
+
+    def advance_for(created_at_ms: int):
+        header = BackupHeader(created_at_ms=created_at_ms, source_sequence=1)
+        return revision_advance(header, Keyspace(), now_ms=now_ms, wall_ms=now_ms)
+
+    assert advance_for(now_ms + 5000).ms == 5001
+    assert advance_for(now_ms * 1000) is None

@@ -45,6 +45,9 @@ def revision_advance(
 ) -> AdvanceRevisions | None:
     """Return the command that must precede the restore of a dump; None if it needs none."""
     if header.source_revision is msgspec.UNSET:
+        if header.created_at_ms > REVISION_TIME_MS_MAX:
+            # Another program has written some other unit, and an advance cannot be undone.
+            return None
         source_ms = revision_time_ms(header.created_at_ms, 0)
     else:
         elapsed_ms = max(0, wall_ms - header.created_at_ms)
