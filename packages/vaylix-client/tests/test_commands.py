@@ -175,6 +175,8 @@ def test_no_option_of_a_method_is_forgotten() -> None:
         for parameter in inspect.signature(getattr(Client, name)).parameters.values()
         if parameter.default is not parameter.empty
     }
+    # It is not sent; test_revisions.py shows its effect.
+    options.remove(("add", "once_timeout"))
     assert options == {(method.__name__, option) for method, _, option, _, _ in _OPTIONS}
 
 

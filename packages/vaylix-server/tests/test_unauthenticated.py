@@ -28,7 +28,7 @@ class PendingLogins:
     def __init__(self) -> None:
         self.started: asyncio.Queue[Callable[[vtp.ErrorReply | None], None]] = asyncio.Queue()
 
-    def authenticate(self, _user, _password, _caller, finish) -> None:
+    def authenticate(self, _user, _password, _caller, finish, **_options) -> None:
         self.started.put_nowait(finish)
 
 

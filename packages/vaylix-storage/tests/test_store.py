@@ -380,7 +380,7 @@ def batch_of(kind: int, payload: bytes, first_index: int = 1) -> Batch:
         batch_of(BatchKind.KEYSPACE, msgspec.msgpack.encode([0, [["", 1]], [[1, b"k", b"v"]]])),
         batch_of(BatchKind.KEYSPACE, msgspec.msgpack.encode([[1, b"k", b"v"]])),
         batch_of(BatchKind.NOOP, b""),
-        batch_of(64, msgspec.msgpack.encode(["vaylix store", 3])),
+        batch_of(64, msgspec.msgpack.encode(["vaylix store", 4])),
     ],
 )
 def test_the_log_of_a_server_or_of_a_later_release_is_refused(batch: Batch) -> None:
@@ -403,7 +403,7 @@ def test_the_log_of_a_server_or_of_a_later_release_is_refused(batch: Batch) -> N
         [("keyspace", b"\x90")],
         [("access", b"\x90")],
         [],
-        [("store", b"\x92\xacvaylix store\x03")],
+        [("store", b"\x92\xacvaylix store\x04")],
     ],
 )
 def test_the_snapshot_of_a_server_is_refused(sections: list[tuple[str, bytes]]) -> None:
