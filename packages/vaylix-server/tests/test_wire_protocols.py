@@ -19,7 +19,7 @@ from vaylix_server.access import CreateRole, RevokeRole
 from vaylix_server.commands import submission
 from vaylix_server.interfaces import OutcomeUnknownError
 from vaylix_server.testing import MemoryEngine, serve_in_memory
-from vaylix_server.wire_protocols import Answer, NamedRequest, Pause, RequestRun
+from vaylix_server.wire_protocols import Answer, BoundedAtomic, NamedRequest, Pause, RequestRun
 from vaylix_server.write import gather
 from vaylix_server.write.run import FutureOwner, Run
 from vaylix_storage import commands as log
@@ -211,6 +211,17 @@ async def test_a_command_can_be_submitted_after_its_client_has_gone(tmp_path) ->
         while client.is_connected:
             await asyncio.sleep(0)
         assert (await submitted(client, GUARDED)).succeeded
+
+
+async def test_only_a_bounded_atomic_gets_a_conflict_without_its_items(tmp_path) -> None:
+    keys = [b"app:%d" % number for number in range(33)]
+    guards = tuple(vtp.RevisionGuard(key, 0) for key in keys)
+    async with serve(tmp_path) as served:
+        admin, client = await served.writer()
+        await admin.ask_all([vtp.Set(key, bytes(vtp.FRAME_BYTES_MAX // 32)) for key in keys])
+        reply = await submitted(client, BoundedAtomic(guards, GUARDED.commands, bytes_max=1000))
+        assert (reply.succeeded, reply.items) == (False, ())
+        assert (await submitted(client, vtp.Atomic(guards, GUARDED.commands))).code == QUOTA
 
 
 def submit_change(server, change):

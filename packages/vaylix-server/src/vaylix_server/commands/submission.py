@@ -47,7 +47,8 @@ class Terms(NamedTuple):
 
     admitted_rights: Rights | None
     value_count: int | None
-    bytes_max: int
+    # None for a plain READ or ATOMIC.
+    bytes_max: int | None
     reservation_id: int
 
 
@@ -101,7 +102,9 @@ class Submission:
         if isinstance(action, Read):
             run.add_read(request.request_id, command)
         else:
-            bytes_max = min(self._terms.bytes_max, reply_bytes_max_of(vtp.FRAME_BYTES_MAX))
+            bytes_max = reply_bytes_max_of(vtp.FRAME_BYTES_MAX)
+            if self._terms.bytes_max is not None:
+                bytes_max = min(bytes_max, self._terms.bytes_max)
             write = bounded(command, bytes_max)
             run.reservation_id = self._terms.reservation_id
             run.add_write(request.request_id, write, request.payload_bytes)
@@ -122,7 +125,7 @@ class Submission:
 
     def _answer(self, outcome: Outcome) -> None:
         assert self._command is not None
-        if isinstance(outcome, CommandFailure) and _is_large_conflict(self._command, outcome):
+        if self._terms.bytes_max is not None and _is_large_conflict(self._command, outcome):
             now_ms = self._caller.run_path.read_time_ms()
             self._finish(vtp.AtomicResult(now_ms, False, 0, (), (), False))  # noqa: FBT003
         elif not isinstance(outcome, ErrorReply):
@@ -140,14 +143,16 @@ class Submission:
 
 def _partial(command: Command, terms: Terms) -> Command:
     """Return a READ with the bounds of the terms. It is alone in its run, and so stays here."""
-    if not isinstance(command, log.Read) or terms.value_count is None:
+    if not isinstance(command, log.Read) or terms.value_count is None or terms.bytes_max is None:
         return command
     return log.PartialRead(command.keys, terms.value_count, terms.bytes_max)
 
 
-def _is_large_conflict(command: Command, failure: CommandFailure) -> bool:
+def _is_large_conflict(command: Command, failure: Outcome) -> bool:
     """Return whether an ATOMIC has failed only since the items of its conflict are too large."""
-    if failure.code is not FailureCode.REPLY_TOO_LARGE or not isinstance(command, log.Atomic):
+    if not isinstance(failure, CommandFailure) or not isinstance(command, log.Atomic):
+        return False
+    if failure.code is not FailureCode.REPLY_TOO_LARGE:
         return False
     success_bytes_max = _RESULT_BYTES_MAX * (1 + len(command.commands))
     return success_bytes_max <= failure.reply_bytes_max and not any(

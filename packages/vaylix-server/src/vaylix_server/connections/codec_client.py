@@ -215,7 +215,7 @@ class CodecClient:
 
 def _with_bounds(
     command: vtp.Read | vtp.Atomic,
-) -> tuple[vtp.Read | vtp.Atomic, int | None, int]:
+) -> tuple[vtp.Read | vtp.Atomic, int | None, int | None]:
     """Return the plain command, and its `value_count` and `bytes_max`. TypeError is a defect."""
     if type(command) is BoundedRead:
         return vtp.Read(command.keys), _natural(command.value_count), _natural(command.bytes_max)
@@ -224,7 +224,7 @@ def _with_bounds(
         return atomic, None, _natural(command.bytes_max)
     if type(command) not in {vtp.Read, vtp.Atomic}:
         raise TypeError(f"only Read and Atomic can be submitted, not {type(command).__name__}")
-    return command, None, vtp.FRAME_BYTES_MAX
+    return command, None, None
 
 
 def _natural(number: object) -> int:
