@@ -203,6 +203,25 @@ def test_a_semaphore_admits_as_many_as_its_size_and_no_more(url, recipes):
     play(url, scenario)
 
 
+def test_the_loss_of_a_slot_does_not_hide_the_cancellation_of_its_holder(url, recipes):
+    async def scenario(client):
+        is_lost = asyncio.Event()
+
+        async def work():
+            async with recipes.semaphore(client, "imports", 1) as lock:
+                await client.delete(lock.name)
+                is_lost.set()
+                await asyncio.Event().wait()
+
+        holder = asyncio.create_task(work())
+        await is_lost.wait()
+        holder.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await holder
+
+    play(url, scenario)
+
+
 def test_each_configuration_is_of_one_moment(url, recipes):
     async def scenario(client):
         states = asyncio.Queue()
