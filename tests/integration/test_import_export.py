@@ -20,6 +20,7 @@ from pathlib import Path
 
 import pytest
 import redis
+import trustme
 
 from compat.record import export as export_release
 from compat.record import git
@@ -218,6 +219,8 @@ BAD_FILES = {
     "no mark": (GOOD.decode().encode("utf-16-le"), "NUL characters"),
     "env quote": (b'A=1\n\nB="secret\n', "line 3: expected NAME=value"),
     "env name": (b"A=1\n\n\nsecret\n", "line 4: expected NAME=value"),
+    "comment": (b'# note\n{"key":"a","value_base64":"QQ=="}\n', "line 2: expected NAME=value"),
+    "surrogate": (GOOD + b'{"key": "b\\udc80", "value": ""}', "line 3: JSON is malformed"),
     "list": (b'[\n{"key": "a", "value": "abcd"}]', "line 2: entry 1: Object missing"),
     "document": (b'{"header": {},\n"kvs": [}', "line 2: JSON is malformed"),
     "limit": ((DUMPS / "etcd-limit.json").read_bytes(), "has 2 of 6 keys"),
@@ -235,10 +238,18 @@ def test_a_bad_file_is_refused_with_line_and_cause_and_writes_nothing(shell, cli
     assert "secret" not in ended.err
 
 
-def test_an_empty_file_is_pointed_out(shell):
-    ended = shell("import", written([]))
+@pytest.mark.parametrize("data", [b"", b"\n", b"\xff\xfe"])
+def test_an_empty_file_is_pointed_out(shell, data):
+    Path("file").write_bytes(data)
+    ended = shell("import", "file")
     assert ended.code == 0
-    assert "keys.jsonl is empty" in ended.out
+    assert "file is empty" in ended.out
+
+
+def test_the_byte_order_marks_of_joined_files_are_no_part_of_a_key(shell, client):
+    Path("file").write_bytes("\ufeffA=1\r\n\ufeffB=2\r\n".encode())
+    assert shell("import", "file").code == 0
+    assert contents(client) == {"A": b"1", "B": b"2"}
 
 
 def test_a_read_only_context_refuses_an_import(server, client, tmp_path):
@@ -345,7 +356,7 @@ def test_a_stopped_import_says_what_it_wrote_and_can_be_repeated(shell, client):
 
 def test_only_replace_changes_the_expiry_of_an_equal_value(shell):
     shell("import", written(numbered(1, expires_at_ms=LATER_MS)))
-    shell("import", written(numbered(1)))
+    assert "with another expiry" in shell("import", written(numbered(1))).out
     assert exported(shell("export")) == numbered(1, expires_at_ms=LATER_MS)
     shell("import", "--on-conflict=replace", "keys.jsonl")
     assert exported(shell("export")) == numbered(1)
@@ -395,6 +406,26 @@ def test_an_older_redis_cluster_node_is_imported_and_named(shell, client, tmp_pa
     assert "one node of a Redis Cluster" in ended.out
     assert client.dbsize() == 50
     assert 4000 < client.ttl("7") <= 5001
+
+
+def test_a_source_with_tls_is_imported_only_if_its_certificate_holds(shell, client, tmp_path):
+    authority, (port,) = trustme.CA(), free_ports(1)
+    issued = authority.issue_cert("127.0.0.1")
+    authority.cert_pem.write_to_path("ca.pem")
+    issued.cert_chain_pems[0].write_to_path("cert.pem")
+    issued.private_key_pem.write_to_path("key.pem")
+    flags = ("--ssl=true", "--tls-cert=cert.pem", "--tls-key=key.pem")
+    url = f"rediss://:vaylix@127.0.0.1:{port}"
+    with ServerProcess(tmp_path / "data", *flags, f"--listen=resp=127.0.0.1:{port}"):
+        with redis_at(port, password="vaylix", ssl=True, ssl_ca_certs="ca.pem") as source:
+            source.set("a", "1", pxat=LATER_MS)
+        for refused in (url, f"{url}?ssl_ca_certs=ca.pem".replace("127.0.0.1", "localhost")):
+            ended = shell("import", refused)
+            assert (ended.code, client.dbsize()) == (3, 0)
+            assert re.search("CERTIFICATE_VERIFY_FAILED.*ssl_ca_certs", ended.err)
+        assert "needs ssl_certfile" in shell("import", f"{url}?ssl_keyfile=key.pem").err
+        assert shell("import", f"{url}?ssl_ca_certs=ca.pem").code == 0
+    assert exported(shell("export")) == [{"key": "a", "value": "1", "expires_at_ms": LATER_MS}]
 
 
 def test_the_password_of_redis_comes_from_a_variable_or_a_file(shell, valkey, monkeypatch):

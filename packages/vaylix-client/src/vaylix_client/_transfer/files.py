@@ -110,7 +110,7 @@ def _reader(
     text = head[mark_bytes:].decode(encoding, errors="replace")
     if "\0" in text:
         raise invalid_file(f"{source.name} contains NUL characters; save it as UTF-8 text")
-    if not head:
+    if len(head) < _HEAD_BYTES and not text.strip():
         source.warnings.append(f"{source.name} is empty; check the command that wrote it")
     format_name = format_name or formats.format_of(text)
     if format_name == "jsonl":

@@ -177,11 +177,14 @@ def _read_env(text: str, prefix: bytes, source: Source) -> Iterator[Entry]:
         from dotenv.parser import parse_stream  # noqa: PLC0415 - an optional dependency
     except ImportError:
         raise missing_extra("a .env file", "python-dotenv") from None
-    for binding in parse_stream(io.StringIO(text, newline=None)):
+    # Files that were joined have a byte order mark each.
+    for binding in parse_stream(io.StringIO(text.replace("\n\ufeff", "\n"), newline=None)):
         # The parser counts the blank lines before a binding as its part.
         original = binding.original.string
         line = binding.original.line + original[: -len(original.lstrip())].count("\n")
-        if binding.error or (binding.key is not None and binding.value is None):
+        # The parser takes any line with `=` for a binding, also JSON with padded base64.
+        is_bad = binding.key is not None and (binding.value is None or '"' in binding.key)
+        if binding.error or is_bad:
             why = "expected NAME=value with balanced quotes, as in a .env file"
             raise FormatError(line, f"{why}; `vaylix-client help import` lists the other formats")
         if binding.key is not None and binding.value is not None:

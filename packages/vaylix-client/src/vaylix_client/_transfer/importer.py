@@ -24,6 +24,8 @@ __all__ = ["Importer", "Tally"]
 
 _WINDOW_KEYS: Final = 4096
 _WINDOW_BYTES: Final = 4 * 1024 * 1024
+# Redis before 7 and Vaylix before 0.11 tell a lifetime only, so their expiry is inexact.
+_EXPIRY_TOLERANCE_MS: Final = 2000
 
 
 @dataclass
@@ -32,6 +34,7 @@ class Tally:
 
     written: int = 0
     unchanged: int = 0
+    other_expiry: int = 0
     conflicts: int = 0
     expired: int = 0
     is_exact: bool = True
@@ -101,6 +104,8 @@ class Importer:
                     self._fail(entry)
             elif self._on_conflict == "replace" and item.expires_at_ms != entry.expires_at_ms:
                 wanted.append(entry)
+            elif abs(item.expires_at_ms - entry.expires_at_ms) > _EXPIRY_TOLERANCE_MS:
+                tally.other_expiry += 1
             else:
                 tally.unchanged += 1
         return wanted

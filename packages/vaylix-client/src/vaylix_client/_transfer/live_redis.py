@@ -65,15 +65,17 @@ def _parse(url: str) -> tuple[str, int]:
     with suppress(ValueError):
         parts = urlsplit(url)
         path = re.fullmatch(r"/?|/([0-9]+)/?", parts.path)
-        options = _TLS_OPTIONS if parts.scheme == "rediss" else ()
-        has_known_options = set(parse_qs(parts.query, strict_parsing=True)) <= set(options)
-        if path and parts.hostname and has_known_options and not parts.fragment:
+        options = set(parse_qs(parts.query, strict_parsing=True))
+        allowed = set(_TLS_OPTIONS if parts.scheme == "rediss" else ())
+        if "ssl_certfile" not in options:
+            allowed.discard("ssl_keyfile")
+        if path and parts.hostname and options <= allowed and not parts.fragment:
             database = int(path[1] or 0)
             if database < DATABASE_COUNT:
                 return f"{parts.hostname}:{parts.port or 6379}", database
     raise configuration_error(
         f"the source must be redis://[user[:password]@]host[:port][/0 to {DATABASE_COUNT - 1}], "
-        f"or rediss:// with the options {', '.join(_TLS_OPTIONS)}; "
+        f"or rediss:// with the options {', '.join(_TLS_OPTIONS)} (needs ssl_certfile); "
         "put a password with / ? # or @ into VAYLIX_SOURCE_PASSWORD"
     )
 
@@ -99,7 +101,10 @@ def _reported(name: str) -> Iterator[None]:
         code = ErrorCode.CLIENT_IO_FAILED.code
         raise ServerError(code, "Source Failure", f"{name} answers: {answer}") from None
     except redis.RedisError as error:
-        remedy = "check its address, and whether it needs redis:// or rediss://"
+        remedy = (
+            "check its address, and whether it needs redis:// or rediss:// "
+            f"with the files {', '.join(_TLS_OPTIONS)}"
+        )
         raise connect_error(name, str(error).rstrip("."), remedy) from None
 
 

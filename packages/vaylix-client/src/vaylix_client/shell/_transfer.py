@@ -118,6 +118,7 @@ def _summary(verb: str, tally: Tally, source: Source, request: ImportRequest) ->
     conflict = _CONFLICT_OUTCOMES[request.on_conflict]
     counts = {
         "already there with the same value": tally.unchanged,
+        "already there with another expiry (--on-conflict replace changes it)": tally.other_expiry,
         f"{conflict}, since they exist with another value": tally.conflicts,
         "left out, since they have expired": tally.expired,
         **source.remarks,
