@@ -14,7 +14,7 @@ import pytest
 
 import vaylix_protocol as vtp
 from compat.released_data import archives, unpack
-from compat.test_rolling_upgrade import release  # noqa: F401  # A fixture.
+from compat.test_rolling_upgrade import WITHOUT_REVISIONS, release  # noqa: F401  # A fixture.
 from vaylix_postgres import PostgresStore
 from vaylix_server import Settings
 from vaylix_server.interfaces import EngineKeys, EngineUnavailableError, EngineView
@@ -127,6 +127,7 @@ async def test_an_entry_from_before_revisions_keeps_revision_1_until_it_is_store
 
 
 @pytest.mark.long
+@pytest.mark.parametrize("commit", [WITHOUT_REVISIONS], ids=lambda commit: commit[:7])
 async def test_a_released_server_goes_on_beside_a_new_one_and_its_rows_get_revisions(
     postgres: Postgres,
     release: Path,  # noqa: F811
