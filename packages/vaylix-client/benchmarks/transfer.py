@@ -69,7 +69,7 @@ def from_redis(directory: Path, keys: int) -> None:
     command = ["valkey-server", "--bind", "127.0.0.1", "--port", port, "--save", ""]
     with subprocess.Popen(command, cwd=directory, stdout=subprocess.PIPE) as valkey:
         try:
-            assert any(b"Ready to accept" in line for line in valkey.stdout)
+            assert any(b"Ready to accept" in line for line in valkey.stdout or ())
             fill(int(port), keys)
             with ServerProcess(directory / "copy") as server:
                 measure("import from Valkey", server, "import", f"redis://127.0.0.1:{port}")
