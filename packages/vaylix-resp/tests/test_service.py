@@ -125,9 +125,11 @@ class Runner:
         self.batches = []
         self.began, self.goes_on = asyncio.Event(), asyncio.Event()
 
-    def script(self, command):
+    def script(self, command, **options):
         words = words_of(command)
-        return Script(name="EVAL", runner=self, source=b"", keys=words[1:2], arguments=words)
+        return Script(
+            name="EVAL", runner=self, source=b"", keys=words[1:2], arguments=words, **options
+        )
 
     async def run(self, excerpt, scripts):
         self.batches.append(len(scripts))
@@ -307,9 +309,7 @@ async def test_scripts_of_a_user_for_different_keys_share_a_batch_unless_only_on
         runner.goes_on.set()
         answers = [bench.submit(Job([runner.script(f"INCR {key}")])) for key in "abca"]
         for key in "xy":
-            answers += [
-                bench.submit(Job([replace(runner.script(f"GET {key}"), is_read_only=True)]))
-            ]
+            answers += [bench.submit(Job([runner.script(f"GET {key}", is_read_only=True)]))]
         answers += [bench.submit(Job([runner.script("INCR d")]), "bob"), bench.submit("APPEND e x")]
         assert await asyncio.gather(*answers) == [1, 1, 1, 2, None, None, 1, 1]
         assert (sorted(runner.batches), bench.count(vtp.Atomic)) == ([1, 2, 4], 3)

@@ -223,18 +223,24 @@ async def test_commands_that_use_no_value_work_on_values_of_any_size(tmp_path):
 
 
 async def test_a_conflict_on_large_values_is_repeated_like_any_other(tmp_path, monkeypatch):
-    run, writes = _evaluation.Evaluation.run, [vtp.Expire(b"k", 5000)]
+    submit, commits = CodecClient.submit, asyncio.Queue()
 
-    async def disturbed(*arguments):
-        if writes:
-            await (await server.memory.login()).ask(writes.pop())
-        return await run(*arguments)
+    def held(self, command, done):
+        if isinstance(command, vtp.Atomic):
+            commits.put_nowait(lambda: submit(self, command, done))
+        else:
+            submit(self, command, done)
 
     async with serve_resp(tmp_path) as server:
         client = await server.login()
         await client.ask("SETRANGE k 100000 x")
-        monkeypatch.setattr(_evaluation.Evaluation, "run", disturbed)
-        assert await client.ask("EXPIRE k 1000 NX") == 0
+        monkeypatch.setattr(CodecClient, "submit", held)
+        client.send("EXPIRE k 1000 NX")
+        commit = await commits.get()
+        await (await server.memory.login()).ask(vtp.Expire(b"k", 5000))
+        monkeypatch.undo()
+        commit()
+        assert await client.receive() == 0
 
 
 async def test_the_keys_of_a_script_are_authorized_before_they_are_read(tmp_path, monkeypatch):

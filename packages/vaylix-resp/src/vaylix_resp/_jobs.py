@@ -47,18 +47,27 @@ class Fixed:
     value: Value
 
 
-@dataclass(eq=False, slots=True, kw_only=True)
 class Script:
     """A script, whose `keys` are UTF-8. The runner authorizes the commands that it calls."""
 
-    name: str
-    runner: ScriptRunner
-    source: bytes
-    keys: Sequence[bytes]
-    arguments: Sequence[bytes]
-    is_read_only: bool = False
-    # Set by the runner for a script that has passed a limit, so that no conflict repeats it.
-    failure: Error | None = None
+    def __init__(
+        self,
+        *,
+        name: str,
+        runner: ScriptRunner,
+        source: bytes,
+        keys: Sequence[bytes],
+        arguments: Sequence[bytes],
+        is_read_only: bool = False,
+    ) -> None:
+        self.name = name
+        self.runner = runner
+        self.source = source
+        self.keys = keys
+        self.arguments = arguments
+        self.is_read_only = is_read_only
+        # Set by the runner for a script that has passed a limit, so that no conflict repeats it.
+        self.failure: Error | None = None
 
 
 class ScriptRunner(Protocol):

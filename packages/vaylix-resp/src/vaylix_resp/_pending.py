@@ -131,8 +131,17 @@ def allows_all(client: Client, keys: Collection[bytes], *, may_write: bool) -> b
 
     The sizes of values are not covered. The commands check those when they store a value.
     """
-    named = tuple(keys)
-    needs: list[vtp.Command] = [vtp.MGet(named) if named else vtp.Ping()]
-    if may_write and named:
-        needs += [vtp.Del(named), vtp.Set(named[0], b"")]
-    return all(client.refusal(needed) is None for needed in needs)
+    if not keys:
+        return client.refusal(vtp.Ping()) is None
+    # The longest key stands for all in the checks of size, maintenance and memory.
+    longest = max(keys, key=len)
+    if client.refusal(vtp.Set(longest, b"") if may_write else vtp.Get(longest)) is not None:
+        return False
+    # No key asks for the right to all keys, which is quicker to check than each.
+    return _grants(client, (), may_write) or _grants(client, tuple(keys), may_write)
+
+
+def _grants(client: Client, keys: tuple[bytes, ...], may_write: bool) -> bool:  # noqa: FBT001
+    if client.refusal(vtp.MGet(keys)) is not None:
+        return False
+    return not may_write or client.refusal(vtp.Del(keys)) is None

@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
-
 from vaylix_protocol import ErrorCode, ErrorReply
 from vaylix_resp._values import error_of
 
 
-class Entry(NamedTuple):
+class Entry:
     """A value, and the Unix time at which it expires; 0 means never."""
 
-    value: bytes
-    expires_at_ms: int
+    __slots__ = ("expires_at_ms", "value")
+
+    def __init__(self, value: bytes, expires_at_ms: int) -> None:
+        self.value = value
+        self.expires_at_ms = expires_at_ms
 
 
 class Entries:

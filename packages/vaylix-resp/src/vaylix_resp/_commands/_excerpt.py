@@ -49,7 +49,8 @@ class Excerpt:
         """
         items = []
         for key in self._stored if keys is None else keys:
-            value, expires_at_ms = self._entries.current[key] or (None, 0)
+            entry = self._entries.current[key]
+            value, expires_at_ms = (entry.value, entry.expires_at_ms) if entry else (None, 0)
             items.append(vtp.Item(key, value, self._stored[key].revision, expires_at_ms))
         return items
 

@@ -49,7 +49,7 @@ def rename(entries: Entries, arguments: Sequence[bytes]) -> Value:
     if entry is None:
         raise Error("ERR no such key")
     if source != destination:
-        entries.put(destination, *entry)
+        entries.put(destination, entry.value, entry.expires_at_ms)
         entries.delete(source)
     return OK
 
@@ -80,7 +80,7 @@ def copy(entries: Entries, arguments: Sequence[bytes]) -> Value:
     entry = entries.get(source)
     if entry is None or (not replaces and entries.get(destination) is not None):
         return 0
-    entries.put(destination, *entry)
+    entries.put(destination, entry.value, entry.expires_at_ms)
     return 1
 
 

@@ -7,6 +7,7 @@ UTF-8, may be the client's: that request is refused. A wrong type is a defect of
 from __future__ import annotations
 
 import re
+from functools import lru_cache
 from typing import Final
 
 import msgspec
@@ -20,7 +21,8 @@ __all__ = ["NO_ID", "checked_command", "checked_name", "checked_request", "is_re
 
 NO_ID: Final = bytes(16)
 # Names go into the audit log, which is not encrypted, and into the fields of SHOW CLIENTS.
-_NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9_.|-]{0,31}")
+_NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9_.|-]*")
+_NAME_LENGTH_MAX: Final = 32
 
 
 def is_request_id(request_id: object) -> bool:
@@ -30,7 +32,12 @@ def is_request_id(request_id: object) -> bool:
 
 def checked_name(name: object) -> str:
     """Return the name of a command as one short word, whatever the client has sent."""
-    word = name.replace(" ", "_") if type(name) is str else ""
+    return _word_of(name) if type(name) is str and len(name) <= _NAME_LENGTH_MAX else "UNKNOWN"
+
+
+@lru_cache(maxsize=256)
+def _word_of(name: str) -> str:
+    word = name.replace(" ", "_")
     return word if _NAME.fullmatch(word) else "UNKNOWN"
 
 
