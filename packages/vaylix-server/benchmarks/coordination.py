@@ -186,6 +186,8 @@ async def measure_prefix_watch(target: Target, pid: int, samples: int) -> None:
         keys = [f"{prefix}{number}" for number in range(vtp.PREFIX_KEYS_MAX)]
         for start in range(0, len(keys), FILL_BATCH):
             await client.mset(dict.fromkeys(keys[start : start + FILL_BATCH], bytes(64)))
+        # Otherwise the CPU time would include a snapshot that the earlier load has caused.
+        await client.save()
         changes: list[Callable[[str], Awaitable[object]]] = [
             lambda key: client.set(key, "new"),
             client.delete,
