@@ -22,6 +22,8 @@ __all__ = ["revision_advance", "with_revision"]
 
 # Clocks that are right differ by less, and no source is replaced by its dump within that time.
 _SKEW_MS_MAX: Final = 1000
+# The year 5138. A time of today in microseconds is above it.
+_CREATED_MS_MAX: Final = 10**14
 
 
 def with_revision(header: BackupHeader, keyspace: Keyspace, now_ms: int) -> BackupHeader:
@@ -45,7 +47,7 @@ def revision_advance(
 ) -> AdvanceRevisions | None:
     """Return the command that must precede the restore of a dump; None if it needs none."""
     if header.source_revision is msgspec.UNSET:
-        if header.created_at_ms > REVISION_TIME_MS_MAX:
+        if header.created_at_ms > _CREATED_MS_MAX:
             # Another program has written some other unit, and an advance cannot be undone.
             return None
         source_ms = revision_time_ms(header.created_at_ms, 0)
