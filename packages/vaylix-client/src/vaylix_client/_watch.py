@@ -69,7 +69,7 @@ class Watch(AsyncGenerator[T, None]):
             if step is None or step.cancelled() or step.get_loop() is not self._loop:
                 step = self._step = self._begin_step()
             if not step.done():
-                await asyncio.wait({step}, timeout=follower.seconds_until(deadline))
+                await _wait_for_end(step, follower.seconds_until(deadline))
                 follower.check_open()
             if not step.done():
                 raise follower.timeout_error()
@@ -117,3 +117,22 @@ class Watch(AsyncGenerator[T, None]):
             self._step.cancel()
             self._step = None
         self._subscription.close()
+
+
+async def _wait_for_end(step: asyncio.Task[T], seconds: float | None) -> None:
+    """Return when the step has ended or the time has passed.
+
+    In Python 3.14 a cancelled `asyncio.wait` leaves a reference cycle, which keeps the watch open.
+    """
+    ended = asyncio.Event()
+
+    def note(_step: object) -> None:
+        ended.set()
+
+    step.add_done_callback(note)
+    try:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await ended.wait()
+    finally:
+        step.remove_done_callback(note)
