@@ -6,10 +6,14 @@ import gc
 import inspect
 import os
 import random
+import re
 import signal
 import ssl
 import threading
+import time
+from contextlib import suppress
 from functools import partial
+from pathlib import Path
 
 import pytest
 import trustme
@@ -27,9 +31,36 @@ def in_child(request):
     return partial(run_in_child, os.fork if request.param == "os.fork" else ctypes.PyDLL(None).fork)
 
 
+def wait_for_idle_threads():
+    """A fork in C copies the interpreter lock as it is, so no other thread may wait for it."""
+
+    def states():
+        found = []
+        for thread in sorted(Path("/proc/self/task").iterdir()):
+            if thread.name != str(threading.get_native_id()):
+                with suppress(OSError):
+                    found += re.findall(r"State:.*|\nvoluntary.*", (thread / "status").read_text())
+        return found
+
+    while True:
+        before = states()
+        time.sleep(0.02)
+        if states() == before and not any("running" in each for each in before):
+            return
+
+
+async def outside_of_tasks(function, *arguments):
+    """Without the hooks of a fork, Python 3.14 would take the parent's task for a running one."""
+    loop = asyncio.get_running_loop()
+    result = loop.create_future()
+    loop.call_soon(lambda: result.set_result(function(*arguments)))
+    return await result
+
+
 def run_in_child(fork, work):
     """Run `work` in a forked process and return what it returns, or its exception, as text."""
     reader, writer = os.pipe()
+    wait_for_idle_threads()
     child = fork()
     if child == 0:
         try:
@@ -80,7 +111,7 @@ def test_closing_in_a_forked_process_leaves_the_connections_of_the_parent_open(i
             await call(client.ping)
             watch = client.watch("k")
             await following(watch)
-            assert in_child(lambda: close(client)) == "None"
+            assert await outside_of_tasks(in_child, lambda: close(client)) == "None"
             await call(client.set, "k", "v")
             assert (await following(watch)).value == b"v"
             assert server.connection_count == 2
@@ -112,10 +143,10 @@ def test_an_asyncio_client_says_that_it_belongs_to_another_process(server, in_ch
                 asyncio.events._set_running_loop(None)
                 return asyncio.run(coroutine)
 
-            assert "belongs to the process that connected it" in in_child(
-                lambda: ask(client.get("yours"))
+            assert "belongs to the process that connected it" in await outside_of_tasks(
+                in_child, lambda: ask(client.get("yours"))
             )
-            assert in_child(lambda: ask(pool.get("yours"))) == "b'child'"
+            assert await outside_of_tasks(in_child, lambda: ask(pool.get("yours"))) == "b'child'"
             assert await client.get("mine") == b"parent"
 
     asyncio.run(ask_on_both_sides())
