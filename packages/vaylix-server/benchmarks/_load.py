@@ -59,9 +59,10 @@ class Group(NamedTuple):
     protocol: str
     nodes: list[tuple[int, int]]
 
-    def target(self, count: int) -> Target:
-        """Return the first nodes as a target."""
-        ports = ",".join(str(port) for port, _ in self.nodes[:count])
+    def target(self, *, at_all_nodes: bool = False) -> Target:
+        """Return the leader as a target, or all nodes with the followers first."""
+        nodes = self.nodes[::-1] if at_all_nodes else self.nodes[:1]
+        ports = ",".join(str(port) for port, _ in nodes)
         return Target(self.protocol, "127.0.0.1", ports, "", "")
 
     def cpu_seconds(self) -> tuple[float, float]:

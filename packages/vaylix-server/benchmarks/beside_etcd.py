@@ -1,85 +1,125 @@
-"""Writes to three nodes, beside an etcd of three nodes that is measured in turn.
+"""SETs and linearizable GETs on three nodes, beside an etcd of three nodes, measured in turn.
 
-First all clients are at the leader; then 64 are spread over the nodes, whose followers forward.
-Both sync each write on a majority before they answer it, and neither asks for a login. All six
-nodes share machine and disk, and every client has a connection of its own.
+Both sync each write on a majority before they answer it, both confirm each read with a majority,
+and neither asks for a login. All six nodes share machine and disk, and every client has a
+connection of its own. Spread clients use the nodes in turn, so a single one is at a follower.
 """
 
 from __future__ import annotations
 
-import itertools
+import argparse
 import shutil
 import statistics
-import tempfile
-from collections import Counter
+import sys
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import NamedTuple
 
 from _etcd import start_etcd
-from _load import KEYS, Group, build_load_generator, compare, put_load, read_options
+from _load import KEYS, Group, put_load, workplace
 
+from vaylix_protocol import Get, Set, Value
 from vaylix_server.testing import ClusterProcesses
 
-if TYPE_CHECKING:
-    import argparse
+ROWS = (
+    *("set-1", "set-64", "set-1000", "set-64-spread"),
+    *("get-1", "get-64", "get-1-spread", "get-64-spread"),
+)
+FLAGS = ("--max-connections=1100", "--disable-auth", "--follower-mode=serve")
 
-SHAPES = ((1, 1), (64, 1), (1000, 1))
-SPREAD_SHAPE = (64, 1)
+
+class Run(NamedTuple):
+    """One load on one group; CPU time is for one request, and of both followers together."""
+
+    rate: float
+    p99_ms: float
+    leader_cpu_us: float
+    followers_cpu_us: float
+    errors: int
 
 
-def compare_spread(binary: Path, groups: dict[str, Group], options: argparse.Namespace) -> None:
-    """Load each group in turn at its leader and at all nodes; print medians."""
-    rounds: dict[tuple[str, int], list[tuple[float, ...]]] = {}
-    errors: Counter[tuple[str, int]] = Counter()
-    for _ in range(options.rounds):
-        for (name, group), count in itertools.product(groups.items(), (1, 3)):
-            before = group.cpu_seconds()
-            run = put_load(
-                binary, group.target(count), SPREAD_SHAPE, "set", keys=KEYS, seconds=options.seconds
-            )
-            writes = max(1, run.rate * options.seconds)
-            used = zip(before, group.cpu_seconds(), strict=True)
-            cpu_us = [1e6 * (end - begin) / writes for begin, end in used]
-            rounds.setdefault((name, count), []).append((run.rate, run.p99_us / 1000, *cpu_us))
-            errors[name, count] += run.errors
-    print("| server | clients at | SET/s | p99 ms | leader CPU µs | followers CPU µs | errors |")
-    print("| --- | --- | --- | --- | --- | --- | --- |")
-    rates = {}
-    for (name, count), runs in rounds.items():
-        rates[name, count], p99, leader, followers = map(statistics.median, zip(*runs, strict=True))
-        print(
-            f"| {name} | {'the leader' if count == 1 else 'all nodes'} | {rates[name, count]:.0f} "
-            f"| {p99:.2f} | {leader:.0f} | {followers:.0f} | {errors[name, count]} |"
-        )
-    spread = rates["vaylix", 3]
-    print(
-        f"\nAt all nodes: {spread / rates['vaylix', 1]:.2f} of the rate at the leader, "
-        f"{spread / rates['etcd', 3]:.2f} times that of etcd."
+def measure(binary: Path, group: Group, row: str, seconds: float) -> Run:
+    """Put the load of a row on a group."""
+    workload, clients, *spread = row.split("-")
+    target = group.target(at_all_nodes=bool(spread))
+    before = group.cpu_seconds()
+    run = put_load(binary, target, (int(clients), 1), workload, keys=KEYS, seconds=seconds)
+    used = zip(before, group.cpu_seconds(), strict=True)
+    leader, followers = (1e6 * (end - begin) / max(1, run.requests) for begin, end in used)
+    return Run(run.rate, run.p99_us / 1000, leader, followers, run.errors + run.misses)
+
+
+def format_row(row: str, pairs: list[tuple[Run, Run]]) -> str:
+    """Return the medians of the rounds; the ratio is the median of each round's own."""
+    ours, theirs = (
+        Run(*map(statistics.median, zip(*runs, strict=True))) for runs in zip(*pairs, strict=True)
+    )
+    ratios = [vaylix.rate / etcd.rate for vaylix, etcd in pairs]
+    return (
+        f"| {row} | {ours.rate:.0f} | {theirs.rate:.0f} | {statistics.median(ratios):.2f} "
+        f"| {min(ratios):.2f} to {max(ratios):.2f} | {ours.p99_ms:.2f} | {theirs.p99_ms:.2f} "
+        f"| {ours.leader_cpu_us:.0f} | {ours.followers_cpu_us:.0f} "
+        f"| {sum(run.errors for pair in pairs for run in pair)} |"
     )
 
 
+def check_reads(cluster: ClusterProcesses, leader: str) -> None:
+    """End the program if a GET misses the SET before it, as on a follower that only redirects."""
+    for name in cluster.nodes:
+        if name != leader:
+            cluster.wait_until_current(name)
+        with cluster.nodes[leader].client() as writer, cluster.nodes[name].client() as reader:
+            for number in range(50):
+                value = f"{name}:{number}".encode()
+                writer.ask(Set(b"latest", value))
+                if (reply := reader.ask(Get(b"latest"))) != Value(value):
+                    sys.exit(f"reads of {name} are not linearizable: {reply} instead of {value!r}")
+
+
+def read_options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--rows", nargs="+", choices=ROWS, default=ROWS)
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--seconds", type=float, default=5, help="of each run")
+    parser.add_argument(
+        "--programs",
+        type=Path,
+        default=Path(sys.executable).parent,
+        help="the bin directory of the environment whose Vaylix is measured",
+    )
+    return parser.parse_args()
+
+
 def main() -> None:
-    options = read_options(__doc__, spread="only compare clients at the leader and at all nodes")
+    options = read_options()
     if shutil.which("etcd") is None:
         print("skipped, since etcd is not installed: apt-get install -y etcd-server")
         return
-    # Not below /tmp, which may be memory: both must meet a real disk.
-    with tempfile.TemporaryDirectory(dir=Path.cwd(), prefix=".bench-") as name:
-        directory = Path(name)
-        binary = build_load_generator(directory)
-        flags = ("--max-connections=1100", "--disable-auth", "--follower-mode=serve")
-        with start_etcd(directory, 3) as rival, ClusterProcesses(directory, *flags) as cluster:
-            leader = cluster.nodes[cluster.wait_for_leader()]
-            nodes = sorted(cluster.nodes.values(), key=lambda node: node is not leader)
-            vaylix = Group("vtp2", [(node.address[1], node.pid) for node in nodes])
-            groups = {"vaylix": vaylix, "etcd": rival}
-            leaders = {name: group.target(1) for name, group in groups.items()}
-            for target in leaders.values():
-                put_load(binary, target, (8, 1), "fill", keys=KEYS, seconds=0)
-            if not options.spread:
-                compare(binary, leaders, SHAPES, options, ("set",))
-                print()
-            compare_spread(binary, groups, options)
+    # The wrapper replaces the interpreter, which is the first word of the command.
+    wrapper = ("sh", "-c", 'shift; exec "$0" "$@"', str(options.programs / "python"))
+    with (
+        workplace() as (directory, binary),
+        start_etcd(directory, 3) as etcd,
+        ClusterProcesses(directory, *FLAGS, wrapper=wrapper) as cluster,
+    ):
+        leader = cluster.wait_for_leader()
+        check_reads(cluster, leader)
+        nodes = [cluster.nodes[name] for name in sorted(cluster.nodes, key=leader.__ne__)]
+        vaylix = Group("vtp2", [(node.address[1], node.pid) for node in nodes])
+        for group in (vaylix, etcd):
+            put_load(binary, group.target(), (64, 1), "fill", keys=KEYS, seconds=0)
+        print(
+            "| load | Vaylix/s | etcd/s | ratio | range | p99 ms | etcd p99 ms "
+            "| leader CPU µs | followers CPU µs | errors |\n" + "| --- " * 10 + "|"
+        )
+        for row in options.rows:
+            pairs = [
+                (
+                    measure(binary, vaylix, row, options.seconds),
+                    measure(binary, etcd, row, options.seconds),
+                )
+                for _ in range(options.rounds)
+            ]
+            print(format_row(row, pairs), flush=True)
 
 
 if __name__ == "__main__":

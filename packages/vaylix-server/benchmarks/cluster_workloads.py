@@ -27,7 +27,7 @@ def main() -> None:
             for name, workload in WORKLOADS.items():
                 before = group.cpu_seconds()
                 run = put_load(
-                    binary, group.target(1), SHAPE, workload, keys=KEYS, seconds=options.seconds
+                    binary, group.target(), SHAPE, workload, keys=KEYS, seconds=options.seconds
                 )
                 assert not run.errors, run
                 used = zip(before, group.cpu_seconds(), strict=True)

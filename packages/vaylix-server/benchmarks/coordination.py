@@ -241,7 +241,7 @@ def main() -> None:
         if shutil.which("etcd") is None:
             print("without etcd, which is not installed: apt-get install -y etcd-server")
         else:
-            targets.append(ends.enter_context(start_etcd(Path(name), 1)).target(1))
+            targets.append(ends.enter_context(start_etcd(Path(name), 1)).target())
         asyncio.run(measure(targets, binary, process.pid, options))
 
 
