@@ -15,6 +15,7 @@ import click
 from vaylix_client._os_errors import describe_os_error
 from vaylix_client.contexts import read_contexts
 from vaylix_client.errors import ClientError, unusable_file
+from vaylix_client.flags import tls_flags
 from vaylix_client.shell._connection import underlying_error
 from vaylix_client.shell._exit_codes import exit_code_of
 from vaylix_client.shell._fence import fence_of
@@ -111,12 +112,7 @@ class _Work:
     type=click.IntRange(0, 65_535),
     help=f"Ignored with --url.  [default: {DEFAULT_PORT}]",
 )
-@click.option(
-    "--ssl", is_flag=False, flag_value="true", default="false", metavar="[true|false]", help="TLS."
-)
-@click.option("--tls-ca-cert", metavar="PEM", help="CA bundle, instead of the system's.")
-@click.option("--tls-client-cert", metavar="PEM", help="For mutual TLS, with its key.")
-@click.option("--tls-client-key", metavar="PEM", help="For mutual TLS, with its certificate.")
+@tls_flags
 @click.option("--user", help="Log in as this user.  [default: vaylix]")
 @click.option("--password", help="The password; visible to every user of the machine.")
 @click.option("--password-file", metavar="PATH", help="A file whose first line is the password.")
