@@ -24,12 +24,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 ROOT = Path(__file__).resolve().parents[1]
-LIBRARIES = ("client", "protocol", "storage", "replication", "audit")
-# Of the programs only these modules are public; see tests/compat/README.md.
-PROGRAM_MODULES = {
-    "server": ("hookspecs", "interfaces", "wire_protocols", "testing"),
-    "tui": ("hookspecs", "testing"),
-}
 ASSETS = (".css", ".png", ".svg")
 # Code comes first, so that what looks like a link in it is left as it is.
 CODE_OR_LINK = re.compile(r"(?ms)^ *```.*?^ *```|`[^`\n]*`|\]\(([^)#\s:]+)(#[^)\s]*)?\)")
@@ -94,51 +88,37 @@ class Pages:
         )
 
 
-def public_modules(name: str) -> dict[str, list[str]]:
-    """Return a package and its public modules, each with the names that only it exports."""
-    package = f"vaylix_{name}"
-    folder = ROOT / "packages" / f"vaylix-{name}" / "src" / package
+def public_modules() -> dict[str, list[str]]:
+    """Return the public modules, each with the names that its package does not take from it."""
+    listed = tomllib.loads((ROOT / "tests/compat/public_api.toml").read_text(encoding="utf-8"))
     taken = {
         (node.module, alias.name)
-        for node in ast.walk(ast.parse((folder / "__init__.py").read_bytes()))
-        if isinstance(node, ast.ImportFrom)
+        for path in ROOT.glob("packages/*/src/*/__init__.py")
+        for node in ast.walk(ast.parse(path.read_bytes()))
+        if isinstance(node, ast.ImportFrom) and f"{node.module}".startswith(f"{path.parent.name}.")
         for alias in node.names
     }
-    modules = {package: exports_of(folder / "__init__.py")}
-    for path in sorted(folder.glob("[a-z]*")):
-        module, source = f"{package}.{path.stem}", path / "__init__.py" if path.is_dir() else path
-        is_public = name in LIBRARIES or path.stem in PROGRAM_MODULES[name]
-        if is_public and source.suffix == ".py" and source.exists():
-            modules[module] = [each for each in exports_of(source) if (module, each) not in taken]
+    modules = {
+        module: [name for name in names.split() if (module, name) not in taken]
+        for module, names in listed["modules"].items()
+    }
     return {module: names for module, names in modules.items() if names}
-
-
-def exports_of(source: Path) -> list[str]:
-    """Return the `__all__` of a module."""
-    for node in ast.parse(source.read_bytes()).body:
-        match node:
-            case ast.Assign([ast.Name("__all__")], names):
-                return list(ast.literal_eval(names))
-    return []
 
 
 def write_reference(target: Path) -> list[object]:
     """Write a page for each public module, and return their navigation."""
     (target / "reference").mkdir()
-    navigation: list[object] = []
-    for name in (*LIBRARIES, *PROGRAM_MODULES):
-        modules = public_modules(name)
-        for module, names in modules.items():
-            # Each exception would repeat the members of its base class.
-            options = {"members": names, "inherited_members": not module.endswith(".errors")}
-            text = (
-                f"---\ntitle: {module}\n---\n\n::: {module}\n    options: {json.dumps(options)}\n"
-            )
-            if "." in module and (package := f"vaylix_{name}") in modules:
-                text += f"\nWhat the package itself exports is in [{package}]({package}.md).\n"
-            (target / "reference" / f"{module}.md").write_text(text, encoding="utf-8")
-        navigation.append({f"vaylix-{name}": [{each: f"reference/{each}.md"} for each in modules]})
-    return navigation
+    navigation: dict[str, list[object]] = {}
+    for module, names in public_modules().items():
+        package = module.partition(".")[0]
+        # Each exception would repeat the members of its base class.
+        options = {"members": names, "inherited_members": not module.endswith(".errors")}
+        text = f"---\ntitle: {module}\n---\n\n::: {module}\n    options: {json.dumps(options)}\n"
+        if module != package:
+            text += f"\nNames that the package itself exports are in [{package}]({package}.md).\n"
+        (target / "reference" / f"{module}.md").write_text(text, encoding="utf-8")
+        navigation.setdefault(package, []).append({module: f"reference/{module}.md"})
+    return [{package.replace("_", "-"): pages} for package, pages in navigation.items()]
 
 
 class Html(HTMLParser):

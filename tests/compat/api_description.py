@@ -1,10 +1,10 @@
-"""Describes the public API of the installed packages, one line for each name.
+"""Describes the names of public_api.toml as they are installed, one line for each.
 
     python api_description.py CHECKOUT > api.txt
 
 A record has sections: `[module NAME]`, `[program NAME]` and `[wire]`. Each line is
-`name: description`. This runs under the interpreter of a release, so it uses nothing that the first
-release lacks. It starts the console scripts, which change signal handlers: give it a process.
+`name: description`. This runs under the interpreter of a release. It starts the console scripts,
+which change signal handlers: give it a process.
 """
 
 import ast
@@ -19,7 +19,6 @@ import sys
 import tomllib
 import types
 import typing
-from collections.abc import Iterator
 from importlib.metadata import entry_points
 from inspect import Parameter
 from pathlib import Path
@@ -30,13 +29,6 @@ from msgspec import NODEFAULT
 
 Section = dict[str, str]
 
-# Programs are public in these modules only. Libraries are in all without a leading underscore.
-PROGRAM_MODULES = {
-    "vaylix_bench": (),
-    "vaylix_server": ("hookspecs", "interfaces", "settings", "testing", "wire_protocols"),
-    "vaylix_tui": ("hookspecs", "testing"),
-}
-PARTLY_PUBLIC = {"vaylix_server.settings": ["Settings"]}
 SPECIAL_METHODS = frozenset(
     f"__{name}__"
     for names in (
@@ -261,9 +253,8 @@ def _describe_class(name: str, cls: type, homes: dict[int, str], compiled: set[s
     return lines | {f"{name}.{each}": str(describe_member(cls, each)) for each in members_of(cls)}
 
 
-def _public_names(module: typing.Any) -> list[str]:
-    if module.__name__ in PARTLY_PUBLIC:
-        return PARTLY_PUBLIC[module.__name__]
+def exports_of(module: typing.Any) -> list[str]:
+    """Return the hooks and `__all__` of a module; without `__all__`, the names that it defines."""
     defined = [
         name
         for name, value in vars(module).items()
@@ -273,10 +264,10 @@ def _public_names(module: typing.Any) -> list[str]:
     return sorted({*getattr(module, "__all__", defined), *hooks})
 
 
-def describe_modules(names: list[str], compiled: set[str]) -> dict[str, Section]:
-    """Describe modules. What several of them export is described in the first."""
+def describe_modules(names: dict[str, list[str]], compiled: set[str]) -> dict[str, Section]:
+    """Describe these names of modules. A name that several export is described in the first."""
     exports = {
-        module.__name__: {name: getattr(module, name) for name in _public_names(module)}
+        module.__name__: {name: getattr(module, name) for name in names[module.__name__]}
         for module in map(importlib.import_module, names)
     }
     homes: dict[int, str] = {}
@@ -355,28 +346,22 @@ def describe_wire() -> Section:
     return lines
 
 
-def _module_of(path: Path) -> str:
+def module_of(path: Path) -> str:
     return ".".join(path.with_suffix("").parts).removesuffix(".__init__")
-
-
-def _public_modules(source: Path) -> Iterator[str]:
-    for name in sorted(_module_of(path.relative_to(source)) for path in source.rglob("*.py")):
-        package, _, rest = name.partition(".")
-        if "._" not in name and (not rest or rest in PROGRAM_MODULES.get(package, [rest])):
-            yield name
 
 
 def describe_checkout(checkout: Path) -> dict[str, Section]:
     """Describe the packages of a checkout, which have to be the installed ones, not compiled."""
-    modules, compiled, programs = [], set(), []
+    listed = tomllib.loads((checkout / "tests/compat/public_api.toml").read_text(encoding="utf-8"))
+    modules = {name: sorted(names.split()) for name, names in sorted(listed["modules"].items())}
+    compiled, programs = set(), []
     for path in sorted(checkout.resolve().glob("packages/*/pyproject.toml")):
-        names = list(_public_modules(path.parent / "src"))
-        assert Path(importlib.import_module(names[0]).__file__).is_relative_to(path.parent)
-        modules += names
+        package = importlib.import_module(path.parent.name.replace("-", "_"))
+        assert Path(package.__file__).is_relative_to(path.parent)
         project = tomllib.loads(path.read_text(encoding="utf-8"))
         programs += project["project"].get("scripts", ())
         files = project["tool"].get("vaylix", {}).get("mypyc", ())
-        compiled |= {_module_of(Path(file).relative_to("src")) for file in files}
+        compiled |= {module_of(Path(file).relative_to("src")) for file in files}
     return {
         **describe_modules(modules, compiled),
         **{f"program {name}": describe_program(name) for name in programs},

@@ -92,7 +92,8 @@ def compare(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callabl
 
     def compare(old: str, new: str) -> str:
         install(old)
-        record = api.parse_record(api.format_record(api.describe_modules([MODULE], set())))
+        names = {MODULE: api.exports_of(sys.modules[MODULE])}
+        record = api.parse_record(api.format_record(api.describe_modules(names, set())))
         assert list(find_breaks(record)) == []
         install(new)
         return "\n".join(find_breaks(record))

@@ -59,7 +59,10 @@ def test_tables_and_numbered_lists_are_adapted_to_the_generator(tmp_path):
     assert (tmp_path / "a.md").read_text() == "| `a|b` |\n\n`a\\|b`\n\n1. Run:\n\n    more\n"
 
 
-def test_the_reference_has_each_library_and_no_private_module():
-    modules = [each for name in build_docs.LIBRARIES for each in build_docs.public_modules(name)]
+def test_the_reference_has_public_names_once_and_no_legacy_or_internal_ones():
+    modules = build_docs.public_modules()
     assert {"vaylix_client", "vaylix_client.blocking", "vaylix_storage.errors"} <= set(modules)
-    assert [module for module in modules if "._" in module] == []
+    assert "ServerError" in modules["vaylix_client"]
+    assert "ServerError" not in modules["vaylix_client.errors"]
+    assert not {"vaylix_protocol.replication", "vaylix_storage.internal"} & set(modules)
+    assert "GetRun" not in modules["vaylix_protocol"]

@@ -19,7 +19,8 @@ from vaylix_storage import (
 )
 from vaylix_storage import commands as c
 from vaylix_storage.errors import CorruptionError
-from vaylix_storage.logical_backup import BackupHeader, revision_advance
+from vaylix_storage.internal import revision_advance
+from vaylix_storage.logical_backup import BackupHeader
 from vaylix_storage.operations import is_write
 from vaylix_storage.testing import random_command
 

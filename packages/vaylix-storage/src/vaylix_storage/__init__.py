@@ -54,7 +54,6 @@ from vaylix_storage.keyspace._results import (
     Tag,
     reply_bytes,
 )
-from vaylix_storage.keyspace._scan import restricted_page
 from vaylix_storage.keyspace._shard_iterator import ShardIterator, ShardWalk
 from vaylix_storage.log._log import Log
 from vaylix_storage.log._options import LogBase, LogOptions, RecoveryReport, SyncPolicy
@@ -146,7 +145,6 @@ __all__ = [
     "replace_file_durably",
     "reply_bytes",
     "request_digest",
-    "restricted_page",
     "rewrap_keyring",
     "rotate_keyring",
     "scan_position",

@@ -23,9 +23,9 @@ from vaylix_storage import (
     Sum,
     Tag,
     reply_bytes,
-    restricted_page,
 )
 from vaylix_storage import commands as log
+from vaylix_storage.internal import restricted_page
 from vaylix_storage.operations import OPERATIONS, returns_data
 
 if TYPE_CHECKING:

@@ -19,6 +19,7 @@ from vaylix_protocol import ErrorCode, ErrorReply, Reply, error_reply
 from vaylix_server.system.clock import REPORTED_OFFSET_MS
 from vaylix_server.write.run import FutureOwner, Run
 from vaylix_storage import CommandFailure
+from vaylix_storage.internal import revision_advance, with_revision
 from vaylix_storage.logical_backup import (
     BackupHeader,
     DocumentWriter,
@@ -28,9 +29,7 @@ from vaylix_storage.logical_backup import (
     check_document,
     parse_document,
     restore_batches,
-    revision_advance,
     verify_document,
-    with_revision,
 )
 from vaylix_storage.operations import OPERATIONS
 

@@ -22,7 +22,6 @@ from vaylix_storage.logical_backup._parser import (
     verify_document,
 )
 from vaylix_storage.logical_backup._restore_batches import restore_batches
-from vaylix_storage.logical_backup._revisions import revision_advance, with_revision
 from vaylix_storage.logical_backup._sidecar import SIDECAR_SUFFIX, Sidecar
 from vaylix_storage.logical_backup._sorted_iterator import (
     SortedIterator,
@@ -53,7 +52,5 @@ __all__ = [
     "list_backups",
     "parse_document",
     "restore_batches",
-    "revision_advance",
     "verify_document",
-    "with_revision",
 ]

@@ -34,7 +34,6 @@ from vaylix_storage.offline.pitr import (
     restore,
     window_of,
 )
-from vaylix_storage.offline.pitr._discarded_revisions import advance_past
 from vaylix_storage.offline.pitr.history import History, Interval, PastSegment, PastSnapshot
 from vaylix_storage.offline.progress import Progress, RateLimited, no_progress
 from vaylix_storage.offline.repair import (
@@ -78,7 +77,6 @@ __all__ = [
     "StorageReport",
     "Verification",
     "Window",
-    "advance_past",
     "copy_directory",
     "cut_store_batch",
     "decode_store_batch",

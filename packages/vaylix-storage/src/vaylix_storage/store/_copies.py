@@ -18,9 +18,8 @@ from vaylix_storage.logical_backup import (
     SortedIterator,
     backup_chunks,
     restore_batches,
-    revision_advance,
-    with_revision,
 )
+from vaylix_storage.logical_backup._revisions import revision_advance, with_revision
 from vaylix_storage.store._arguments import check_backup_path
 from vaylix_storage.store._lock import CallLock
 from vaylix_storage.store._state import (

@@ -18,7 +18,7 @@ from vaylix_storage.errors import CommandEncodingError, CorruptionError, Foreign
 from vaylix_storage.format._batch import ENTRY_BYTES_MAX, BatchKind
 from vaylix_storage.keyspace._keyspace import Keyspace
 from vaylix_storage.keyspace._keyspace_snapshot import KeyspaceLoader
-from vaylix_storage.offline.pitr._discarded_revisions import advance_past
+from vaylix_storage.log._discarded_revisions import advance_past
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence

@@ -26,10 +26,10 @@ from vaylix_server.cli.tools._common import (
 from vaylix_server.state.keyspace_payload import decode_payload, encode_items, join_payload
 from vaylix_server.state.machine import SEMANTICS_VERSION, cut_batch, encode_semantics_version
 from vaylix_storage import BatchKind, RealVfs
+from vaylix_storage.internal import advance_past
 from vaylix_storage.offline import (
     Point,
     RestoreOptions,
-    advance_past,
     cut_store_batch,
     inspect,
     restore,
