@@ -53,7 +53,7 @@ BROKEN_REQUESTS = {
 @pytest.mark.parametrize(
     ("sent", "answer"),
     [
-        (b"GET / HTTP/1.1\r\n\r\n", None),
+        (b"GET / HTTP/1.1\r\n\r\n", b"400 Bad Request"),
         (bytes(64), None),
         (b"VTP2" + b"\xff" * 60, None),
         (HELLO[:-1] + b"?", None),

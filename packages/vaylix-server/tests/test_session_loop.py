@@ -72,7 +72,6 @@ async def test_0_another_version_is_rejected_and_disconnected(tmp_path: Path) ->
 @pytest.mark.parametrize(
     "garbage",
     [
-        b"GET / HTTP/1.1\r\n\r\n",
         b"VTP1" + bytes(10),
         frame(b"x" * 18, checksum=1),
         frame(b"x" * 18, flags=2),
@@ -84,7 +83,6 @@ async def test_0_another_version_is_rejected_and_disconnected(tmp_path: Path) ->
         frame(b""),
     ],
     ids=[
-        "http",
         "old magic",
         "bad checksum",
         "unknown frame flag",

@@ -69,15 +69,19 @@ Address: TypeAlias = tuple[
 ]
 
 _CLIENT_NAME = "vaylix-client"
-# A TLS server closes or resets the connection at a hello in plaintext, or answers with an alert.
+# A TLS server closes or resets the connection at a hello in plaintext, or answers with an alert
+# or a refusal.
 _AT_TLS_SERVER = frozenset(
     code.code
     for code in (
         ErrorCode.UNEXPECTED_END_OF_FRAME,
         ErrorCode.TRANSPORT_IO_FAILED,
         ErrorCode.INVALID_FRAME,
+        ErrorCode.TLS_HANDSHAKE_FAILED,
     )
 )
+# What versions of OpenSSL say about an answer in plaintext.
+_AT_PLAIN_SERVER = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
 
 # What OpenSSL finds only under X509_V_FLAG_X509_STRICT, which Python sets from 3.13 on: from
 # X509_V_ERR_PATHLEN_INVALID_FOR_NON_CA to X509_V_ERR_EXTENSIONS_REQUIRE_VERSION_3.
@@ -168,7 +172,10 @@ def dial_error(error: OSError | ValueError, settings: Settings) -> ClientError:
         remedy = _STRICT_REMEDY if error.verify_code in _STRICT_CODES else ""
         return transport_error(f"{why}{remedy}", retryable=False)
     if isinstance(error, ssl.SSLError):
-        return transport_error(describe_os_error(error))
+        failure = transport_error(describe_os_error(error))
+        if error.reason in _AT_PLAIN_SERVER:
+            failure.hint = "this port has no TLS: check the port, or leave out --ssl and ssl=true"
+        return failure
     if isinstance(error, TimeoutError) and error.errno is None:
         seconds = round(settings.connect_timeout_seconds, 3)
         return transport_error(f"not connected within {seconds:g} s")

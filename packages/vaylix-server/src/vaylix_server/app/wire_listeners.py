@@ -127,7 +127,9 @@ class WireListeners:
         except Exception as error:  # noqa: BLE001 - a plugin may fail in any way.
             client.log_defect(error)
             return None
-        return Session(caller, registry, CheckedCodec(codec, client, caller))
+        session = Session(caller, registry, CheckedCodec(codec, client, caller))
+        session.port_name = protocol.name
+        return session
 
 
 def _listening_failure(endpoint: Endpoint, error: OSError | UnicodeError) -> StartupError:

@@ -55,6 +55,7 @@ from vaylix_server.connections.prefix_turns import PrefixTurns
 from vaylix_server.connections.replies import ReplyQueue
 from vaylix_server.connections.sender import Sender
 from vaylix_server.status.clients import ClientStatus
+from vaylix_server.system.wrong_port import wrong_port
 from vaylix_server.wire_protocols import Answer, Pause
 from vaylix_server.write.run_cursor import RunCursor, cursor_of
 from vaylix_storage.commands import ReadPrefix
@@ -131,6 +132,8 @@ class Session:
         self._wait: Wait | None = None
         self._prefix_turns = PrefixTurns(caller)
         self.number = 0
+        # The name of the protocol that the port serves.
+        self.port_name = "vtp2"
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Start the deadline for the login."""
@@ -261,6 +264,10 @@ class Session:
 
     def data_received(self, data: bytes) -> None:
         """Process the requests in `data`, or keep them for later."""
+        if self._caller.received_count == 0 and (wrong := wrong_port(data, self.port_name)):
+            self.replies.put(wrong.answer)
+            self.end(wrong.reason)
+            return
         if self._confirmed is not None:
             self._confirmed.on_input()
         self._caller.received_count += 1

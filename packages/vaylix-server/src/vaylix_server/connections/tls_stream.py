@@ -17,6 +17,7 @@ from vaylix_protocol import ErrorCode
 from vaylix_server.connections.flow_control import tune
 from vaylix_server.connections.outbox import Outbox, TurnQueue
 from vaylix_server.connections.sender import Sender
+from vaylix_server.system.wrong_port import wrong_port
 
 if TYPE_CHECKING:
     from vaylix_server.connections.session import Session
@@ -75,6 +76,7 @@ class TlsStream:
         self._encrypt, self._drain_records = self._tls.write, self._outgoing.read
         self._transport: asyncio.Transport | None = None
         self._sender: Sender | None = None
+        self._has_input = False
         self._is_established = False
         self._is_at_end = False
         # OpenSSL refuses to encrypt after an error, and after it has announced the end.
@@ -95,7 +97,7 @@ class TlsStream:
         if self._is_at_end:
             return
         self._put_records(data)
-        if not self._is_established and not self._handshake():
+        if not self._is_established and not self._handshake(data):
             return
         is_small = len(data) <= RECORD_BYTES_MAX
         if not (is_small and self._inbox.holds_back(self, self._session.number, self._loop)):
@@ -215,8 +217,14 @@ class TlsStream:
         """Return what the socket's transport knows."""
         return default if self._transport is None else self._transport.get_extra_info(name, default)
 
-    def _handshake(self) -> bool:
-        """Continue the handshake; True once it is complete."""
+    def _handshake(self, data: bytes) -> bool:
+        """Continue the handshake after a read of `data`; True once it is complete."""
+        is_first, self._has_input = not self._has_input, True
+        if is_first and (wrong := wrong_port(data, self._session.port_name, expects_tls=True)):
+            assert self._sender is not None
+            self._sender.send(wrong.answer)
+            self._session.end(wrong.reason)
+            return False
         try:
             self._tls.do_handshake()
         except ssl.SSLWantReadError:

@@ -20,6 +20,7 @@ from prometheus_client.metrics_core import (
 
 from vaylix_server.errors import StartupError
 from vaylix_server.system.listening import close_server
+from vaylix_server.system.wrong_port import wrong_port
 from vaylix_server.telemetry.event_log import trace_of
 from vaylix_server.telemetry.metrics import MetricKind
 
@@ -92,18 +93,29 @@ class HttpListener:
         self._connections[writer] = None
         try:
             async with asyncio.timeout(_REQUEST_SECONDS_MAX):
-                head = await reader.readuntil(b"\r\n\r\n")
+                answer = await self._answer(reader)
                 if not writer.is_closing():
-                    writer.write(self._respond(head.decode("latin-1")))
+                    writer.write(answer)
                     await writer.drain()
-        except (TimeoutError, OSError, asyncio.IncompleteReadError, asyncio.LimitOverrunError):
-            # The client is too slow, has left, or speaks another protocol.
+        except (TimeoutError, OSError):
+            # The client is too slow, or has left.
             pass
         except Exception as error:  # noqa: BLE001 - nothing here is worth ending the server.
             self._report(error)
         finally:
             self._connections.pop(writer, None)
             writer.close()
+
+    async def _answer(self, reader: asyncio.StreamReader) -> bytes:
+        """Read the head of a request; the answer is empty if that is incomplete or too long."""
+        head = await reader.read(_REQUEST_BYTES_MAX)
+        if wrong := wrong_port(head, "http"):
+            return wrong.answer
+        while (end := head.find(b"\r\n\r\n")) < 0:
+            if not (more := await reader.read(_REQUEST_BYTES_MAX - len(head))):
+                return b""
+            head += more
+        return self._respond(head[:end].decode("latin-1"))
 
     def _respond(self, head: str) -> bytes:
         line, _, fields = head.partition("\r\n")
