@@ -9,19 +9,12 @@ from __future__ import annotations
 
 import argparse
 import fcntl
-import hashlib
 import os
 import shutil
 import subprocess
 import sys
-import sysconfig
-import threading
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 ROOT = Path(__file__).resolve().parent
 
@@ -43,17 +36,29 @@ if __name__ == "__main__" and not _has_tools():
     python = home / "bin" / "python"
     # A marker rather than the interpreter: an installation that was interrupted is done anew.
     marker = home / "ready"
-    if not marker.exists():
-        print(f"installing nox into {home} ...", flush=True)
-        subprocess.run([sys.executable, "-m", "venv", "--clear", str(home)], check=True)
-        requirement = "nox[uv]>=2026.10,<2027"
-        subprocess.run([python, "-m", "pip", "install", "--quiet", requirement], check=True)
-        marker.touch()
+    # Two first commands may run at once, in two terminals.
+    with Path(__file__).open() as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            if not marker.exists():
+                print(f"installing nox into {home} ...", flush=True)
+                subprocess.run([sys.executable, "-m", "venv", "--clear", str(home)], check=True)
+                requirement = "nox[uv]>=2026.10,<2027"
+                subprocess.run([python, "-m", "pip", "install", "--quiet", requirement], check=True)
+                marker.touch()
+        except KeyboardInterrupt:
+            sys.exit(130)
+        except subprocess.CalledProcessError:
+            sys.exit("nox could not be installed; the reason is above")
     os.chdir(ROOT)
     os.execv(python, [str(python), __file__, *sys.argv[1:]])
 
 import nox  # noqa: E402  # Only now is it certain that they are there.
 import uv  # noqa: E402
+
+sys.path.append(str(ROOT / "scripts"))
+from installation import can_compile as _can_compile  # noqa: E402
+from installation import installed  # noqa: E402
 
 # For sessions without an environment, and for what they start.
 os.environ["PATH"] += f"{os.pathsep}{Path(uv.find_uv_bin()).parent}"
@@ -132,98 +137,15 @@ def _sync(
     )
 
 
-def _can_compile() -> bool:
-    """Say whether there is a C compiler, and the headers of this interpreter."""
-    headers = Path(sysconfig.get_path("include")) / "Python.h"
-    return headers.exists() and any(map(shutil.which, ("cc", "gcc", "clang")))
-
-
 def _anew(*packages: str) -> tuple[str, ...]:
     """Return the options with which uv builds these again, whatever it has in its cache."""
     return tuple(f"--reinstall-package={name}" for name in packages)
 
 
-def _digest() -> str:
-    """Name what an installation of this checkout is made of."""
-    choices = f"{sys.version} {os.environ.get('VAYLIX_BUILD')}"
-    digest = hashlib.sha256(choices.encode() + (ROOT / "uv.lock").read_bytes())
-    for kind in ("pyproject.toml", "*.py", "src/**/*"):
-        for path in sorted(ROOT.glob(f"packages/*/{kind}")):
-            if path.is_file() and path.suffix not in (".pyc", ".so"):
-                digest.update(bytes(path.relative_to(ROOT)) + path.read_bytes())
-    return digest.hexdigest()[:16]
-
-
-@contextmanager
-def _progress(text: str) -> Iterator[None]:
-    """Print a text, and a dot each second until the work below it is done."""
-    done = threading.Event()
-
-    def move() -> None:
-        while not done.wait(1):
-            print(end=".", flush=True)
-
-    print(text, end=" ", flush=True)
-    dots = threading.Thread(target=move)
-    dots.start()
-    try:
-        yield
-    finally:
-        done.set()
-        dots.join()
-        print(flush=True)
-
-
-@contextmanager
-def _installation(session: nox.Session) -> Iterator[Path]:
-    """Install this checkout beside earlier installations, which running servers may still use.
-
-    An unchanged checkout is not installed again. `.nox/serve` leads to the newest installation. A
-    lock on the file `ready` says that a server uses one; the others are removed.
-    """
-    homes = ROOT / ".nox" / "served"
-    homes.mkdir(parents=True, exist_ok=True)
-    kind = "compiled" if _can_compile() else "plain"
-    home = homes / f"{kind}-{_digest()}"
-    ready = home / "ready"
-    with (homes / "lock").open("w") as lock:
-        try:
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            with _progress("waiting for another session that installs"):
-                fcntl.flock(lock, fcntl.LOCK_EX)
-        if not ready.exists():
-            options = ("--quiet", "--no-editable", "--compile-bytecode")
-            options += _anew("vaylix", *PACKAGES)
-            with _progress("installing, once: a few minutes with a C compiler"):
-                _sync(session, home=str(home), options=options, log=False)
-            ready.touch()
-        in_use = ready.open()
-        fcntl.flock(in_use, fcntl.LOCK_SH)
-        _remove_unused(set(homes.glob("*/ready")) - {ready})
-        link = ROOT / ".nox" / "serve"
-        if link.is_dir() and not link.is_symlink():
-            shutil.rmtree(link)
-        new = homes / "link"
-        new.unlink(missing_ok=True)
-        new.symlink_to(home.relative_to(link.parent))
-        new.replace(link)
-    with in_use:
-        yield link.relative_to(ROOT) / "bin"
-
-
-def _remove_unused(others: set[Path]) -> None:
-    for ready in others:
-        with ready.open() as lock, suppress(BlockingIOError):
-            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            ready.unlink()
-            shutil.rmtree(ready.parent)
-
-
 @nox.session(default=False, venv_backend="none")
 def serve(session: nox.Session) -> None:
     """Start a server on port 9173 with its data in ./default.vaylix."""
-    with _installation(session) as commands:
+    with installed() as commands:
         print(f"\nA client, for another terminal:  {commands}/vaylix-client")
         print("To stop the server:  Ctrl-C\n", flush=True)
         server = [str(commands / "vaylix"), *session.posargs]
@@ -242,7 +164,7 @@ def cluster(session: nox.Session) -> None:
     peers = ",".join(f"{name}@127.0.0.1:{port}" for name, port in ports.items())
     url = "vaylix://vaylix:cluster@" + ",".join(f"127.0.0.1:{port}" for port in ports.values())
     home.mkdir(exist_ok=True)
-    with _installation(session) as commands:
+    with installed() as commands:
         print(
             f"\nA client, for another terminal:  {commands}/vaylix-client --url {url}\n"
             "  It follows the leader, which 'show cluster' names: kill -9 that, and go on.\n"

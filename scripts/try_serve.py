@@ -2,8 +2,9 @@
 
     python scripts/try_serve.py
 
-Then a second server starts beside the first, which must take no time and not disturb it. Each gets
-a free port and a temporary directory; everything else is as printed.
+If the first start announces a slower build, the full one must follow by itself. Then a second
+server starts beside the first: at once, on the full build, and without disturbing the first. Each
+gets a free port and a temporary directory; everything else is as printed.
 """
 
 from __future__ import annotations
@@ -18,7 +19,9 @@ import threading
 import time
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import IO, TYPE_CHECKING, NamedTuple
+
+from installation import can_compile
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -26,8 +29,6 @@ if TYPE_CHECKING:
 ROOT = Path(__file__).resolve().parent.parent
 # What installing and compiling may take on a slow machine, in seconds.
 TIMEOUT_SECONDS = 900
-# A few seconds on a quiet machine.
-SECOND_START_SECONDS = 20
 SESSION = """set greeting "hello world"
 get greeting
 set visits 1
@@ -37,22 +38,44 @@ exit
 ANSWERS = ["OK", "hello world", "OK", "2"]
 
 
+class Start(NamedTuple):
+    """A server that listens."""
+
+    # What was printed until then, and the stream of what follows.
+    printed: str
+    output: IO[str]
+    seconds: float
+
+
 def main() -> None:
     """Exit with 0 if all went as the README says."""
     with serving() as first:
-        talk(*first)
-        started = time.monotonic()
+        talk(first)
+        if "slower build" in first.printed:
+            if "(compiled)" in first.printed:
+                raise SystemExit("the full build was announced as a slower one")
+            printed, outcome = first.printed, "The full build (is ready|failed)"
+            # With a warm cache of compilations, the build may be over before the server listens.
+            if not re.search(outcome, printed):
+                printed = read_until(first.output, outcome)
+            if "The full build failed" in printed:
+                raise SystemExit("the full build failed")
+        elif can_compile() and "(compiled)" not in first.printed:
+            raise SystemExit("the first start did not announce its slower build")
         with serving() as second:
-            seconds = time.monotonic() - started
-            talk(*second)
-        talk(*first)
-    if seconds > SECOND_START_SECONDS:
-        raise SystemExit(f"the second start took {seconds:.0f} s")
+            talk(second)
+        talk(first)
+    print(f"the first start took {first.seconds:.0f} s, the second {second.seconds:.0f} s")
+    if can_compile() and "(compiled)" not in second.printed:
+        raise SystemExit("the second start did not use the full build")
+    if "Installing" in second.printed:
+        raise SystemExit("the second start installed again")
 
 
 @contextmanager
-def serving() -> Iterator[tuple[str, str]]:
-    """Start a server; yield the client that its start names, and the port."""
+def serving() -> Iterator[Start]:
+    """Start a server, and stop it as Ctrl-C does."""
+    started = time.monotonic()
     with tempfile.TemporaryDirectory() as directory:
         flags = ("--port", "0", "--data-dir", f"{directory}/default.vaylix")
         server = subprocess.Popen(
@@ -63,10 +86,12 @@ def serving() -> Iterator[tuple[str, str]]:
             text=True,
             start_new_session=True,
         )
-        watchdog = threading.Timer(TIMEOUT_SECONDS, server.kill)
+        watchdog = threading.Timer(TIMEOUT_SECONDS, os.killpg, (server.pid, signal.SIGKILL))
         watchdog.start()
         try:
-            yield wait_until_it_listens(server)
+            assert server.stdout is not None
+            printed = read_until(server.stdout, "listening on")
+            yield Start(printed, server.stdout, time.monotonic() - started)
         finally:
             os.killpg(server.pid, signal.SIGINT)
             rest, _ = server.communicate()
@@ -74,21 +99,21 @@ def serving() -> Iterator[tuple[str, str]]:
             sys.stdout.write(rest)
 
 
-def wait_until_it_listens(server: subprocess.Popen[str]) -> tuple[str, str]:
-    """Return the command of the client, and the port."""
-    assert server.stdout is not None
-    client = ""
-    for line in server.stdout:
+def read_until(output: IO[str], pattern: str) -> str:
+    """Show and return the lines up to the first that matches."""
+    printed = ""
+    for line in output:
         sys.stdout.write(line)
-        if found := re.search(r"another terminal:\s+(\S+)", line):
-            client = found[1]
-        if found := re.search(r"listening on \S+:(\d+)", line):
-            return client, found[1]
-    raise SystemExit("the server did not start")
+        printed += line
+        if re.search(pattern, line):
+            return printed
+    raise SystemExit(f"the session ended without {pattern!r}")
 
 
-def talk(client: str, port: str) -> None:
-    """Say what the README says, and compare the answers."""
+def talk(start: Start) -> None:
+    """Say what the README says, with the client that the start names, and compare the answers."""
+    (client,) = re.findall(r"another terminal:\s+(\S+)", start.printed)
+    (port,) = re.findall(r"listening on \S+:(\d+)", start.printed)
     finished = subprocess.run(
         [client, "--port", port],
         cwd=ROOT,
