@@ -8,18 +8,43 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} is unreachable"
+      - alert: VaylixNoLeader
+        expr: vaylix_replication_has_leader == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.node }} has no leader: the quorum is lost, or the node is cut off"
       - alert: VaylixNotReady
-        expr: vaylix_server_ready == 0
+        expr: vaylix_server_ready == 0 unless ignoring (node) vaylix_replication_has_leader == 0
         for: 1m
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} serves no clients; HEALTH gives the reason"
       - alert: VaylixDegraded
-        expr: vaylix_server_problem_active > 0
+        expr: vaylix_server_problem_active > 0 and vaylix_server_ready == 1
         for: 1m
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }} has {{ $value }} problems; HEALTH gives the reason"
+      - alert: VaylixFrequentElections
+        expr: delta(vaylix_replication_term[15m]) > 5
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.node }} has seen {{ $value | humanize }} elections in 15 minutes"
+      - alert: VaylixErrorReplies
+        expr: rate(vaylix_server_error_replies_total[5m]) > ignoring (code) group_left () 0.05 * rate(vaylix_server_request_count_total[5m]) > 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} answers over 5 % of its requests with {{ $labels.code }}"
+      # For a nightly backup on any node. With several clusters in the job, group by a label of yours.
+      - alert: VaylixBackupOld
+        expr: min by (job) (vaylix_persistence_backup_age_seconds) > 26 * 3600
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "the newest backup is {{ $value | humanizeDuration }} old"
       - alert: VaylixDiskNearlyFull
         expr: vaylix_persistence_disk_used_percent > 0
         for: 1m

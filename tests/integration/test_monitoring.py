@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import json
 import re
+import shutil
 import ssl
+import subprocess
 import urllib.request
 from pathlib import Path
 
@@ -60,7 +62,8 @@ def scraped(tmp_path_factory):
     ) as two:
         leader = two.wait_for_leader()
         with two.admin(leader) as client:
-            assert client.ask(vtp.Set(b"k", b"v")) == vtp.Ok()
+            for command in (vtp.Set(b"k", b"v"), vtp.Save(), vtp.BackupTo("a.json")):
+                assert client.ask(command) == vtp.Ok()
         (url,) = re.findall(r"http://127\S+", "\n".join(two.nodes[leader].lines))
         with urllib.request.urlopen(url, timeout=30) as answer:
             text = answer.read().decode()
@@ -82,6 +85,22 @@ def test_a_query_names_metrics_and_labels_that_exist(scraped, title, query, show
     for selector in re.findall(r"\{([^}]*)\}", query):
         assert set(re.findall(r"(\w+)=", selector)) <= known
     assert shown <= known
+
+
+@pytest.mark.skipif(not shutil.which("promtool"), reason="promtool is not installed")
+def test_prometheus_accepts_every_query_and_fires_the_alerts_that_it_should(tmp_path):
+    rules = [
+        {"record": f"query_{number}", "expr": query.replace("$__rate_interval", "1m")}
+        for number, (_, query, _) in enumerate(queries())
+        if not query.startswith("label_values")
+    ]
+    (tmp_path / "all.json").write_text(json.dumps({"groups": [{"name": "all", "rules": rules}]}))
+    for action, path in (
+        ("check", tmp_path / "all.json"),
+        ("check", MONITORING / "alerts.yaml"),
+        ("test", Path(__file__).with_name("alerts_test.yaml")),
+    ):
+        subprocess.run([shutil.which("promtool"), action, "rules", path], check=True, timeout=120)
 
 
 @pytest.mark.long

@@ -48,3 +48,18 @@ async def test_a_slow_script_or_transaction_is_one_slow_command(tmp_path):
         ("EVAL", None),
         ("EXEC", "3"),
     ]
+
+
+async def test_each_error_reply_is_counted_once(tmp_path):
+    failing = [
+        *("INCR text", "INCRBYFLOAT text 1", "GET", "NOSUCH", "EXEC", "SELECT 99", "AUTH wrong"),
+        ["EVAL", "return redis.call('incr', KEYS[1])", 1, "text"],
+    ]
+    async with serve_resp(tmp_path) as server:
+        client, metrics = await server.login(), server.memory.server.services.metrics
+        await client.ask_all("SET text a", *COMMANDS)
+        counts = [metrics.error_replies]
+        for command in failing:
+            await client.ask(command)
+            counts.append(metrics.error_replies)
+    assert counts == list(range(len(failing) + 1))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 from dataclasses import replace
 
@@ -12,6 +13,7 @@ from support.local_cluster import QUICK, LocalCluster, LocalNode, until
 from vaylix_server.cluster.members import joins, membership
 from vaylix_server.errors import SettingsError
 from vaylix_server.settings import Settings
+from vaylix_server.settings.addresses import may_reach
 from vaylix_server.testing import free_ports
 
 
@@ -273,3 +275,43 @@ def test_bind_and_port_are_advertised_if_they_name_one_usable_address(given, exp
             Settings(**flags)
     else:
         assert Settings(**flags).initial_members["a"] == expected
+
+
+@pytest.mark.parametrize(
+    ("advertised", "bound", "is_reached"),
+    [
+        ("10.0.0.1:9173", "10.0.0.1:9173", True),
+        ("10.0.0.1:9173", "127.0.0.1:9173", False),
+        ("10.0.0.1:9173", "10.0.0.1:9174", False),
+        ("10.0.0.1:9173", "0.0.0.0:9173", True),
+        ("10.0.0.1:9173", "[::]:9173", True),
+        ("[fd00::1]:9173", "[fd00:0::1]:9173", True),
+        ("[fd00::1]:9173", "0.0.0.0:9173", False),
+        ("db1.example:9173", "0.0.0.0:9173", True),
+        ("db1.example:9173", "10.0.0.1:9173", True),
+        ("db1.example:9173", "127.0.0.1:9173", False),
+        ("localhost:9173", "127.0.0.1:9173", True),
+        ("localhost:9173", "10.0.0.1:9173", False),
+    ],
+)
+def test_an_advertised_address_is_compared_with_a_listener(advertised, bound, is_reached) -> None:
+    assert may_reach(advertised, bound) == is_reached
+
+
+async def test_a_node_warns_if_it_does_not_listen_where_the_flags_or_the_log_say(tmp_path) -> None:
+    (port,) = free_ports(1)
+    address = f"127.0.0.11:{port}"
+    first = replace(QUICK, node_id="a", replication_role="leader", port=port, data_dir=tmp_path)
+    warnings = []
+    for flags in (
+        {"replication_advertise_addr": address},
+        {"replication_advertise_addr": address, "bind": "127.0.0.1,127.0.0.11"},
+        {"replication_role": "standalone"},
+    ):
+        node = LocalNode(replace(first, **flags), ())
+        await node.start()
+        await node.wait_for(ready="true")
+        await node.stop()
+        warnings.append(re.findall(r"WARN.* advertises (\S+),.* with (.*)", node.output.getvalue()))
+    warning = (address, f"--bind 127.0.0.11 --port {port}")
+    assert warnings == [[warning], [], [warning]]

@@ -9,8 +9,11 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 import vaylix_protocol as vtp
+from support.local_cluster import LocalCluster
 from vaylix_server.errors import SettingsError, StartupError
 from vaylix_server.settings import Settings
+from vaylix_server.status import info
+from vaylix_server.system.system_time import wall_ms
 from vaylix_server.testing import serve_in_memory
 from vaylix_storage import DiskSpace
 from vaylix_storage.errors import LogPoisonedError
@@ -183,3 +186,67 @@ async def test_a_port_in_use_is_refused(tmp_path):
         with pytest.raises(StartupError, match="--http-bind"):
             async with serve_in_memory(tmp_path / "second", taken):
                 pass
+
+
+async def scrape(node):
+    """Return the values of `/metrics` by name and labels, without the prefix `vaylix_`."""
+    _, body = await fetch(node, "/metrics")
+    lines = (line.rsplit(" ", 1) for line in body.splitlines() if line.startswith("vaylix_"))
+    return {name.removeprefix("vaylix_"): float(value) for name, value in lines}
+
+
+async def test_keys_and_error_replies_are_counted(tmp_path):
+    async with serve_in_memory(tmp_path, HTTP) as server:
+        client = await server.login()
+        before = await scrape(server)
+        await client.ask_all([vtp.Set(b"a", b"text"), vtp.Set(b"b", b"text")])
+        replies = await client.ask_all([vtp.Incr(b"a"), vtp.Incr(b"b"), vtp.Exec(), vtp.Get(b"c")])
+        server.server.services.metrics.count_error("a code of a plugin")
+        after = await scrape(server)
+    assert (before["storage_keys"], after["storage_keys"]) == (0, 2)
+    assert before.keys() >= {name for name in after if "error" in name}
+    assert {name: count for name, count in after.items() if "error" in name and count} == {
+        f'server_error_replies_total{{code="{replies[0].code}"}}': 2,
+        f'server_error_replies_total{{code="{replies[2].code}"}}': 1,
+        'server_error_replies_total{code="other"}': 1,
+    }
+    assert not any(name.startswith("replication_") for name in after)
+
+
+async def test_the_ages_of_snapshot_and_backup_outlast_a_restart(tmp_path, monkeypatch):
+    ages = {"persistence_snapshot_age_seconds", "persistence_backup_age_seconds"}
+    async with serve_in_memory(tmp_path, HTTP) as server:
+        assert not ages & (await scrape(server)).keys()
+        client = await server.login()
+        await client.ask_all([vtp.Set(b"k", b"v"), vtp.Save(), vtp.BackupTo("nightly/a.json")])
+        in_an_hour = wall_ms() + 3_600_000
+        monkeypatch.setattr(info, "wall_ms", lambda: in_an_hour)
+        before = await scrape(server)
+    assert all(3600 <= before[name] < 4000 for name in ages)
+    async with serve_in_memory(tmp_path, HTTP) as server:
+        after = await scrape(server)
+    assert all(after[name] == before[name] for name in ages)
+    # A dump that is cut short is no backup.
+    (server.server.settings.backup_directory / "nightly/a.json").write_text("{")
+    async with serve_in_memory(tmp_path, HTTP) as server:
+        assert "persistence_backup_age_seconds" not in await scrape(server)
+
+
+async def test_nodes_show_who_leads_and_count_a_lost_quorum_as_a_problem(tmp_path):
+    async def shown(node):
+        found = await scrape(node)
+        own = (f'replication_{name}{{node="{node.name}"}}' for name in ("is_leader", "has_leader"))
+        return [found[name] for name in (*own, "server_problem_active")]
+
+    async with LocalCluster(tmp_path, http_bind="127.0.0.1:0") as cluster:
+        leader, *followers = await cluster.roles()
+        for follower in followers:
+            await follower.wait_for(ready="true")
+            assert await shown(follower) == [0, 1, 0]
+        assert await shown(leader) == [1, 1, 0]
+        term = (await scrape(leader))[f'replication_term{{node="{leader.name}"}}']
+        assert term == int((await leader.health())["current_term"]) > 0
+        for follower in followers:
+            await follower.stop()
+        await leader.wait_for(ready="false")
+        assert await shown(leader) == [0, 0, 1]

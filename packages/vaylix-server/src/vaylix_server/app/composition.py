@@ -311,6 +311,7 @@ class Foundation:
                 certificates=self.certificates,
                 clock=clock,
                 snapshotter=snapshotter,
+                backups=backups,
                 start=start,
                 usage=Usage(self.metrics, limit_bytes, loop.time),
                 maintenance_scope=lambda: maintenance.scope,

@@ -190,6 +190,7 @@ class Server:
                 opened.push_async_callback(services.engine.close)
                 await services.engine.start()
             if self._settings.http_bind is not None:
+                await services.backups.find_last(self._settings.backup_directory)
                 self.http = HttpListener(services.diagnostics, self._problems, self._log)
                 await self.http.start(self._settings.http_bind)
                 self._log.info("server.startup", f"metrics at http://{self.http.address}/metrics")

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from vaylix_server.app.build_info import ALL_IS_COMPILED
 from vaylix_server.commands.handlers.engine import REFUSED_NAMES
+from vaylix_server.settings.addresses import host_of, may_reach
 from vaylix_server.status.info import SERVER_VERSION
 from vaylix_server.status.native import IS_NATIVE, explain_slowness
 from vaylix_server.system.clock import JUMP_MS_MAX
@@ -44,6 +45,8 @@ def announce(
     _warn_of_risks(
         composition, ", ".join([listeners.address, *(each.address for _, each in further)])
     )
+    if composition.cluster is not None and settings.transport == "tcp":
+        _warn_of_advertised_address(services, listeners.address)
     for name, listener in further:
         log.info("server.startup", f"serving {name} at {listener.address}")
     if not IS_NATIVE:
@@ -76,6 +79,24 @@ def _warn_of_maintenance(services: Services) -> None:
             services.log.warning(
                 "server.startup", f"{name} is on ({why}): writes are refused until {command}"
             )
+
+
+def _warn_of_advertised_address(services: Services, listening: str) -> None:
+    """Warn if the other nodes dial an address that is not this one's. NAT may make that right."""
+    settings = services.settings
+    # The flags of a node that has moved are ahead of the log.
+    is_named = settings.replication_advertise_addr or settings.cluster_peers
+    address = settings.own_address if is_named else services.diagnostics.report().address
+    if address is None or any(may_reach(address, bound) for bound in listening.split(", ")):
+        return
+    host, port = host_of(address), address.rpartition(":")[2]
+    # A name in --bind is bound at whatever it stands for.
+    if host not in settings.bind_hosts or port != str(settings.port):
+        services.log.warning(
+            "server.cluster",
+            f"this node advertises {address}, but listens on {listening}; unless that address is "
+            f"forwarded here, no other node can connect: start with --bind {host} --port {port}",
+        )
 
 
 def _warn_of_plugins(log: EventLog, settings: Settings, plugins: Plugins) -> None:

@@ -77,16 +77,28 @@ class ClusterReport:
     @property
     def outdated_reason(self) -> str | None:
         """Why this node may lack writes of its cluster, None if it follows a leader or is one."""
-        node, status = self._node, self._status
         reason = self.unavailable_reason
-        if reason is not None or node is None or status is None or self.role != "follower":
+        if reason is not None or self.role != "follower":
             return reason
         if not self._is_serving:
             return self._problem
-        # A read replica stays ready for longer than that.
+        return None if self.has_leader else "awaiting_leader"
+
+    @property
+    def has_leader(self) -> bool:
+        """Whether this node leads, or has heard from a leader within an election timeout."""
+        node, status = self._node, self._status
+        if node is None or status is None or self._leader is None:
+            return False
+        # A read replica keeps the name of its leader, and stays ready, for longer than that.
         silent_ms = status.contact_ticks * node.driver.tick_ms
-        is_silent = silent_ms > self._settings.replication_election_timeout_max_ms
-        return "awaiting_leader" if is_silent else None
+        timeout_ms = self._settings.replication_election_timeout_max_ms
+        return self.role == "leader" or silent_ms <= timeout_ms
+
+    @property
+    def term(self) -> int:
+        """The Raft term; 0 before the bootstrap, and on a standalone server."""
+        return 0 if self._status is None else self._status.term
 
     def _unavailable_reason(self, node: ClusterNode) -> str | None:
         """Return the first reason that follows from the state; events report to `Problems`."""
@@ -145,7 +157,7 @@ class ClusterReport:
             ("node_id", self.node_id),
             ("group_id", self._cluster_name),
             ("role", self.role),
-            ("current_term", 0 if self._status is None else self._status.term),
+            ("current_term", self.term),
             *self._leader_pairs(),
             ("commit_index", self._commit),
             ("last_applied_index", self._applied),
@@ -167,11 +179,11 @@ class ClusterReport:
             ("node_id", self.node_id),
             ("group_id", self._cluster_name),
             ("role", self.role),
-            ("advertise_addr", self._address),
+            ("advertise_addr", self.address),
             *self._leader_pairs(),
             ("upstream", self._upstream),
             ("write_ack_mode", self._mode),
-            ("current_term", 0 if status is None else status.term),
+            ("current_term", self.term),
             ("voted_for", None if status is None else status.vote),
             ("quorum_size", self._quorum),
             ("paused", self._is_paused),
@@ -242,7 +254,8 @@ class ClusterReport:
         return self._settings.replication_upstream or leader
 
     @property
-    def _address(self) -> str | None:
+    def address(self) -> str | None:
+        """Where the other nodes look for this one: by the log, or else by the flags."""
         own = (address for name, address, _ in self._members() if name == self.node_id)
         return next(own, self._settings.own_address)
 

@@ -98,7 +98,8 @@ class Dispatcher:
             self._log_request(NIL_REQUEST.bytes, name)
         metrics.requests += 1
         metrics.plugin_requests += 1
-        metrics.error_replies += refusal is not None
+        if refusal is not None:
+            metrics.count_error(refusal.code)
         if self._bucket is not None:
             self._bucket.take(self._services.loop.time())
         if self.audit is not None:

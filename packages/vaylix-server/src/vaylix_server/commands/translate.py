@@ -165,7 +165,7 @@ def counted_reply(
     One of more than `bytes_max` becomes SRV-013.
     """
     if isinstance(result, vtp.ErrorReply):
-        metrics.error_replies += 1
+        metrics.count_error(result.code)
         return result
     if isinstance(result, ExecResult):
         metrics.transactions_committed += 1
@@ -183,7 +183,9 @@ def counted_reply(
             reply_bytes_max=bytes_max,
         )
     if isinstance(result, CommandFailure):
-        metrics.error_replies += 1
+        failure = _failure(result)
+        metrics.count_error(failure.code)
+        return failure
     return reply_of(command, result)
 
 

@@ -115,14 +115,14 @@ class ReplyQueue:
     def encode(self, request_id: bytes, reply: Reply) -> bytes:
         """Return the bytes of a reply; LocalProtocolError when not even SRV-013 fits."""
         if isinstance(reply, ErrorReply):
-            self._metrics.error_replies += 1
+            self._metrics.count_error(reply.code)
         try:
             return self._codec.send_reply(request_id, reply)
         except LocalProtocolError as error:
             if isinstance(reply, ErrorReply):
                 raise
-            self._metrics.error_replies += 1
             quota = ErrorCode.QUOTA_EXCEEDED
+            self._metrics.count_error(quota.code)
             too_large = ErrorReply(quota.code, quota.title, f"no reply: {error.message}")
             return self._codec.send_reply(request_id, too_large)
 

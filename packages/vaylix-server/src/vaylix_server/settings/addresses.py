@@ -6,7 +6,15 @@ import re
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Final
 
-__all__ = ["host_of", "is_local", "is_loopback", "is_wildcard", "parse_ip", "split_address"]
+__all__ = [
+    "host_of",
+    "is_local",
+    "is_loopback",
+    "is_wildcard",
+    "may_reach",
+    "parse_ip",
+    "split_address",
+]
 
 _PORT: Final = re.compile(r"0*[1-9][0-9]{0,4}")
 _PORT_MAX: Final = 65_535
@@ -56,6 +64,21 @@ def is_local(address: str) -> bool:
     """Return whether an address leads every machine that dials it to itself."""
     host = host_of(address)
     return is_loopback(host) or is_wildcard(host)
+
+
+def may_reach(address: str, bound: str) -> bool:
+    """Return whether connections to `address` can arrive at a listener, unless they are forwarded.
+
+    `bound` has the listener's IP address. A host name may stand for any address but a loopback one.
+    """
+    host, own = host_of(address), parse_ip(host_of(bound))
+    ip = parse_ip(host)
+    if own is None or address.rpartition(":")[2].lstrip("0") != bound.rpartition(":")[2]:
+        return False
+    if own.is_unspecified:
+        # `::` includes IPv4.
+        return ip is None or ip.version <= own.version
+    return is_loopback(host) == own.is_loopback if ip is None else ip == own
 
 
 def _is_host_name(host: str) -> bool:

@@ -18,7 +18,7 @@ import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply, Reply, error_reply
 from vaylix_server.system.clock import REPORTED_OFFSET_MS
 from vaylix_server.write.run import FutureOwner, Run
-from vaylix_storage import CommandFailure
+from vaylix_storage import CommandFailure, RealVfs
 from vaylix_storage.internal import revision_advance, with_revision
 from vaylix_storage.logical_backup import (
     BackupHeader,
@@ -27,6 +27,7 @@ from vaylix_storage.logical_backup import (
     SortedWalk,
     backup_pieces,
     check_document,
+    list_backups,
     parse_document,
     restore_batches,
     verify_document,
@@ -35,6 +36,7 @@ from vaylix_storage.operations import OPERATIONS
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Generator
+    from pathlib import Path
 
     from vaylix_server.access import Principal
     from vaylix_server.limits.memory import MemoryLimit
@@ -87,6 +89,18 @@ class Backups:
         self.stale_reason: Callable[[], str | None] = lambda: None
         # Another restore would replace one that is being built.
         self._restore_lock = asyncio.Lock()
+        # When the newest dump in the backup directory was made, as far as that is known.
+        self.last_at_ms: int | None = None
+
+    async def find_last(self, directory: Path) -> None:
+        """Set `last_at_ms` from the complete dumps that earlier runs of the server have left."""
+        try:
+            stored = await self._in_thread(partial(list_backups, directory, RealVfs()))
+        except OSError as error:
+            self._log.warning("server.backup", f"the age of the last backup is unknown: {error}")
+            return
+        times = (each.sidecar.created_at_ms for each in stored if each.sidecar and each.fits)
+        self.last_at_ms = max(times, default=None)
 
     async def _refuse_backup(self) -> ErrorReply | None:
         """Wait for earlier writes; refuse unless the state is as new as reads here have to be."""
@@ -145,6 +159,7 @@ class Backups:
                         await asyncio.sleep(0)
                 sidecar = writer.sidecar()
                 await self._in_thread(lambda: file.commit(sidecar))
+                self.last_at_ms = sidecar.created_at_ms
             except BaseException:
                 await self._in_thread(file.abandon)
                 raise

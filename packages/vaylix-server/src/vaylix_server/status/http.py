@@ -25,7 +25,7 @@ from vaylix_server.telemetry.event_log import trace_of
 from vaylix_server.telemetry.metrics import MetricKind
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
+    from collections.abc import Callable, Iterable, Iterator, Mapping
 
     from vaylix_server.status.info import Diagnostics
     from vaylix_server.telemetry.event_log import EventLog
@@ -181,28 +181,72 @@ class _Collector:
         self._diagnostics = diagnostics
 
     def collect(self) -> Iterator[Metric]:
-        yield GaugeMetricFamily(
-            "vaylix_server_ready",
-            "1 while the server can serve clients, as reported by /readyz.",
-            value=self._diagnostics.is_ready,
+        diagnostics = self._diagnostics
+        for name, text, value in (
+            (
+                "vaylix_server_ready",
+                "1 while the server can serve clients, as reported by /readyz.",
+                diagnostics.is_ready,
+            ),
+            ("vaylix_storage_keys", "Keys that have not expired.", diagnostics.key_count()),
+            (
+                "vaylix_persistence_snapshot_age_seconds",
+                "Time since the newest snapshot was taken.",
+                diagnostics.snapshot_age_seconds(),
+            ),
+            (
+                "vaylix_persistence_backup_age_seconds",
+                "Time since the newest dump in the backup directory was taken.",
+                diagnostics.backup_age_seconds(),
+            ),
+        ):
+            if value is not None:
+                yield GaugeMetricFamily(name, text, value=value)
+        yield from self._cluster()
+        metrics = diagnostics.measured()
+        errors = CounterMetricFamily(
+            "vaylix_server_error_replies", "Requests answered with an error.", labels=["code"]
         )
-        lags = GaugeMetricFamily(
+        for code, count in metrics.errors_by_code.items():
+            errors.add_metric([code], count)
+        yield errors
+        yield from self._measurements(metrics)
+
+    def _cluster(self) -> Iterator[Metric]:
+        report = self._diagnostics.report()
+        if report.role == "standalone":
+            return
+        node = report.node_id
+        yield _gauges(
+            "vaylix_replication_is_leader",
+            "1 while this node leads.",
+            "node",
+            {node: report.role == "leader"},
+        )
+        yield _gauges(
+            "vaylix_replication_has_leader",
+            "1 while this node leads, or hears from a leader.",
+            "node",
+            {node: report.has_leader},
+        )
+        yield _gauges(
+            "vaylix_replication_term",
+            "The Raft term, which each election raises.",
+            "node",
+            {node: report.term},
+        )
+        yield _gauges(
             "vaylix_replication_lag_entries",
             "Log entries that a follower has not confirmed yet, as reported by the leader.",
-            labels=["follower"],
+            "follower",
+            report.lags(),
         )
-        for follower, lag in self._diagnostics.follower_lags().items():
-            lags.add_metric([follower], lag)
-        yield lags
-        missing = GaugeMetricFamily(
+        yield _gauges(
             "vaylix_replication_voter_missing",
             "1 while a voter does not answer or does not keep up, as reported by the leader.",
-            labels=["follower"],
+            "follower",
+            self._diagnostics.missing_voters(),
         )
-        for follower, is_missing in self._diagnostics.missing_voters().items():
-            missing.add_metric([follower], is_missing)
-        yield missing
-        yield from self._measurements(self._diagnostics.measured())
 
     def _measurements(self, metrics: Metrics) -> Iterator[Metric]:
         for spec, value in metrics.values(every=True):
@@ -241,6 +285,13 @@ class _Collector:
         ):
             buckets = list(_buckets(histogram))
             yield HistogramMetricFamily(name, text, buckets=buckets, sum_value=histogram.total)
+
+
+def _gauges(name: str, text: str, label: str, values: Mapping[str, int]) -> Metric:
+    family = GaugeMetricFamily(name, text, labels=[label])
+    for key, value in values.items():
+        family.add_metric([key], value)
+    return family
 
 
 def _buckets(histogram: Histogram) -> Iterable[tuple[str, int]]:

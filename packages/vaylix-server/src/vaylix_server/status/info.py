@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING
 from vaylix_protocol import FRAME_BYTES_MAX, ConnectionSettings, Entries, Opcode, Value
 from vaylix_server.cluster.report import ClusterReport
 from vaylix_server.status.native import IS_NATIVE
+from vaylix_server.system.system_time import wall_ms
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -18,6 +19,7 @@ if TYPE_CHECKING:
     from vaylix_server.access.authenticator import Authenticator
     from vaylix_server.cluster.node import ClusterNode
     from vaylix_server.settings import Settings
+    from vaylix_server.snapshots.backups import Backups
     from vaylix_server.snapshots.snapshotter import Snapshotter
     from vaylix_server.status.usage import Usage
     from vaylix_server.system.certificates import Certificates
@@ -58,6 +60,7 @@ class Diagnostics:
         certificates: Certificates,
         clock: Clock,
         snapshotter: Snapshotter,
+        backups: Backups,
         start: StartFacts,
         usage: Usage,
         maintenance_scope: Callable[[], str],
@@ -76,6 +79,7 @@ class Diagnostics:
         self._certificates = certificates
         self._clock = clock
         self._snapshotter = snapshotter
+        self._backups = backups
         self._recovery_ms = start.recovery_ms
         self._maintenance_scope = maintenance_scope
         self._is_durable = start.is_durable
@@ -86,7 +90,7 @@ class Diagnostics:
 
         `extensions` are the commands beyond version 0.9; clients read them here instead of trying.
         """
-        report = self._report()
+        report = self.report()
         pairs: list[tuple[str, object]] = [
             ("status", report.health),
             ("ready", self.is_ready),
@@ -107,7 +111,7 @@ class Diagnostics:
     @property
     def is_ready(self) -> bool:
         """Whether clients can use the server."""
-        return self._problems.is_serving and self._report().unavailable_reason is None
+        return self._problems.is_serving and self.report().unavailable_reason is None
 
     def is_available(self, now_seconds: float) -> bool:
         """Return whether the node is ready, or has lost that to its cluster only a moment ago."""
@@ -125,29 +129,40 @@ class Diagnostics:
 
     def copy_count(self) -> int:
         """Return how many nodes hold a write, at least, when it is acknowledged."""
-        return self._report().copy_count
+        return self.report().copy_count
 
     def cluster_reason(self) -> str | None:
         """Return why this node is not up to date with its cluster, None if it is."""
-        return self._report().outdated_reason
+        return self.report().outdated_reason
 
     def missing_voters(self) -> dict[str, bool]:
         """Return whether this leader misses each of the other voters."""
         return {} if self._cluster is None else self._cluster.voters.missing
 
-    def follower_lags(self) -> dict[str, int]:
-        """Return how many entries of this leader each follower has not confirmed."""
-        return self._report().lags()
+    def key_count(self) -> int | None:
+        """Return the number of live keys; None with a data engine, where counting takes long."""
+        if self._settings.data_engine is not None:
+            return None
+        return self._storage.keyspace.key_count(self._clock.now())
+
+    def snapshot_age_seconds(self) -> float | None:
+        """Return the age of the newest snapshot, None without one."""
+        return _age_seconds(self._snapshotter.last_at_ms)
+
+    def backup_age_seconds(self) -> float | None:
+        """Return the age of the newest dump that BACKUP TO has written, None without one."""
+        return _age_seconds(self._backups.last_at_ms)
 
     def cluster(self) -> Entries:
         """Return SHOW CLUSTER."""
-        return _entries(self._report().cluster())
+        return _entries(self.report().cluster())
 
     def replication(self) -> Entries:
         """Return SHOW REPLICATION."""
-        return _entries(self._report().replication())
+        return _entries(self.report().replication())
 
-    def _report(self) -> ClusterReport:
+    def report(self) -> ClusterReport:
+        """Return the cluster as this node sees it now."""
         return ClusterReport(
             self._cluster,
             settings=self._settings,
@@ -206,15 +221,17 @@ class Diagnostics:
         self._clock.now()
         clock = self._clock
         self._metrics.clock_offset_ms = abs(clock.offset_ms) if clock.is_far_off else 0
+        is_cut_off = self.report().unavailable_reason is not None
+        self._metrics.problems_active = self._problems.count + int(is_cut_off)
         return self._metrics
 
     @property
     def _status(self) -> str:
-        return self._report().health
+        return self.report().health
 
     @property
     def _reason(self) -> str:
-        return self._report().reason or self.clock_problem or "none"
+        return self.report().reason or self.clock_problem or "none"
 
     def _server_info(self) -> dict[str, object]:
         return {
@@ -245,12 +262,10 @@ class Diagnostics:
 
     def _storage_info(self) -> dict[str, object]:
         log, engine = self._storage.log, self._settings.data_engine
-        keyspace = self._storage.keyspace
         return {
             **({} if engine is None else {"storage.data_engine": engine}),
             "storage.engine_version": _STATE_SCHEMA_VERSION,
-            # To count the keys of a data engine takes it a while.
-            "storage.key_count": keyspace.key_count(self._clock.now()) if engine is None else None,
+            "storage.key_count": self.key_count(),
             "storage.last_applied_sequence": self._write_path.commit_index,
             "persistence.wal_size_bytes": log.size_bytes,
             "persistence.wal_segment_count": log.segment_count,
@@ -325,7 +340,11 @@ class Diagnostics:
         }
 
     def _replication_info(self) -> dict[str, object]:
-        return self._report().info() | {"replication.reason": self._reason}
+        return self.report().info() | {"replication.reason": self._reason}
+
+
+def _age_seconds(at_ms: int | None) -> float | None:
+    return None if at_ms is None else max(0, wall_ms() - at_ms) / 1000
 
 
 def _entries(pairs: Iterable[tuple[str, object]]) -> Entries:

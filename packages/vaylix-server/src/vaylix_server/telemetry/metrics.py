@@ -5,6 +5,8 @@ from __future__ import annotations
 import enum
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from vaylix_protocol import ErrorCode
+
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
@@ -31,6 +33,7 @@ class MetricSpec(NamedTuple):
 
 
 _COUNTER, _GAUGE = MetricKind.COUNTER, MetricKind.GAUGE
+_OTHER_CODE: Final = "other"
 
 # METRICS lists them in this order, as 0.9 did.
 METRICS: Final = (
@@ -247,7 +250,7 @@ _OPTIONAL: Final = (
         "vaylix.server.problem.active",
         _GAUGE,
         "{problem}",
-        "Problems that degrade HEALTH now.",
+        "Problems that degrade HEALTH now, a lost quorum included.",
     ),
     MetricSpec(
         "atomic_conflicts",
@@ -331,7 +334,7 @@ class Metrics:
         *(spec.attribute for spec in (*METRICS, *_OPTIONAL, _CERTIFICATE_DAYS)),
         "disk_free_bytes",
         "disk_total_bytes",
-        "error_replies",
+        "errors_by_code",
         "histograms",
         "plugin_requests",
     )
@@ -378,14 +381,24 @@ class Metrics:
         self.forwards_unknown = 0
         self.forward_queue = 0
         self.forwards_received = 0
-        # These three are fields of INFO.
+        # These two are fields of INFO.
         self.disk_free_bytes = 0
         self.disk_total_bytes = 0
-        self.error_replies = 0
+        # Every code is present from the start, or Prometheus would miss its first increase.
+        self.errors_by_code = {each.code: 0 for each in ErrorCode} | {_OTHER_CODE: 0}
         # None while nothing shows them.
         self.histograms: Histograms | None = None
         # None without TLS.
         self.certificate_days_left: int | None = None
+
+    def count_error(self, code: str) -> None:
+        """Count an error reply. The codes that plugins invent share one counter."""
+        self.errors_by_code[code if code in self.errors_by_code else _OTHER_CODE] += 1
+
+    @property
+    def error_replies(self) -> int:
+        """How many requests were answered with an error."""
+        return sum(self.errors_by_code.values())
 
     def values(self, *, every: bool = False) -> Iterable[tuple[MetricSpec, int]]:
         """Return the metrics with their present values, in the order of METRICS.

@@ -60,13 +60,16 @@ class Problems:
         reason = name if name_only else f"{name}: {text}"
         self._by_name[name] = _Problem(reason, stops_service, needs_restart)
         self._metrics.problems_reported += 1
-        self._metrics.problems_active = len(self._by_name)
 
     def resolve(self, name: str) -> None:
         """End a problem, if there is one of this name."""
         if self._by_name.pop(name, None) is not None:
             self._log.info("server.health", f"{name}: resolved")
-            self._metrics.problems_active = len(self._by_name)
+
+    @property
+    def count(self) -> int:
+        """How many problems there are."""
+        return len(self._by_name)
 
     @property
     def is_serving(self) -> bool:

@@ -1,0 +1,54 @@
+# For `promtool test rules`; test_monitoring.py runs it.
+rule_files: [../../deploy/monitoring/alerts.yaml]
+tests:
+  - name: a lost quorum is one alert, and an election is none
+    interval: 1m
+    input_series:
+      - { series: 'vaylix_replication_has_leader{instance="x", node="a"}', values: 1 0 1 0 0 }
+      - { series: 'vaylix_server_ready{instance="x"}', values: 1 0 1 0 0 }
+      - { series: 'vaylix_server_problem_active{instance="x"}', values: 0 1 0 1 1 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertstate="firing"}', eval_time: 2m, exp_samples: [] }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+        exp_samples: [{ labels: '{alertname="VaylixNoLeader"}', value: 1 }]
+
+  - name: a standalone server, which has no leader, alerts when it is degraded or not ready
+    interval: 1m
+    input_series:
+      - { series: 'vaylix_server_ready{instance="x"}', values: 1 1 0 0 }
+      - { series: 'vaylix_server_problem_active{instance="x"}', values: 1 1 1 1 }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples: [{ labels: '{alertname="VaylixDegraded"}', value: 1 }]
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 3m
+        exp_samples: [{ labels: '{alertname="VaylixNotReady"}', value: 1 }]
+
+  - name: the newest backup of any node counts
+    interval: 1m
+    input_series:
+      - { series: 'vaylix_persistence_backup_age_seconds{job="vaylix", instance="x"}', values: 900000+60x30 }
+      - { series: 'vaylix_persistence_backup_age_seconds{job="vaylix", instance="y"}', values: 93000+60x30 }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertstate="firing"}', eval_time: 9m, exp_samples: [] }
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 30m
+        exp_samples: [{ labels: '{alertname="VaylixBackupOld"}', value: 1 }]
+
+  - name: a term that keeps rising and a tenth of failed requests alert
+    interval: 1m
+    input_series:
+      - { series: 'vaylix_replication_term{instance="x", node="a"}', values: 1+1x20 }
+      - { series: 'vaylix_replication_term{instance="y", node="b"}', values: 1x10 3x10 }
+      - { series: 'vaylix_server_request_count_total{instance="x"}', values: 0+6000x20 }
+      - { series: 'vaylix_server_error_replies_total{instance="x", code="SRV-013"}', values: 0+600x20 }
+      - { series: 'vaylix_server_request_count_total{instance="y"}', values: 0+60000x20 }
+      - { series: 'vaylix_server_error_replies_total{instance="y", code="SRV-013"}', values: 0+600x20 }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 20m
+        exp_samples:
+          - { labels: '{alertname="VaylixErrorReplies", instance="x"}', value: 1 }
+          - { labels: '{alertname="VaylixFrequentElections", instance="x"}', value: 1 }
