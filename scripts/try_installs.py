@@ -2,9 +2,10 @@
 
     python scripts/try_installs.py [DIST]
 
-Without DIST it tries `pip install git+URL` only. DIST holds a wheel and an sdist of each package,
-for all other ways. All environments are temporary, lie outside the checkout, and have this
-Python or the newest that is found.
+Without DIST it tries `pip install git+URL` and the command in the README of the client. DIST holds
+a wheel and an sdist of each package, for all other ways. No package of this repository is asked
+for by its name, which an index could answer. All environments are temporary, lie outside the
+checkout, and have this Python or the newest that is found.
 """
 
 from __future__ import annotations
@@ -19,8 +20,10 @@ import zipfile
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-ROOT = Path(__file__).resolve().parent.parent
-PACKAGES = sorted(path.parent.name for path in ROOT.glob("packages/*/pyproject.toml"))
+from workspace import PACKAGES, ROOT, dependencies, install_command
+
+# Behind a name, an older pip takes no URL without a host.
+URL = ROOT.as_uri().replace("file://", "git+file://localhost")
 COMMANDS = ["vaylix", "vaylix-bench", "vaylix-client", "vaylix-tui"]
 # The last pip of Debian 12 and the first that a new environment of Python 3.11 had.
 OLD_PIP = "pip==22.3.1"
@@ -60,6 +63,21 @@ def pythons() -> list[str]:
         if finished.returncode == 0:
             found.append(finished.stdout.strip())
     return found
+
+
+def wheels(dist: Path, project: Path) -> list[Path]:
+    """Return the wheels of the packages that a project of this repository is or needs."""
+    names = sorted(dependencies(project) | ({project.name} & set(PACKAGES)))
+    return [path for name in names for path in dist.glob(f"{name.replace('-', '_')}-*.whl")]
+
+
+def install_as_documented(home: Path, package: str) -> None:
+    """Run the command of a README in a new environment; fail if a package came from an index."""
+    run(sys.executable, "-m", "venv", home)
+    arguments = [word.replace("git+URL", URL) for word in install_command(package)]
+    run(home / "bin" / "pip", "install", *arguments)
+    for installed in home.glob("lib/*/site-packages/vaylix*.dist-info"):
+        assert (installed / "direct_url.json").exists(), f"{installed.name} is from an index"
 
 
 def do_main_job(home: Path, readme: Path, server: Path | None = None) -> None:
@@ -111,12 +129,12 @@ def check_archives(dist: Path) -> None:
 
 
 def try_packages(work: Path, dist: Path) -> None:
-    """Install each wheel alone with pip, which brings what it depends on."""
+    """Install each wheel with pip, and only what it depends on."""
     # The server comes first: the example of the client talks to it.
     for package in sorted(PACKAGES, key=lambda name: name != "vaylix-server"):
         home = work / package
         run(sys.executable, "-m", "venv", home)
-        run(home / "bin" / "pip", "install", f"--find-links={dist}", package)
+        run(home / "bin" / "pip", "install", *wheels(dist, ROOT / "packages" / package))
         readme = ROOT / "packages" / package / "README.md"
         if package == "vaylix-postgres":
             # A plugin, whose main job needs a database.
@@ -144,8 +162,8 @@ def try_oldest(work: Path, dist: Path) -> None:
         home, folder = work / f"oldest-{package}", ROOT / "packages" / package
         run("uv", "venv", f"--python={sys.executable}", home)
         run(
-            *("uv", "pip", "install", f"--python={home}", f"--find-links={dist}", "--no-sources"),
-            *("--resolution=lowest-direct", f"--requirements={folder / 'pyproject.toml'}", package),
+            *("uv", "pip", "install", f"--python={home}", "--no-sources", *wheels(dist, folder)),
+            *("--resolution=lowest-direct", f"--requirements={folder / 'pyproject.toml'}"),
         )
         run(home / "bin" / "python", "-c", f"import {package.replace('-', '_')}")
         if package == "vaylix-resp":
@@ -160,18 +178,35 @@ def try_oldest(work: Path, dist: Path) -> None:
 def try_git(work: Path) -> None:
     """Install the repository with pip, as most users do."""
     home = work / "git"
-    run(sys.executable, "-m", "venv", home)
-    run(home / "bin" / "pip", "install", f"git+{ROOT.as_uri()}")
+    install_as_documented(home, "vaylix-server")
     check_whole(home)
     do_main_job(home, ROOT / "README.md")
     print("pip install git+URL works", flush=True)
 
 
+def try_libraries(work: Path, packages: list[str], server: Path) -> None:
+    """Install each library alone as its README says, and run the example there."""
+    for package in packages:
+        install_as_documented(work / f"readme-{package}", package)
+        do_main_job(work / f"readme-{package}", ROOT / "packages" / package / "README.md", server)
+        print(f"the command in the README of {package} works", flush=True)
+
+
+def try_readmes(work: Path) -> None:
+    """Run the commands of all READMEs but that of the server, which `try_git` runs."""
+    home = work / "option"
+    install_as_documented(home, "vaylix-postgres")
+    listed = run(home / "bin" / "vaylix", "plugins", "list")
+    assert "--data-engine: postgres" in listed, listed
+    print("vaylix[postgres] brings the data engine", flush=True)
+    libraries = [name for name in PACKAGES if "#subdirectory" in install_command(name)[0]]
+    try_libraries(work, libraries, home / "bin" / "vaylix")
+
+
 def try_everything(work: Path, dist: Path) -> None:
     """Install everything at once: from sdists, and from the repository."""
     url = f"git+{ROOT.as_uri()}"
-    no_binary = f"--no-binary={','.join(PACKAGES)}"
-    from_sdists = [f"--find-links={dist}", no_binary, "--no-cache-dir", *PACKAGES]
+    from_sdists = ["--no-cache-dir", *map(str, sorted(dist.glob("*.tar.gz")))]
     newest = pythons()[-1]
     # Each further version of Python means minutes of compiling. An old pip knows no new one.
     ways = {
@@ -202,23 +237,11 @@ def try_plugins(work: Path, dist: Path) -> None:
     """Install the example plugins beside a server, and serve with them."""
     home, example = work / "plugins", ROOT / "examples" / "plugins" / "vaylix-example"
     run(sys.executable, "-m", "venv", home)
-    run(home / "bin" / "pip", "install", f"--find-links={dist}", example)
+    run(home / "bin" / "pip", "install", *wheels(dist, example), example)
     listed = run(home / "bin" / "vaylix", "plugins", "list")
     assert "unix (vaylix-example): in use" in listed, listed
     do_main_job(home, example / "README.md")
     print("the example plugins work", flush=True)
-
-
-def try_option(work: Path) -> None:
-    """Install the repository with the data engine, which it leaves out otherwise."""
-    home = work / "option"
-    run(sys.executable, "-m", "venv", home)
-    # Behind a name, an older pip takes no URL without a host.
-    url = ROOT.as_uri().replace("file://", "git+file://localhost")
-    run(home / "bin" / "pip", "install", f"vaylix[postgres] @ {url}")
-    listed = run(home / "bin" / "vaylix", "plugins", "list")
-    assert "--data-engine: postgres" in listed, listed
-    print("vaylix[postgres] brings the data engine", flush=True)
 
 
 def try_tool(work: Path) -> None:
@@ -234,18 +257,19 @@ def try_tool(work: Path) -> None:
 
 
 def main() -> None:
-    """Try one way, or all others, two at a time."""
+    """Try the usual ways, or all others, two at a time."""
     with tempfile.TemporaryDirectory() as directory, ThreadPoolExecutor(2) as pool:
         work = Path(directory).resolve()
         if len(sys.argv) == 1:
             try_git(work)
+            try_libraries(work, ["vaylix-client"], work / "git" / "bin" / "vaylix")
             return
         dist = Path(sys.argv[1]).resolve()
         check_archives(dist)
         from_dist = (try_everything, try_packages, try_oldest, try_plugins)
         trials = [
             *(pool.submit(way, work, dist) for way in from_dist),
-            *(pool.submit(way, work) for way in (try_option, try_tool)),
+            *(pool.submit(way, work) for way in (try_readmes, try_tool)),
         ]
         for trial in trials:
             trial.result()

@@ -458,13 +458,13 @@ def test_no_error_shows_the_password_of_redis(shell, redis_port, words, code):
     assert "hunter2" not in ended.out + ended.err
 
 
-def test_a_missing_library_is_named_with_the_extra(shell, monkeypatch):
+def test_a_missing_library_is_named_with_the_command_that_installs_it(shell, monkeypatch):
     monkeypatch.delitem(sys.modules, "vaylix_client._transfer.live_redis", raising=False)
     monkeypatch.setitem(sys.modules, "redis", None)
     monkeypatch.setitem(sys.modules, "dotenv.parser", None)
     Path(".env").write_text("A=1")
-    for source in (".env", f"redis://127.0.0.1:{free_ports(1)[0]}"):
-        assert 'pip install "vaylix-client[import]"' in shell("import", source).err
+    assert "pip install python-dotenv" in shell("import", ".env").err
+    assert "pip install redis" in shell("import", f"redis://127.0.0.1:{free_ports(1)[0]}").err
 
 
 def test_an_exported_file_is_private_and_whole_or_not_there(shell, server, tmp_path):

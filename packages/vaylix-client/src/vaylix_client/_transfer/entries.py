@@ -63,7 +63,6 @@ def shown_key(key: bytes) -> str:
 
 
 def missing_extra(what: str, library: str) -> ConfigurationError:
-    """Return the error for a source whose library is not installed."""
-    return configuration_error(
-        f'an import from {what} needs {library}; run: pip install "vaylix-client[import]"'
-    )
+    """Return the error for a source whose library, named as pip knows it, is not installed."""
+    # Not the extra of this package: pip would look for it in an index, where it is not published.
+    return configuration_error(f"an import from {what} needs a library; run: pip install {library}")

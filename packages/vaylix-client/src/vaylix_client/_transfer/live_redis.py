@@ -26,7 +26,7 @@ from vaylix_protocol.redis_keys import DATABASE_COUNT, PREFIXES, stored_key
 try:
     import redis
 except ImportError:
-    raise missing_extra("Redis", "redis-py") from None
+    raise missing_extra("Redis", "redis") from None
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

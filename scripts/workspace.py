@@ -1,0 +1,30 @@
+"""The packages of this repository, and the commands with which their READMEs install them."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import tomllib
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parent.parent
+PACKAGES = sorted(path.parent.name for path in ROOT.glob("packages/*/pyproject.toml"))
+
+
+def dependencies(folder: Path, *extras: str) -> set[str]:
+    """Return the packages of this repository that a project needs, directly or not."""
+    project = tomllib.loads((folder / "pyproject.toml").read_text(encoding="utf-8"))["project"]
+    listed = [project["dependencies"], *(project["optional-dependencies"][name] for name in extras)]
+    direct = {re.split(r"[^\w-]", line)[0] for lines in listed for line in lines} & set(PACKAGES)
+    return direct.union(*(dependencies(ROOT / "packages" / name) for name in direct))
+
+
+def pip_commands(text: str) -> list[list[str]]:
+    """Return the arguments of each `pip install` in a text."""
+    lines = re.findall(r"pip install ([^`\n]*)", text.replace("\\\n", ""))
+    return [shlex.split(re.sub(r"\s#.*", "", line)) for line in lines]
+
+
+def install_command(package: str) -> list[str]:
+    """Return the arguments of the first `pip install` in the README of a package."""
+    return pip_commands((ROOT / "packages" / package / "README.md").read_text(encoding="utf-8"))[0]
