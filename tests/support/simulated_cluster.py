@@ -204,6 +204,8 @@ class Node:
             ack_mode=AckMode(name="majority", acknowledged=lambda progress: progress.commit),
             metrics=Metrics(),
             on_failure=self._on_failure,
+            read_index=self.driver.read_index,
+            read_timeout_seconds=3,
         )
         driver = self.driver
         self.problems = Problems(self.journal, Metrics())

@@ -21,7 +21,6 @@ from vaylix_server.limits.quotas import Limits
 from vaylix_server.settings import Settings
 from vaylix_server.telemetry.metrics import Metrics
 from vaylix_server.write.not_executed import OUT_OF_ORDER
-from vaylix_server.write.read_confirmer import ReadConfirmer
 from vaylix_server.write.run import Run
 from vaylix_storage import commands as log
 from vaylix_storage.operations import is_write
@@ -92,7 +91,6 @@ class Serving:
             driver=driver,
             machine=node.machine,
             write_path=node.path,
-            confirmer=ReadConfirmer(node.path, driver.read_index, timeout_seconds=3),
             admission=LeaderAdmission(
                 Limits.of(settings),
                 access=node.machine.access,

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from types import SimpleNamespace
 
 import pytest
 import uvloop
@@ -13,8 +12,8 @@ from support.local_cluster import LocalCluster, lose_messages, until
 from support.simulated_cluster import simulate
 from vaylix_replication.messages import Append, AppendReply, ReadIndex, ReadIndexReply
 from vaylix_server.testing import WireClient
-from vaylix_server.write import read_confirmer
-from vaylix_server.write.read_confirmer import ReadConfirmer
+from vaylix_server.write import read_barrier
+from vaylix_server.write.read_barrier import ReadBarrier
 from vaylix_server.write.read_gate import ReadGate
 from vaylix_storage import commands as log
 
@@ -57,9 +56,10 @@ async def test_pipelined_reads_keep_their_order_and_share_a_confirmation(
     async with LocalCluster(tmp_path) as cluster:
         leader, follower, _ = await with_revisions(cluster)
         assert await leader.ask(vtp.Set(b"k", b"v")) == vtp.Ok()
-        confirmer, calls = follower.server.services.confirmer, []
-        confirm = confirmer.confirm
-        monkeypatch.setattr(confirmer, "confirm", lambda done: (calls.append(1), confirm(done)))
+        answers = []
+        lose_messages(
+            monkeypatch, follower, lambda m: isinstance(m, ReadIndexReply) and answers.append(m)
+        )
         replies = await follower.client.ask_all(
             [READ, vtp.Get(b"k"), vtp.Set(b"k", b"w"), vtp.Ping(), *[READ] * 20]
         )
@@ -68,7 +68,7 @@ async def test_pipelined_reads_keep_their_order_and_share_a_confirmation(
         assert replies[2].code == "SRV-037"
         assert replies[3] == vtp.Value(b"PONG")
         assert list(map(value_of, replies[4:])) == [b"v"] * 20
-        assert 2 <= len(calls) < 10, "the session may yield to the loop, and then asks again"
+        assert 1 <= len(answers) < 10, "the node also asks by itself, to know that it is ready"
 
 
 @pytest.mark.parametrize("missing", [ReadIndexReply, Append])
@@ -117,13 +117,12 @@ async def test_a_follower_checks_rights_against_the_confirmed_state(tmp_path, mo
         lose_messages(monkeypatch, follower, lambda m: is_behind[0] and isinstance(m, Append))
         assert await leader.ask(vtp.RevokePermission(*grant)) == vtp.Ok()
         assert await follower.ask(vtp.Get(b"k")) == vtp.NotFound()
-        confirmer = follower.server.services.confirmer
-        confirm = confirmer.confirm
-        monkeypatch.setattr(confirmer, "_timeout_seconds", 60)
-        monkeypatch.setattr(
-            confirmer, "confirm", lambda done: (is_behind.insert(0, False), confirm(done))
-        )
-        assert (await follower.ask(READ)).code == vtp.ErrorCode.PERMISSION_DENIED.code
+        services = follower.server.services
+        services.write_path._read_timeout_seconds = 60.0
+        reply = asyncio.ensure_future(follower.ask(READ))
+        await until(lambda: asyncio.sleep(0, services.write_path.barrier._waiters))
+        is_behind[0] = False
+        assert (await reply).code == vtp.ErrorCode.PERMISSION_DENIED.code
 
 
 async def begin(world):
@@ -131,18 +130,14 @@ async def begin(world):
     return sorted(world.nodes.values(), key=lambda node: not node.driver.is_active_leader)
 
 
-def confirmer_of(node) -> ReadConfirmer:
-    return ReadConfirmer(node.path, node.driver.read_index, timeout_seconds=3)
-
-
-def confirm(confirmer) -> asyncio.Future:
+def confirm(node) -> asyncio.Future:
     future = asyncio.get_running_loop().create_future()
-    confirmer.confirm(future.set_result)
+    node.path.read_barrier(future.set_result)
     return future
 
 
 async def is_held(node) -> bool:
-    now_ms = await confirm(confirmer_of(node))
+    now_ms = await confirm(node)
     return node.machine.keyspace.exists(b"lock", now_ms)
 
 
@@ -169,7 +164,7 @@ def test_time_never_goes_back_from_one_confirmed_read_to_the_next_on_any_node(se
         for _ in range(100):
             leader.ask(log.Set(b"k", world.chance.randbytes(8)))
             await asyncio.sleep(world.chance.expovariate(50))
-            now_ms = await confirm(confirmer_of(world.chance.choice(nodes)))
+            now_ms = await confirm(world.chance.choice(nodes))
             assert now_ms >= latest_ms
             latest_ms = now_ms
 
@@ -188,11 +183,11 @@ def test_an_idle_follower_reads_as_of_the_present() -> None:
 
 
 def test_callers_of_one_turn_share_a_request_and_requests_are_bounded(monkeypatch) -> None:
-    monkeypatch.setattr(read_confirmer, "REQUESTS_MAX", 2)
+    monkeypatch.setattr(read_barrier, "REQUESTS_MAX", 2)
 
     async def scenario(world):
         _, follower, _ = await begin(world)
-        confirmer, requests = confirmer_of(follower), set()
+        requests = set()
 
         def drops(_name, message) -> bool:
             if isinstance(message, ReadIndex):
@@ -200,11 +195,11 @@ def test_callers_of_one_turn_share_a_request_and_requests_are_bounded(monkeypatc
             return isinstance(message, ReadIndex) and len(requests) <= lost_count
 
         world.drops, lost_count = drops, 0
-        assert len(set(await asyncio.gather(*(confirm(confirmer) for _ in range(50))))) == 1
+        assert len(set(await asyncio.gather(*(confirm(follower) for _ in range(50))))) == 1
         assert len(requests) == 1
         lost_count, waiting = 100, []
         for _ in range(5):
-            waiting.append(confirm(confirmer))
+            waiting.append(confirm(follower))
             await asyncio.sleep(0.1)
         assert len(requests) == 3
         assert (await waiting[0]).code == "SRV-037"
@@ -216,12 +211,11 @@ def test_callers_of_one_turn_share_a_request_and_requests_are_bounded(monkeypatc
 def test_a_later_confirmation_answers_those_whose_request_was_lost() -> None:
     async def scenario(world):
         _, follower, _ = await begin(world)
-        confirmer = confirmer_of(follower)
         world.drops = lambda _, message: isinstance(message, ReadIndex)
-        first = confirm(confirmer)
+        first = confirm(follower)
         await asyncio.sleep(0.1)
         world.drops = lambda _name, _message: False
-        assert await confirm(confirmer) == await first
+        assert await confirm(follower) == await first
 
     simulate(scenario)
 
@@ -230,15 +224,37 @@ def test_a_leader_that_is_cut_off_confirms_nothing() -> None:
     async def scenario(world):
         leader, *_ = await begin(world)
         world.drops = lambda name, _message: name == leader.name
-        assert (await confirm(confirmer_of(leader))).code == "SRV-037"
+        assert (await confirm(leader)).code == "SRV-037"
 
     simulate(scenario)
 
 
 def test_a_deadline_that_is_less_than_a_millisecond_away_refuses_the_read_on_uvloop() -> None:
     async def scenario():
-        path = SimpleNamespace(read_gate=ReadGate())
-        confirmer = ReadConfirmer(path, lambda _done: True, timeout_seconds=0.0001)
-        return await asyncio.wait_for(confirm(confirmer), 10)
+        answers = asyncio.Queue()
+        ReadBarrier(ReadGate(), lambda _done: True).wait(answers.put_nowait, timeout_seconds=0.0001)
+        return await asyncio.wait_for(answers.get(), 10)
 
     assert uvloop.run(scenario()).code == "SRV-037"
+
+
+def test_each_caller_has_its_own_timeout_and_only_one_that_retries_outlasts_a_failure() -> None:
+    async def scenario(_world):
+        requests, answers = [], asyncio.Queue()
+        barrier = ReadBarrier(ReadGate(), lambda done: requests.append(done) or True)
+        for name, seconds, retry in (("long", 9, True), ("brief", 1, True), ("once", 9, False)):
+            barrier.wait(
+                lambda answer, name=name: answers.put_nowait((name, isinstance(answer, int))),
+                timeout_seconds=seconds,
+                retry=retry,
+            )
+        assert await answers.get() == ("brief", False)
+        requests.pop()(None)
+        assert await answers.get() == ("once", False)
+        barrier.retry_now()
+        await asyncio.sleep(0)
+        requests.pop()(5)
+        assert await answers.get() == ("long", True)
+        assert not requests
+
+    simulate(scenario)

@@ -131,7 +131,7 @@ class BrokenOwner(Owner):
 class Lab:
     """A write path on a held log, believing that a sync takes `sync_seconds`."""
 
-    def __init__(self, sync_seconds: float, gate: SyncGate | None = None) -> None:
+    def __init__(self, sync_seconds: float, gate: SyncGate | None = None, read_index=None) -> None:
         storage = memory_storage()
         self.log = HeldLog(storage.log)
         mode = vaylix_ack_modes()[0]
@@ -149,6 +149,7 @@ class Lab:
             ack_mode=mode,
             metrics=Metrics(),
             on_failure=lambda _: None,
+            read_index=read_index,
         )
 
     def replayed(self) -> StateMachine:
@@ -272,10 +273,10 @@ async def test_no_read_sees_an_earlier_time_than_a_run_of_the_same_turn(
 
 async def test_reads_wait_where_the_gate_is_shut() -> None:
     """They are answered when they are confirmed, or with the next write that is committed."""
-    lab = Lab(QUICK)
-    owner = Owner(lab.path)
     asked: list[Callable[[int | None], None]] = []
-    lab.path.read_gate.close(asked.append)
+    lab = Lab(QUICK, read_index=lambda done: asked.append(done) or True)
+    owner = Owner(lab.path)
+    lab.path.read_gate.close()
     owner.submit(log.Get(b"a"))
     while not asked:
         await asyncio.sleep(0)

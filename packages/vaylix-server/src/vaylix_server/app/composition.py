@@ -46,7 +46,7 @@ from vaylix_server.waits.prefix_reads import PrefixReadQueue
 from vaylix_server.waits.registry import WaitRegistry
 from vaylix_server.write.engine import Engine
 from vaylix_server.write.persist import LocalPersister
-from vaylix_server.write.read_confirmer import ReadConfirmer
+from vaylix_server.write.serve_path import LeaderPath
 from vaylix_server.write.sync_gate import SyncGate
 from vaylix_server.write.write_path import WritePath
 from vaylix_storage import RealVfs
@@ -71,6 +71,7 @@ if TYPE_CHECKING:
     from vaylix_server.telemetry.metrics import Metrics
     from vaylix_server.telemetry.problems import Problems
     from vaylix_server.write.persist import Persister
+    from vaylix_server.write.read_barrier import ReadIndex
     from vaylix_server.write.run_path import RunPath
     from vaylix_storage.backend import Storage
 
@@ -103,6 +104,7 @@ class _ClusterWiring:
     ]
     # Called before segments are removed, so that Raft no longer refers to their entries.
     compact_log: Callable[[], None]
+    read_index: ReadIndex
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -229,7 +231,9 @@ class Foundation:
             return node
 
         start = self._start_facts(started)
-        cluster = _ClusterWiring(wire_node, lambda: driver.compact_before(snapshots.removes_before))
+        cluster = _ClusterWiring(
+            wire_node, lambda: driver.compact_before(snapshots.removes_before), driver.read_index
+        )
         services = self._wire(storage, machine, driver.clock, driver, start, cluster)
         services.backups.stale_reason = services.diagnostics.cluster_reason
         return Composition(
@@ -267,6 +271,8 @@ class Foundation:
             ack_mode=self.ack_mode,
             metrics=self.metrics,
             on_failure=self.on_failure,
+            read_index=None if wiring is None else wiring.read_index,
+            read_timeout_seconds=settings.replication_election_timeout_max_ms / 1000,
         )
         engine = self._wire_engine(machine)
         run_path = write_path if engine is None else engine.path
@@ -281,13 +287,9 @@ class Foundation:
         if wiring is not None:
             cluster = wiring.wire_node(write_path, snapshotter, audit, maintenance, memory)
             cluster.driver.transfers.find_shortage = memory.find_shortage
-        confirmer = (
-            ReadConfirmer(write_path, None, timeout_seconds=0)
-            if cluster is None
-            else cluster.confirmer
-        )
+        serve_path = run_path if cluster is None else cluster.forwarding.forwarder.path
         index = IndexBuilder(machine.keyspace, memory, write_path.sweep_time_ms)
-        tags = KeyspaceTags(machine, confirmer, index) if engine is None else EngineTags(engine)
+        tags = KeyspaceTags(machine, write_path, index) if engine is None else EngineTags(engine)
         return Services(
             loop=loop,
             settings=settings,
@@ -298,7 +300,8 @@ class Foundation:
             principal_of=machine.principal_of,
             write_path=write_path,
             run_path=run_path,
-            confirmer=confirmer,
+            serve_path=serve_path,
+            leader_path=run_path if cluster is None else LeaderPath(write_path),
             engine=engine,
             authenticator=authenticator,
             diagnostics=Diagnostics(
@@ -319,10 +322,10 @@ class Foundation:
             ),
             snapshotter=snapshotter,
             backups=backups,
-            tasks=TaskRunner(run_path if cluster is None else cluster.forwarding.forwarder.path),
+            tasks=TaskRunner(serve_path),
             waits=WaitRegistry(tags, machine.access, self.metrics),
             index=index,
-            prefix_reads=PrefixReadQueue(machine.keyspace, confirmer),
+            prefix_reads=PrefixReadQueue(machine.keyspace, write_path),
             metrics=self.metrics,
             problems=self.problems,
             log=self.log,

@@ -53,7 +53,6 @@ from vaylix_server.cluster.network.wire import (
 from vaylix_server.cluster.pause import Pause
 from vaylix_server.cluster.serving import Serving
 from vaylix_server.system.system_time import boot_ms
-from vaylix_server.write.read_confirmer import ReadConfirmer
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -192,17 +191,11 @@ class ClusterNode:
         )
         self.pause = Pause(store.node_id, driver, events)
         self._election_log = ElectionLog(settings, driver, events)
-        self.confirmer = ReadConfirmer(
-            host.write_path,
-            driver.read_index,
-            timeout_seconds=settings.replication_election_timeout_max_ms / 1000,
-        )
         self.forwarding = Forwarding(
             settings,
             driver=driver,
             machine=host.machine,
             write_path=host.write_path,
-            confirmer=self.confirmer,
             admission=LeaderAdmission(
                 host.limits,
                 access=host.access,

@@ -11,7 +11,6 @@ import msgspec
 from vaylix_protocol import Reply, Request
 from vaylix_server.state.machine import Outcome
 from vaylix_server.waits.registry import Wait
-from vaylix_server.write.run import RunOwner
 from vaylix_storage.commands import Command
 
 __all__ = ["Action", "End", "HandOver", "Poll", "Read", "Retry", "Start", "Submit"]
@@ -26,10 +25,14 @@ class Submit(msgspec.Struct, frozen=True):
 
 
 class Read(msgspec.Struct, frozen=True):
-    """Apply a command that changes nothing, after every earlier write of the session."""
+    """Apply a command that changes nothing, after every earlier write of the session.
+
+    Unless `time_ms` is 0, a read barrier has confirmed the read as of that time.
+    """
 
     command: Command
     watch: Callable[[Outcome], None] | None = None
+    time_ms: int = 0
 
 
 class Start(msgspec.Struct, frozen=True):
@@ -49,10 +52,10 @@ class Poll(msgspec.Struct, frozen=True):
 
 
 class Retry(msgspec.Struct, frozen=True):
-    """Call `begin` with the session, and dispatch `request` again when it calls back, later."""
+    """Call `begin`, and dispatch `request` again when it calls back, later."""
 
     request: Request
-    begin: Callable[[RunOwner, Callable[[], None]], None]
+    begin: Callable[[Callable[[], None]], None]
 
 
 class End(msgspec.Struct, frozen=True):

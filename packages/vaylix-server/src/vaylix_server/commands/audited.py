@@ -167,7 +167,7 @@ class RequestAudit:
                 self._record_outcome(request, started, user, outcome)
 
             if isinstance(action, Read):
-                return Read(action.command, note)
+                return Read(action.command, note, action.time_ms)
             return Submit(action.command, action.payload_bytes, note)
         if isinstance(action, Reply):
             self._record(request, started, self._caller.username, *_status_of_reply(action))

@@ -57,18 +57,15 @@ class Caller:
         self.may_log_in = True
         # False on the port of a plugin.
         self.speaks_vtp2 = True
-        # Whether the client wants no data of a node that does not lead.
-        self.reads_at_leader = False
-        # Whether any node serves it like the leader, and where its runs go; see `set_served`.
-        self.is_served = False
-        self.run_path: RunPath = services.run_path
-        self.set_served(is_served=services.settings.follower_mode == "serve")
+        # Where its runs go; the port of a plugin or the hello may choose another.
+        serves = services.settings.follower_mode == "serve"
+        self.run_path: RunPath = services.serve_path if serves else services.run_path
         # Whether its writes are refused, since an earlier one is missing.
         self.is_behind_gap = False
         # How often requests have arrived.
         self.received_count = 0
         # The password hash of a login that was checked against users which may be outdated.
-        self.unconfirmed_hash: str | None = None
+        self._login_hash: str | None = None
         self.transaction: Transaction | None = None
         # The name of its last command, if its protocol has names of its own.
         self.last_name: str | None = None
@@ -102,6 +99,11 @@ class Caller:
         """Whether the client has logged in, or need not."""
         return self.rights is not None
 
+    @property
+    def has_unconfirmed_login(self) -> bool:
+        """Whether the password was checked against users that may be outdated."""
+        return self._login_hash is not None
+
     def report(self, error: Exception) -> ErrorReply:
         """Log a defect that ended one request, and return the reply to that."""
         self.services.log.error(
@@ -111,13 +113,6 @@ class Caller:
         return ErrorReply(
             code.code, code.title, "the request failed; the log of the server says why"
         )
-
-    def set_served(self, *, is_served: bool) -> None:
-        """Choose, with the hello at the latest, whether a follower serves or redirects."""
-        cluster = self.services.cluster
-        self.is_served, self.run_path = False, self.services.run_path
-        if is_served and cluster is not None:
-            self.is_served, self.run_path = True, cluster.forwarding.forwarder.path
 
     def set_behind_gap(self, *, is_behind: bool) -> None:
         """Begin or end the refusal of writes, which only VTP2 has; see `Session`."""
@@ -132,27 +127,27 @@ class Caller:
     def note_login(self, *, is_confirmed: bool) -> None:
         """Record whether the login of just now was checked against the current users."""
         user = None if is_confirmed else self._access.user(self.username or "")
-        self.unconfirmed_hash = None if user is None else user.password_hash
+        self._login_hash = None if user is None else user.password_hash
         self._choose_path()
 
     def confirm_login(self) -> None:
         """Log out if the users, which are current now, have another password than at the login."""
-        if self.unconfirmed_hash is None:
+        if self._login_hash is None:
             return
         user = self._access.user(self.username or "")
         if user is None or not self._has_logged_in_with(user.password_hash):
             self.username = self.rights = None
-        self.unconfirmed_hash = None
+        self._login_hash = None
         self._choose_path()
 
     def _has_logged_in_with(self, password_hash: str) -> bool:
-        if password_hash == self.unconfirmed_hash:
+        if password_hash == self._login_hash:
             return True
         # The configured administrator has a hash with another salt on each node.
         interim = self._access.interim_admin
         return (
             interim is not None
-            and interim[1].password_hash == self.unconfirmed_hash
+            and interim[1].password_hash == self._login_hash
             and _is_configured_password(self.services.settings.password, password_hash)
         )
 
@@ -175,7 +170,7 @@ class Caller:
 
     def log_out(self) -> None:
         """Be a client without a login again."""
-        self.username = self._logged_user = self.unconfirmed_hash = self.transaction = None
+        self.username = self._logged_user = self._login_hash = self.transaction = None
         if not self.services.settings.disable_auth:
             self.rights = None
         self._choose_path()
@@ -205,7 +200,7 @@ class Caller:
         settings, rights = self.services.settings, self.rights
         self.has_native_path = (
             self.transaction is None
-            and self.unconfirmed_hash is None
+            and self._login_hash is None
             and not self.is_behind_gap
             and settings.requests_per_second is None
             and not settings.log_requests

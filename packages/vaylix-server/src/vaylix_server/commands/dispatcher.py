@@ -43,7 +43,7 @@ class Dispatcher:
         self._services = services = caller.services
         self._has_engine = services.engine is not None
         self._payload_bytes_max = caller.limits.request_bytes_max
-        self._freshness = Freshness(caller)
+        self.freshness = Freshness(caller)
         self._bucket = caller.bucket
         # Set for the readiness probe, whose login may take the only token. Anybody can claim to be
         # the probe, so it holds for one request.
@@ -55,11 +55,6 @@ class Dispatcher:
         if self.audit is None:
             return self._decide(request)
         return self.audit.watch(request, self._decide)
-
-    def refuse(self, request: Request, reply: ErrorReply) -> Action:
-        """Count and record a request that is refused without its checks."""
-        self._services.metrics.requests += 1
-        return reply if self.audit is None else self.audit.watch(request, lambda _: reply)
 
     # For commands that the plugin of a wire protocol answers itself.
 
@@ -74,10 +69,6 @@ class Dispatcher:
             return error_reply(ErrorCode.RATE_LIMITED)
         command = record.translate(request.command)
         return self._refuse_data(record, command, request, None, command)
-
-    def may_be_obsolete(self, request: Request, refusal: ErrorReply) -> bool:
-        """Return whether a node that is current might admit the request."""
-        return self._freshness.may_be_obsolete(request, refusal)
 
     def decide_internal(self, request: Request, *, reads_freely: bool) -> Action:
         """Return the action for a READ or ATOMIC of a `Submission`."""
@@ -107,8 +98,8 @@ class Dispatcher:
 
     def _decide(self, request: Request) -> Action:
         """Return the refusal of a request, or the decision of its handler."""
-        if request is self._freshness.retried:
-            return self._freshness.resume(request, self._check)
+        if request is self.freshness.retried:
+            return self.freshness.resume(request, self._check)
         services = self._services
         refusal = self._refuse_before_decoding(request)
         if refusal is not None:
@@ -119,8 +110,8 @@ class Dispatcher:
         if services.settings.log_requests:
             name = request.name if isinstance(request, NamedRequest) else None
             self._log_request(request.request_id, name or type(request.command).__name__)
-        if self._caller.is_served:
-            return self._freshness.decide(request, self._check)
+        if self.freshness.applies_to(request):
+            return self.freshness.decide(request, self._check)
         return self._check(request)
 
     def _refuse_size(self, payload_bytes: int) -> Action:

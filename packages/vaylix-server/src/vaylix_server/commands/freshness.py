@@ -1,15 +1,18 @@
-"""Lets decisions that depend on users, roles or maintenance wait until this node is current.
+"""Decides which requests wait at the read barrier until this node is current.
 
-This concerns connections that are served on any node. A data command that is admitted needs no
-wait here: it is checked again when it is applied. The others are decided after a read index:
+| path | request | if the barrier fails |
+| --- | --- | --- |
+| a follower that redirects | READ, READ PREFIX, READ CHANGES, ATOMIC without writes | SRV-037 |
+| served | a refused data command; changes and listings of users; BACKUP; WAIT | SRV-037 |
+| served | AUTH; commands about this node, but for its status; other refusals | by the state here |
 
-| request | without a read index |
-| --- | --- |
-| a data command that was refused; changes and listings of users; BACKUP; WAIT | SRV-037 |
-| AUTH; commands about this node, but for its status; any other refusal | by the state here |
+Such a request returns a `Retry`. It is checked after the barrier and after the replies before it,
+so rights and data are those of the confirmed state. One barrier serves all linearizable reads and
+all refusals that had arrived when it began. A leader confirms its reads in the write path. A served
+data command that is admitted needs no wait here: it is checked again when it is applied.
 
-So an operator can log in to a node without a majority, and work on it. Such a login gives access to
-no data, and changes nothing in the cluster, until a read index has shown that its password is still
+An operator can log in to a node without a majority, and work on it. Such a login gives access to no
+data, and changes nothing in the cluster, until a read index has shown that its password is still
 the current one.
 
 Behind a gap in the writes of the connection, all further ones are refused; see `Session`.
@@ -21,7 +24,7 @@ from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply, Reply, Request
-from vaylix_server.commands.actions import Action, Retry, Start, Submit
+from vaylix_server.commands.actions import Action, Read, Retry, Start, Submit
 from vaylix_server.commands.spec import DataCommand, ServerCommand
 from vaylix_server.commands.table import COMMANDS
 from vaylix_server.write.not_executed import OUT_OF_ORDER, VERSION_PENDING
@@ -30,7 +33,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from vaylix_server.commands.caller import Caller
-    from vaylix_server.write.run import RunOwner
+    from vaylix_server.write.read_barrier import Confirmation
 
 __all__ = ["Freshness"]
 
@@ -60,6 +63,7 @@ def _changes_of_all_nodes() -> frozenset[type[object]]:
     return frozenset(found)
 
 
+_LINEARIZABLE: Final = frozenset((vtp.Read, vtp.ReadPrefix, vtp.ReadChanges))
 _NEEDS_READ_INDEX: Final = _about_users() | {vtp.ShowGrants, vtp.Backup, vtp.Wait}
 _CHANGES: Final = _changes_of_all_nodes() - {vtp.Exec}
 # Monitors poll these, and need them most when this node lags.
@@ -88,19 +92,37 @@ class Freshness:
         self._needs_index = False
         # The outcome of the last wait. It holds for all that had been received when that began.
         self._failure: ErrorReply | None = None
+        self._time_ms = 0
         self._received_count = -1
+
+    def applies_to(self, request: Request) -> bool:
+        """Return whether the request is one for `decide`."""
+        return self._caller.run_path.is_served or self._is_follower_read(request)
+
+    def follows_replies(self, request: Request) -> bool:
+        """Return whether a request must not be decided while earlier ones are unanswered."""
+        return request is self.retried or self._is_follower_read(request)
+
+    def is_unconfirmed(self, request: Request) -> bool:
+        """Return whether a read is about to wait at the barrier, or to be refused."""
+        is_covered = request is self.retried or self._is_covered()
+        return self._is_follower_read(request) and not (is_covered and self._failure is None)
 
     def decide(self, request: Request, check: Callable[[Request], Action]) -> Action:
         """Return the action for a request, or a `Retry`."""
         caller, kind = self._caller, type(request.command)
+        if not caller.run_path.is_served:
+            if self._is_covered():
+                return self.resume(request, check)
+            return self._retry(request, needs_index=True)
         if kind in _ASKS_FIRST and (caller.is_authenticated or kind is vtp.Auth):
             return self._retry(request, needs_index=kind in _NEEDS_READ_INDEX)
-        if caller.unconfirmed_hash is not None and (kind in _CHANGES or _is_data(request)):
+        if caller.has_unconfirmed_login and (kind in _CHANGES or _is_data(request)):
             return self._repeated_failure() or self._retry(request, needs_index=True)
         action = self._check_in_order(request, check)
         if not isinstance(action, ErrorReply) or not self.may_be_obsolete(request, action):
             return action
-        if self._received_count == caller.received_count:
+        if self._is_covered():
             return (self._failure if _is_data(request) else None) or action
         return self._retry(request, needs_index=_is_data(request))
 
@@ -113,7 +135,28 @@ class Freshness:
         action = self._check_in_order(request, check)
         if isinstance(request.command, vtp.Auth) and isinstance(action, Start):
             return self._watch_login(action, is_confirmed=failure is None)
+        path = self._caller.run_path
+        if isinstance(action, Read) and not path.is_served:
+            return Read(action.command, action.watch, path.confirmed_time_ms(self._time_ms))
         return action
+
+    def _is_follower_read(self, request: Request) -> bool:
+        """Return whether a follower would answer a linearizable read from its own state."""
+        caller, command = self._caller, request.command
+        if not caller.run_path.has_stale_reads:
+            return False
+        return (
+            (
+                command.reads_only
+                if isinstance(command, vtp.Atomic)
+                else type(command) in _LINEARIZABLE
+            )
+            and caller.is_authenticated
+            and caller.transaction is None
+        )
+
+    def _is_covered(self) -> bool:
+        return self._received_count == self._caller.received_count
 
     def _check_in_order(self, request: Request, check: Callable[[Request], Action]) -> Action:
         if not self._caller.is_behind_gap:
@@ -127,8 +170,7 @@ class Freshness:
         return action
 
     def _repeated_failure(self) -> ErrorReply | None:
-        is_covered = self._needs_index and self._received_count == self._caller.received_count
-        return self._failure if is_covered else None
+        return self._failure if self._needs_index and self._is_covered() else None
 
     def may_be_obsolete(self, request: Request, refusal: ErrorReply) -> bool:
         """Return whether an entry that is not applied here yet may have ended the reason."""
@@ -141,19 +183,22 @@ class Freshness:
 
     def _retry(self, request: Request, *, needs_index: bool) -> Retry:
         caller, received_count = self._caller, self._caller.received_count
-        cluster = caller.services.cluster
-        assert cluster is not None
 
-        def begin(owner: RunOwner, retry: Callable[[], None]) -> None:
-            def done(failure: ErrorReply | None) -> None:
-                self.retried, self._needs_index, self._failure = request, needs_index, failure
-                # A brief wait that has failed says nothing about a longer one.
-                self._received_count = received_count if needs_index or failure is None else -1
-                if failure is None:
+        def begin(retry: Callable[[], None]) -> None:
+            def done(confirmation: Confirmation) -> None:
+                self.retried, self._needs_index = request, needs_index
+                self._received_count = received_count
+                if isinstance(confirmation, int):
+                    self._failure, self._time_ms = None, confirmation
                     caller.confirm_login()
+                else:
+                    self._failure = confirmation
+                    if not needs_index:
+                        # A brief wait that has failed says nothing about a longer one.
+                        self._received_count = -1
                 retry()
 
-            cluster.forwarding.forwarder.confirm(owner, done, is_brief=not needs_index)
+            caller.run_path.read_barrier(done, is_brief=not needs_index)
 
         return Retry(request, begin)
 

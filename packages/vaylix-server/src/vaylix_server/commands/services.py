@@ -31,7 +31,6 @@ if TYPE_CHECKING:
     from vaylix_server.waits.prefix_reads import PrefixReadQueue
     from vaylix_server.waits.registry import WaitRegistry
     from vaylix_server.write.engine import Engine
-    from vaylix_server.write.read_confirmer import ReadConfirmer
     from vaylix_server.write.run_path import RunPath
     from vaylix_server.write.write_path import WritePath
     from vaylix_storage import Keyspace
@@ -54,7 +53,10 @@ class Services:
     write_path: WritePath
     # For the commands of sessions: the write path, or that of the data engine.
     run_path: RunPath
-    confirmer: ReadConfirmer
+    # For connections that any node serves, and for those that ask for leader reads. Without a
+    # cluster both are `run_path`.
+    serve_path: RunPath
+    leader_path: RunPath
     authenticator: Authenticator
     diagnostics: Diagnostics
     snapshotter: Snapshotter

@@ -54,7 +54,6 @@ class NativeAdmission:
         is_special = audit is not None or services.engine is not None
         self._never = (_TRANSACTIONS | _NEEDS_REVISIONS) if is_special else 0
         self._has_revisions = False
-        self._confirms_reads = False
         # Methods of `Admission`, and the rights for which it was made.
         self._take: Callable[[bytes, int, int, int, bool], encoded.Span | None] | None = None
         self._execute_single_read: _SingleRead | None = None
@@ -63,11 +62,8 @@ class NativeAdmission:
         self.transaction_count = 0
 
     def begin(self, reply_bytes_max: int) -> None:
-        """Admit commands from now on: the hello has decided how the connection is served."""
-        caller = self._caller
+        """Admit commands from now on: the hello has set the size of replies."""
         self._reply_bytes_max = reply_bytes_max
-        is_confirmed_later = caller.reads_at_leader or caller.is_served
-        self._confirms_reads = self._services.cluster is not None and not is_confirmed_later
 
     def take(self, run: RunCursor, weight_max: int, *, reads_apart: bool) -> encoded.Span | None:
         """Return the next commands that pass, None if the first does not; see `Admission.take`."""
@@ -106,14 +102,15 @@ class NativeAdmission:
             version = self._services.write_path.state_machine_version
             self._has_revisions = version >= _REVISIONS_SINCE
             refused |= 0 if self._has_revisions else _NEEDS_REVISIONS
-        if self._confirms_reads and path.read_gate.is_open:
-            # See `ConfirmedReads`.
+        if self._caller.run_path.has_stale_reads:
+            # See `commands.freshness`.
             refused |= _LINEARIZABLE_READS
         return refused
 
     def _refuses_exec(self) -> bool:
         """Return whether an EXEC might be refused, which leaves its transaction open."""
-        return (self._caller.run_path.refusal() or self._run_path.read_gate.refusal) is not None
+        path = self._caller.run_path
+        return (path.refusal() or path.read_refusal()) is not None
 
     def _adopt(self, rights: Rights | None) -> None:
         self._rights, self._take, self._execute_single_read = rights, None, None

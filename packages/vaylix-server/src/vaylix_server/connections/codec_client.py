@@ -21,7 +21,6 @@ from vaylix_server.connections.latency import Latency
 from vaylix_server.telemetry.event_log import trace_of
 from vaylix_server.wire_protocols import BoundedAtomic, BoundedRead
 from vaylix_server.write.not_executed import not_executed
-from vaylix_server.write.run import FutureOwner
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -29,6 +28,7 @@ if TYPE_CHECKING:
     from vaylix_protocol import Reply
     from vaylix_server.access import Rights
     from vaylix_server.commands.caller import Caller
+    from vaylix_server.write.read_barrier import Confirmation
 
 __all__ = ["CodecClient"]
 
@@ -109,13 +109,15 @@ class CodecClient:
         if isinstance(request, ErrorReply):
             return request
         caller.refresh_rights()
-        if caller.unconfirmed_hash is not None:
+        if caller.has_unconfirmed_login:
             self._confirm_login_soon()
             return _UNCONFIRMED
         refusal = self._dispatcher.refusal(request)
         if refusal is None:
             self._admitted_rights = caller.rights
-        elif self._doubt is not None and self._dispatcher.may_be_obsolete(request, refusal):
+        elif self._doubt is not None and self._dispatcher.freshness.may_be_obsolete(
+            request, refusal
+        ):
             return self._doubt
         return refusal
 
@@ -132,7 +134,7 @@ class CodecClient:
             except Exception as error:  # noqa: BLE001 - a plugin may fail in any way.
                 self.fail(error)
 
-        request = _UNCONFIRMED if self._caller.unconfirmed_hash else _request_of(command)
+        request = _UNCONFIRMED if self._caller.has_unconfirmed_login else _request_of(command)
         if isinstance(request, ErrorReply):
             self._services.loop.call_soon(answer, request)
         else:
@@ -151,38 +153,43 @@ class CodecClient:
     def _confirm_login_soon(self) -> None:
         """Let a later command pass, also if the codec asks outside of a `Pause`."""
 
-        def confirmed(failure: ErrorReply | None) -> None:
+        def confirmed(_failure: ErrorReply | None) -> None:
             self._is_confirming = False
-            if failure is None:
-                self._caller.confirm_login()
 
-        cluster = self._services.cluster
-        if cluster is not None and not self._is_confirming:
+        if not self._is_confirming:
             self._is_confirming = True
-            cluster.forwarding.forwarder.confirm(FutureOwner(), confirmed, is_brief=True)
+            self._confirm(confirmed)
+
+    def _confirm(self, done: Callable[[ErrorReply | None], None]) -> None:
+        """Wait briefly until this node is current; `done` gets None, or why it may not be."""
+
+        def confirmed(confirmation: Confirmation) -> None:
+            if isinstance(confirmation, int):
+                self._caller.confirm_login()
+            done(None if isinstance(confirmation, int) else confirmation)
+
+        self._caller.run_path.read_barrier(confirmed, is_brief=True)
 
     # For the adapter.
 
     def when_current(self, begin: Callable[[], None]) -> None:
         """Call `begin`, at once or later, when `refusal` can be believed."""
-        caller, cluster = self._caller, self._services.cluster
+        caller, rights = self._caller, self._caller.rights
         self._paused_at = monotonic()
-        if cluster is None or caller.rights is None:
-            begin()
-            return
-        forwarder = cluster.forwarding.forwarder
-        may_refuse = not caller.rights.is_admin or self._services.maintenance.is_on
-        if caller.unconfirmed_hash is None and (forwarder.path.is_direct or not may_refuse):
-            begin()
-            return
 
         def confirmed(failure: ErrorReply | None) -> None:
             self._doubt = failure
-            if failure is None:
-                caller.confirm_login()
             begin()
 
-        forwarder.confirm(FutureOwner(), confirmed, is_brief=True)
+        may_refuse = rights is not None and (
+            not rights.is_admin or self._services.maintenance.is_on
+        )
+        if (may_refuse and caller.run_path.has_stale_refusals) or (
+            rights is not None and caller.has_unconfirmed_login
+        ):
+            self._confirm(confirmed)
+        else:
+            begin()
 
     def end_pause(self) -> None:
         """Measure the commands of a `Pause`, and forget what held for them."""

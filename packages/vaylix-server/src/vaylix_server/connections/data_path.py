@@ -23,7 +23,6 @@ from vaylix_server.connections.flow_control import (
 )
 from vaylix_server.connections.large_values import LARGE_BYTES, answer_large_gets
 from vaylix_server.write.not_executed import OUT_OF_MEMORY
-from vaylix_server.write.read_gate import ReadGate
 from vaylix_server.write.run import KINDS, Run
 from vaylix_storage.commands import Exec, ReadPrefix
 from vaylix_storage.encoded import skip_command
@@ -82,7 +81,6 @@ class DataPath:
         self._keyspace = services.keyspace
         self._metrics = services.metrics
         self._write_path = services.run_path
-        self._read_gate = services.run_path.read_gate
         self._was_large = False
         # The last run of the queue, until the session submits it.
         self.run: Run | None = None
@@ -92,10 +90,6 @@ class DataPath:
     def begin(self) -> None:
         """Prepare for requests, once the hello is accepted."""
         self._admission.begin(self._replies.reply_bytes_max)
-        if self._caller.reads_at_leader or self._caller.is_served:
-            # No read is answered at once: its path confirms it, or refuses it on a follower.
-            self._read_gate = ReadGate()
-            self._read_gate.is_open = False
 
     def close(self) -> None:
         """Drop the owner, since the garbage collector seldom finds the cycle."""
@@ -202,7 +196,7 @@ class DataPath:
             return
         self._metrics.fast_path_reads += 1
         self._note_reader()
-        result = self._keyspace.apply((command,), now_ms, want_results=True)[0]
+        result = self._keyspace.apply((command,), action.time_ms or now_ms, want_results=True)[0]
         if action.watch is not None:
             action.watch(result)
         replies.put_result(
@@ -253,7 +247,7 @@ class DataPath:
 
     def _must_wait(self) -> bool:
         """Return whether a read waits: for an earlier write, or for proof that this node leads."""
-        return bool(self._replies.waiting) or not self._read_gate.is_open
+        return bool(self._replies.waiting) or not self._caller.run_path.read_gate.is_open
 
     def _open_run(self, started: float = 0.0) -> Run:
         run = self.run

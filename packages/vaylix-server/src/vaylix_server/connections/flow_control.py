@@ -89,22 +89,20 @@ class Hold:
     BACKPRESSURE: Final = 1 << 2
     # It has occupied the loop for `TURN_SECONDS`, and other sessions come first.
     TURN: Final = 1 << 3
-    # A login, snapshot, backup or restore is running, and later requests have to wait for it.
+    # A login, snapshot, backup, restore or read barrier is running, and later requests wait for it.
     BARRIER: Final = 1 << 4
-    # A read waits until this node is known to be current.
-    CONFIRMATION: Final = 1 << 5
     # READ PREFIX waits for the index of the keys, or for its turn.
-    PREFIX: Final = 1 << 6
+    PREFIX: Final = 1 << 5
     # A WAIT is open. Reading goes on until the next request, which ends it.
-    WAIT: Final = 1 << 7
+    WAIT: Final = 1 << 6
     # The codec has asked for a `Pause`.
-    CODEC: Final = 1 << 8
+    CODEC: Final = 1 << 7
     # The runs of all sessions together will return too many large values; see `ValueGate`.
-    VALUES: Final = 1 << 9
+    VALUES: Final = 1 << 8
     # Evicted connections have not freed their memory yet.
-    MEMORY: Final = 1 << 10
+    MEMORY: Final = 1 << 9
     # The connection is being closed, or is lost.
-    ENDING: Final = 1 << 11
+    ENDING: Final = 1 << 10
 
 
 def peer_of(transport: asyncio.Transport) -> tuple[str, str]:

@@ -57,9 +57,8 @@ class Handshake:
         answer = codec.accept(hello, services.new_server_id())
         if codec.is_rejected:
             return answer, "refused: unsupported protocol version"
-        if services.cluster is not None and hello.capabilities & vtp.Capabilities.LEADER_READS:
-            caller.reads_at_leader = True
-            caller.set_served(is_served=False)
+        if hello.capabilities & vtp.Capabilities.LEADER_READS:
+            caller.run_path = services.leader_path
         if caller.is_authenticated and not is_peer:
             self._lift_limits(member)
         return answer, ""

@@ -35,7 +35,6 @@ from vaylix_server.commands.audited import name_of
 from vaylix_server.commands.dispatcher import Dispatcher
 from vaylix_server.commands.translate import reply_bytes_max_of
 from vaylix_server.connections.codec import SessionCodec, vtp2_codec
-from vaylix_server.connections.confirmed_reads import ConfirmedReads
 from vaylix_server.connections.data_path import DataPath, first_as_requests
 from vaylix_server.connections.flow_control import (
     OUT_BYTES_MAX,
@@ -123,7 +122,6 @@ class Session:
         self._data_path = DataPath(
             self, caller, self.replies, self._latency, audit, registry.value_gate
         )
-        self._confirmed = None if services.cluster is None else ConfirmedReads(caller, self.replies)
         self._connected_at = services.loop.time()
         # Measures the time since the last request or answer.
         self._timer = IdleTimer(services.loop, self)
@@ -163,8 +161,6 @@ class Session:
         if self._wait is not None:
             self._wait.cancel()
             self._wait = None
-        if self._confirmed is not None:
-            self._confirmed.close()
         if self._linger is not None:
             self._linger.cancel()
         self._budget.note_buffers(self, 0)
@@ -268,8 +264,6 @@ class Session:
             self.replies.put(wrong.answer)
             self.end(wrong.reason)
             return
-        if self._confirmed is not None:
-            self._confirmed.on_input()
         self._caller.received_count += 1
         if self._budget.is_draining and not self._holds & Hold.MEMORY:
             self._hold(Hold.MEMORY)
@@ -409,29 +403,14 @@ class Session:
         self._registry.value_gate.when_open(partial(self._release, Hold.VALUES))
 
     def _handle_request(self, request: Request, now_ms: int) -> None:
-        confirmed, run = self._confirmed, self._data_path.run
-        self._data_path.last_kind = self._latency.kind = kind = type(request.command)
+        run = self._data_path.run
+        self._data_path.last_kind = self._latency.kind = type(request.command)
         if run is not None and run.source is not None:
             self._close_run()
         if self._data_path.would_wait_at_gate(request.command):
             self._pending.append(request)
             self._wait_at_gate()
-            return
-        if confirmed is not None and confirmed.applies_to(request):
-            confirmation = confirmed.take()
-            if confirmation is None:
-                self._close_run()
-                self._pending.append(request)
-                self._hold(Hold.CONFIRMATION)
-                confirmed.request(partial(self._release, Hold.CONFIRMATION))
-                return
-            if isinstance(confirmation, ErrorReply):
-                self._act(request, self._dispatcher.refuse(request, confirmation), now_ms)
-                return
-            now_ms = confirmation
-        if (
-            kind is vtp.Wait or kind is vtp.ReadPrefix or kind is vtp.ReadChanges
-        ) and self._postpones(request):
+        elif self._postpones(request):
             self._pending.append(request)
         else:
             self._act(request, self._dispatcher.handle(request), now_ms)
@@ -534,7 +513,7 @@ class Session:
             self._hold(Hold.WAIT)
         elif isinstance(action, Retry):
             self._close_run()
-            action.begin(self, partial(self._retry, action.request))
+            action.begin(partial(self._retry, action.request))
             self._hold(Hold.BARRIER)
         elif isinstance(action, End):
             self.end(action.reason)
@@ -547,7 +526,7 @@ class Session:
 
     def _read(self, request: Request, action: Read, now_ms: int) -> None:
         # In a run with writes it would be forwarded, and need the index of the leader.
-        is_apart = self._caller.is_served and isinstance(action.command, ReadPrefix)
+        is_apart = self._caller.run_path.is_served and isinstance(action.command, ReadPrefix)
         if is_apart:
             self._close_run()
         self._data_path.read(request.request_id, action, now_ms)
@@ -571,7 +550,8 @@ class Session:
         """Send the reply for which further requests waited, and process them."""
         reply = self._caller.report(outcome) if isinstance(outcome, Exception) else outcome
         self._reply(request_id, reply)
-        if self._caller.is_served and isinstance(reply, ErrorReply) and reply.code == _IN_DOUBT:
+        is_in_doubt = isinstance(reply, ErrorReply) and reply.code == _IN_DOUBT
+        if is_in_doubt and self._caller.run_path.is_served:
             self._caller.set_behind_gap(is_behind=True)
         self._end_gap_if_drained(in_barrier=True)
         self.write_out()
@@ -591,14 +571,17 @@ class Session:
             self._caller.set_behind_gap(is_behind=False)
 
     def _postpones(self, request: Request) -> bool:
-        """Hold a WAIT behind earlier writes, and READ PREFIX until it has its index and turn."""
-        command = request.command
-        if isinstance(command, vtp.Wait) and self.replies.waiting:
+        """Hold a request until earlier ones are answered, or until a prefix has index and turn."""
+        command, freshness = request.command, self._dispatcher.freshness
+        kind = type(command)
+        if self.replies.waiting and (kind is vtp.Wait or freshness.follows_replies(request)):
             self._hold(Hold.IN_FLIGHT)
-        elif isinstance(
-            command, (vtp.ReadPrefix, vtp.ReadChanges)
-        ) and self._prefix_turns.postpones(command.prefix, partial(self._release, Hold.PREFIX)):
-            self._hold(Hold.PREFIX)
+        elif (kind is vtp.ReadPrefix or kind is vtp.ReadChanges) and not freshness.is_unconfirmed(
+            request
+        ):
+            prefix = cast("vtp.ReadPrefix | vtp.ReadChanges", command).prefix
+            if self._prefix_turns.postpones(prefix, partial(self._release, Hold.PREFIX)):
+                self._hold(Hold.PREFIX)
         return self._is_held
 
     def _read_during(self, wait: Wait) -> None:
@@ -703,8 +686,6 @@ class Session:
             self._timer.last_active = self._loop_time()
         if not self._is_held:
             return
-        if self._confirmed is not None:
-            self._confirmed.on_replies()
         if self._holds & Hold.IN_FLIGHT and self.replies.weight < SESSION_WEIGHT_MAX:
             self._release(Hold.IN_FLIGHT)
         self._close_when_answered()

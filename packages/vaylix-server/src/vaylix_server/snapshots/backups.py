@@ -105,16 +105,12 @@ class Backups:
     async def _refuse_backup(self) -> ErrorReply | None:
         """Wait for earlier writes; refuse unless the state is as new as reads here have to be."""
         gate = self._write_path.read_gate
-        answer: asyncio.Future[int | None] = self._loop.create_future()
-
-        def confirmed(time_ms: int | None) -> None:
-            if not answer.done():
-                answer.set_result(time_ms)
-
-        gate.confirm(self._write_path.read_time_ms(), confirmed)
         # In this order: on a leader that is cut off, writes wait until their time limit.
-        if await answer is None:
-            return gate.refusal or error_reply(ErrorCode.NOT_LEADER)
+        if not gate.is_open:
+            answer: asyncio.Queue[int | ErrorReply] = asyncio.Queue(1)
+            self._write_path.read_barrier(answer.put_nowait)
+            if isinstance(await answer.get(), ErrorReply):
+                return gate.refusal or error_reply(ErrorCode.NOT_LEADER)
         await self._run_path.wait_applied()
         return gate.refusal
 

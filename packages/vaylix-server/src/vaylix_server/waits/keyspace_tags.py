@@ -28,7 +28,8 @@ if TYPE_CHECKING:
     from vaylix_server.waits.index_builder import IndexBuilder
     from vaylix_server.waits.registry import Wait
     from vaylix_server.waits.watches import Watch
-    from vaylix_server.write.read_confirmer import Confirmation, ReadConfirmer
+    from vaylix_server.write.read_barrier import Confirmation
+    from vaylix_server.write.run_path import RunPath
 
 __all__ = ["KeyspaceTags"]
 
@@ -55,12 +56,10 @@ class _Progress:
 class KeyspaceTags:
     """A `TagSource`. For the loop's thread only."""
 
-    def __init__(
-        self, machine: StateMachine, confirmer: ReadConfirmer, index: IndexBuilder
-    ) -> None:
+    def __init__(self, machine: StateMachine, path: RunPath, index: IndexBuilder) -> None:
         self._loop = asyncio.get_running_loop()
         self._machine = machine
-        self._confirmer = confirmer
+        self._path = path
         self._index = index
         self._watches = Watches(machine.keyspace)
         self._waits: dict[Wait, _Progress] = {}
@@ -77,13 +76,13 @@ class KeyspaceTags:
     def add(self, wait: Wait) -> None:
         """See `TagSource`."""
         self._waits[wait] = _Progress()
-        self._confirmer.confirm(partial(self._on_confirmed, wait, is_last=False))
+        self._path.read_barrier(partial(self._on_confirmed, wait, is_last=False))
 
     def conclude(self, wait: Wait) -> None:
         """See `TagSource`."""
         progress = self._waits[wait]
         if progress.watches:
-            self._confirmer.confirm(partial(self._on_confirmed, wait, is_last=True))
+            self._path.read_barrier(partial(self._on_confirmed, wait, is_last=True))
         else:
             # The first confirmation is still to come, and serves as the last.
             progress.is_last = True
@@ -104,7 +103,7 @@ class KeyspaceTags:
             self._confirm_all()
 
     def _now_ms(self) -> int:
-        return self._confirmer.read_time_ms(self._confirmed_ms)
+        return self._path.confirmed_time_ms(self._confirmed_ms)
 
     def _on_applied(self) -> None:
         if self._watches.note_batch(self._now_ms):
@@ -129,7 +128,7 @@ class KeyspaceTags:
     def _confirm_all(self) -> None:
         if not self._is_confirming:
             self._is_confirming = True
-            self._confirmer.confirm(self._on_all_confirmed)
+            self._path.read_barrier(self._on_all_confirmed)
 
     def _on_all_confirmed(self, confirmation: Confirmation) -> None:
         self._is_confirming = False

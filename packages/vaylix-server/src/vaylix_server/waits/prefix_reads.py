@@ -15,7 +15,8 @@ from vaylix_protocol import ErrorReply
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from vaylix_server.write.read_confirmer import Confirmation, ReadConfirmer
+    from vaylix_server.write.read_barrier import Confirmation
+    from vaylix_server.write.run_path import RunPath
     from vaylix_storage import Keyspace
 
 __all__ = ["ROUND_KEYS", "PrefixReadQueue"]
@@ -32,10 +33,10 @@ class PrefixReadQueue:
     A round ends with a confirmation: in a cluster its reads wait for one, and are answered by then.
     """
 
-    def __init__(self, keyspace: Keyspace, confirmer: ReadConfirmer) -> None:
+    def __init__(self, keyspace: Keyspace, path: RunPath) -> None:
         self._loop = asyncio.get_running_loop()
         self._keyspace = keyspace
-        self._confirmer = confirmer
+        self._path = path
         self._waiting: deque[tuple[int, Callable[[], None]]] = deque()
         # The keys of the reads of this round; 0 while there is none.
         self._round_keys = 0
@@ -53,7 +54,7 @@ class PrefixReadQueue:
 
     def _add(self, count: int) -> None:
         if not self._round_keys:
-            self._loop.call_soon(self._confirmer.confirm, self._next_round)
+            self._loop.call_soon(self._path.read_barrier, self._next_round)
         self._round_keys += count
 
     def _next_round(self, confirmation: Confirmation) -> None:

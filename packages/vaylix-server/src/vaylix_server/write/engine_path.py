@@ -114,8 +114,7 @@ class EnginePath(RunPath):
         self._value_bytes_max = max(VALUE_BYTES_MAX, value_bytes_max)
         # So that the values fit even if the engine fetches all of them.
         self._keys_max = min(BATCH_KEYS_MAX, self._value_bytes_max // value_bytes_max)
-        # Never consulted: the write path confirms reads.
-        self.read_gate.close(lambda answer: answer(None))
+        self.read_gate.close()
         self._executor = BatchExecutor(access)
         self._reservations = Reservations(self._enqueue)
         self._reads = _Lane(writes=False)

@@ -1,6 +1,13 @@
 """The interface through which sessions submit commands and get their results.
 
-It has two forms: the write path, for data in memory, and the engine path, for data elsewhere.
+A connection gets one of these at its hello:
+
+| path | for | reads |
+| --- | --- | --- |
+| `WritePath` | a standalone server; followers that redirect | at once, but on a leader |
+| `LeaderPath` | clients that ask for leader reads | confirmed by the leader; others refuse |
+| `ServePath` | followers that serve | confirmed on any node |
+| `EnginePath` | data in a data engine | from the engine |
 """
 
 from __future__ import annotations
@@ -14,6 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from vaylix_protocol import ErrorReply
+    from vaylix_server.write.read_barrier import Confirmation
     from vaylix_server.write.run import Run, RunOwner
 
 __all__ = ["RunPath"]
@@ -32,6 +40,37 @@ class RunPath:
         self.is_full = False
         # Set while no write could be acknowledged: sessions answer writes to keys with it.
         self.data_refusal: ErrorReply | None = None
+        # Whether any node answers like the leader; see `commands.freshness`.
+        self.is_served = False
+
+    @property
+    def has_stale_reads(self) -> bool:
+        """Whether reads are answered at once from a state that may be outdated."""
+        return False
+
+    @property
+    def has_stale_refusals(self) -> bool:
+        """Whether requests are served although users or maintenance may be outdated here."""
+        return False
+
+    def read_barrier(self, done: Callable[[Confirmation], None], *, is_brief: bool = False) -> None:
+        """Call `done`, later, when this node is current, or within the timeout of this path.
+
+        With `is_brief` it does not wait for an election.
+        """
+        raise NotImplementedError
+
+    def confirmed_time_ms(self, confirmed_ms: int) -> int:
+        """Return the time of reads after a barrier: it advances only with the log."""
+        raise NotImplementedError
+
+    def read_refusal(self) -> ErrorReply | None:
+        """Return why this node serves no data, None if it does."""
+        return self.read_gate.refusal
+
+    def role_refusal(self) -> ErrorReply | None:
+        """Return why this node must not answer a WAIT or BACKUP of this path, None if it may."""
+        return None
 
     def read_time_ms(self) -> int:
         """Return the time that reads see in this turn of the loop."""

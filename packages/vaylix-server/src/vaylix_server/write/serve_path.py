@@ -1,6 +1,7 @@
-"""The path of connections that are served on any node of a cluster, as on its leader.
+"""The paths of a cluster that submit every read, so that it is confirmed or refused.
 
-While this node leads, their runs go straight to its write path. Otherwise a `Relay` takes them.
+While this node leads, their runs go straight to its write path. Otherwise that refuses the runs of
+`LeaderPath`, and a `Relay` takes those of `ServePath`.
 """
 
 from __future__ import annotations
@@ -14,10 +15,11 @@ if TYPE_CHECKING:
 
     from vaylix_protocol import ErrorReply
     from vaylix_server.access import AccessState
-    from vaylix_server.write.run import Run, RunOwner
+    from vaylix_server.write.read_barrier import Confirmation
+    from vaylix_server.write.run import Run
     from vaylix_server.write.write_path import WritePath
 
-__all__ = ["Relay", "ServePath"]
+__all__ = ["LeaderPath", "Relay", "ServePath"]
 
 
 class Relay(Protocol):
@@ -33,6 +35,9 @@ class Relay(Protocol):
     def take(self, run: Run) -> bool:
         """Accept a run; return False if it belongs in the write path of this node."""
 
+    def read_barrier(self, done: Callable[[Confirmation], None], *, is_brief: bool) -> None:
+        """See `RunPath`."""
+
     def when_capacity(self, callback: Callable[[], None]) -> None:
         """Call back when the backpressure has ended."""
 
@@ -40,30 +45,65 @@ class Relay(Protocol):
         """Call back, at once or later, when the runs that were accepted so far are answered."""
 
 
-class ServePath(RunPath):
-    """Chooses between the write path and the relay. All methods run on the loop's thread."""
-
-    def __init__(self, write_path: WritePath, access: AccessState, relay: Relay) -> None:
+class _ConfirmingPath(RunPath):
+    def __init__(self, write_path: WritePath) -> None:
         super().__init__()
         self._write_path = write_path
-        self._access = access
-        self._relay = relay
-        # Set by the relay while this node leads, and no connection has runs there.
-        self.is_direct = False
-        # Every read is submitted, and confirmed by the path that takes it.
-        self.read_gate.is_open = False
+        self.read_gate.close()
 
     def read_time_ms(self) -> int:
         """Return the time of the write path."""
         return self._write_path.read_time_ms()
 
+    def read_refusal(self) -> ErrorReply | None:
+        """Return why this node serves no data, None if it does."""
+        return self._write_path.read_refusal()
+
+
+class LeaderPath(_ConfirmingPath):
+    """The write path, for clients that want no data of a node that does not lead."""
+
+    def refusal(self) -> ErrorReply | None:
+        """Return why this node takes no writes, None if it does."""
+        return self._write_path.refusal()
+
+    def role_refusal(self) -> ErrorReply | None:
+        """Return the same."""
+        return self._write_path.refusal()
+
+    def submit(self, run: Run) -> None:
+        """Accept a run that was admitted in this turn of the loop."""
+        self._write_path.submit(run)
+        self.is_full = self._write_path.is_full
+
+    def when_capacity(self, callback: Callable[[], None]) -> None:
+        """Call back when the backpressure has ended."""
+        self._write_path.when_capacity(callback)
+
+
+class ServePath(_ConfirmingPath):
+    """Chooses between the write path and the relay. All methods run on the loop's thread."""
+
+    def __init__(self, write_path: WritePath, access: AccessState, relay: Relay) -> None:
+        super().__init__(write_path)
+        self._access = access
+        self._relay = relay
+        self.is_served = True
+        # Set by the relay while this node leads, and no connection has runs there.
+        self.is_direct = False
+
+    @property
+    def has_stale_refusals(self) -> bool:
+        """Whether this node does not lead, or has only just been elected."""
+        return not self.is_direct
+
+    def read_barrier(self, done: Callable[[Confirmation], None], *, is_brief: bool = False) -> None:
+        """Call `done` when this node is current, if need be after a failover."""
+        self._relay.read_barrier(done, is_brief=is_brief)
+
     def refusal(self) -> ErrorReply | None:
         """Return why this node neither takes nor forwards writes, None if it does."""
         return self._write_path.refusal() if self.is_direct else self._relay.refusal()
-
-    def note_reader(self, owner: RunOwner) -> None:
-        """Record a client that was answered from memory."""
-        self._write_path.note_reader(owner)
 
     def submit(self, run: Run) -> None:
         """Accept a run that was admitted in this turn of the loop."""

@@ -21,7 +21,8 @@ overlap an append, such as ending a segment for a snapshot.
 
 A run may also hold reads that stand behind a write of their own connection: they are applied in
 order and not logged. Reads by themselves make no batch. Where the read gate is closed they wait
-until it confirms them; a later batch that is committed confirms them, too.
+at the read barrier, and for the batches before them; a later batch that is committed confirms them,
+too.
 
 Time: a batch is applied at the time it was stamped with, which lies behind the clock by the time it
 is durable. Until then no client may see a later time, or a key could be seen to expire and then be
@@ -41,6 +42,7 @@ import asyncio
 import errno
 import time
 from collections import deque
+from functools import partial
 from itertools import groupby
 from math import inf
 from typing import TYPE_CHECKING, Final, TypeVar
@@ -49,6 +51,7 @@ from vaylix_protocol import ErrorCode, ErrorReply, error_reply
 from vaylix_server.write.apply import UNANSWERED_BATCHES_MAX, Applier
 from vaylix_server.write.gather import Gatherer, Proposal
 from vaylix_server.write.persist import OVERLAP_COMMANDS
+from vaylix_server.write.read_barrier import ReadBarrier
 from vaylix_server.write.reservations import Reservations
 from vaylix_server.write.run_path import RunPath
 
@@ -60,6 +63,7 @@ if TYPE_CHECKING:
     from vaylix_server.system.clock import Clock
     from vaylix_server.telemetry.metrics import Metrics
     from vaylix_server.write.persist import Persister
+    from vaylix_server.write.read_barrier import Confirmation, ReadIndex
     from vaylix_server.write.run import Run, RunOwner
     from vaylix_storage import Batch
 
@@ -87,7 +91,10 @@ def _errno_of(error: BaseException | None) -> int | None:
 
 
 class WritePath(RunPath):
-    """Turns runs into durable, applied, answered batches. All methods run on the loop's thread."""
+    """Turns runs into durable, applied, answered batches. All methods run on the loop's thread.
+
+    `read_index` is that of the cluster, and `read_timeout_seconds` the timeout of `read_barrier`.
+    """
 
     def __init__(
         self,
@@ -98,8 +105,12 @@ class WritePath(RunPath):
         ack_mode: AckMode,
         metrics: Metrics,
         on_failure: Callable[[str], None],
+        read_index: ReadIndex | None = None,
+        read_timeout_seconds: float = inf,
     ) -> None:
         super().__init__()
+        self.barrier = ReadBarrier(self.read_gate, read_index)
+        self._read_timeout_seconds = read_timeout_seconds
         self._loop = asyncio.get_running_loop()
         self._machine = machine
         self._clock = clock
@@ -156,6 +167,20 @@ class WritePath(RunPath):
     def unanswered_count(self) -> int:
         """How many applied batches the ack mode holds back."""
         return self._applier.unanswered_count
+
+    @property
+    def has_stale_reads(self) -> bool:
+        """Whether this node is a follower, and answers reads at once."""
+        return not self._is_standalone and self.read_gate.is_open
+
+    def read_barrier(self, done: Callable[[Confirmation], None], *, is_brief: bool = False) -> None:
+        """Call `done` after one read index request; this path never waits for an election."""
+        del is_brief
+        self.barrier.wait(done, timeout_seconds=self._read_timeout_seconds)
+
+    def confirmed_time_ms(self, confirmed_ms: int) -> int:
+        """Return the time of reads after a barrier: it advances only with the log."""
+        return max(confirmed_ms, self.sweep_time_ms())
 
     def read_time_ms(self) -> int:
         """Return the time that reads see."""
@@ -452,18 +477,21 @@ class WritePath(RunPath):
         if self.read_gate.is_open and not self._in_flight:
             self._apply(proposal)
             return
-
-        def answered(time_ms: int | None) -> None:
-            if time_ms is None:
-                proposal.refusal = error_reply(ErrorCode.NOT_LEADER)
-            else:
-                # Not later than its own time, since the batches behind it are stamped from there.
-                proposal.timestamp_ms = min(proposal.timestamp_ms, time_ms)
-                proposal.is_confirmed = True
-            self._release_reads()
-
         self._in_flight.append(proposal)
-        self.read_gate.confirm(proposal.timestamp_ms, answered)
+        if self.read_gate.is_open:
+            self._on_confirmed(proposal, 0)
+        else:
+            # The ack timeout ends them, like writes.
+            done = partial(self._on_confirmed, proposal)
+            self.barrier.wait(done, timeout_seconds=inf, inline=True)
+
+    def _on_confirmed(self, proposal: Proposal, confirmation: Confirmation) -> None:
+        """Let reads keep their own time, since the batches behind them are stamped from there."""
+        if isinstance(confirmation, int):
+            proposal.is_confirmed = True
+        else:
+            proposal.refusal = error_reply(ErrorCode.NOT_LEADER)
+        self._release_reads()
 
     def _release_reads(self) -> None:
         """Answer or refuse what waits without a batch, as far as nothing stands before it."""

@@ -1,7 +1,7 @@
 """Serves the runs of connections while this node does not lead.
 
     write   waits for a leader -> `sender` -> results -> applied here -> answered
-    read    read index (`confirmations`) -> earlier runs answered -> answered from memory
+    read    read barrier -> earlier runs answered -> answered from memory
 
 A run of mere reads is never forwarded. Reads between the writes of one run travel with it, since
 only the leader has the state in between. `queues` keeps the order of each connection.
@@ -18,10 +18,10 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
+from math import inf
 from typing import TYPE_CHECKING, Final, Protocol
 
 from vaylix_protocol import ErrorCode, ErrorReply, error_reply
-from vaylix_server.cluster.forwarding.confirmations import Confirmations
 from vaylix_server.cluster.forwarding.queues import ConnectionQueue, Pending, State
 from vaylix_server.write.not_executed import not_executed
 from vaylix_server.write.serve_path import ServePath
@@ -34,7 +34,7 @@ if TYPE_CHECKING:
     from vaylix_server.cluster.raft.driver import Driver
     from vaylix_server.state.machine import Outcome, StateMachine
     from vaylix_server.telemetry.metrics import Metrics
-    from vaylix_server.write.read_confirmer import ReadConfirmer
+    from vaylix_server.write.read_barrier import Confirmation
     from vaylix_server.write.run import Run, RunOwner
     from vaylix_server.write.write_path import WritePath
 
@@ -82,7 +82,6 @@ class Forwarder:
         write_path: WritePath,
         links: Links,
         metrics: Metrics,
-        confirmer: ReadConfirmer,
         sender: Sender,
         timeout_seconds: float,
     ) -> None:
@@ -94,7 +93,9 @@ class Forwarder:
         self._metrics = metrics
         self._timeout_seconds = timeout_seconds
         self._sender = sender
-        self._confirmations = Confirmations(confirmer)
+        self._barrier = write_path.barrier
+        # The reads that the next pass takes to the barrier.
+        self._reads: list[Pending] = []
         self.path = ServePath(write_path, machine.access, self)
         self._queues: dict[RunOwner, ConnectionQueue] = {}
         # Those for the next pass; that wait for a leader or the window; that wait for an entry.
@@ -153,30 +154,27 @@ class Forwarder:
             if not left:
                 callback()
 
-        for owner in self._queues:
-            self._when_idle(owner, count)
+        for queue in self._queues.values():
+            if queue.runs:
+                queue.runs[-1].callbacks += (count,)
+            else:
+                count()
         count()
 
-    def confirm(
-        self, owner: RunOwner, done: Callable[[ErrorReply | None], None], *, is_brief: bool
-    ) -> None:
-        """Call back, later, when the runs of a connection are answered and this node is current.
+    def read_barrier(self, done: Callable[[Confirmation], None], *, is_brief: bool) -> None:
+        """Call back, later, when this node is current, or after the ack timeout.
 
-        `done` gets None, or why that could not be confirmed. With `is_brief` it does not wait for
-        an election.
+        With `is_brief` it does not wait for an election.
         """
-        seconds = min(self._timeout_seconds, BRIEF_SECONDS) if is_brief else self._timeout_seconds
-        deadline = self._loop.time() + seconds
 
-        def answered(time_ms: int | None) -> None:
-            refusal = None if time_ms is not None else self._refuse_all() or _UNREACHABLE
-            self._loop.call_soon(self._when_idle, owner, partial(done, refusal))
+        def answered(confirmation: Confirmation) -> None:
+            done(confirmation if isinstance(confirmation, int) else self._unconfirmed())
 
-        if is_brief and self._leader is None:
-            answered(None)
+        if self._refuse_all() is not None or (is_brief and self._leader is None):
+            self._loop.call_soon(done, self._unconfirmed())
         else:
-            self._confirmations.add(deadline, answered)
-            self._schedule()
+            seconds = min(self._timeout_seconds, BRIEF_SECONDS if is_brief else inf)
+            self._barrier.wait(answered, timeout_seconds=seconds, retry=True)
 
     # For the node
 
@@ -198,7 +196,7 @@ class Forwarder:
             self._leader, self._term, self._leads = leader, term, driver.leads_in(term)
             self.path.is_direct = self._leads and not self._queues
             self._sender.end_backoff()
-            self._confirmations.ask_again()
+            self._barrier.retry_now()
             if not driver.is_running:
                 self._sender.give_up_all("this node has left the cluster or stops")
             self._check_all()
@@ -211,7 +209,7 @@ class Forwarder:
     def tick(self) -> None:
         """Enforce the deadlines, and repeat what may have been lost."""
         self._sender.tick(self._is_gone)
-        self._confirmations.tick()
+        self._barrier.tick()
         self._check_all()
 
     def on_step_down(self) -> None:
@@ -231,7 +229,7 @@ class Forwarder:
         pending = Pending(queue, run, self._loop.time() + (self._timeout_seconds - waited_seconds))
         queue.append(pending)
         if pending.is_read:
-            self._confirmations.add(pending.deadline, partial(self._on_confirmed, pending))
+            self._reads.append(pending)
         self._count(pending, 1)
         self._on_change(queue)
         return pending
@@ -276,9 +274,9 @@ class Forwarder:
         finally:
             self._is_scheduled = False
         self.path.is_direct = self._leads and not self._queues
+        self._confirm_reads()
         if of_reads is not None:
-            self._confirmations.fail_all()
-        self._confirmations.ask()
+            self._barrier.end_retries()
         for owner in answered:
             owner.flush()
         self._overdue.clear()
@@ -368,24 +366,28 @@ class Forwarder:
             return [error_reply(ErrorCode.AUTH_REQUIRED)] * run.count
         return machine.apply_checked(run.commands, [(run.principal, run.count)], time_ms)
 
-    def _on_confirmed(self, pending: Pending, time_ms: int | None) -> None:
-        pending.time_ms = time_ms
-        if time_ms is None:
-            pending.refusal = pending.refusal or self._refuse_all() or _UNREACHABLE
-        self._on_change(pending.queue)
+    def _confirm_reads(self) -> None:
+        if self._reads:
+            done, self._reads = partial(self._on_confirmed, self._reads), []
+            self._barrier.wait(done, timeout_seconds=self._timeout_seconds, retry=True, inline=True)
 
-    def _when_idle(self, owner: RunOwner, callback: Callable[[], None]) -> None:
-        queue = self._queues.get(owner)
-        if queue is None or not queue.runs:
-            callback()
-        else:
-            queue.runs[-1].callbacks += (callback,)
+    def _on_confirmed(self, reads: list[Pending], confirmation: Confirmation) -> None:
+        for pending in reads:
+            if isinstance(confirmation, int):
+                pending.time_ms = confirmation
+            else:
+                pending.refusal = pending.refusal or self._unconfirmed()
+            self._changed[pending.queue] = None
+        self._schedule()
+
+    def _unconfirmed(self) -> ErrorReply:
+        return self._refuse_all() or _UNREACHABLE
 
     def _refuse_all(self) -> ErrorReply | None:
         """Return why waiting would not help any request."""
         driver = self._driver
-        if self._write_path.read_gate.refusal is not None:
-            return self._write_path.read_gate.refusal
+        if (refusal := self._write_path.read_refusal()) is not None:
+            return refusal
         if not driver.is_running:
             return _STOPPED
         return _PAUSED if driver.is_paused else None

@@ -16,7 +16,6 @@ if TYPE_CHECKING:
     from vaylix_server.settings import Settings
     from vaylix_server.state.machine import StateMachine
     from vaylix_server.telemetry.metrics import Metrics
-    from vaylix_server.write.read_confirmer import ReadConfirmer
     from vaylix_server.write.write_path import WritePath
 
 __all__ = ["Forwarding"]
@@ -32,7 +31,6 @@ class Forwarding:
         driver: Driver,
         machine: StateMachine,
         write_path: WritePath,
-        confirmer: ReadConfirmer,
         admission: LeaderAdmission,
         links: Links,
         metrics: Metrics,
@@ -51,7 +49,6 @@ class Forwarding:
             write_path=write_path,
             links=links,
             metrics=metrics,
-            confirmer=confirmer,
             sender=sender,
             timeout_seconds=timeout_seconds,
         )

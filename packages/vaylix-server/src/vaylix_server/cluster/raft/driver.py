@@ -707,14 +707,7 @@ class Driver:
             assert self._pipeline is not None
             self.is_following.clear()
             self._writes.may_hold_loop = False
-            self._lead = Lead(
-                node,
-                self._pipeline,
-                self.clock,
-                self._read_requests,
-                wake=self._wake,
-                on_elected=self._on_elected,
-            )
+            self._lead = Lead(node, self._pipeline, self.clock, on_elected=self._on_elected)
             self.resume()
 
     def _step_down(self) -> None:

@@ -3,12 +3,11 @@
 A leader may answer a read once a majority has confirmed that it still leads, so it shuts the read
 gate, and one read index request confirms all reads of a loop iteration. A follower answers
 immediately, from committed state that may be stale, unless the command is linearizable everywhere;
-see `write.read_confirmer`.
+see `write.read_barrier`.
 """
 
 from __future__ import annotations
 
-import asyncio
 from typing import TYPE_CHECKING
 
 from vaylix_replication.errors import RefusedError
@@ -20,33 +19,25 @@ if TYPE_CHECKING:
 
     from vaylix_replication import RaftNode
     from vaylix_server.cluster.raft.clock import ClusterClock
-    from vaylix_server.cluster.raft.read_index import ReadIndexRequests
     from vaylix_server.write.persist import ClusterPipeline
 
 __all__ = ["Lead"]
 
 
 class Lead:
-    """One term as the leader, from the election until `end`. Used on the loop's thread only.
-
-    `wake` makes the driver process the output of the core.
-    """
+    """One term as the leader, from the election until `end`. Used on the loop's thread only."""
 
     def __init__(
         self,
         node: RaftNode,
         pipeline: ClusterPipeline,
         clock: ClusterClock,
-        read_requests: ReadIndexRequests,
         *,
-        wake: Callable[[], None],
         on_elected: Callable[[], None],
     ) -> None:
         self._node = node
         self._pipeline = pipeline
         self._cluster_clock = clock
-        self._read_requests = read_requests
-        self._wake = wake
         self._on_elected = on_elected
         self.term = node.term
         # Whether it accepts writes.
@@ -54,7 +45,7 @@ class Lead:
         self.clock = clock.lead(node.term, node.time_ms)
         # Before its first message, from which the others take the time.
         node.advance_time(self.clock.now())
-        pipeline.read_gate.close(self._confirm)
+        pipeline.read_gate.close()
 
     @property
     def is_active(self) -> bool:
@@ -88,14 +79,3 @@ class Lead:
         self._cluster_clock.follow()
         self._pipeline.read_gate.open()
         self._pipeline.drop_reads()
-
-    def _confirm(self, done: Callable[[int | None], None]) -> None:
-        """Start a read index request; `done` gets the time of the read, or None if refused."""
-        now_ms = self.position().timestamp_ms
-        # Not the time of the core's answer: these reads also wait for the batches before them.
-        if self._read_requests.submit(
-            self._node, now_ms, lambda time_ms: done(None if time_ms is None else now_ms)
-        ):
-            self._wake()
-        else:
-            asyncio.get_running_loop().call_soon(done, None)

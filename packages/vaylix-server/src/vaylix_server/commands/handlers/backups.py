@@ -55,8 +55,7 @@ def _at_leader(work: _Work) -> Handler:
     handle = _as_task(work)
 
     def handle_at_leader(caller: Caller, request: Request) -> Action:
-        refusal = caller.services.write_path.refusal() if caller.reads_at_leader else None
-        return refusal or handle(caller, request)
+        return caller.run_path.role_refusal() or handle(caller, request)
 
     return handle_at_leader
 

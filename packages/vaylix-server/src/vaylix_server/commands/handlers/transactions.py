@@ -50,7 +50,7 @@ def _exec(caller: Caller, _request: Request) -> Action:
     refusal = (
         (caller.run_path.refusal() or path.data_refusal)
         if transaction.has_writes
-        else path.read_gate.refusal
+        else path.read_refusal()
     )
     if refusal is not None:
         # The transaction stays open.
