@@ -62,9 +62,10 @@ async def draw() -> str:
                 history.requests.append(rate + 1500 * math.sin(moment / 7))
                 history.errors.append(3 * (moment in {-21, -20}))
                 history.p99_ms.append(4.6 + 4 * (moment % 23 == 5) + math.sin(moment / 2))
-                history.behind.append(4 * (moment % 17 == 3))
+                history.behind.append(240 * (moment % 17 == 3) + moment % 3)
+                history.outages.append(False)
             driver.console.tabs["1"].refresh_all()
-            await driver.see("max 4 entries")
+            await driver.see("max 242 entries")
             picture = driver.console.export_screenshot(title="vaylix-tui prod-eu")
             return _FONTS.sub("", picture).replace("Fira Code", "DejaVu Sans Mono")
 

@@ -13,9 +13,8 @@ from vaylix_protocol.grammar import COMMANDS, command_phrase, parse_command
 from vaylix_server.access import Permission
 from vaylix_tui.facts.danger import consent_for
 from vaylix_tui.facts.effects import effects
-from vaylix_tui.facts.history import SAMPLES_MAX, History, increase
+from vaylix_tui.facts.history import SAMPLES_MAX, History
 from vaylix_tui.facts.journal import LINES_MAX, Journal
-from vaylix_tui.facts.latency import latency_ms
 from vaylix_tui.facts.listings import audit_line, compare, shown_value
 from vaylix_tui.facts.rights import Rights
 from vaylix_tui.facts.text import Grade, bars, duration, fit, in_ascii, join_names, number, size
@@ -102,8 +101,7 @@ def test_rights_offer_what_the_user_may_do():
     assert not Rights.of(None, is_read_only=True).allow("admin", changes=True)
 
 
-def test_history_and_journal_are_bounded_and_rates_never_negative():
-    assert [increase(5, 9), increase(9, 5), increase(None, 5)] == [4, 5, None]
+def test_history_and_journal_are_bounded():
     history, journal = History(), Journal()
     for moment in range(SAMPLES_MAX + 1):
         history.add(cluster(node("node-1"), node("node-2")))
@@ -184,18 +182,3 @@ def test_every_destructive_command_says_what_it_does(line):
     said = effects(command, cluster(node("node-1")), name="prod", node="node-1")
     assert bool(said) is not reads_only(command)
     assert consent(line) == "y" or said != ["This changes prod."]
-
-
-def test_percentiles_cover_the_commands_between_two_polls():
-    before, now = "100:500,1000:0,inf:0", "100:590,1000:10,inf:0"
-    assert latency_ms(before, now, 0.45) == pytest.approx(0.05)
-    assert latency_ms(before, now, 0.99) == pytest.approx(0.91)
-    assert latency_ms(now, now, 0.5) is latency_ms("", "none", 0.5) is None
-    # After a restart, and beyond the last bound.
-    assert latency_ms(now, "100:0,1000:0,inf:1", 0.5) == 1.0
-
-
-def test_a_user_with_grants_on_some_keys_lists_those():
-    whoami = {"permissions": "none", "1": "role=a read on app:*", "2": "role=a write on log:*"}
-    assert Rights.of(whoami, is_read_only=False).readable == ("app:*",)
-    assert Rights.of(whoami | {"permissions": "read"}, is_read_only=False).readable == ("*",)

@@ -37,7 +37,7 @@ async def keys_of(tmp_path, values):
 async def test_it_opens_with_keys_filters_while_one_types_and_follows_the_selected_key(tmp_path):
     values = {"a": "first", "cart[items]": "[b]x[/b]", "path[/tmp]": "[/oops]"}
     async with keys_of(tmp_path, values) as (driver, client):
-        await driver.see(str((await client.read("a")).revision))
+        await driver.see(f"revision {(await client.read('a')).revision}")
         await driver.see("[b]x[/b]")
         await driver.press("slash", *"TMP")
         await driver.see("1 found at")
@@ -53,6 +53,15 @@ async def test_it_opens_with_keys_filters_while_one_types_and_follows_the_select
         await driver.see("7 bytes · text · expires in 2 h · live")
         await client.delete("path[/tmp]")
         await driver.see("(deleted or expired)")
+
+
+async def test_values_get_the_room_of_revisions_on_a_narrow_screen(tmp_path):
+    value = "0123456789" * 5
+    async with keys_of(tmp_path, {"a": "first", "b": value}) as (driver, client):
+        await driver.see(value)
+        assert "REVISION" not in driver.screen
+        await driver.resize(120, 24)
+        await driver.see(str((await client.read("b")).revision))
 
 
 async def test_a_save_is_guarded_by_the_revision_and_keeps_the_expiry(tmp_path):

@@ -191,6 +191,32 @@ async def test_errors_and_latency_come_from_successive_replies_to_info():
         fleet.change_pace(-2)
         await fleet.until(lambda cluster: cluster.nodes[0].info)
         usage = {"usage.error_replies": "9", "usage.latency_us": "1000:0,2000:8,inf:0"}
-        toys.nodes["node-1"].replies[vtp.Info] = entries(usage)
+        toys.nodes["node-1"].replies[vtp.Info] = entries({**fleet.cluster.nodes[0].info, **usage})
         facts = await fleet.until(lambda cluster: cluster.nodes[0].errors_per_second)
         assert facts.nodes[0].p50_ms == 1.5
+
+
+async def test_what_a_node_counted_while_it_did_not_answer_is_not_shown_as_its_rate():
+    async with ToyCluster() as toys, watching(toys.addresses["node-1"]) as fleet:
+        fleet.change_pace(-2)
+        await fleet.until(lambda cluster: cluster.nodes[0].requests_per_second == 0)
+        await toys.nodes["node-1"].stop()
+        await fleet.until(lambda cluster: not cluster.nodes[0].answers)
+        toys.say("node-1", requests=1_000_000)
+        await toys.nodes["node-1"].start()
+        fleet.wake()
+        facts = await fleet.until(lambda cluster: cluster.nodes[0].answers)
+        assert not facts.nodes[0].requests_per_second
+
+
+async def test_a_node_that_comes_back_as_the_leader_is_polled_without_waiting(monkeypatch):
+    monkeypatch.setattr("vaylix_tui.nodes.watcher._BACKOFF_SECONDS", (3600.0,))
+    async with ToyCluster() as toys:
+        addresses = toys.addresses
+        await toys.nodes["node-3"].stop()
+        async with watching(*addresses.values()) as fleet:
+            await fleet.until(lambda cluster: len(cluster.answering) == 2 and cluster.lost)
+            await toys.nodes["node-3"].start()
+            for name in NAMES:
+                toys.say(name, leader="node-3", term=8)
+            await fleet.until(lambda cluster: len(cluster.answering) == 3)

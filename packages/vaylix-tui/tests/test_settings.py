@@ -2,11 +2,17 @@
 
 from __future__ import annotations
 
+import ssl
+from unittest.mock import Mock
+
 import pytest
+import trustme
 
 import vaylix_protocol as vtp
 from vaylix_client.contexts import Context, Contexts
 from vaylix_client.errors import ConfigurationError
+from vaylix_client.testing import ToyServer
+from vaylix_tui import cli
 from vaylix_tui.nodes.access import addresses_of
 from vaylix_tui.settings import ConsoleSettings, is_ascii_terminal, resolve
 from vaylix_tui.testing import ToyCluster, open_console
@@ -128,3 +134,36 @@ def test_all_nodes_get_tls_if_one_url_asks_for_it(tmp_path):
     settings = resolve(urls, {}, lambda: contexts_with(tmp_path))
     assert settings.options["ssl"]
     assert "'x' is ignored" in settings.warnings[0]
+
+
+def settings_of(monkeypatch, *arguments):
+    """Return the settings with which the command would start the console."""
+    console = Mock(return_value=Mock(return_code=0))
+    with monkeypatch.context() as patch:
+        patch.setattr("vaylix_tui.app.Console", console)
+        patch.setattr(cli, "sys", Mock())
+        patch.setattr(cli, "asyncio", Mock(run=lambda coroutine: coroutine.close()))
+        cli.main(arguments, standalone_mode=False)
+    return console.call_args.args[0]
+
+
+async def test_the_tls_flags_of_the_shell_reach_a_server_with_mutual_tls(tmp_path, monkeypatch):
+    authority, context = trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    authority.issue_cert("127.0.0.1").configure_cert(context)
+    authority.configure_trust(context)
+    context.verify_mode = ssl.CERT_REQUIRED
+    ca, identity = str(tmp_path / "ca.pem"), str(tmp_path / "client.pem")
+    authority.cert_pem.write_to_path(ca)
+    authority.issue_cert("ada").private_key_and_cert_chain_pem.write_to_path(identity)
+    files = ("--tls-client-cert", identity, "--tls-client-key", identity, "--tls-ca-cert")
+    async with ToyServer(user="ada", password="ada", tls=context) as server:
+        server.replies[vtp.Health] = vtp.Entries(((b"role", b"standalone"), (b"ready", b"true")))
+        url = f"vaylix://ada:ada@127.0.0.1:{server.port}"
+        for arguments, shown in (
+            ((url, *files, ca), "requires ssl=true or --ssl"),
+            (("--ssl", url, *files, "missing.pem"), "missing.pem"),
+            (("--ssl", url, *files, ca), "One node, ready"),
+        ):
+            assert not server.received
+            async with open_console(settings_of(monkeypatch, *arguments), size=(200, 24)) as driver:
+                await driver.see(shown)

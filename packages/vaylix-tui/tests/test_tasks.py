@@ -410,7 +410,7 @@ async def test_a_command_is_unsupported_only_if_the_node_reports_so():
         async with open_console(settings) as driver:
             await driver.see("connected to 2 nodes")
             await driver.press("3")
-            await driver.see("0 backups at 2 nodes")
+            await driver.see("0 backups; 2 nodes searched")
             await driver.press("1", "down", "5")
             await driver.see("node-2 does not support SHOW AUDIT")
 

@@ -217,6 +217,20 @@ async def drawn(situations, size, *, is_ascii=False):
     return screens
 
 
+@pytest.mark.parametrize(
+    ("name", "tabs"),
+    [
+        ("cluster default", "2 Keys  3 Backups  4 Users  5 Audit  6 Server"),
+        ("db1.eu.example.org:9173", "2:Keys 3:Backups 4:Users 5:Audit 6:Server"),
+        ("db1.frankfurt.eu.example.org:9173", "2  3  4  5  6"),
+    ],
+)
+async def test_tabs_stay_apart_at_80_columns(name, tabs):
+    async with open_console(ConsoleSettings(name=name, addresses=(), user=None)) as driver:
+        await driver.see(name)
+        assert tabs in driver.screen
+
+
 async def test_the_screens_are_drawn_as_before(tmp_path):
     parts = await drawn(SITUATIONS, (80, 10))
     for size in ((40, 10), (80, 24), (120, 40)):

@@ -7,13 +7,18 @@ import os
 import signal
 import sys
 from functools import partial
+from typing import TYPE_CHECKING, cast
 
 import click
 
 from vaylix_client.contexts import read_contexts
 from vaylix_client.errors import ClientError
+from vaylix_client.flags import tls_flags
 from vaylix_client.url import DEFAULT_HOST, DEFAULT_PORT
 from vaylix_tui.settings import is_ascii_terminal, resolve
+
+if TYPE_CHECKING:
+    from vaylix_client import ConnectOptions
 
 __all__ = ["main"]
 
@@ -23,6 +28,8 @@ Examples:
   vaylix-tui prod-eu                    a context of ~/.config/vaylix/config.toml
   vaylix-tui db1:9173                   a server; the other members are discovered
   vaylix-tui vaylix://ada@db1?ssl=true  the same, with a user and TLS
+  vaylix-tui db1:9173 --ssl --tls-ca-cert ca.pem
+                                        with TLS and a private CA
   vaylix-tui --data-dir /var/lib/vaylix the server of this directory, without a password
 
 \b
@@ -55,6 +62,7 @@ def _address_overrides(
     help=f"Its port.  [default: {DEFAULT_PORT}]",
 )
 @click.option("--data-dir", metavar="PATH", help="The server of this directory, on this machine.")
+@tls_flags
 @click.option("--user", help="Log in as this user.  [default: vaylix]")
 @click.option("--password-file", metavar="PATH", help="A file whose first line is the password.")
 @click.option("--only", is_flag=True, help="Poll only the given servers; do not discover members.")
@@ -75,6 +83,10 @@ def main(  # noqa: PLR0913 - one for each flag
     host: str | None,
     port: int | None,
     data_dir: str | None,
+    ssl: str,
+    tls_ca_cert: str | None,
+    tls_client_cert: str | None,
+    tls_client_key: str | None,
     user: str | None,
     password_file: str | None,
     only: bool,
@@ -83,6 +95,15 @@ def main(  # noqa: PLR0913 - one for each flag
     mouse: bool,
 ) -> None:
     """Monitor the health and fault tolerance of a cluster, and administer it."""
+    if ssl not in {"true", "false"}:
+        # The flag stood without a value in front of a server.
+        servers, ssl = (ssl, *servers), "true"
+    tls = {
+        "ssl": ssl == "true",
+        "ca_cert": tls_ca_cert,
+        "client_cert": tls_client_cert,
+        "client_key": tls_client_key,
+    }
     try:
         settings = resolve(
             servers,
@@ -91,6 +112,7 @@ def main(  # noqa: PLR0913 - one for each flag
             host=host,
             port=port,
             data_dir=data_dir,
+            tls=cast("ConnectOptions", {name: value for name, value in tls.items() if value}),
             user=user,
             password_file=password_file,
             places=overrides,

@@ -62,10 +62,12 @@ def resolve(  # noqa: PLR0913 - one for each flag
     host: str | None = None,
     port: int | None = None,
     data_dir: str | None = None,
+    tls: ConnectOptions | None = None,
 ) -> ConsoleSettings:
     """Merge all sources; raise `ConfigurationError`.
 
-    `servers` are URLs and `HOST:PORT`, or one context.
+    `servers` are URLs and `HOST:PORT`, or one context. `tls` holds the TLS flags that were
+    given; they win over the URLs.
     """
     flagged = _url_of_flags(servers, host, port, data_dir)
     urls, context = ([flagged], None) if flagged else _urls(servers, environment, contexts)
@@ -87,7 +89,7 @@ def resolve(  # noqa: PLR0913 - one for each flag
         user=(name or _DEFAULT_USER) if sends_login else None,
         password=password,
         is_default_password=is_default_password,
-        options=_options(next((url for url in urls if url.tls), first)),
+        options=_options(next((url for url in urls if url.tls), first)) | (tls or {}),
         places=dict(places or {}),
         # The other members would require a login.
         finds_members=finds_members and (sends_login or not is_local),

@@ -163,6 +163,15 @@ class ClusterFacts:
         return self.leader_name is not None
 
     @cached_property
+    def is_down(self) -> bool:
+        """Whether there is an outage: a failure, not maintenance, keeps clients from writing."""
+        if self.login_refusal is not None or not any(node.is_asked for node in self.nodes):
+            return False
+        if self.is_cluster:
+            return not self.has_leader or self.awaits_voter
+        return not any(node.is_ready or node.is_in_maintenance for node in self.answering)
+
+    @cached_property
     def is_in_maintenance(self) -> bool:
         """Whether cluster maintenance is on. The leader decides: other nodes may be behind."""
         nodes = self.answering if self.leader is None else [self.leader]

@@ -28,7 +28,7 @@ __all__ = [
 _JSON_TOKEN: Final = re.compile(r'"(?:[^"\\]|\\.)*+"|\{\s*\}|\[\s*\]|[][{},:]|[^][{},:\s]+')
 
 # Details that have columns of their own.
-_IN_COLUMNS: Final = frozenset(("username", "opcode", "result"))
+_IN_COLUMNS: Final = frozenset(("opcode", "result"))
 # INFO fields that are expected to differ between nodes.
 _PER_NODE: Final = (
     *("metrics.", "replication.", "runtime.backup_dir", "storage.last_", "security.last_"),
@@ -61,6 +61,8 @@ def audit_line(number: str, text: str) -> AuditLine:
     try:
         record = json.loads(text)
         details = dict(record.get("details") or {})
+        if details.get("username") == record.get("username"):
+            details.pop("username", None)
         milliseconds = record.get("timestamp_ms")
         code = record.get("error_code")
         result = str(record.get("status", "")) + (f" {code}" if code else "")
@@ -71,8 +73,7 @@ def audit_line(number: str, text: str) -> AuditLine:
             str(record.get("peer") or "–"),
             _event(str(record.get("opcode") or ""), str(record.get("event_type") or "–")),
             result,
-            " ".join(f"{key}={value}" for key, value in details.items() if key not in _IN_COLUMNS)
-            or " ".join(f"{key}={value}" for key, value in details.items()),
+            " ".join(f"{key}={value}" for key, value in details.items() if key not in _IN_COLUMNS),
         )
     except (ValueError, TypeError, AttributeError):
         return AuditLine(as_number(number) or 0, None, "–", "–", "unreadable", "", text)

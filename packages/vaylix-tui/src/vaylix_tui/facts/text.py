@@ -122,10 +122,13 @@ def fit(text: str, width: int) -> str:
     return text if len(text) <= width else f"{text[: max(0, width - 1)]}…"[:width]
 
 
-def bars(values: Iterable[float | None], *, height: int = 1) -> list[str]:
-    """Return a graph as `height` lines, the top one first; an unknown value is blank."""
+def bars(values: Iterable[float | None], *, height: int = 1, top_min: float = 1) -> list[str]:
+    """Return a graph as `height` lines, the top one first; an unknown value is blank.
+
+    The scale ends at the highest value, but not below `top_min`.
+    """
     known = list(values)
-    top = max((value for value in known if value is not None), default=0) or 1
+    top = max([top_min, *(value for value in known if value is not None)])
     # A value above zero must be visible.
     eighths = [0 if not value else max(1, round(value / top * 8 * height)) for value in known]
     return [

@@ -136,12 +136,16 @@ class Fleet:
             if now - self._sampled_at >= self.interval_seconds:
                 self._sampled_at = now
                 self.history.add(cluster)
+        before = self.cluster
         self.cluster = replace(
             cluster,
             handover=self.journal.handover(now),
             leading_seconds=self.journal.leading_seconds(now),
             leaderless_seconds=self.journal.leaderless_seconds(now),
         )
+        # A node that has come back must not be called unreachable for the rest of its backoff.
+        for address in (_vouched_for(self.cluster) - _vouched_for(before)) & self._watchers.keys():
+            self._watchers[address].wake()
         return self.cluster
 
     def _watch(self, address: str, member: str | None = None) -> None:
@@ -184,6 +188,12 @@ class Fleet:
                 self._tasks.pop(address).cancel()
                 del self._watchers[address]
         return len(self._watchers) != before
+
+
+def _vouched_for(cluster: ClusterFacts) -> set[str]:
+    """Return the addresses that do not answer, although other nodes say that they are up."""
+    nodes = (*cluster.hidden, cluster.find(cluster.leader_name))
+    return {node.address for node in nodes if node is not None and node.failure is not None}
 
 
 def _distinct(nodes: list[NodeFacts]) -> list[NodeFacts]:

@@ -7,13 +7,13 @@ import os
 import random
 import ssl
 import time
-from collections import deque
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from vaylix_client.errors import (
     AuthenticationError,
     ClientError,
+    ConfigurationError,
     NotSentError,
     OutcomeUnknownError,
     PermissionDeniedError,
@@ -22,9 +22,8 @@ from vaylix_client.errors import (
     UnsupportedCommandError,
 )
 from vaylix_client.hints import TLS_HINT
-from vaylix_tui.facts.history import increase
-from vaylix_tui.facts.latency import LATENCY, latency_ms
-from vaylix_tui.facts.node import INFO, REPLICATION, NodeFacts, as_number
+from vaylix_tui.facts.node import INFO, REPLICATION, NodeFacts
+from vaylix_tui.facts.traffic import Traffic
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -36,13 +35,8 @@ __all__ = ["CALL_SECONDS", "INTERVAL_SECONDS", "Watcher"]
 
 INTERVAL_SECONDS: Final = 2.0
 CALL_SECONDS: Final = 2.0
-_BACKOFF_SECONDS: Final = (2.0, 4.0, 8.0, 16.0, 30.0)
+_BACKOFF_SECONDS: Final = (2.0, 4.0, 8.0)
 _INTERVAL_SECONDS_MAX: Final = 30.0
-_REQUESTS: Final = "vaylix.server.request.count"
-_SLOW: Final = "vaylix.server.command.slow.count"
-_ERRORS: Final = "usage.error_replies"
-# Percentiles cover the commands since the oldest of so many polls.
-_LATENCY_POLLS: Final = 6
 _HEALTH: Final = "HEALTH"
 _METRICS: Final = "METRICS"
 
@@ -68,12 +62,8 @@ class Watcher:
         self._refused: dict[str, str] = {}
         self._answered_at: float | None = None
         self._answer_seconds: float | None = None
-        self._rate: float | None = None
-        self._slow: int | None = None
-        self._error_rate: float | None = None
-        self._counted: tuple[float, dict[str, str]] | None = None
+        self._traffic = Traffic()
         self._own_requests = 0
-        self._latencies: deque[str] = deque(maxlen=_LATENCY_POLLS)
         self._failure: str | None = None
         self._failing_since: float | None = None
         self._failures = 0
@@ -95,22 +85,18 @@ class Watcher:
             replication=self._replies.get(REPLICATION, {}),
             refused=dict(self._refused),
             age_seconds=None if answered is None else now - answered,
-            fresh_seconds=2 * self._poll_seconds + 2 * CALL_SECONDS,
+            fresh_seconds=self._fresh_seconds,
             failure=self._failure,
             failing_seconds=None if failing is None else now - failing,
             retry_seconds=None if self._retry_at is None else max(0.0, self._retry_at - now),
             answer_ms=None if self._answer_seconds is None else 1000 * self._answer_seconds,
-            requests_per_second=self._rate,
-            slow_commands=self._slow,
+            requests_per_second=self._traffic.requests_per_second,
+            slow_commands=self._traffic.slow_commands,
             info=self._replies.get(INFO, {}),
-            errors_per_second=self._error_rate,
-            p50_ms=self._latency_ms(0.5),
-            p99_ms=self._latency_ms(0.99),
+            errors_per_second=self._traffic.errors_per_second,
+            p50_ms=self._traffic.percentile_ms(0.5),
+            p99_ms=self._traffic.percentile_ms(0.99),
         )
-
-    def _latency_ms(self, share: float) -> float | None:
-        samples = self._latencies
-        return latency_ms(samples[0], samples[-1], share) if samples else None
 
     async def run(self) -> None:
         """Poll until cancelled."""
@@ -137,6 +123,10 @@ class Watcher:
     def _poll_seconds(self) -> float:
         return min(_INTERVAL_SECONDS_MAX, self.interval_seconds * self._slowdown)
 
+    @property
+    def _fresh_seconds(self) -> float:
+        return 2 * self._poll_seconds + 2 * CALL_SECONDS
+
     async def _attempt(self, client: Client | None, access: Access) -> Client | None:
         """Poll once; return the client if it can be reused."""
         started = time.monotonic()
@@ -149,7 +139,7 @@ class Watcher:
             self._failure = _reason(error)
             self._failing_since = started if self._failing_since is None else self._failing_since
             self._failures += 1
-            self._latencies.clear()
+            self._traffic.clear()
             if client is not None:
                 await client.close()
             return None
@@ -192,26 +182,13 @@ class Watcher:
             # The first poll could not know yet that INFO is safe to send.
             with suppress(ServerError):
                 self._replies[INFO] = await client.info()
+        if self._answered_at is not None and now - self._answered_at > self._fresh_seconds:
+            # Polling was paused, or the console was stopped: an average would pass for the present.
+            self._traffic.clear()
         self._answered_at, self._answer_seconds = now, now - started
-        self._count(now, len(asked))
-
-    def _count(self, now: float, own_requests: int) -> None:
-        """Derive rates from the counters of the replies; the console's own polls are no traffic."""
-        self._own_requests += own_requests
-        counters = {**self._replies.get(_METRICS, {}), **self._replies.get(INFO, {})}
-        counted_at, before = self._counted or (now, {})
-        seconds = now - counted_at
-        # A poll right after another one, as after an action, would give a spike.
-        if before and seconds < self.interval_seconds / 2:
-            return
-        requests, errors, self._slow = (
-            increase(as_number(before.get(name)), as_number(counters.get(name)))
-            for name in (_REQUESTS, _ERRORS, _SLOW)
-        )
-        self._rate = None if requests is None else max(0, requests - self._own_requests) / seconds
-        self._error_rate = None if errors is None else errors / seconds
-        self._latencies.append(counters.get(LATENCY, ""))
-        self._counted, self._own_requests = (now, counters), 0
+        self._own_requests += len(asked)
+        fields = {**self._replies.get(_METRICS, {}), **self._replies.get(INFO, {})}
+        self._traffic.add(now, fields, self._own_requests, self.interval_seconds)
 
     async def _wait_for_next_poll(self, *, is_refused: bool) -> None:
         """Wait for the polling interval or the backoff to pass, or for `wake`."""
@@ -246,8 +223,10 @@ def _reason(error: ClientError) -> str:
     """Return the cause in few words."""
     if isinstance(error, AuthenticationError) and error.code == "SRV-007":
         return "login required; press l"
+    if isinstance(error, ConfigurationError):
+        return error.message
     if error.hint.startswith(TLS_HINT):
-        return "probably expects TLS; add ?ssl=true to the URL"
+        return "probably expects TLS; add --ssl"
     cause: BaseException | None = error
     while cause is not None:
         if isinstance(cause, TimeoutError):

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, ClassVar, Final
 
 from vaylix_client import Client
 from vaylix_tui.facts.listings import AuditLine, audit_line
-from vaylix_tui.facts.text import Grade
+from vaylix_tui.facts.text import Grade, counted
 from vaylix_tui.screens.acts import Action
 from vaylix_tui.screens.table import TableScreen
 from vaylix_tui.widgets.cluster_view import clock
@@ -68,7 +68,7 @@ class AuditScreen(TableScreen):
         self.rows.fill(_row(each) for each in self._lines)
         newest = self._lines[0].number if self._lines else 0
         self.caption(
-            f"audit log of {node.name}, {newest} records",
+            f"Audit log of {node.name}, {counted(newest, 'record')}",
             "Following; newest first. For another node, select it on screen 1.",
         )
 

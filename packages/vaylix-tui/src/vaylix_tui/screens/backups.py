@@ -96,7 +96,7 @@ class BackupsScreen(TableScreen):
         addresses = {node.address for node in asked}
         others = [each.name for each in cluster.nodes if each.address not in addresses]
         self.caption(
-            f"{counted(len(found), 'backup')} at {counted(len(asked), 'node')}",
+            f"{counted(len(found), 'backup')}; {counted(len(asked), 'node')} searched",
             f"Those at {join_names(others)} cannot be listed." if others else "",
         )
 

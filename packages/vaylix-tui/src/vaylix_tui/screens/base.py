@@ -162,26 +162,26 @@ class ConsoleScreen(Screen[None]):
         settings, paused_at = self.console.settings, self.console.fleet.paused_at
         now = clock(time.time()) if paused_at is None else f"paused at {clock(paused_at)}"
         name = self.console.heading
-        # The titles of the tabs matter more than the time of day.
-        if paused_at is None and len(name) + self._tabs(" ").cell_len + len(now) + 4 > width:
+        layouts = (self._tabs("  ", " "), self._tabs(" ", ":"), self._tabs("  ", None))
+        # Legible tabs matter more than the time of day.
+        if paused_at is None and len(name) + layouts[0].cell_len + len(now) + 6 > width:
             now = ""
-        available = width - len(now) - 2
+        available = width - len(now) - 2 * bool(now)
         style = "bold yellow reverse" if settings.is_critical else "bold yellow"
-        text = line(" ", (name, style), " ")
+        text = line(" ", (name, style), "  ")
         left = available - text.cell_len
-        layouts = (self._tabs("  "), self._tabs(" "), self._tabs(" ", has_titles=False))
         text.append_text(next((tabs for tabs in layouts if tabs.cell_len <= left), layouts[-1]))
         text.truncate(available, overflow="ellipsis", pad=True)
-        return text.append(" ").append(now, "" if paused_at is None else "bold reverse")
+        return text.append(" " * bool(now)).append(now, "" if paused_at is None else "bold reverse")
 
-    def _tabs(self, gap: str, *, has_titles: bool = True) -> Text:
-        """Return the tab bar, with the current screen highlighted."""
+    def _tabs(self, gap: str, joint: str | None) -> Text:
+        """Return the tab bar. `joint` stands between digit and title; `None` omits the titles."""
         parts = []
         for digit, screen in self.console.tabs.items():
             if screen is self:
-                parts.append(line((f" {digit} {screen.title_text} ", "bold reverse")))
+                parts.append(line((f" {digit}{joint or ' '}{screen.title_text} ", "bold reverse")))
             else:
-                parts.append(line((digit, DIM), f" {screen.title_text}" * has_titles))
+                parts.append(line((digit, DIM), f"{joint}{screen.title_text}" if joint else ""))
         return line(gap).join(parts)
 
     def _foot(self, width: int) -> Text:

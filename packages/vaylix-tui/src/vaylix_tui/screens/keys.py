@@ -17,7 +17,7 @@ from vaylix_tui.nodes import keys
 from vaylix_tui.screens.acts import Action
 from vaylix_tui.screens.key_forms import LIFETIME_HINT, edit_form, new_form
 from vaylix_tui.screens.table import TableScreen
-from vaylix_tui.widgets.lines import KEY, line, wrapped
+from vaylix_tui.widgets.lines import DIM, KEY, line, wrapped
 from vaylix_tui.widgets.rows import Column, Row
 
 if TYPE_CHECKING:
@@ -37,6 +37,8 @@ _SHOWN_BYTES_MAX: Final = 64 * 1024
 _POLLED_BYTES_MAX: Final = 4096
 _POLLED_PAGES_MAX: Final = 2
 _TYPING_PAUSE_SECONDS: Final = 0.15
+# A narrower screen shows only the revision of the selected key, below the table.
+_REVISIONS_FROM_WIDTH: Final = 110
 
 
 class KeysScreen(TableScreen):
@@ -57,7 +59,7 @@ class KeysScreen(TableScreen):
     )
     columns: ClassVar = (
         Column("KEY", 24),
-        Column("REVISION", 16, is_right=True, screen_width_min=70),
+        Column("REVISION", 16, is_right=True, screen_width_min=_REVISIONS_FROM_WIDTH),
         Column("TTL", 8, is_right=True),
         Column("VALUE"),
     )
@@ -344,6 +346,8 @@ class KeysScreen(TableScreen):
             parts.append("never expires" if ttl is None else f"expires in {duration(ttl)}")
             parts += ["live"] * self._is_live
             lines = [line((f"─ {' · '.join(parts)} ".ljust(width, "─"), KEY))]
+            if state.revision and width < _REVISIONS_FROM_WIDTH:
+                lines.append(line((f" revision {state.revision}", DIM)))
             lines += wrapped((line(f" {each[: width * height]}") for each in texts[:height]), width)
         self.detail([*lines, *[line()] * height][: height // 3])
 

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import time
+from dataclasses import dataclass
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
+from vaylix_tui.facts.node import BEHIND_ENTRIES
 from vaylix_tui.facts.text import Grade, bars, duration, entries, milliseconds, rate
 from vaylix_tui.facts.verdict import assess, summary
 from vaylix_tui.widgets.lines import BAR, DIM, GRADES, HEAD, beside, graded, line, padded, wrapped
@@ -19,8 +21,6 @@ if TYPE_CHECKING:
     from vaylix_tui.facts.history import History
     from vaylix_tui.facts.journal import News
     from vaylix_tui.facts.node import NodeFacts
-
-    _Format = Callable[[float | None], str]
 
 __all__ = [
     "alert_lines",
@@ -67,47 +67,69 @@ def alert_lines(cluster: ClusterFacts, width: int) -> list[Text]:
     return [line((text, f"{'reverse ' * (verdict.grade is Grade.BAD)}{GRADES[verdict.grade]}"))]
 
 
-def _series(
-    history: History, *, is_cluster: bool
-) -> list[tuple[str, Sequence[float | None], _Format]]:
-    series: list[tuple[str, Sequence[float | None], _Format]] = [
-        ("requests/s", history.requests, rate),
-        ("errors/s", history.errors, rate),
-        ("p99 latency", history.p99_ms, milliseconds),
-        ("max lag", history.behind, entries),
+@dataclass(frozen=True, slots=True)
+class _Series:
+    label: str
+    samples: Sequence[float | None]
+    shown: Callable[[float | None], str]
+    top_min: float
+    """The least top of the scale, so that a harmless value does not fill the graph."""
+    style: str = BAR
+
+
+def _series(history: History, *, is_cluster: bool) -> list[_Series]:
+    series = [
+        _Series("requests/s", history.requests, rate, 10),
+        _Series("errors/s", history.errors, rate, 10, GRADES[Grade.WARNING]),
+        _Series("p99 latency", history.p99_ms, milliseconds, 10),
+        _Series("lag", history.behind, entries, BEHIND_ENTRIES),
     ]
     return series if is_cluster else series[:-1]
 
 
 def _graph(
-    samples: Sequence[float | None], shown: _Format, width: int, height: int
+    series: _Series, outages: Sequence[bool], width: int, height: int
 ) -> tuple[list[Text], str, str]:
-    """Return the lines of a graph above a baseline, and its last and highest value."""
-    values = list(samples)[-width:]
-    *upper, lowest = bars([None] * (width - len(values)) + values, height=height)
-    base = line(*((each, BAR) if each != " " else ("·", DIM) for each in lowest))
+    """Return the lines of a graph, and its last and highest value.
+
+    An outage is red, and replaces the baseline with crosses: few errors are no good news then.
+    """
+    values = [*[None] * width, *series.samples][-width:]
+    is_down = [*[False] * width, *outages][-width:]
+    styles = [GRADES[Grade.BAD] if each else series.style for each in is_down]
+    *upper, lowest = (
+        list(zip(row, styles, strict=True))
+        for row in bars(values, height=height, top_min=series.top_min)
+    )
+    for column, (bar, style) in enumerate(lowest):
+        if is_down[column]:
+            lowest[column] = (Grade.BAD.sign, style)
+        elif bar == " ":
+            lowest[column] = ("·", DIM)
     highest = max((value for value in values if value is not None), default=None)
-    lines = [*(line((row, BAR)) for row in upper), base]
-    return lines, shown(values[-1] if values else None), f"max {shown(highest)}"
+    now = series.shown(values[-1])
+    if is_down[-1]:
+        now = "outage" if not values[-1] else f"{now}, outage"
+    return [line(*row) for row in (*upper, lowest)], now, f"max {series.shown(highest)}"
 
 
 def graph_lines(history: History, width: int, *, is_cluster: bool) -> list[Text]:
     """Return a graph of one line for each series."""
     lines = []
-    for label, samples, shown in _series(history, is_cluster=is_cluster):
+    for series in _series(history, is_cluster=is_cluster):
         available = max(1, width - _LABEL_WIDTH - _FIGURES_WIDTH)
-        (graph,), now, highest = _graph(samples, shown, available, 1)
-        text = line(f" {label:{_LABEL_WIDTH}}").append_text(graph)
-        lines.append(text.append_text(line(f" {now:>11}", (f"  {highest}", DIM))))
+        (graph,), now, highest = _graph(series, history.outages, available, 1)
+        text = line(f" {series.label:{_LABEL_WIDTH}}").append_text(graph)
+        lines.append(text.append_text(line(f" {now:>14}", (f"  {highest}", DIM))))
     return lines
 
 
 def graph_grid(history: History, width: int, height: int, *, is_cluster: bool) -> list[Text]:
     """Return the graphs in two columns, each `height` lines high below its title."""
     blocks: list[list[Text]] = []
-    for label, samples, shown in _series(history, is_cluster=is_cluster):
-        graph, now, highest = _graph(samples, shown, width // 2 - 3, height)
-        title = line((f" {label}", HEAD), f"  {now}", (f"  {highest}", DIM))
+    for series in _series(history, is_cluster=is_cluster):
+        graph, now, highest = _graph(series, history.outages, width // 2 - 3, height)
+        title = line((f" {series.label}", HEAD), f"  {now}", (f"  {highest}", DIM))
         blocks.append([title, *(line(" ").append_text(each) for each in graph)])
     requests, errors, latency, *lag = blocks
     below = beside(latency, lag[0] if lag else [], width // 2)
