@@ -358,7 +358,7 @@ def lint(session: nox.Session) -> None:
 @nox.session
 def types(session: nox.Session) -> None:
     """Check types, strictly, in sources and benchmarks."""
-    _sync(session, "types")
+    _sync(session, "types", "docs")
     for package in PACKAGES:
         parts = [Path("packages", package, part) for part in ("src", "benchmarks")]
         session.run("mypy", *(str(part) for part in parts if part.is_dir()))

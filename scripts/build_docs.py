@@ -181,6 +181,7 @@ def build(work: Path, site: Path) -> list[str]:
     config["nav"] += [{"Packages": packages}, {"API reference": write_reference(work / "docs")}]
     python = config["plugins"]["mkdocstrings"]["handlers"]["python"]
     python["paths"] = [str(path) for path in sorted(ROOT.glob("packages/*/src"))]
+    python["options"]["extensions"] = [str(ROOT / "scripts" / "client_reference.py")]
     # JSON is YAML, too.
     (work / "mkdocs.yml").write_text(json.dumps(config), encoding="utf-8")
     command = [sys.executable, "-m", "zensical", "build", "--strict"]
@@ -188,6 +189,9 @@ def build(work: Path, site: Path) -> list[str]:
         return ["Zensical has failed; its messages are above"]
     if problems := list(problems_of(work / "site")):
         return problems
+    page = (work / "site/reference/vaylix_client.html").read_text(encoding="utf-8")
+    if "staticmethod" in page or re.findall(r'id="vaylix_client.Client.(\w+)"', page)[0] != "get":
+        return ["scripts/client_reference.py has not rewritten the methods of the client"]
     shutil.rmtree(site, ignore_errors=True)
     shutil.move(work / "site", site)
     return []

@@ -4,8 +4,8 @@ Both have one method per command with typed results, pipelines, transactions and
 both tell apart what was not sent, what was refused and what has an unknown outcome; see
 `vaylix_client.errors`.
 
-A command is declared once, as a static method that returns `Call[T]`. Call it on an instance: a
-client or pool returns a `T` when awaited, and a pipeline or transaction a `Pending[T]`.
+A client or pool returns the result of a command; a pipeline or transaction returns a `Pending`
+result. On the class, as in `Client.get("k")`, a command returns a `Call` for `execute`.
 """
 
 from __future__ import annotations
