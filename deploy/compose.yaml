@@ -3,6 +3,9 @@
 # Any node serves any request. Containers on the network of this file need only vaylix://vaylix,
 # a name of all three. On this machine any one port will do; this URL survives the loss of a node:
 #   vaylix://127.0.0.1:9173,127.0.0.1:9174,127.0.0.1:9175
+# Redis clients use redis://vaylix:PASSWORD@vaylix:6379 there, and on this machine one of the ports
+# 6380 to 6382, which leave 6379 to a Redis:
+#   redis-cli -p 6380 -a PASSWORD
 x-node: &node
   image: vaylix
   # Service a builds it; it is in no registry.
@@ -16,6 +19,7 @@ x-node: &node
 x-environment: &environment
   VAYLIX_CLUSTER_PEERS: a@a:9173,b@b:9173,c@c:9173
   VAYLIX_FOLLOWER_MODE: serve
+  VAYLIX_LISTEN: resp=0.0.0.0:6379
   VAYLIX_PASSWORD: ${VAYLIX_PASSWORD:?give all nodes one password}
 
 services:
@@ -28,21 +32,21 @@ services:
     environment:
       <<: *environment
       VAYLIX_NODE_ID: a
-    ports: ["127.0.0.1:9173:9173"]
+    ports: ["127.0.0.1:9173:9173", "127.0.0.1:6380:6379"]
     volumes: ["a:/var/lib/vaylix"]
   b:
     <<: *node
     environment:
       <<: *environment
       VAYLIX_NODE_ID: b
-    ports: ["127.0.0.1:9174:9173"]
+    ports: ["127.0.0.1:9174:9173", "127.0.0.1:6381:6379"]
     volumes: ["b:/var/lib/vaylix"]
   c:
     <<: *node
     environment:
       <<: *environment
       VAYLIX_NODE_ID: c
-    ports: ["127.0.0.1:9175:9173"]
+    ports: ["127.0.0.1:9175:9173", "127.0.0.1:6382:6379"]
     volumes: ["c:/var/lib/vaylix"]
 
 networks:

@@ -3,6 +3,7 @@
 #   kubectl apply -f deploy/kubernetes/vaylix.yaml
 # Any node serves any request, so applications need only the Service:
 #   vaylix://vaylix:9173
+#   redis://vaylix:PASSWORD@vaylix:6379
 # RESTORE and the CLUSTER commands need the leader, which a URL with all nodes finds:
 #   vaylix://vaylix-0.vaylix-nodes:9173,vaylix-1.vaylix-nodes:9173,vaylix-2.vaylix-nodes:9173
 apiVersion: v1
@@ -28,6 +29,7 @@ spec:
   selector: {app: vaylix}
   ports:
     - {name: vtp, port: 9173}
+    - {name: redis, port: 6379}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -79,6 +81,7 @@ spec:
           imagePullPolicy: IfNotPresent
           ports:
             - {name: vtp, containerPort: 9173}
+            - {name: redis, containerPort: 6379}
             - {name: http, containerPort: 9180}
           env:
             - name: VAYLIX_NODE_ID
@@ -88,6 +91,7 @@ spec:
               value: >-
                 vaylix-0@vaylix-0.vaylix-nodes:9173,vaylix-1@vaylix-1.vaylix-nodes:9173,vaylix-2@vaylix-2.vaylix-nodes:9173
             - {name: VAYLIX_FOLLOWER_MODE, value: serve}
+            - {name: VAYLIX_LISTEN, value: "resp=0.0.0.0:6379"}
             - {name: VAYLIX_PASSWORD_FILE, value: /run/secrets/vaylix/password}
             - {name: VAYLIX_HTTP_BIND, value: "0.0.0.0:9180"}
           # Recovery reads the whole log before the server listens.

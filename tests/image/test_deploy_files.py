@@ -62,6 +62,16 @@ def test_applications_reach_ready_nodes_and_nodes_reach_all():
         assert service["networks"]["default"]["aliases"] == ["vaylix"]
 
 
+def test_every_node_listens_on_the_redis_port_that_is_published():
+    assert {nodes["VAYLIX_LISTEN"] for nodes in variables_of_each_node()} == {"resp=0.0.0.0:6379"}
+    published = [port for service in COMPOSE["services"].values() for port in service["ports"]]
+    assert len({port for port in published if port.endswith(":6379")}) == 3
+    (service,) = (
+        one for one in OBJECTS if one["kind"] == "Service" and "clusterIP" not in one["spec"]
+    )
+    assert {"name": "redis", "port": 6379} in service["spec"]["ports"]
+
+
 def test_an_election_takes_no_pod_out_of_the_service():
     (stateful_set,) = (found for found in OBJECTS if found["kind"] == "StatefulSet")
     probe = stateful_set["spec"]["template"]["spec"]["containers"][0]["readinessProbe"]

@@ -15,6 +15,7 @@ import uuid
 from pathlib import Path
 
 import pytest
+import redis
 import trustme
 import yaml
 
@@ -223,6 +224,7 @@ def test_the_nodes_of_the_compose_file_form_a_cluster(engine, tmp_path):
             variables = service["environment"] | {
                 "VAYLIX_PASSWORD": "the same",
                 "VAYLIX_PORT": ports[name],
+                "VAYLIX_LISTEN": "resp=127.0.0.1:0",
             }
             for other, port in ports.items():
                 peers = variables["VAYLIX_CLUSTER_PEERS"]
@@ -239,6 +241,44 @@ def test_the_nodes_of_the_compose_file_form_a_cluster(engine, tmp_path):
         assert [client.ask(vtp.Get(b"k")) for client in clients] == [vtp.Value(b"2")] * 3
 
 
+def test_the_redis_port_runs_scripts_when_it_is_turned_on(engine, tmp_path):
+    with Container(engine, tmp_path, VAYLIX_LISTEN="resp=127.0.0.1:0") as container:
+        (port,) = re.findall(r"serving resp at \S+:(\d+)", "".join(container.lines))
+        with redis.Redis("127.0.0.1", int(port), password="vaylix") as client:
+            assert client.eval("return redis.call('incr', KEYS[1])", 1, "visits") == 1
+
+
+def test_the_image_has_the_console_and_the_libraries_for_imports(engine):
+    for command in (
+        ["vaylix-tui", "--help"],
+        ["/opt/vaylix/bin/python", "-c", "import dotenv, redis, vaylix_tui.app"],
+    ):
+        finished = engine.run("vaylix", *command)
+        assert finished.returncode == 0, finished.stdout
+
+
+def test_the_systemd_recipe_installs_what_the_unit_starts(engine):
+    manual = (ROOT / "docs/running.md").read_text(encoding="utf-8")
+    recipe = re.search(r"## Run as a systemd service.*?```sh\n(.*?)```", manual, re.DOTALL)[1]
+    unit = (ROOT / "deploy/vaylix.service").read_text(encoding="utf-8")
+    start = re.search(r"^ExecStart=(.*)", unit, re.MULTILINE)[1]
+    # No systemd runs in the container, so these lines do its part.
+    script = f"""
+        umask 077
+        apt-get update
+        {re.sub(r"(?m)^systemctl .*", "", recipe)}
+        export CREDENTIALS_DIRECTORY=/run/credentials
+        install -D -o vaylix /etc/vaylix/password $CREDENTIALS_DIRECTORY/password
+        setpriv --reuid vaylix --regid vaylix --clear-groups {start} config show
+    """
+    finished = engine.run(
+        *(f"--volume={ROOT}:/clone:ro", "--workdir=/clone", "--env=VAYLIX_BUILD=python"),
+        *("localhost/debian", "sh", "-ec", script),
+    )
+    assert finished.returncode == 0, finished.stdout[-3000:]
+    assert f'data-dir = "{DATA}"' in finished.stdout
+
+
 def test_there_is_no_compiler_in_the_image(engine):
     found = engine.run("vaylix", "sh", "-c", "command -v cc gcc clang; echo none")
     assert found.stdout.splitlines()[-1:] == ["none"]
@@ -250,7 +290,8 @@ def test_the_image_declares_address_volume_and_health_check(engine):
     image, _ = json.JSONDecoder().raw_decode(text, text.index("{"))
     config = image["Config"]
     assert {"VAYLIX_BIND=0.0.0.0", "VAYLIX_PORT=9173"} <= set(config["Env"])
-    assert (list(config["ExposedPorts"]), list(config["Volumes"])) == (["9173/tcp"], [DATA])
+    assert sorted(config["ExposedPorts"]) == ["6379/tcp", "9173/tcp"]
+    assert list(config["Volumes"]) == [DATA]
     assert image["Healthcheck"] == {
         "Test": ["CMD", "vaylix", "healthcheck", "--kind", "liveness"],
         "Interval": 10 * 10**9,
