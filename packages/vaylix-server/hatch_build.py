@@ -171,9 +171,12 @@ def _result(job: Job, work: Path) -> Path:
         if entry.exists():
             return shutil.copytree(entry, result, copy_function=shutil.copy)
         _run(job, result)
-        for old in filter(Path.is_dir, home.iterdir()):
-            shutil.rmtree(old)
-        shutil.copytree(result, home / "unfinished").rename(entry)
+        # An entry is incomplete only under this name, so an interruption leaves no broken one.
+        unfinished = home / "unfinished"
+        shutil.rmtree(unfinished, ignore_errors=True)
+        for old in [*filter(Path.is_dir, home.iterdir())]:
+            shutil.rmtree(old.rename(unfinished))
+        shutil.copytree(result, unfinished).rename(entry)
     return result
 
 
