@@ -59,7 +59,7 @@ async def until_waiting(server, count: int = 1) -> None:
 
     await until(are_open)
     confirmed = asyncio.get_running_loop().create_future()
-    services.confirmer.confirm(confirmed.set_result)
+    services.write_path.read_barrier(confirmed.set_result)
     await confirmed
     await asyncio.sleep(0.01)
 
