@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-import re
 from functools import partial
-from pathlib import Path
 
 import vaylix_protocol as vtp
+from support.plugin_examples import example_with
 from vaylix_server import hookimpl
 from vaylix_server.wire_protocols import Answer, Pause, WireProtocol, WireSetting
 
-_PAGE = (Path(__file__).resolve().parents[2] / "docs" / "plugins.md").read_text(encoding="utf-8")
-EXAMPLE: dict = {}
-exec(re.search(r"```python\n(.*?)```", _PAGE, re.DOTALL)[1], EXAMPLE)
+EXAMPLE = vars(example_with("LineCodec"))
 LineCodec = EXAMPLE["LineCodec"]
 
 

@@ -13,8 +13,9 @@ from vaylix_server.connections.server_status import LiveStatus
 from vaylix_server.connections.session import Session
 from vaylix_server.errors import PluginError, ServerError, StartupError, bind_failure
 from vaylix_server.limits.quotas import Limits
+from vaylix_server.system.plugin_objects import check_members
 from vaylix_server.telemetry.event_log import trace_of
-from vaylix_server.wire_protocols import ServiceContext
+from vaylix_server.wire_protocols import Service, ServiceContext
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -27,7 +28,7 @@ if TYPE_CHECKING:
     from vaylix_server.settings import Settings
     from vaylix_server.settings.listen import Endpoint
     from vaylix_server.telemetry.event_log import EventLog
-    from vaylix_server.wire_protocols import Service, WireProtocol
+    from vaylix_server.wire_protocols import WireProtocol
 
 __all__ = ["WireListeners"]
 
@@ -89,6 +90,7 @@ class WireListeners:
             )
             try:
                 service = protocol.new_service(context)
+                check_members(service, Service, f"--listen {name}", ("start",), self._log)
                 await service.start()
             except ServerError:
                 raise

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Self
 
+from vaylix_server.interfaces import Listener
+from vaylix_server.system.plugin_objects import check_members
+
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-    from vaylix_server.interfaces import Listener, SessionFactory, Transport
+    from vaylix_server.interfaces import SessionFactory, Transport
 
 __all__ = ["Listeners"]
 
@@ -28,10 +31,11 @@ class Listeners:
         Raises OSError when one of them cannot be bound; then none is. With port 0 the first host
         decides about the port.
         """
-        listeners = cls()
+        listeners, choice = cls(), f"--transport {transport.name}"
         try:
             for host in hosts:
                 listener = await transport.listen(host, port, session_factory)
+                check_members(listener, Listener, choice, vars(Listener), None)
                 listeners._all.append(listener)
                 chosen = listener.address.rpartition(":")[2]
                 if port == 0 and chosen.isdecimal():

@@ -11,7 +11,13 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from vaylix_server.errors import SettingsError
-from vaylix_server.interfaces import EngineKeys, EngineUnavailableError, OutcomeUnknownError
+from vaylix_server.interfaces import (
+    EngineKeys,
+    EngineStore,
+    EngineUnavailableError,
+    OutcomeUnknownError,
+)
+from vaylix_server.system.plugin_objects import check_members
 from vaylix_server.telemetry.event_log import trace_of
 from vaylix_server.write.engine_clock import EngineClock
 from vaylix_server.write.engine_path import EnginePath, reason_of
@@ -22,7 +28,7 @@ if TYPE_CHECKING:
 
     from vaylix_protocol import ErrorReply
     from vaylix_server.access import AccessState
-    from vaylix_server.interfaces import DataEngine, EngineStore
+    from vaylix_server.interfaces import DataEngine
     from vaylix_server.settings import Settings
     from vaylix_server.telemetry.event_log import EventLog
     from vaylix_server.telemetry.metrics import Metrics
@@ -40,8 +46,8 @@ _SCANS_MAX: Final = 4
 _EXPECTED: Final = (EngineUnavailableError, OutcomeUnknownError, TimeoutError)
 
 
-def open_store(record: DataEngine, settings: Settings) -> EngineStore:
-    """Return the store, which is not connected yet; raises `SettingsError`."""
+def open_store(record: DataEngine, settings: Settings, log: EventLog | None = None) -> EngineStore:
+    """Return the store, which is not connected yet; raises `ServerError`."""
     assert settings.data_engine_url is not None
     if settings.max_key_bytes > record.key_bytes_max:
         raise SettingsError(
@@ -49,9 +55,12 @@ def open_store(record: DataEngine, settings: Settings) -> EngineStore:
             f"set --max-key-bytes to that or less"
         )
     try:
-        return record.open(settings.data_engine_url)
+        store = record.open(settings.data_engine_url)
     except ValueError as error:
         raise SettingsError(f"invalid value *** for --data-engine-url: {error}") from None
+    essential = ("read", "transact", "tend", "close")
+    check_members(store, EngineStore, f"--data-engine {record.name}", essential, log)
+    return store
 
 
 class Engine:
@@ -67,7 +76,7 @@ class Engine:
         problems: Problems,
         log: EventLog,
     ) -> None:
-        self._store = open_store(record, settings)
+        self._store = open_store(record, settings, log)
         self.record = record
         self._problems = problems
         self._log = log

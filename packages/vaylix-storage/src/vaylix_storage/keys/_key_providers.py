@@ -38,7 +38,7 @@ class KeyProvider(Protocol):
         ...
 
     def prepare(self) -> None:
-        """Make sure that a wrapping key exists. Called only before a keyring is created."""
+        """Make sure that a wrapping key exists. Called before a keyring is created or rewrapped."""
         ...
 
     def wrap(self, key: bytes, context: bytes) -> bytes:

@@ -19,6 +19,7 @@ import hmac
 import os
 import struct
 import zlib
+from inspect import getattr_static
 from typing import TYPE_CHECKING, Annotated, Final, Self
 
 import msgspec
@@ -31,12 +32,11 @@ from vaylix_storage.errors import (
     KeyringError,
 )
 from vaylix_storage.format._segment_format import KEY_BYTES
+from vaylix_storage.keys._key_providers import KeyProvider
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
     from pathlib import Path
-
-    from vaylix_storage.keys._key_providers import KeyProvider
 
 __all__ = [
     "KEYRING_MAGIC",
@@ -48,6 +48,7 @@ __all__ = [
     "decode_keyring",
     "encode_keyring",
     "open_keyring",
+    "prepare_provider",
     "read_keyring",
     "wrap_key",
 ]
@@ -133,7 +134,7 @@ class Keyring:
         random_bytes: Callable[[int], bytes] = os.urandom,
     ) -> Self:
         """Make a keyring with one new storage key and write it durably to `path`."""
-        provider.prepare()
+        prepare_provider(provider)
         key_id, key = random_bytes(KEY_ID_BYTES), random_bytes(KEY_BYTES)
         entry = wrap_key(key_id, key, created_at_ms, provider)
         content = encode_keyring(KeyringBody(key_id, (entry,)), key)
@@ -175,8 +176,31 @@ def open_keyring(
     return Keyring(body.active_key_id, keys, body.keys), opened
 
 
+def prepare_provider(provider: KeyProvider) -> None:
+    """Have a provider make its wrapping key, if it has all that a new keyring needs."""
+    _check_provider(provider, "prepare", "wrap")
+    provider.prepare()
+
+
+def _check_provider(provider: object, *further: str) -> None:
+    """Raise KeyringError for a missing member. Opening a keyring needs no `further` ones."""
+    missing = [
+        name
+        for name in ("name", *further, "unwrap")
+        if not hasattr(provider, name)
+        # A subclass of the protocol inherits empty methods, which are enough only for `prepare`.
+        or (name != "prepare" and getattr_static(provider, name, None) is vars(KeyProvider)[name])
+    ]
+    if missing:
+        raise KeyringError(
+            f"the key provider ({type(provider).__name__}) lacks {', '.join(missing)}",
+            remedy="add that as vaylix_storage.KeyProvider describes, or choose another provider",
+        )
+
+
 def wrap_key(key_id: bytes, key: bytes, created_at_ms: int, provider: KeyProvider) -> WrappedKey:
     """Return a storage key as it is in a keyring, having seen that it can be unwrapped again."""
+    _check_provider(provider, "wrap")
     context = _context(key_id, created_at_ms)
     wrapped = provider.wrap(key, context)
     if provider.unwrap(wrapped, context) != key:
@@ -188,6 +212,7 @@ def _open_key(
     entries: list[WrappedKey], provider: KeyProvider, path: Path
 ) -> tuple[WrappedKey, bytes]:
     """Return the first entry of a key that the provider can open, and the key."""
+    _check_provider(provider)
     failure = KeyringError(
         f"the storage key {entries[0].key_id.hex()} is not wrapped by the provider "
         f"'{provider.name}'",

@@ -33,6 +33,7 @@ from vaylix_storage.keys._keyring import (
     decode_keyring,
     encode_keyring,
     open_keyring,
+    prepare_provider,
     read_keyring,
     wrap_key,
 )
@@ -131,7 +132,7 @@ def rewrap_keyring(
     assert opened is not None
     keyring = opened[0]
     if by_new is None:
-        new_provider.prepare()
+        prepare_provider(new_provider)
         rewrapped = [
             wrap_key(info.key_id, keyring.key(info.key_id), info.created_at_ms, new_provider)
             for info in keyring.keys
