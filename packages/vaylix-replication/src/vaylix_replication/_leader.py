@@ -16,7 +16,7 @@ from vaylix_replication._read_index import confirm_rounds, offer_lease
 from vaylix_replication._sending import (
     broadcast_heartbeats,
     replicate,
-    send_chunk,
+    send_chunks,
     send_empty_append,
     send_timeout_now,
 )
@@ -91,7 +91,7 @@ def on_append_reply(state: NodeState, message: AppendReply) -> None:
         # The next probe names an entry of this term, by which the member finds the difference.
         progress.probe(state.log.last_index + 1)
         raise DivergedPeerError(message.sender)
-    elif progress.accepted(message.index):
+    elif progress.accepted(message.index, state.tick, state.queue_ticks):
         progress.match_round = leading.round
         consider_promotion(state, leading, message.sender)
         if message.sender == leading.transferee:
@@ -116,7 +116,7 @@ def on_heartbeat_reply(state: NodeState, message: HeartbeatReply) -> None:
 
 
 def on_install_snapshot_reply(state: NodeState, message: InstallSnapshotReply) -> None:
-    """Send a member the next chunk of the snapshot it asks for."""
+    """Send a member the next chunks of the snapshot, or those that it has missed."""
     leading = state.leading
     assert leading is not None
     progress = _record_reply(state, leading, message)
@@ -125,9 +125,9 @@ def on_install_snapshot_reply(state: NodeState, message: InstallSnapshotReply) -
     meta = progress.snapshot
     if (message.index, message.snapshot_id) != (meta.index, meta.snapshot_id):
         return
-    progress.snapshot_offset_bytes = min(message.received_bytes, meta.size_bytes)
-    if progress.snapshot_offset_bytes < meta.size_bytes or meta.size_bytes == 0:
-        send_chunk(state, leading, message.sender, progress, probe=False)
+    received_bytes = min(message.received_bytes, meta.size_bytes)
+    progress.chunks_received(received_bytes, message.round, state.tick, state.queue_ticks)
+    send_chunks(state, leading, message.sender, progress)
 
 
 def own_log_durable(state: NodeState, leading: LeaderState) -> None:

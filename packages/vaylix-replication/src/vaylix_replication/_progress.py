@@ -6,15 +6,19 @@
     SNAPSHOT --it is installed---------> PROBE
 
 PROBE sends one append and waits for the reply, because it is not known yet where the logs differ.
-REPLICATE pipelines appends; the limit on inflight bytes is the backpressure. SNAPSHOT sends no
-appends at all.
+REPLICATE pipelines appends, and SNAPSHOT chunks; the window of `Inflight` is the backpressure.
+
+Nothing is sent again because of a timeout, since a slow link may still hold it. The leader probes
+with an empty message, which travels behind the data (duty 3), and repeats what the reply shows to
+be missing.
 """
 
 from __future__ import annotations
 
-from collections import deque
 from enum import IntEnum
 from typing import TYPE_CHECKING
+
+from vaylix_replication._inflight import Inflight
 
 if TYPE_CHECKING:
     from vaylix_replication.ports import SnapshotMeta
@@ -39,22 +43,24 @@ class Progress:
     """
 
     __slots__ = (
-        "_inflight",
         "caught_up_since_tick",
         "caught_up_target",
+        "chunk_loss_count",
         "confirmed_round",
         "contact_tick",
-        "inflight_bytes",
+        "inflight",
         "lost_index",
         "match",
         "match_round",
         "mode",
         "next_index",
+        "probe_queue_bytes",
         "probe_sent",
         "probed",
         "semantics_version_max",
         "snapshot",
         "snapshot_offset_bytes",
+        "snapshot_sent_bytes",
         "snapshot_tick",
     )
 
@@ -69,17 +75,20 @@ class Progress:
         self.next_index = next_index
         self.mode = ProgressMode.PROBE
         self.probe_sent = False
-        # (last index, cost) of each inflight append, oldest first, and the sum of the costs.
-        self._inflight: deque[tuple[int, int]] = deque()
-        self.inflight_bytes = 0
+        # In PROBE: what was sent earlier, and may still be on the link ahead of a probe.
+        self.probe_queue_bytes = 0
+        self.inflight = Inflight()
         # The newest round of this leader that the member has acknowledged.
         self.confirmed_round = 0
         self.contact_tick = tick
         self.semantics_version_max = 0
-        # The snapshot that is being sent, how much of it has arrived, when a chunk was last sent.
+        # The snapshot that is being sent, how much of it has arrived and how much was sent, when a
+        # chunk was last sent, and how often chunks were lost.
         self.snapshot: SnapshotMeta | None = None
         self.snapshot_offset_bytes = 0
+        self.snapshot_sent_bytes = 0
         self.snapshot_tick = 0
+        self.chunk_loss_count = 0
         # A joining member is caught up when it reaches the target within an election timeout.
         self.caught_up_target = next_index - 1
         self.caught_up_since_tick = tick
@@ -90,8 +99,8 @@ class Progress:
         self.next_index = max(next_index, self.match + 1)
         self.probe_sent = False
         self.snapshot = None
-        self._inflight.clear()
-        self.inflight_bytes = 0
+        self.probe_queue_bytes = self.inflight.size_bytes
+        self.inflight = Inflight()
 
     def forget_match(self) -> None:
         """Count nothing that the member has acknowledged so far, and search from there."""
@@ -103,19 +112,32 @@ class Progress:
         self.probe(self.match + 1)
         self.mode = ProgressMode.SNAPSHOT
         self.snapshot = meta
-        self.snapshot_offset_bytes = 0
+        self.snapshot_offset_bytes = self.snapshot_sent_bytes = self.chunk_loss_count = 0
 
-    def sent(self, last_index: int, cost_bytes: int) -> None:
+    def chunks_received(
+        self, size_bytes: int, round_number: int, tick: int, queue_ticks: int
+    ) -> None:
+        """Record how much of the snapshot the member had when a message of this round arrived."""
+        self.snapshot_offset_bytes = size_bytes
+        self.inflight.acknowledge(size_bytes, tick, queue_ticks)
+        if self.inflight.is_overtaken_by(round_number):
+            self.inflight = Inflight()
+            # A member that has nothing has restarted, which says nothing about the link.
+            self.chunk_loss_count = self.chunk_loss_count + 1 if size_bytes else 0
+        if not self.inflight:
+            self.snapshot_sent_bytes = size_bytes
+
+    def sent(self, last_index: int, cost_bytes: int, tick: int) -> None:
         """Record an append that was sent."""
         assert last_index >= self.next_index
         if self.mode is ProgressMode.PROBE:
             self.probe_sent = True
+            self.probe_queue_bytes += cost_bytes
             return
         self.next_index = last_index + 1
-        self._inflight.append((last_index, cost_bytes))
-        self.inflight_bytes += cost_bytes
+        self.inflight.add(last_index, cost_bytes, tick, 0)
 
-    def accepted(self, index: int) -> bool:
+    def accepted(self, index: int, tick: int, queue_ticks: int) -> bool:
         """Record that the member's log matches up to `index`; return whether `match` advanced."""
         advanced = index > self.match
         if advanced:
@@ -133,6 +155,5 @@ class Progress:
             self.next_index = self.match + 1
             return advanced
         self.next_index = max(self.next_index, self.match + 1)
-        while self._inflight and self._inflight[0][0] <= self.match:
-            self.inflight_bytes -= self._inflight.popleft()[1]
+        self.inflight.acknowledge(self.match, tick, queue_ticks)
         return advanced

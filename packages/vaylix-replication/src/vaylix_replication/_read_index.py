@@ -128,7 +128,7 @@ def begin_round(state: NodeState, leading: LeaderState) -> None:
     """Give all waiting reads one round, if the commit index is known."""
     if not may_begin_round(state, leading):
         return
-    broadcast_heartbeats(state, leading)
+    broadcast_heartbeats(state, leading, for_reads=True)
     reads = leading.reads_waiting
     leading.reads_waiting = []
     leading.rounds.append(ReadRound(leading.round, state.commit, _read_time_ms(state), reads))
@@ -146,7 +146,7 @@ def confirm_rounds(state: NodeState, leading: LeaderState) -> None:
     """Answer the reads, and extend the lease, of every round acknowledged by a majority."""
     if not leading.rounds and not leading.lease_offers:
         return
-    confirmed = majority_reached(
+    leading.confirmed_round = confirmed = majority_reached(
         [
             leading.round if voter == state.node_id else leading.peers[voter].confirmed_round
             for voter in state.voters

@@ -7,9 +7,10 @@ member allows and is cheap if that is nothing.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from vaylix_replication._batch import Batch, batch_cost_bytes
+from vaylix_replication._inflight import WINDOW_BYTES_MIN
 from vaylix_replication._limits import BATCHES_MAX
 from vaylix_replication._progress import Progress, ProgressMode
 from vaylix_replication.messages import Append, Heartbeat, InstallSnapshot, TimeoutNow
@@ -22,9 +23,13 @@ __all__ = [
     "broadcast_heartbeats",
     "replicate",
     "send_chunk",
+    "send_chunks",
     "send_empty_append",
     "send_timeout_now",
 ]
+
+# A busy member that is so many rounds behind the majority is left out of rounds for reads.
+_ROUNDS_BEHIND_MAX: Final = 8
 
 
 def broadcast_appends(state: NodeState, leading: LeaderState) -> None:
@@ -34,21 +39,28 @@ def broadcast_appends(state: NodeState, leading: LeaderState) -> None:
         replicate(state, leading, peer, progress, shared)
 
 
-def broadcast_heartbeats(state: NodeState, leading: LeaderState) -> None:
-    """Begin a new round, in which all members confirm that this node still leads."""
+def broadcast_heartbeats(
+    state: NodeState, leading: LeaderState, *, for_reads: bool = False
+) -> None:
+    """Begin a new round, in which the members confirm that this node still leads."""
     leading.round += 1
     for peer, progress in leading.peers.items():
+        if for_reads and _is_congested(leading, progress):
+            # Rounds begin as fast as the quickest majority answers, which could fill a slow link.
+            continue
         if progress.mode is ProgressMode.PROBE:
             # It is not known where the logs differ, and the probe may be lost: probe again, without
-            # its batches.
+            # its batches. The probe serves as the heartbeat, unless it waits behind much data.
             send_empty_append(state, leading, peer, progress)
-            continue
-        if progress.mode is ProgressMode.SNAPSHOT and _is_overdue(state, progress):
-            # The chunk or its reply is lost. A heartbeat is not sufficient: a member with an old
-            # membership that does not contain this leader ignores it.
+            if progress.probe_queue_bytes <= WINDOW_BYTES_MIN:
+                continue
+        elif progress.mode is ProgressMode.SNAPSHOT and _is_overdue(state, progress):
+            # A chunk or its reply may be lost. A heartbeat is not sufficient: a member with an
+            # old membership that does not contain this leader ignores it.
             send_chunk(state, leading, peer, progress, probe=True)
-            continue
-        if _is_stuck(state, progress):
+            if progress.inflight.size_bytes <= WINDOW_BYTES_MIN:
+                continue
+        elif _is_stuck(state, progress):
             # Likewise for lost appends, and for a disk that was rolled back: the entry that names
             # this leader may be among what is missing.
             send_empty_append(state, leading, peer, progress)
@@ -76,10 +88,10 @@ def replicate(
 ) -> None:
     """Send appends to one member until it is up to date or its inflight limit is reached.
 
-    `shared` holds the first append for each index, so that members at the same index receive the
-    same object and it is encoded once.
+    `shared` holds appends that reach the end of the log, by their first index, so that members at
+    the same index receive the same object and it is encoded once.
     """
-    log = state.log
+    log, inflight = state.log, progress.inflight
     if progress.mode is ProgressMode.SNAPSHOT:
         return
     if progress.mode is ProgressMode.PROBE and progress.probe_sent:
@@ -88,19 +100,17 @@ def replicate(
         if progress.next_index <= log.base_index:
             _begin_snapshot(state, leading, peer, progress)
             return
-        free_bytes = state.settings.inflight_bytes_max - progress.inflight_bytes
-        if free_bytes <= 0:
+        free_bytes = state.settings.inflight_bytes_max - inflight.size_bytes
+        if free_bytes <= 0 or inflight.size_bytes >= inflight.window_bytes:
             return
-        if free_bytes < state.settings.append_bytes_max or shared is None:
-            bytes_max = min(free_bytes, state.settings.append_bytes_max)
+        bytes_max = min(free_bytes, state.settings.append_bytes_max, inflight.message_bytes_max)
+        message = None if shared is None else shared.get(progress.next_index)
+        if message is None or (len(message.batches) > 1 and _cost_bytes(message) > bytes_max):
             message = _append_from(state, leading, progress.next_index, bytes_max)
-        else:
-            message = shared.get(progress.next_index) or _append_from(
-                state, leading, progress.next_index, state.settings.append_bytes_max
-            )
+        last_index = message.batches[-1].last_index
+        if shared is not None and last_index == log.last_index:
             shared[progress.next_index] = message
-        cost = sum(map(batch_cost_bytes, message.batches))
-        progress.sent(message.batches[-1].last_index, cost)
+        progress.sent(last_index, _cost_bytes(message), state.tick)
         state.send(peer, message)
         if progress.mode is ProgressMode.PROBE:
             return
@@ -127,30 +137,49 @@ def send_timeout_now(state: NodeState, leading: LeaderState, peer: str) -> None:
     state.send(peer, message)
 
 
+def send_chunks(state: NodeState, leading: LeaderState, peer: str, progress: Progress) -> None:
+    """Send the chunks that the window allows; two at most, since reading them blocks the driver."""
+    meta, inflight = progress.snapshot, progress.inflight
+    assert meta is not None
+    # Each loss halves the number: the member may be dropping what its disk cannot take yet.
+    chunks_max = max(1, state.settings.inflight_chunks_max >> progress.chunk_loss_count)
+    for _ in range(min(2, chunks_max - len(inflight))):
+        is_sent = 0 < meta.size_bytes <= progress.snapshot_sent_bytes
+        if is_sent or inflight.size_bytes >= inflight.window_bytes:
+            return
+        if not send_chunk(state, leading, peer, progress, probe=False):
+            return
+
+
 def send_chunk(
     state: NodeState, leading: LeaderState, peer: str, progress: Progress, *, probe: bool
-) -> None:
-    """Send the next chunk of the snapshot; with `probe`, only ask how much has arrived."""
+) -> bool:
+    """Send the next chunk, or with `probe` ask how much has arrived; return whether data went."""
     meta = progress.snapshot
     assert meta is not None
-    offset, bytes_max = progress.snapshot_offset_bytes, state.settings.chunk_bytes_max
+    offset = progress.snapshot_offset_bytes if probe else progress.snapshot_sent_bytes
+    bytes_max = min(state.settings.chunk_bytes_max, progress.inflight.message_bytes_max)
     data = b"" if probe else state.snapshots.read(meta, offset, bytes_max)
     if data is None:
         # A newer snapshot has replaced it: start again with that.
         _begin_snapshot(state, leading, peer, progress)
-        return
+        return False
     message = InstallSnapshot(
         cluster_id=state.cluster_id,
         sender=state.node_id,
         term=state.term,
         meta=meta,
-        offset_bytes=progress.snapshot_offset_bytes,
+        offset_bytes=offset,
         data=data,
         round=leading.round,
         time_ms=state.time_ms,
     )
+    if data:
+        progress.snapshot_sent_bytes = offset + len(data)
+        progress.inflight.add(offset + len(data), len(data), state.tick, leading.round)
     progress.snapshot_tick = state.tick
     state.send(peer, message)
+    return bool(data)
 
 
 def _begin_snapshot(state: NodeState, leading: LeaderState, peer: str, progress: Progress) -> None:
@@ -189,6 +218,17 @@ def _append(
         commit=state.commit,
         round=leading.round,
         time_ms=state.time_ms,
+    )
+
+
+def _cost_bytes(message: Append) -> int:
+    return sum(map(batch_cost_bytes, message.batches))
+
+
+def _is_congested(leading: LeaderState, progress: Progress) -> bool:
+    return (
+        progress.confirmed_round + _ROUNDS_BEHIND_MAX < leading.confirmed_round
+        and progress.inflight.size_bytes >= WINDOW_BYTES_MIN
     )
 
 

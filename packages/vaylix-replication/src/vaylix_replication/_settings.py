@@ -24,11 +24,13 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     clocks.
     `heartbeat_ticks`: the interval of heartbeats.
     `append_bytes_max`: target for one append; a single larger batch is still sent whole.
-    `inflight_bytes_max`: how much may be inflight to one follower.
+    `inflight_bytes_max`: how much may be inflight to one follower; a slow link gets less.
     `uncommitted_bytes_max`: how much may be uncommitted; more is refused (backpressure).
     `apply_bytes_max`: how much is handed out to be applied at a time.
     `window_bytes_max`: how much of the durable log is kept in memory for slow followers.
     `chunk_bytes_max`: the size of one chunk of a snapshot, at most 16 MiB.
+    `inflight_chunks_max`: how many chunks may be inflight to one follower. Its driver should
+    buffer as many while its disk is busy.
     `reads_waiting_max`: how many reads may wait for the confirmation of leadership.
     `semantics_version_max`: the newest version of the state machine that this node supports.
     `identity`: see `Member`. A member of this name with another identity is a predecessor.
@@ -51,6 +53,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     semantics_version_max: int = 1
     identity: str = ""
     allows_leases: bool = True
+    inflight_chunks_max: int = 1
 
     def validate(self) -> None:
         """Raise `SettingsError` for invalid settings."""
@@ -67,6 +70,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             "apply_bytes_max": self.apply_bytes_max,
             "window_bytes_max": self.window_bytes_max,
             "chunk_bytes_max": self.chunk_bytes_max,
+            "inflight_chunks_max": self.inflight_chunks_max,
             "reads_waiting_max": self.reads_waiting_max,
             "semantics_version_max": self.semantics_version_max,
         }

@@ -103,6 +103,7 @@ class LeaderState:
         "appends_due",
         "backlog",
         "backlog_bytes",
+        "confirmed_round",
         "confirmed_time_ms",
         "heartbeat_elapsed",
         "lease_end",
@@ -129,6 +130,8 @@ class LeaderState:
         self.backlog: deque[tuple[int, int]] = deque()
         self.backlog_bytes = 0
         self.round = 0
+        # A round that a majority has acknowledged; the newest one while reads are pending.
+        self.confirmed_round = 0
         self.reads_waiting: list[WaitingRead] = []
         self.reads_waiting_count = 0
         self.rounds: deque[ReadRound] = deque()
@@ -180,6 +183,7 @@ class NodeState:
         "messages_after_write",
         "next_request_id",
         "node_id",
+        "queue_ticks",
         "remote_reads",
         "role",
         "semantics",
@@ -211,6 +215,8 @@ class NodeState:
                 f"{snapshot.semantics_version}, this node supports {settings.semantics_version_max}"
             )
         self.settings = settings
+        # How long data may wait in the buffers of a link; see `_inflight`.
+        self.queue_ticks = max(2, settings.election_ticks_min // 3)
         self.snapshots = snapshots
         self.draw = draw
         self.cluster_id = settings.cluster_id

@@ -157,8 +157,8 @@ def _truncate_but_keep_the_membership(state: NodeState, index: int) -> None:
     state.refresh_configuration()
 
 
-def _count_what_was_only_sent(progress: Progress, last_index: int, cost_bytes: int) -> None:
-    _sent(progress, last_index, cost_bytes)
+def _count_what_was_only_sent(progress: Progress, last_index: int, cost: int, tick: int) -> None:
+    _sent(progress, last_index, cost, tick)
     progress.match = max(progress.match, progress.next_index - 1)
 
 
@@ -356,7 +356,7 @@ BUGS = (
     _bug(
         "read-index-of-a-new-leader",
         "a new leader reads at a commit index it has not learned yet",
-        4,
+        6,
         ("linearizability",),
         (_read_index, "may_begin_round", lambda _, leading: bool(leading.reads_waiting)),
     ),

@@ -29,7 +29,7 @@ from vaylix_replication.testing.simulation.cluster import (
 )
 from vaylix_replication.testing.simulation.events import EventKind
 from vaylix_replication.testing.simulation.happenings import Happening
-from vaylix_replication.testing.simulation.options import SimulationOptions
+from vaylix_replication.testing.simulation.options import SimulationOptions, SlowLinks
 
 __all__ = [
     "QUICK_TIMEOUTS",
@@ -38,6 +38,7 @@ __all__ = [
     "Report",
     "Simulation",
     "SimulationOptions",
+    "SlowLinks",
     "ViolationError",
     "simulate",
 ]

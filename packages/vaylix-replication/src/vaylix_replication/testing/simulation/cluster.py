@@ -16,7 +16,7 @@ from vaylix_replication.testing.simulation.schedule import MILLISECOND
 from vaylix_replication.testing.simulation.world import World
 
 if TYPE_CHECKING:
-    from vaylix_replication.testing.simulation.options import SimulationOptions
+    from vaylix_replication.testing.simulation.options import SimulationOptions, SlowLinks
 
 __all__ = ["QUICK_TIMEOUTS", "Report", "Simulation", "simulate"]
 
@@ -50,9 +50,9 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
 class Simulation:
     """All nodes, all clients, and a seed that decides everything."""
 
-    def __init__(self, options: SimulationOptions) -> None:
+    def __init__(self, options: SimulationOptions, slow_links: SlowLinks | None = None) -> None:
         self.options = options
-        world = self._world = World(options)
+        world = self._world = World(options, slow_links)
         self.schedule = world.schedule
         self.network = world.network
         self.events = world.events

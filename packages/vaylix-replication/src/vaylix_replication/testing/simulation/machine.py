@@ -26,13 +26,12 @@ class Machine:
         self.values: dict[int, int] = {}
         self.digest = self.time_ms = 0
         if data is not None:
-            self.digest, self.time_ms, self.values = msgspec.msgpack.decode(
-                data, type=tuple[int, int, dict[int, int]]
-            )
+            self.digest, self.time_ms, self.values = msgspec.msgpack.decode(data)[:3]
 
-    def snapshot(self) -> bytes:
-        """Return the whole state."""
-        return msgspec.msgpack.encode((self.digest, self.time_ms, self.values))
+    def snapshot(self, padding: bytes = b"") -> bytes:
+        """Return the whole state, enlarged by `padding`."""
+        state = (self.digest, self.time_ms, self.values)
+        return msgspec.msgpack.encode((*state, padding) if padding else state)
 
     def take(self, batch: Batch) -> None:
         """Add a batch of any kind to the digest."""

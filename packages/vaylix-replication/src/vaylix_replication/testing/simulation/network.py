@@ -2,20 +2,21 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from typing import TYPE_CHECKING
 
 from vaylix_replication import decode_message, encode_message
 from vaylix_replication.errors import MalformedMessageError
+from vaylix_replication.messages import Append, InstallSnapshot
 from vaylix_replication.testing.simulation.events import EventKind
 from vaylix_replication.testing.simulation.schedule import MILLISECOND
 
 if TYPE_CHECKING:
     import random
-    from collections import Counter
     from collections.abc import Callable
 
     from vaylix_replication import Message
-    from vaylix_replication.testing.simulation.options import SimulationOptions
+    from vaylix_replication.testing.simulation.options import SimulationOptions, SlowLinks
     from vaylix_replication.testing.simulation.schedule import Schedule
 
 __all__ = ["Network"]
@@ -32,6 +33,7 @@ class Network:
         source: random.Random,
         schedule: Schedule,
         happenings: Counter[EventKind],
+        slow_links: SlowLinks | None = None,
     ) -> None:
         self._source = source
         self._random = source.random
@@ -46,6 +48,10 @@ class Network:
         self._delay_us_max = options.delay_ms_max * MILLISECOND
         self.cut_links: set[tuple[str, str]] = set()
         self._healed = False
+        self._slow_links = slow_links
+        # For each slow link: when its buffer will be empty, and how much it has accepted.
+        self._idle_at: Counter[tuple[str, str]] = Counter()
+        self.sent_bytes: Counter[tuple[str, str]] = Counter()
 
     def join(self, node_id: str, receive: Callable[[Message], None]) -> None:
         """Connect a node. Messages to unknown nodes are lost."""
@@ -63,10 +69,31 @@ class Network:
             return
         if self._wire:
             message = decode_message(encode_message(message))
-        self._schedule.after(self._delay_us(), self._arrive, sender, recipient, message)
+        self._transmit(sender, recipient, message)
         if self._duplication and self._random() < self._duplication:
             self._events[EventKind.DUPLICATION] += 1
-            self._schedule.after(self._delay_us(), self._arrive, sender, recipient, message)
+            self._transmit(sender, recipient, message)
+
+    def _transmit(self, sender: str, recipient: str, message: Message) -> None:
+        slow = self._slow_links
+        if self._straggling and self._random() < self._straggling:
+            self._events[EventKind.STRAGGLING] += 1
+            delay_us = int(self._random() * _STRAGGLER_MS * MILLISECOND)
+        elif slow is not None and (sender in slow.node_ids or recipient in slow.node_ids):
+            delay_us = self._enqueue(slow, (sender, recipient), message)
+        else:
+            delay_us = int(self._random() * self._delay_us_max) + 20
+        self._schedule.after(delay_us, self._arrive, sender, recipient, message)
+
+    def _enqueue(self, slow: SlowLinks, link: tuple[str, str], message: Message) -> int:
+        """Put a message into the buffer of a slow link; return the time until it arrives."""
+        size_bytes, now = len(encode_message(message)), self._schedule.now
+        self.sent_bytes[link] += size_bytes
+        delay_us = size_bytes * 1000 * MILLISECOND // slow.bytes_per_second
+        self._idle_at[link] = max(self._idle_at[link], now) + delay_us
+        if slow.is_shared or isinstance(message, Append | InstallSnapshot):
+            delay_us = self._idle_at[link] - now
+        return delay_us + slow.delay_ms * MILLISECOND
 
     def _corrupt(self, message: Message) -> None:
         """Damage the bytes of a message. The decoder has to refuse them or return a message.
@@ -105,9 +132,3 @@ class Network:
         self.cut_links.clear()
         self._loss = self._duplication = self._straggling = 0.0
         self._corruption = 0.0
-
-    def _delay_us(self) -> int:
-        if self._straggling and self._random() < self._straggling:
-            self._events[EventKind.STRAGGLING] += 1
-            return int(self._random() * _STRAGGLER_MS * MILLISECOND)
-        return int(self._random() * self._delay_us_max) + 20

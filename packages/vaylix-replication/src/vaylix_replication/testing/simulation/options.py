@@ -5,7 +5,23 @@ from typing import Self
 
 import msgspec
 
-__all__ = ["SimulationOptions"]
+__all__ = ["SimulationOptions", "SlowLinks"]
+
+
+class SlowLinks(msgspec.Struct, frozen=True, kw_only=True):
+    """The links from and to `node_ids` have a limited rate, and a buffer that never overflows.
+
+    `delay_ms` is for one direction. Appends and chunks stay in order. Other messages overtake them,
+    as on a second connection, unless the buffer `is_shared`. Each batch is padded by `batch_bytes`,
+    and each snapshot by `snapshot_bytes`. Leaders keep as much in flight as a server does.
+    """
+
+    node_ids: tuple[str, ...]
+    bytes_per_second: int
+    delay_ms: int = 0
+    is_shared: bool = False
+    batch_bytes: int = 0
+    snapshot_bytes: int = 0
 
 
 class SimulationOptions(msgspec.Struct, frozen=True, kw_only=True):

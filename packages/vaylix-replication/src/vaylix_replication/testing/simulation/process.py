@@ -74,7 +74,7 @@ class Process:
         """Start with the content of the disk, unless the node is running."""
         if self.alive:
             return
-        options, disk = self._world.options, self.disk
+        options, disk, slow = self._world.options, self.disk, self._world.slow_links
         self.alive = True
         self.life += 1
         settings = Settings(
@@ -83,12 +83,15 @@ class Process:
             heartbeat_ticks=options.heartbeat_ticks,
             chunk_bytes_max=options.chunk_bytes,
             append_bytes_max=options.append_bytes,
-            inflight_bytes_max=1024,
+            inflight_bytes_max=1024 if slow is None else 8 * 1024 * 1024,
+            inflight_chunks_max=1 if slow is None else 16,
             window_bytes_max=512,
             apply_bytes_max=256,
             allows_leases=not options.report_down_interval_ms,
             semantics_version_max=self.semantics_version_max,
         )
+        self._batch_padding = bytes(0 if slow is None else slow.batch_bytes)
+        self._snapshot_padding = bytes(0 if slow is None else slow.snapshot_bytes)
         restored = disk.restore()
         self.raft = RaftNode(
             settings, restored, log=disk.log, snapshots=disk.snapshots, draw=self._random.randint
@@ -218,7 +221,7 @@ class Process:
             kind=_COMMAND,
             count=len(numbers),
             timestamp_ms=max(self.raft.time_ms, self.wall_time_ms()),
-            payload=struct.pack(f">{len(numbers)}I", *numbers),
+            payload=struct.pack(f">{len(numbers)}I", *numbers) + self._batch_padding,
         )
         try:
             self.raft.propose(batch)
@@ -303,7 +306,7 @@ class Process:
             self._world.checks.semantics(self.node_id, version, self.semantics_version_max)
         if batch.kind == _COMMAND:
             operations = self._world.history.operations
-            for number in struct.unpack(f">{batch.count}I", batch.payload):
+            for number in struct.unpack_from(f">{batch.count}I", batch.payload):
                 operation = operations[number]
                 answer = machine.apply(operation)
                 if operation.applied_at is None:
@@ -379,7 +382,7 @@ class Process:
             return
         if status.applied - status.first_index + 1 < entries:
             return
-        data = self.machine.snapshot()
+        data = self.machine.snapshot(self._snapshot_padding)
         digest = zlib.crc32(data).to_bytes(4, "big")
         meta = self.raft.describe_snapshot(status.applied, digest, len(data))
         self._snapshot_pending = True

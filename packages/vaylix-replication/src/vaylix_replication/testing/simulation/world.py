@@ -13,7 +13,7 @@ from vaylix_replication.testing.simulation.schedule import Schedule
 
 if TYPE_CHECKING:
     from vaylix_replication.testing.simulation.events import EventKind
-    from vaylix_replication.testing.simulation.options import SimulationOptions
+    from vaylix_replication.testing.simulation.options import SimulationOptions, SlowLinks
 
 __all__ = ["World"]
 
@@ -21,14 +21,17 @@ __all__ = ["World"]
 class World:
     """The environment of processes and clients."""
 
-    def __init__(self, options: SimulationOptions) -> None:
+    def __init__(self, options: SimulationOptions, slow_links: SlowLinks | None = None) -> None:
         self.options = options
+        self.slow_links = slow_links
         self.schedule = Schedule()
         self.checks = Checks()
         self.history = History()
         self.events: Counter[EventKind] = Counter()
         self.happenings = self.events  # The former name.
-        self.network = Network(options, self.source("network"), self.schedule, self.events)
+        self.network = Network(
+            options, self.source("network"), self.schedule, self.events, slow_links
+        )
         # All nodes that take part or may join: voters first, then spares.
         self.node_ids = [chr(ord("a") + n) for n in range(options.voters + options.spares)]
         self.faulty = True
