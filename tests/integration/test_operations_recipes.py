@@ -579,4 +579,5 @@ def test_a_recipe_does_what_the_page_says(heading: str, tmp_path: Path) -> None:
 
 
 def test_every_block_of_the_pages_belongs_to_a_scenario() -> None:
-    assert steps_by_section().keys() == SCENARIOS.keys()
+    # That recipe changes the whole machine, so tests/image runs it in a container.
+    assert steps_by_section().keys() == {*SCENARIOS, "Run as a systemd service"}
