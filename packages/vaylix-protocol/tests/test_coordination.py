@@ -184,8 +184,6 @@ def test_wrong_lines_are_refused(line: str) -> None:
 def test_the_commands_are_completed_and_suggested() -> None:
     assert vtp.completions("read p") == ("prefix",)
     assert "add" in vtp.completions("a")
-    assert suggestion("incrby n 5") == 'did you mean "add <key> <delta>"?'
-    assert suggestion("decrby n 5") == 'did you mean "add <key> -<delta>"?'
     assert "vaylix-client watch <key>" in suggestion("watch k")
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from vaylix_protocol.grammar._lexer import fold
+from vaylix_protocol.grammar._redis_forms import REDIS_FORMS
 from vaylix_protocol.grammar._table import COMMANDS, USAGE
 
 __all__ = ["command_phrase", "completions", "usage_hint"]
@@ -12,28 +13,27 @@ def completions(line: str) -> tuple[str, ...]:
     """Return the keywords that can stand at the end of `line`, sorted.
 
     Only words of the command table are offered, never operands. The last word, if no space follows
-    it yet, is taken as the beginning of a keyword.
+    it yet, is taken as the beginning of a keyword. A command of Redis is offered if no other fits.
     """
     words = fold(line).split()
     prefix = words.pop() if words and not line[-1].isspace() else ""
     position = len(words)
-    return tuple(
-        sorted(
-            {
-                spec.keywords[position]
-                for spec in COMMANDS
-                if len(spec.keywords) > position
-                and list(spec.keywords[:position]) == words
-                and spec.keywords[position].startswith(prefix)
-            }
-        )
-    )
+    found = {
+        spec.keywords[position]
+        for spec in COMMANDS
+        if len(spec.keywords) > position
+        and list(spec.keywords[:position]) == words
+        and spec.keywords[position].startswith(prefix)
+    }
+    if not found and not words:
+        found = {name for name in REDIS_FORMS if name.startswith(prefix)}
+    return tuple(sorted(found))
 
 
 def usage_hint(line: str) -> str:
     """Return what the usage has behind the command name that `line` consists of, else nothing."""
     name = " ".join(fold(line).split())
-    usage = USAGE.get(name)
+    usage = REDIS_FORMS[name].usage if name in REDIS_FORMS else USAGE.get(name)
     return "" if usage is None else usage[len(name) :].lstrip()
 
 
@@ -43,5 +43,5 @@ def command_phrase(line: str) -> str:
     The words of the name are separated by single spaces, and the line goes on with a space or ends.
     """
     folded = fold(line) + " "
-    names = (spec.name for spec in COMMANDS if folded.startswith(f"{spec.name} "))
+    names = (name for name in (*USAGE, *REDIS_FORMS) if folded.startswith(f"{name} "))
     return line[: len(max(names, key=len, default=""))]

@@ -6,6 +6,7 @@ import re
 from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol.grammar._lexer import fold
+from vaylix_protocol.grammar._redis_forms import REDIS_FORMS
 from vaylix_protocol.grammar._table import COMMANDS, SYNTAX
 from vaylix_protocol.grammar._text import format_table
 
@@ -42,12 +43,16 @@ def help_text(topic: str = "") -> str:
     """Return the text of HELP, without a newline at the end.
 
     With a topic, explain the commands whose names begin with its words. It is empty when there are
-    none.
+    none. The topic `redis` lists the commands of Redis that stand for a command here.
     """
     if not topic:
         table = format_table(("command", "usage"), [(spec.name, spec.usage) for spec in COMMANDS])
         return f"Vaylix command help\n\n{table}"
     words = fold(topic).split()
+    if words == ["redis"]:
+        return format_table(("command of Redis", "stands for"), list(REDIS_FORMS.values()))
+    if form := REDIS_FORMS.get(" ".join(words)):
+        return f"{form.usage}\n  A command of Redis. It stands for: {form.meaning}"
     found = [spec for spec in COMMANDS if list(spec.keywords[: len(words)]) == words]
     return "\n\n".join(_explained(spec) for spec in found)
 

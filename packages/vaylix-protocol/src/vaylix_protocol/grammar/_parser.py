@@ -26,6 +26,7 @@ from vaylix_protocol.grammar._options import (
     parse_set,
     parse_show_audit,
 )
+from vaylix_protocol.grammar._redis_forms import translated
 from vaylix_protocol.grammar._table import COMMANDS, FAMILY_USAGE, USAGE
 
 if TYPE_CHECKING:
@@ -44,10 +45,7 @@ def parse_command(line: str) -> ParsedCommand:
     Raise CommandError, whose message is meant for the user: CMD-001 to CMD-006 and CMD-008, or
     TRN-012 for a lone surrogate, which no byte stands for.
     """
-    try:
-        encode_text(line)
-    except LocalProtocolError as error:
-        raise CommandError.of(error.error_code) from None
+    _check_encoding(line)
     return _parse_tokens(tokenize(line))
 
 
@@ -55,15 +53,24 @@ def parse_typed_line(line: str) -> ParsedCommand:
     """Return what `parse_command` does, and understand more of what people write in scripts.
 
     In a line that `parse_command` refuses, a JSON object or array needs no quotes, and a token may
-    stand in single quotes. So no line of an older script changes its meaning.
+    stand in single quotes. So no line of an older script changes its meaning. Some commands of
+    Redis, such as SETEX, stand for a command here; KEYS for the first page of a SCAN.
     """
+    _check_encoding(line)
     try:
-        return parse_command(line)
+        return _parse_tokens(translated(tokenize(line)))
     except CommandError as refusal:
         try:
-            return _parse_tokens(tokenize(line, is_lenient=True))
-        except (CommandError, LocalProtocolError):
+            return _parse_tokens(translated(tokenize(line, is_lenient=True)))
+        except CommandError:
             raise refusal from None
+
+
+def _check_encoding(line: str) -> None:
+    try:
+        encode_text(line)
+    except LocalProtocolError as error:
+        raise CommandError.of(error.error_code) from None
 
 
 def _parse_tokens(tokens: Tokens) -> ParsedCommand:

@@ -6,34 +6,25 @@ from difflib import get_close_matches
 from typing import Final
 
 from vaylix_protocol.grammar._lexer import fold
+from vaylix_protocol.grammar._redis_forms import REDIS_FORMS
 from vaylix_protocol.grammar._table import COMMANDS
 
 __all__ = ["suggestion"]
 
-# Commands of Redis and of shells, and what comes closest here.
+# Other commands of Redis and of shells, and what comes closest here.
 _HABITS: Final = {
     "?": "help",
     "acl": "show users",
-    "bgsave": "snapshot",
     "client": "show clients",
     "config": "info",
-    "decrby": "add <key> -<delta>",
-    "echo": "ping <message>",
-    "flushall": "flushdb",
-    "getset": "set <key> <value> get",
-    "incrby": "add <key> <delta>",
-    "keys": "scan 0 match <pattern>",
-    "ls": "scan 0",
+    "ls": "keys *",
     "monitor": "show audit",
     "pexpire": "getex <key> px <millis>",
-    "psetex": "set <key> <value> px <millis>",
     "pttl": "read <key>",
     "put": "set <key> <value>",
     "q": "quit",
     "rm": "del <key>",
     "role": "show replication",
-    "setex": "set <key> <value> ex <seconds>",
-    "unlink": "del <key>",
 }
 _OTHER_TYPES: Final = (
     "hdel hget hgetall hmget hmset hset llen lpop lpush lrange rpop rpush sadd smembers srem type "
@@ -44,6 +35,7 @@ _REMARKS: Final = {
     **dict.fromkeys(_OTHER_TYPES.split(), 'all values are byte strings; see "help set"'),
     "atomic": "ATOMIC is for programs: see transaction() and check() of the Python client",
     "cls": "Ctrl-L clears the screen",
+    "completion": 'outside of the prompt, run "vaylix-client completion bash"',
     "export": 'outside of the prompt, run "vaylix-client export <file>"',
     "import": 'outside of the prompt, run "vaylix-client import <source>"',
     "lock": 'outside of the prompt, run "vaylix-client lock <name> -- <command>"',
@@ -64,7 +56,7 @@ def suggestion(line: str) -> str:
     words = [fold(word[:_WORD_LENGTH_MAX]) for word in line.split(maxsplit=3)[:3]]
     if words[:1] == ["help"]:
         del words[0]
-    if not words:
+    if not words or words[0] in REDIS_FORMS:
         return ""
     root = words[0]
     family = [spec.keywords for spec in COMMANDS if spec.keywords[0] == root]
@@ -78,7 +70,7 @@ def suggestion(line: str) -> str:
     elif root in _HABITS:
         meant = [_HABITS[root]]
     else:
-        near = get_close_matches(root, {spec.keywords[0] for spec in COMMANDS})
+        near = get_close_matches(root, {*(spec.keywords[0] for spec in COMMANDS), *REDIS_FORMS})
         # Swapped letters are the likeliest mistake.
         meant = sorted(near, key=lambda word: sorted(word) != sorted(root))
     return f'did you mean "{meant[0]}"?' if meant else ""
