@@ -64,6 +64,16 @@ async def test_the_local_socket_needs_no_password_even_where_clients_need_certif
         assert (result.exit_code, result.output) == (0, "")
 
 
+@KINDS
+async def test_a_data_directory_names_its_server_and_no_other(kind: str) -> None:
+    async with serve() as server:
+        others = {"VAYLIX_DATA_DIR": "other", "VAYLIX_HEALTHCHECK_PORT": "0"}
+        assert (await check(f"--kind={kind}", "--data-dir=data", **others)).exit_code == 0
+        stopped = await check("--data-dir=other", VAYLIX_PORT=port_of(server))
+        assert (stopped.exit_code, "other/server.sock" in stopped.output) == (1, True)
+        assert (await check("--data-dir=data", f"--port={port_of(server)}")).exit_code == 2
+
+
 @pytest.mark.parametrize("flag", ["--host=[127.0.0.1]", f"--timeout-ms={2**64 - 1}"])
 async def test_an_address_in_brackets_and_the_longest_timeout_are_accepted(flag: str) -> None:
     async with serve() as server:

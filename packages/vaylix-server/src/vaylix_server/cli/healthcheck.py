@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import click
+from click.core import ParameterSource
 
 from vaylix_protocol import (
     Auth,
@@ -42,9 +43,12 @@ __all__ = ["healthcheck", "main"]
 DEFAULT_HOST = "127.0.0.1"
 DEFAULT_PORT = 9173
 PORT_MAX = 65_535
+_SOCKET_NAME = "server.sock"
 _READ_BYTES = 65_536
 # The longest wait that poll(2) takes.
 _WAIT_MS_MAX = 2**31 - 1
+_SEE_LOG = "see the log of the server"
+_REMEDIES: dict[str | None, str] = {"TRN-014": "check the port", "SRV-011": "add --ssl"}
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,6 +56,7 @@ class _Options:
     """What was given on the command line, or by variables."""
 
     kind: str
+    data_dir: Path | None
     host: str | None
     port: int | None
     user: str | None
@@ -71,6 +76,9 @@ class _Options:
 
     def address(self, environ: Mapping[str, str]) -> Path | tuple[str, int]:
         """Return the local socket of the server, or a host and a port."""
+        if self.data_dir is not None:
+            # No fallback to the default port, where another server may answer.
+            return self.data_dir / _SOCKET_NAME
         local = _local_socket(environ)
         if self.host is None and self.port is None and not self.ssl and local.is_socket():
             return local
@@ -161,7 +169,8 @@ class _Probe:
                 raise _failed(why)
             elif isinstance(event, ServerHello):
                 detail = f"[{event.error_code}] {event.error_message}"
-                raise _failed(f"the server rejected the handshake: {detail}")
+                remedy = _REMEDIES.get(event.error_code, _SEE_LOG)
+                raise _failed(f"the server rejected the handshake: {detail}", remedy)
             else:
                 raise _failed("the server has closed the connection")
 
@@ -173,6 +182,12 @@ class _Probe:
     default="liveness",
     envvar="VAYLIX_HEALTHCHECK_KIND",
     help="`liveness` checks that the server answers, `readiness` that it can serve clients.",
+)
+@click.option(
+    "--data-dir",
+    type=click.Path(),
+    callback=lambda _ctx, _param, text: None if text is None else Path(_as_meant(text)),
+    help="Check the server of this data directory, through its Unix socket.",
 )
 @click.option(
     "--host",
@@ -230,6 +245,10 @@ def healthcheck(**given: Any) -> None:  # noqa: ANN401 - what click gives
 
     Exits with 0 if it is healthy; otherwise prints the reason and exits with 1.
     """
+    # The flag wins over variables that name a host, a port or TLS.
+    source = click.get_current_context().get_parameter_source
+    if given["data_dir"] and ParameterSource.COMMANDLINE in map(source, ("host", "port", "ssl")):
+        raise click.UsageError("--data-dir excludes --host, --port and --ssl")
     options = _Options(**given)
     options.check()
     try:
@@ -310,7 +329,7 @@ def _as_meant(text: str) -> str:
 def _local_socket(environ: Mapping[str, str]) -> Path:
     """Return where a server with these variables has its local socket."""
     given = environ.get("VAYLIX_LOCAL_SOCKET")
-    return Path(given or Path(environ.get("VAYLIX_DATA_DIR", "default.vaylix"), "server.sock"))
+    return Path(given or Path(environ.get("VAYLIX_DATA_DIR", "default.vaylix"), _SOCKET_NAME))
 
 
 def _server_port(environ: Mapping[str, str]) -> int:
@@ -319,5 +338,5 @@ def _server_port(environ: Mapping[str, str]) -> int:
     return int(port) if port.isdecimal() and int(port) <= PORT_MAX else DEFAULT_PORT
 
 
-def _failed(what: str, remedy: str = "see the log of the server") -> StartupError:
+def _failed(what: str, remedy: str = _SEE_LOG) -> StartupError:
     return StartupError("SRV-039", "Healthcheck Failed", what, remedy)
