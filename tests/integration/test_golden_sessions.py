@@ -41,8 +41,9 @@ class Row(TypedDict, total=False):
 def rows() -> list[Row]:
     text = (DATA / "vtp2_invalid.jsonl").read_text(encoding="utf-8")
     found: list[Row] = [json.loads(line) for line in text.split("\n") if line]
-    # The opcode 0xF0 was unknown to version 0.9.
-    ours = [row for row in found if row["name"] != "session_opcode_f0"]
+    # The opcode 0xF0 was unknown to version 0.9, and it told no client that the port is wrong.
+    differing = {"session_opcode_f0", "hello_http_get", "hello_tls_client_hello_start"}
+    ours = [row for row in found if row["name"] not in differing]
     return [row for row in ours if row["phase"] in {"hello", "session"}]
 
 

@@ -15,6 +15,7 @@ from vaylix_protocol import (
     Compression,
     Connection,
     ConnectionSettings,
+    ErrorCode,
     ErrorReply,
     Get,
     Ping,
@@ -80,7 +81,8 @@ class Vtp2Wire:
         """Handle handshake input; return True once logged in. ConnectionError if refused."""
         for event in self._connection.receive_data(data):
             if isinstance(event, ServerHello):
-                self.has_hello = True
+                # A refusal for the lack of TLS gets the same advice as no hello.
+                self.has_hello = event.error_code != ErrorCode.TLS_HANDSHAKE_FAILED.code
                 if event.status is not Status.OK:
                     raise ConnectionError(f"[{event.error_code}] {event.error_message}")
                 self._to_send = self._connection.send_request(bytes(16), self._auth)
