@@ -164,7 +164,10 @@ def test_a_bad_url_is_one_line_on_stderr_with_exit_1() -> None:
     result = CliRunner().invoke(main, ["--url", "http://127.0.0.1:0"])
     assert result.exit_code == 1
     assert result.stdout == ""
-    assert result.stderr == ("[CLI-008] Invalid Client Configuration: unsupported URL scheme\n")
+    assert result.stderr.startswith(
+        "[CLI-008] Invalid Client Configuration: unsupported URL scheme; "
+    )
+    assert result.stderr.count("\n") == 1
 
 
 @pytest.mark.parametrize(

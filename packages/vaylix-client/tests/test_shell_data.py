@@ -123,8 +123,8 @@ def test_a_cr_within_a_line_keeps_its_meaning(server, script):
     ("line", "advice"),
     [
         ("GTE a", '"get"'),
-        ("keys *", '"scan 0 match <pattern>"'),
-        ("help keys", '"scan 0 match <pattern>"'),
+        ("kyes *", '"keys"'),
+        ("help pttl", '"read <key>"'),
         ("help exprie", '"expire"'),
         ("show user", '"show users"'),
         ("hset a b c", "byte strings"),
@@ -135,6 +135,30 @@ def test_an_unknown_word_gets_a_suggestion_beside_the_standard_output(server, li
     assert advice in piped.stderr
     assert "hint" not in piped.stdout
     assert advice in on(server, "-c", line).stderr
+
+
+def test_keys_shows_the_keys_of_all_pages_one_on_a_line(server):
+    keys = [f"app:{number:04}" for number in range(5000)]
+    server.store.values = dict.fromkeys([b"other", *map(str.encode, keys)], b"")
+    assert on(server, "KEYS", "app:*").stdout.splitlines() == keys
+    pages = objects(on(server, "--output=jsonl", "keys", "a*:*"))
+    assert [len(page["keys"]) for page in pages] == [4096, 904]
+    nothing = on(server, "keys", "none")
+    assert (nothing.stdout, nothing.exit_code) == ("", 0)
+
+
+def test_keys_gives_a_transaction_up_instead_of_showing_one_page(server):
+    result = on(server, "-q", stdin=b"multi\nset a 1\nkeys *\nexec\n")
+    assert "keys cannot be part of a transaction" in result.stdout
+    assert server.store.values == {}
+
+
+def test_commands_of_redis_run_and_have_help(server):
+    script = b"setex k 60 v\nttl k\nincrby n 5\ndecrby n 2\nget n\n"
+    assert on(server, "-q", stdin=script).stdout.splitlines()[1::3] == ["60", "3"]
+    assert "Example: keys app:*" in on(server, "help", "keys").stdout
+    assert "set <key> <value> ex <seconds>" in on(server, "help", "setex").stdout
+    assert "incrby <key> <delta>" in on(server, "help", "redis").stdout
 
 
 def test_a_known_command_with_wrong_operands_gets_no_suggestion(server):

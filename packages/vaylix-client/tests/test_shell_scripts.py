@@ -5,7 +5,11 @@ import io
 import pytest
 from click.testing import CliRunner
 
+from vaylix_client.contexts import read_contexts
 from vaylix_client.shell import main
+from vaylix_client.shell._flags import Flags, shell_settings
+from vaylix_client.shell._input import GivenInput
+from vaylix_client.shell._loop import run_shell
 from vaylix_client.shell._screen import Screen
 from vaylix_client.testing import Fault, ToyServer, toy_server_thread
 from vaylix_protocol import (
@@ -13,13 +17,18 @@ from vaylix_protocol import (
     Backup,
     ClusterJoin,
     ClusterRemove,
+    CountReply,
     DropUser,
     Entries,
     ErrorCode,
     ErrorReply,
+    Health,
     Info,
+    MaintenanceOff,
+    MaintenanceOn,
     Ok,
     Restore,
+    RestoreFrom,
     Save,
     Set,
     ShowCluster,
@@ -76,6 +85,72 @@ def test_each_argument_is_one_token_whatever_is_in_it(server):
     on(server, "set", "my key", value)
     assert on(server, "get", "my key").stdout == f"{value}\n"
     assert server.store.values[b"my key"] == value.encode()
+
+
+FLAGS = [name for each in main.params for name in each.opts if name.startswith("-")]
+
+
+@pytest.mark.parametrize("flag", [*FLAGS, "--help", "-h", "-qh", "-qc", "-cget k", "--url=s3cret"])
+def test_a_flag_behind_the_command_is_refused_and_nothing_is_sent(flag):
+    # Without a server, a command that was sent would end with 3.
+    for words in (["del", "k", flag, "x"], ["--ssl", "del", flag, "k"], ["mset", flag, "v"]):
+        result = run("--port", 0, *words)
+        assert (result.exit_code, result.stdout) == (2, "")
+        assert "goes before the command" in result.stderr or "help COMMAND" in result.stderr
+        assert "s3cret" not in result.stderr
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "set k --url x",
+        "set k v --fenced",
+        "ping --port=1",
+        "cluster maintenance on --quiet",
+        "mset a -- --url x",
+        "--value-file - set k --url=x",
+        "watch k --url x",
+        "lock job --url=x -- true",
+        "export -q",
+        "import - --port 1",
+    ],
+)
+def test_every_kind_of_command_says_where_a_flag_belongs(line):
+    result = run("--port", 0, *line.split())
+    assert (result.exit_code, "goes before the command" in result.stderr) == (2, True)
+
+
+@pytest.mark.parametrize(
+    ("line", "stored"),
+    [
+        ("set k --help", {"k": "--help"}),
+        ("setex k 60 --url=x", {"k": "--url=x"}),
+        ("mset a -q b --fenced", {"a": "-q", "b": "--fenced"}),
+        ("mset -cache 1 --other 2 -5 3", {"-cache": "1", "--other": "2", "-5": "3"}),
+        ("set -- --url x", {"--url": "x"}),
+        ("set k -- --help", {"k": "--help"}),
+        ("-- mset --url 1 -- 2", {"--url": "1", "--": "2"}),
+        ("set k -- nx", {"k": "--"}),
+        ("set -- v", {"--": "v"}),
+        ("--value-file - set -- --url", {"--url": "piped"}),
+    ],
+)
+def test_values_and_words_behind_two_dashes_are_data(server, line, stored):
+    server.store.values = {}
+    assert on(server, *line.split(), stdin=b"piped").exit_code == 0
+    assert {key.decode(): value.decode() for key, value in server.store.values.items()} == stored
+
+
+def test_two_dashes_are_not_deleted_as_a_key(server):
+    server.store.values = {b"--": b"1", b"-q": b"2"}
+    assert on(server, "del", "--", "-q").stdout == "1\n"
+    assert server.store.values == {b"--": b"1"}
+
+
+def test_an_address_goes_into_url_and_not_into_host(server):
+    address = f"127.0.0.1:{server.port}"
+    assert run("--url", address, "get", "visits").stdout == "5\n"
+    assert "write --url HOST:PORT" in run("--host", address, "get", "visits").stderr
 
 
 def test_help_and_mistakes_need_no_server():
@@ -287,6 +362,54 @@ def test_a_write_that_a_follower_refuses_goes_to_the_leader():
         refused = on(follower, "set", "k", "v")
         assert refused.exit_code == 1
         assert "the leader is n2" in refused.stderr
+
+
+@pytest.fixture
+def cluster():
+    """A follower that refuses nothing, its leader, and a URL that names the follower first."""
+    with toy_server_thread() as leader, toy_server_thread() as follower:
+        address = f"127.0.0.1:{leader.port}".encode()
+        follower.replies[Health] = Entries(
+            ((b"role", b"follower"), (b"leader_advertise_addr", address))
+        )
+        leader.replies[Health] = Entries(((b"role", b"leader"),))
+        leader.replies[RestoreFrom] = CountReply(7)
+        yield follower, leader, f"vaylix://127.0.0.1:{follower.port},127.0.0.1:{leader.port}"
+
+
+def test_with_several_servers_commands_go_to_the_leader(cluster):
+    follower, _, url = cluster
+    assert run("--url", url, "restore", "from", "monday.json").stdout == "7\n"
+    assert [type(command) for command in follower.received] == [Auth, Health]
+
+
+def test_a_node_without_a_leader_still_answers(cluster):
+    follower, leader, url = cluster
+    follower.replies[Health] = Entries(((b"role", b"candidate"),))
+    assert run("--url", url, "health").stdout == "role=candidate\n"
+    assert leader.received == []
+
+
+def test_a_script_about_one_node_stays_at_the_first(cluster):
+    follower, leader, url = cluster
+    follower.replies |= {MaintenanceOn: Ok(), MaintenanceOff: Ok()}
+    assert run("--url", url, "-c", "maintenance on\nping\nmaintenance off").exit_code == 0
+    assert leader.received == []
+
+
+def test_a_session_follows_a_change_of_the_leader(cluster, monkeypatch):
+    monkeypatch.setattr("vaylix_client.shell._connection._LEADER_CHECK_SECONDS", 0.0)
+    follower, leader, url = cluster
+
+    def lines():
+        following, follower.replies[Health] = follower.replies[Health], leader.replies[Health]
+        yield "set a 1"
+        follower.replies[Health] = following
+        yield "set b 2"
+
+    settings = shell_settings(Flags(url=url), {}, read_contexts)
+    run_shell(settings, GivenInput(lines()), Screen(io.StringIO()))
+    assert (follower.store.values, leader.store.values) == ({b"a": b"1"}, {b"b": b"2"})
 
 
 def test_the_local_socket_of_a_data_directory_needs_no_password(tmp_path, monkeypatch):

@@ -161,7 +161,20 @@ def test_a_url_from_a_file_may_have_a_mark_and_a_line_end() -> None:
 def test_another_scheme_is_cli_008() -> None:
     with pytest.raises(ConfigurationError) as caught:
         parse_url("redis://db")
-    assert str(caught.value) == ("[CLI-008] Invalid Client Configuration: unsupported URL scheme")
+    assert caught.value.code == "CLI-008"
+    assert "unsupported URL scheme; write HOST:PORT or vaylix://" in caught.value.message
+
+
+@pytest.mark.parametrize("text", ["db:7", "vaylix:7", "10.0.0.1:7", "[::1]:7", "a:7,b?ssl=true"])
+def test_an_address_with_a_port_needs_no_scheme(text: str) -> None:
+    assert parse_url(text) == parse_url(f"vaylix://{text}")
+
+
+@pytest.mark.parametrize("text", ["", "9173", "s3cret", "ada:s3cret@db:7", "db:s3cret"])
+def test_other_text_without_a_scheme_is_told_what_to_write(text: str) -> None:
+    with pytest.raises(ConfigurationError, match="write HOST:PORT or vaylix://") as caught:
+        parse_url(text)
+    assert "s3cret" not in str(caught.value)
 
 
 @pytest.mark.parametrize(

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from vaylix_client.errors import ClientError
     from vaylix_protocol import Reply
 
-__all__ = ["NodeStatus", "Route", "concerns_one_node", "named_leader"]
+__all__ = ["NodeStatus", "Route", "concerns_one_node"]
 
 _LEADER: Final = re.compile(r"the leader is .+ at (\S+:\d+)")
 # From a follower that would forward the request, and cannot.
@@ -133,7 +133,7 @@ class Route:
 
     def note_refusal(self, error: ClientError) -> None:
         """Record the leader that an error names, if it names one."""
-        self._leader = named_leader(error.message, self.only) or self._leader
+        self._leader = _named_leader(error.message, self.only) or self._leader
 
     def no_leader(self) -> ConnectError:
         """Return the error for a cluster in which no node leads."""
@@ -142,7 +142,7 @@ class Route:
         return ConnectError.of(code, f"none of {names} leads the cluster", retryable=True)
 
 
-def named_leader(message: str, settings: Settings) -> Settings | None:
+def _named_leader(message: str, settings: Settings) -> Settings | None:
     """Return the settings, TLS included, for the node that a refusal calls the leader, if any."""
     named = _LEADER.search(message)
     return None if named is None else _node_of(named[1], settings)

@@ -11,6 +11,8 @@ __all__ = ["tls_flags"]
 
 _Function = TypeVar("_Function", bound=Callable[..., object])
 
+# For Tab completion; the code that opens a file reports its errors.
+_PEM: Final = click.Path(readable=False)
 _TLS_FLAGS: Final = (
     click.option(
         "--ssl",
@@ -20,9 +22,15 @@ _TLS_FLAGS: Final = (
         metavar="[true|false]",
         help="TLS.",
     ),
-    click.option("--tls-ca-cert", metavar="PEM", help="CA bundle, instead of the system's."),
-    click.option("--tls-client-cert", metavar="PEM", help="For mutual TLS, with its key."),
-    click.option("--tls-client-key", metavar="PEM", help="For mutual TLS, with its certificate."),
+    click.option(
+        "--tls-ca-cert", type=_PEM, metavar="PEM", help="CA bundle, instead of the system's."
+    ),
+    click.option(
+        "--tls-client-cert", type=_PEM, metavar="PEM", help="For mutual TLS, with its key."
+    ),
+    click.option(
+        "--tls-client-key", type=_PEM, metavar="PEM", help="For mutual TLS, with its certificate."
+    ),
 )
 
 

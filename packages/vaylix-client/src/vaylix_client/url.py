@@ -1,6 +1,7 @@
 """Connection URLs: `vaylix://[user[:password]@]host[:port][,host[:port]...][?key=value&...]`.
 
 `vaylix+unix:///path/to/server.sock` is the local socket of a server, in its data directory.
+`host:port` needs no scheme.
 
 User and password are percent-decoded, and a password that is written but empty (`user:@host`) is
 an empty password. `ssl` and `auth` take nothing but true and false, since `ssl=yes` would else
@@ -41,6 +42,9 @@ _NOT_REQUIRED = frozenset(
 )
 _ENCODE = "percent-encode special characters of user and password, such as %2F for / and %23 for #"
 _HOSTS = re.compile(r"[^/?#]*//(?:[^/?#]*@)?([^/?#]*)")
+# Addresses without a scheme. The port tells them from other text, such as a misplaced password.
+_BARE = re.compile(r"[^\s/?#@,]+:[0-9]+(,[^\s/?#@]+)?(\?.*)?")
+_FORMS = "write HOST:PORT or vaylix://[USER@]HOST[:PORT], with the VTP2 port of the server"
 # Around a URL that was saved in a file.
 _AROUND = "\ufeff\t\r\n"
 
@@ -76,13 +80,14 @@ def parse_url(text: str) -> ConnectionUrl:
     switch that is neither true nor false, and for `ssl=false` beside a request for TLS.
     """
     try:
-        first_url, others = _separate_hosts(text.strip(_AROUND))
+        text = text.strip(_AROUND)
+        first_url, others = _separate_hosts(f"vaylix://{text}" if _BARE.fullmatch(text) else text)
         parts = urlsplit(first_url)
         query = parse_qsl(parts.query, keep_blank_values=True, errors="strict")
         if not parts.scheme:
-            raise url_error("invalid URL: relative URL without a base")
+            raise url_error(f"invalid URL: {_FORMS}")
         if parts.scheme not in {"vaylix", "vaylix+unix"}:
-            raise configuration_error("unsupported URL scheme")
+            raise configuration_error(f"unsupported URL scheme; {_FORMS}")
         is_local = parts.scheme == "vaylix+unix"
         if _is_cut_short(parts, query):
             raise url_error(f"invalid URL: {_ENCODE}")

@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from vaylix_client._settings import Settings
     from vaylix_protocol import Reply
 
-__all__ = ["dial", "dial_leader"]
+__all__ = ["dial", "dial_for_health", "dial_leader"]
 
 # How much earlier than asked for the system may end a wait.
 _CLOCK_SECONDS: Final = 0.01
@@ -114,7 +114,7 @@ def _try(route: Route, attempt: Attempt, login: Login) -> SocketLink | None:
     """Return the connection of an attempt, or `None` if its node does not lead."""
     if route.is_single:
         return dial(attempt.limited, login, attempt.hello_seconds, attempt.number)
-    link, health = _dial_for_health(attempt.limited, login, attempt.number)
+    link, health = dial_for_health(attempt.limited, login, attempt.number)
     status = NodeStatus.of(health)
     if not route.accepts(attempt.node, status):
         link.abort(_GIVEN_UP)
@@ -123,7 +123,7 @@ def _try(route: Route, attempt: Attempt, login: Login) -> SocketLink | None:
     return link
 
 
-def _dial_for_health(settings: Settings, login: Login, number: int = 0) -> tuple[SocketLink, Reply]:
+def dial_for_health(settings: Settings, login: Login, number: int = 0) -> tuple[SocketLink, Reply]:
     """Return a connection and its answer to HEALTH, within one timeout. Raise `ClientError`."""
     deadline = time.monotonic() + settings.connect_timeout_seconds
     link = dial(settings, login, number=number)
@@ -137,7 +137,7 @@ def _dial_for_health(settings: Settings, login: Login, number: int = 0) -> tuple
 
 def _health_of(node: Settings, login: Login) -> Outcome:
     try:
-        link, health = _dial_for_health(node, login)
+        link, health = dial_for_health(node, login)
     except ClientError as error:
         return error
     link.abort(_GIVEN_UP)

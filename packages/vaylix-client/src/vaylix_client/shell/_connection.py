@@ -5,20 +5,21 @@ from __future__ import annotations
 import time
 from contextlib import closing
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from math import inf
+from typing import TYPE_CHECKING, Final
 
 from vaylix_client._forks import random_fraction
 from vaylix_client._retry import election_pause_seconds
-from vaylix_client._route import named_leader
+from vaylix_client._route import NodeStatus, Route, concerns_one_node
 from vaylix_client._session import Cause
 from vaylix_client._settings import Settings
 from vaylix_client.blocking import Client
-from vaylix_client.blocking._dial import dial
+from vaylix_client.blocking._dial import dial, dial_for_health
 from vaylix_client.blocking._link import RawCommand
 from vaylix_client.contexts import reads_only
 from vaylix_client.errors import ClientError, ConnectError, InvalidCallError, server_error
 from vaylix_client.hints import DEFAULT_LOGIN_HINT, login_hint
-from vaylix_protocol import Auth, CountReply, DbSize, ErrorCode, ErrorReply, Ok
+from vaylix_protocol import Auth, CountReply, DbSize, ErrorCode, ErrorReply, Health, Ok
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -29,6 +30,11 @@ if TYPE_CHECKING:
     from vaylix_protocol import Command, Reply
 
 __all__ = ["ShellConnection", "underlying_error"]
+
+# A follower that forwards refuses no write, so only HEALTH shows that another node leads by now.
+_LEADER_CHECK_SECONDS: Final = 1.0
+# How the commands begin that are about the node that gets them.
+_ABOUT_ONE_NODE: Final = ("maintenance", "pause", "promote", "resume")
 
 
 def underlying_error(error: ClientError) -> ClientError:
@@ -51,6 +57,10 @@ class ShellConnection:
         self._ask = None if settings.has_password else ask
         self._link: SocketLink | None = None
         self._node = settings.connections[0]
+        self._route = Route(self._node)
+        self._route.nodes = list(settings.connections)
+        # The monotonic time from which `follow_leader` asks again.
+        self._next_check = 0.0
         self._login: Auth | None = None
         self._is_default_password = not settings.has_password
         self.address = ""
@@ -82,6 +92,7 @@ class ShellConnection:
             else:
                 self._screen.log("client.startup", "connection established")
                 self._node, self.address = settings, settings.address
+                self._next_check = 0.0
                 if is_first and settings.authenticate:
                     self._login = Auth(settings.user, settings.password)
                 return
@@ -136,8 +147,26 @@ class ShellConnection:
             self._ask = None
         return outcome
 
+    def follow_leader(self, command: Command) -> None:
+        """Before a command, move to the leader if there are several servers. Not in a transaction.
+
+        A node that knows no leader is kept, so that a cluster without one can be examined. After a
+        command about one node the session stays there, so that its counterpart finds that node.
+        """
+        syntax = command.spec.syntax
+        if syntax is not None and syntax.name.startswith(_ABOUT_ONE_NODE):
+            self._next_check = inf
+        is_due = not self._route.is_single and time.monotonic() >= self._next_check
+        if not is_due or isinstance(command, Auth):
+            return
+        status = NodeStatus.of(self.exchange(Health()))
+        if not status.accepts_writes and status.leader_address is not None:
+            self._route.note_leader(status.leader_address)
+            self._move_to_leader()
+        self._next_check = time.monotonic() + _LEADER_CHECK_SECONDS
+
     def exchange_at_leader(self, command: Command) -> Reply:
-        """Do the same; a write that a follower refuses goes to the leader of the cluster.
+        """Do as `exchange`; a write that a follower refuses goes to the leader of the cluster.
 
         It has certainly not happened then. An election is waited for as long as a connection.
         """
@@ -150,8 +179,8 @@ class ShellConnection:
             and reply.code == ErrorCode.NOT_LEADER.code
             and time.monotonic() < started + nodes[0].connect_timeout_seconds
         ):
-            leader = named_leader(reply.message, nodes[0])
-            if leader is None or not self._move_to(leader):
+            self._route.note_refusal(server_error(reply))
+            if not self._move_to_leader():
                 time.sleep(election_pause_seconds(time.monotonic() - started, random_fraction()))
             reply = self.exchange(command)
         return reply
@@ -187,17 +216,28 @@ class ShellConnection:
         reply = self.exchange(DbSize())
         return reply.value if isinstance(reply, CountReply) else None
 
-    def _move_to(self, settings: Settings) -> bool:
-        """Connect to another node, with the same login; stay where we are if it does not answer."""
+    def _move_to_leader(self) -> bool:
+        """Ask each other node once, and keep the connection to one that leads, if there is one."""
         login = None if self._login is None else (self._login.username, self._login.password)
-        try:
-            link = dial(settings, login)
-        except ConnectError:
-            return False
-        self.close()
-        self._link, self._node, self.address = link, settings, settings.address
-        self._screen.log("client.session", f"connected to the leader, {settings.address}")
-        return True
+        route = self._route
+        seconds = route.connect_seconds / len(route.nodes)
+        for node in route.candidates(self.address):
+            if node.address == self.address:
+                continue
+            limited = replace(node, connect_timeout_seconds=seconds)
+            try:
+                link, health = dial_for_health(limited, login)
+            except ClientError as error:
+                if not concerns_one_node(error):
+                    raise
+                continue
+            if route.accepts(node, NodeStatus.of(health)):
+                self.close()
+                self._link, self._node, self.address = link, node, node.address
+                self._screen.log("client.session", f"connected to the leader, {node.address}")
+                return True
+            link.abort(Cause.io_error("the node does not lead"))
+        return False
 
     def close(self) -> None:
         """Close the connection."""

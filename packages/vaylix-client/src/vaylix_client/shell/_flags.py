@@ -129,6 +129,8 @@ def _servers(
         context = contexts().find()
     if context is not None:
         return [parse_url(url) for url in context.urls], context
+    if flags.host is not None and (flags.host.count(":") == 1 or "://" in flags.host):
+        raise configuration_error("--host takes no port and no URL; write --url HOST:PORT")
     port = DEFAULT_PORT if flags.port is None else flags.port
     return [ConnectionUrl(host=flags.host or DEFAULT_HOST, port=port)], None
 

@@ -43,6 +43,8 @@ from vaylix_protocol import (
     ReplyKind,
     Restore,
     RestoreCheck,
+    Scan,
+    ScanPage,
     Set,
     SetNx,
     ShowCluster,
@@ -62,6 +64,9 @@ __all__ = ["run_shell"]
 
 # As in `watch --prefix`.
 _READ_PREFIX: Final = re.compile(r"^read\s+--prefix\s", re.IGNORECASE)
+_ALL_PAGES: Final = """
+  The shell fetches all pages, and shows each key on a line. * stands for any characters, ? for one.
+  Example: keys app:*"""
 
 
 class _EndOfSessionError(Exception):
@@ -191,6 +196,8 @@ class _Shell:
         elif self._settings.read_only and not reads_only(command):
             why = f"the context {self._settings.name} is read_only; nothing was sent"
             self._refuse_line(line, why, DENIED)
+        elif self._transaction.is_open and _lists_keys(command, line):
+            self._refuse_line(line, "keys cannot be part of a transaction; scan can", USAGE)
         else:
             self._send(command, line)
 
@@ -215,12 +222,16 @@ class _Shell:
     def _send(self, command: Command, line: str) -> None:
         try:
             self._renew_connection()
+            self._follow_leader(command)
             if not self._is_confirmed(command):
                 return
             if self._transaction.skips(command):
                 self._skip(command)
                 return
             reply = self._exchange(command)
+            while isinstance(reply, ScanPage) and reply.cursor and _lists_keys(command, line):
+                self._screen.show_keys(reply)
+                reply = self._connection.exchange(replace(command, cursor=reply.cursor))
             if self._transaction.on_reply(command, reply, self._fault(line)):
                 self._discard()
         except InvalidCallError as error:
@@ -235,6 +246,10 @@ class _Shell:
             self._report_loss(command, error)
         else:
             self._show(command, reply, line)
+
+    def _follow_leader(self, command: Command) -> None:
+        if not self._transaction.is_open:
+            self._connection.follow_leader(command)
 
     def _exchange(self, command: Command) -> Reply:
         if self._fence is not None and not (reads_only(command) or isinstance(command, Auth)):
@@ -280,6 +295,9 @@ class _Shell:
             exit_code = exit_code_of(server_error(reply))
         elif isinstance(reply, NotFound) and command.spec.reply is ReplyKind.VALUE:
             exit_code = NOT_FOUND
+        elif isinstance(reply, ScanPage) and _lists_keys(command, line):
+            self._screen.show_keys(reply)
+            return
         else:
             self._screen.show(reply)
             if isinstance(command, ClusterRemove):
@@ -348,7 +366,13 @@ class _Shell:
 
 
 def _explanation(topic: str) -> str:
-    return EXPLANATIONS.get(topic.lower()) or help_text(topic)
+    text = EXPLANATIONS.get(topic.lower()) or help_text(topic)
+    return text + (_ALL_PAGES if topic.lower() == "keys" else "")
+
+
+def _lists_keys(command: Command, line: str) -> bool:
+    """Whether a line is `keys`, which stands for all pages of a SCAN."""
+    return isinstance(command, Scan) and line.lstrip("\"'")[:4].lower() == "keys"
 
 
 def _remedy(command: Command, *, is_large: bool) -> str:

@@ -24,10 +24,13 @@ from vaylix_client.shell._input import GivenInput, PipedInput, ends_lines_with_c
 from vaylix_client.shell._loop import run_shell
 from vaylix_client.shell._operands import read_value, with_dump, with_empty_value
 from vaylix_client.shell._own_commands import (
+    EXPLANATIONS,
     ExportRequest,
     ImportRequest,
     LockRequest,
     asks_for_help,
+    complete_words,
+    completion_script,
     parse_lock,
     parse_transfer,
 )
@@ -37,6 +40,7 @@ from vaylix_client.shell._streams import (
     check_standard_streams,
     drop_output,
 )
+from vaylix_client.shell._words import ClientCommand, checked_words, quoted
 from vaylix_client.url import DEFAULT_HOST, DEFAULT_PORT
 from vaylix_protocol.grammar import OutputMode
 
@@ -65,6 +69,10 @@ Examples:
   vaylix-client watch --prefix config/   the state after each change
   vaylix-client lock daily -- ./job.sh   a command under a lock; see: vaylix-client help lock
   vaylix-client --fenced set report ok   in that command: write only while the lock is held
+  eval "$(vaylix-client completion bash)"      in ~/.bashrc: Tab completion; also zsh and fish
+
+\b
+Flags go before the command. All words after -- are data: vaylix-client -- get "$key"
 
 \b
 Exit codes of a single command, of -c and with --fail: 1 refused, 2 usage, 3 server not reached,
@@ -74,7 +82,8 @@ With --fenced also 76. Else 0, also when commands were refused, and 1 without a 
 \b
 Environment: VAYLIX_URL, VAYLIX_USER, VAYLIX_PASSWORD, VAYLIX_PASSWORD_FILE.
 Named servers: ~/.config/vaylix/config.toml."""
-_UNQUOTED_WORD: Final = re.compile(r"[^\s\"']+")
+# For Tab completion; the code that opens a file reports its errors.
+_PATH: Final = click.Path(readable=False)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -94,18 +103,20 @@ class _Work:
 
 @click.command(
     name="vaylix-client",
-    # What follows the command is its operands, also `-5`.
-    context_settings={
-        "help_option_names": ["-h", "--help"],
-        "allow_interspersed_args": False,
-        "max_content_width": 100,
-    },
+    cls=ClientCommand,
+    context_settings={"help_option_names": ["-h", "--help"], "max_content_width": 100},
     epilog=_EPILOG,
 )
-@click.argument("words", metavar="[COMMAND]...", nargs=-1)
-@click.option("--url", metavar="URL", help="vaylix://[user[:password]@]host[:port][?key=value&...]")
+@click.argument("words", metavar="[COMMAND]...", nargs=-1, shell_complete=complete_words)
+@click.option(
+    "--url",
+    metavar="URL",
+    help="host:port, or vaylix://[user[:password]@]host[:port][?key=value&...]",
+)
 @click.option("--context", metavar="NAME", help="A named server of the configuration file.")
-@click.option("--data-dir", metavar="PATH", help="The server of this directory, on this machine.")
+@click.option(
+    "--data-dir", type=_PATH, metavar="PATH", help="The server of this directory, on this machine."
+)
 @click.option("--host", help=f"Ignored with --url.  [default: {DEFAULT_HOST}]")
 @click.option(
     "--port",
@@ -115,7 +126,9 @@ class _Work:
 @tls_flags
 @click.option("--user", help="Log in as this user.  [default: vaylix]")
 @click.option("--password", help="The password; visible to every user of the machine.")
-@click.option("--password-file", metavar="PATH", help="A file whose first line is the password.")
+@click.option(
+    "--password-file", type=_PATH, metavar="PATH", help="A file whose first line is the password."
+)
 @click.option("--disable-auth", is_flag=True, help="Send no AUTH on connect.")
 @click.option("--disable-compression", is_flag=True, help="Ask the server for no compression.")
 @click.option(
@@ -127,8 +140,12 @@ class _Work:
 @click.option(
     "-c", "commands", metavar="COMMAND", multiple=True, help="Run this command; can be repeated."
 )
-@click.option("--file", metavar="PATH", help="Run the commands of a file, one per line.")
-@click.option("--value-file", metavar="PATH", help="The value of `set KEY`; - is standard input.")
+@click.option(
+    "--file", type=_PATH, metavar="PATH", help="Run the commands of a file, one per line."
+)
+@click.option(
+    "--value-file", type=_PATH, metavar="PATH", help="The value of `set KEY`; - is standard input."
+)
 @click.option("-q", "--quiet", "is_quiet", is_flag=True, help="Print results and nothing else.")
 @click.option("--fail", "is_strict", is_flag=True, help="Stop at the first refused line.")
 @click.option(
@@ -153,19 +170,21 @@ def main(
 ) -> None:
     """Talk to a Vaylix server: at a prompt, with one command, or with lines of a file or pipe."""
     if ssl not in {"true", "false"}:
-        # It stood without a value in front of the command.
-        words, ssl = (ssl, *words), "true"
+        raise click.UsageError("--ssl takes true, false or no value")
     if sum(map(bool, (words, commands, file))) > 1:
         raise click.UsageError("a command, -c and --file exclude each other")
     if asks_for_help(words):
         words = ("help", words[0])
+    name = words[0].lower() if words else ""
+    if name == "completion":
+        click.echo(completion_script(words[1:]))
+        return
+    if words and name not in EXPLANATIONS:
+        words = checked_words(words, has_value=value_file is None)
     is_given = bool(words or commands)
-    lock = parse_lock(words[1:]) if words and words[0].lower() == "lock" else None
+    lock = parse_lock(words[1:]) if name == "lock" else None
     if is_fenced and lock is not None:
         raise click.UsageError("--fenced belongs to the writes of the job, not to lock")
-    if "--fenced" in words and lock is None:
-        # As an operand it would leave the write unguarded.
-        raise click.UsageError("--fenced goes before the command")
     transfer = parse_transfer(words)
     if is_fenced and transfer is not None:
         raise click.UsageError("--fenced does not go with import or export")
@@ -226,7 +245,7 @@ def _lines(work: _Work, settings: ShellSettings) -> Iterator[LineInput]:
     if work.words:
         words = with_dump(work.words)
         # A single argument with spaces can only be meant as a line.
-        yield GivenInput([words[0] if len(words) == 1 else _quoted(words)])
+        yield GivenInput([words[0] if len(words) == 1 else quoted(words)])
     elif work.commands:
         yield GivenInput(line for text in work.commands for line in _split(text))
     elif work.file is not None:
@@ -248,16 +267,6 @@ def _lines(work: _Work, settings: ShellSettings) -> Iterator[LineInput]:
 def _split(text: str) -> list[str]:
     first = "".join(text.partition("\n")[:2])
     return re.split(r"\r\n?|\n", text) if ends_lines_with_cr(first) else text.split("\n")
-
-
-def _quoted(words: tuple[str, ...]) -> str:
-    """Return a line whose tokens are exactly these words."""
-    return " ".join(
-        word
-        if _UNQUOTED_WORD.fullmatch(word)
-        else '"' + word.replace("\\", "\\\\").replace('"', '\\"') + '"'
-        for word in words
-    )
 
 
 def is_terminal() -> bool:

@@ -8,9 +8,11 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import click
+from click.shell_completion import CompletionItem, get_completion_class
 
 from vaylix_client._lock_base import DEFAULT_TTL_SECONDS, TTL_SECONDS_MAX, TTL_SECONDS_MIN
-from vaylix_protocol.grammar import OutputMode
+from vaylix_client.shell._words import refuse_flag
+from vaylix_protocol.grammar import OutputMode, completions
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
@@ -24,6 +26,8 @@ __all__ = [
     "LockRequest",
     "WatchRequest",
     "asks_for_help",
+    "complete_words",
+    "completion_script",
     "own_completions",
     "parse_lock",
     "parse_transfer",
@@ -36,7 +40,8 @@ WATCH_OPERANDS: Final = "[--prefix] <key>"
 _LOCK_USAGE: Final = "lock <name> [option ...] -- <command> [argument ...]"
 _EXPORT_USAGE: Final = "export [--prefix <prefix>] [file]"
 _IMPORT_USAGE: Final = "import [option ...] <file | - | redis://host[:port][/database]>"
-_FLAGS_FIRST: Final = "vaylix-client [--url and other connection flags]"
+_COMPLETION_USAGE: Final = "completion <bash|zsh|fish>"
+_SHELLS: Final = ("bash", "zsh", "fish")
 _FORMATS: Final = ("jsonl", "backup", "etcd", "consul", "env")
 _GRACE_SECONDS: Final = 5
 OVERVIEW: Final = f"""\
@@ -44,7 +49,10 @@ Of vaylix-client itself:
   watch {WATCH_OPERANDS}
   {_LOCK_USAGE}
   {_EXPORT_USAGE}
-  {_IMPORT_USAGE}"""
+  {_IMPORT_USAGE}
+  {_COMPLETION_USAGE}
+
+Some commands of Redis work too, such as keys, setex and incrby; "help redis" lists them."""
 EXPLANATIONS: Final = {
     "watch": f"""\
 watch {WATCH_OPERANDS}
@@ -79,6 +87,10 @@ watch {WATCH_OPERANDS}
     --format <format>       {", ".join(_FORMATS)}; default: by the content
     --source-password-file <path>  the password of Redis; or set VAYLIX_SOURCE_PASSWORD
   Example: vaylix-client import --dry-run redis://127.0.0.1:6379/0""",
+    "completion": f"""\
+{_COMPLETION_USAGE}
+  Print a script that lets a shell complete flags and commands with Tab. Not at the prompt.
+  Example: eval "$(vaylix-client completion bash)" in ~/.bashrc""",
 }
 
 
@@ -158,7 +170,7 @@ def parse_transfer(words: Sequence[str]) -> ExportRequest | ImportRequest | None
     prefix = click.Option(["--prefix"], type=_key_text, default="")
     if name == "export":
         file = click.Argument(["file"], default="-")
-        return _parse(ExportRequest, [file, prefix], words[1:], f"{_FLAGS_FIRST} {_EXPORT_USAGE}")
+        return _parse(ExportRequest, [file, prefix], words[1:], _EXPORT_USAGE)
     if name != "import":
         return None
     actions = click.Choice(["fail", "skip", "replace"])
@@ -170,7 +182,7 @@ def parse_transfer(words: Sequence[str]) -> ExportRequest | ImportRequest | None
         click.Option(["--format", "format_name"], type=click.Choice(_FORMATS)),
         click.Option(["--source-password-file", "password_file"]),
     ]
-    return _parse(ImportRequest, parameters, words[1:], f"{_FLAGS_FIRST} {_IMPORT_USAGE}")
+    return _parse(ImportRequest, parameters, words[1:], _IMPORT_USAGE)
 
 
 def asks_for_help(words: Sequence[str]) -> bool:
@@ -184,6 +196,27 @@ def own_completions(typed: str, *, is_topic: bool) -> list[str]:
     if before:
         return ["--prefix"] if before == ["watch"] and "--prefix".startswith(last) else []
     return [name for name in (EXPLANATIONS if is_topic else ["watch"]) if name.startswith(last)]
+
+
+def completion_script(words: Sequence[str]) -> str:
+    """Return the script for the shell that follows `completion`. Raise `click.UsageError`."""
+    shell = click.Argument(["shell"], type=click.Choice(_SHELLS))
+    script = _parse(get_completion_class, [shell], words, _COMPLETION_USAGE)
+    assert script is not None
+    command = click.get_current_context().command
+    return script(command, {}, "vaylix-client", "_VAYLIX_CLIENT_COMPLETE").source()
+
+
+def complete_words(ctx: click.Context, _: click.Parameter, last: str) -> list[CompletionItem]:
+    """Return what the Tab key of bash, zsh or fish offers behind the flags; never a key."""
+    before = [word.lower() for word in ctx.params.get("words") or ()]
+    if before[:1] in (["import"], ["export"]):
+        return [CompletionItem(last, type="file")]
+    if before[:1] == ["help"]:
+        del before[0]
+    own = _SHELLS if before == ["completion"] else () if before else EXPLANATIONS
+    words = [*completions(" ".join([*before, last])), *(w for w in own if w.startswith(last))]
+    return [CompletionItem(word) for word in sorted(words)]
 
 
 def _key_text(text: str) -> bytes:
@@ -219,6 +252,8 @@ def _parse(
     try:
         return kind(**parser.make_context(None, list(words)).params, **more)
     except click.UsageError as error:
+        if isinstance(error, click.NoSuchOption):
+            refuse_flag(error.option_name)
         # A misplaced URL may hold a password.
         why = re.sub(r"://.*@", "://...@", error.format_message()).rstrip(".")
         raise click.UsageError(f"{why[0].lower()}{why[1:]}; usage: {usage}") from None

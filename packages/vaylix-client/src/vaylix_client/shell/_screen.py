@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from typing import TextIO
 
     from vaylix_client.errors import ClientError
-    from vaylix_protocol import Reply
+    from vaylix_protocol import Reply, ScanPage
 
 __all__ = ["Screen", "as_reply", "complain"]
 
@@ -77,6 +77,13 @@ class Screen:
             lines[1] = lines[1][: get_terminal_size().columns]
             text = "\n".join(lines)
         self.write(text)
+
+    def show_keys(self, page: ScanPage) -> None:
+        """Write each key of a page on a line; JSONL has the page."""
+        if self._output is OutputMode.JSONL:
+            self.show(page)
+        elif page.keys:
+            self.write("\n".join(format_reply(Value(key)) for key in page.keys))
 
     def refuse(
         self, text: str, reply: Reply | None = None, hint: str = "", *, is_answer: bool = True

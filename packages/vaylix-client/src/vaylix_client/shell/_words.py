@@ -1,0 +1,108 @@
+"""The arguments of `vaylix-client`: where its flags end, and which words behind them are data.
+
+A flag behind the command is never obeyed, since scripts pass text from users there. It is not taken
+for a key either, since `del k --url OTHER` would then delete `k` on the wrong server.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from vaylix_protocol import CommandError
+from vaylix_protocol.grammar import ROOT_WORDS, parse_typed_line
+
+if TYPE_CHECKING:
+    from click.shell_completion import CompletionItem
+
+__all__ = ["ClientCommand", "Words", "checked_words", "quoted", "refuse_flag"]
+
+Words = tuple[str, ...]
+
+_ALL_DATA: Final = "vaylix_client.all_data"
+_UNQUOTED_WORD: Final = re.compile(r"[^\s\"']+")
+# Short flags may be joined, and -c to its command. A key such as `-cache` is no flag.
+_SHORT_FLAGS: Final = re.compile(rf"-[qh]+\Z|-[qh]*c(?=\Z|(?i:{'|'.join(ROOT_WORDS)})(\s|\Z))")
+# Where the commands have values and passwords, which may be any text.
+_VALUES: Final = {
+    **dict.fromkeys(("set", "setnx", "getset", "auth"), slice(2, 3)),
+    **dict.fromkeys(("setex", "psetex"), slice(3, 4)),
+    **dict.fromkeys(("create", "alter"), slice(4, 5)),
+    "mset": slice(2, None, 2),
+}
+
+
+class ClientCommand(click.Command):
+    """A command whose flags end at the first other word."""
+
+    allow_interspersed_args = False
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Keep a bare `--ssl` from taking the command as its value, and note a `--` before it."""
+        options = [each for each in self.params if isinstance(each, click.Option)]
+        with_value = {name for each in options if not each.is_flag for name in each.opts}
+        args, at = list(args), 0
+        while at < len(args) and args[at].startswith("-") and args[at] != "--":
+            if args[at] == "--ssl" and args[at + 1 : at + 2] not in (["true"], ["false"]):
+                args[at] = "--ssl=true"
+            at += 2 if args[at] in with_value else 1
+        ctx.meta[_ALL_DATA] = args[at : at + 1] == ["--"]
+        return super().parse_args(ctx, args)
+
+    def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
+        """Offer flags only before the command."""
+        return [] if ctx.params.get("words") else super().shell_complete(ctx, incomplete)
+
+
+def checked_words(words: Words, *, has_value: bool) -> Words:
+    """Return the words of a command without the `--` that marks the rest as data.
+
+    `has_value` is false if the value comes from a file. Raise `click.UsageError` for a flag.
+    """
+    if click.get_current_context().meta[_ALL_DATA]:
+        return words
+    is_command = has_value and _is_command(words)
+    values = range(len(words))[_VALUES.get(words[0].lower(), slice(0))] if is_command else ()
+    end = words.index("--") if "--" in words else len(words)
+    without = words[:end] + words[end + 1 :]
+    if is_command and end < len(words) and (end in values or not _is_command(without)):
+        # It is an operand, as in `set k -- nx` and `get --`.
+        end, without = len(words), words
+    for position, word in enumerate(words[:end]):
+        if position not in values:
+            refuse_flag(word, "; if it is data, write -- before it")
+    return without
+
+
+def refuse_flag(word: str, remedy: str = "") -> None:
+    """Raise `click.UsageError` if the word is a flag of the running command, in any spelling."""
+    ctx = click.get_current_context(silent=True)
+    names = [] if ctx is None else [n for each in ctx.command.get_params(ctx) for n in each.opts]
+    short = _SHORT_FLAGS.match(word)
+    # The value of the flag is not shown, since it may be a password.
+    name = short[0] if short else word.partition("=")[0]
+    if name in ("--help", "-h"):
+        raise click.UsageError(f"for {name} on a command, run: vaylix-client help COMMAND{remedy}")
+    if short or (name.startswith("--") and name in names):
+        place = f"vaylix-client {name} ... COMMAND"
+        raise click.UsageError(f"{name} goes before the command: {place}{remedy}")
+
+
+def quoted(words: Words) -> str:
+    """Return a line whose tokens are exactly these words."""
+    return " ".join(
+        word
+        if _UNQUOTED_WORD.fullmatch(word)
+        else '"' + word.replace("\\", "\\\\").replace('"', '\\"') + '"'
+        for word in words
+    )
+
+
+def _is_command(words: Words) -> bool:
+    try:
+        parse_typed_line(quoted(words))
+    except CommandError:
+        return False
+    return True
