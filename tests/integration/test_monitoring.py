@@ -1,4 +1,4 @@
-"""Dashboard and alert rules ask for metrics and labels that a running server has."""
+"""Dashboard, alert rules and docs/monitoring.md agree with a running server."""
 
 from __future__ import annotations
 
@@ -18,7 +18,9 @@ import vaylix_protocol as vtp
 from support.processes import eventually
 from vaylix_server.testing import ClusterProcesses
 
-MONITORING = Path(__file__).resolve().parents[2] / "deploy" / "monitoring"
+ROOT = Path(__file__).resolve().parents[2]
+MONITORING = ROOT / "deploy" / "monitoring"
+PAGE = (ROOT / "docs" / "monitoring.md").read_text(encoding="utf-8")
 RULES = (MONITORING / "alerts.yaml").read_text(encoding="utf-8")
 DASHBOARD = json.loads((MONITORING / "grafana.json").read_text(encoding="utf-8"))
 # Prometheus itself adds these.
@@ -85,6 +87,50 @@ def test_a_query_names_metrics_and_labels_that_exist(scraped, title, query, show
     for selector in re.findall(r"\{([^}]*)\}", query):
         assert set(re.findall(r"(\w+)=", selector)) <= known
     assert shown <= known
+
+
+def documented(heading):
+    """Return the names in the first column of a section's tables, behind their table's prefix."""
+    section = PAGE.partition(f"\n## {heading}\n")[2].partition("\n## ")[0]
+    names = set()
+    for table in re.findall(r"(?:^\|.*\n)+", section, re.MULTILINE):
+        head, *cells = (re.findall(r"`(\w+)`", row.split("|")[1]) for row in table.splitlines())
+        names |= {"".join(head) + name for cell in cells for name in cell}
+    return names
+
+
+def test_the_page_lists_exactly_the_metrics_and_alerts_that_exist(scraped):
+    histograms = {name.removesuffix("_bucket") for name in scraped if name.endswith("_bucket")}
+    others = {name for name in scraped if name.rpartition("_")[0] not in histograms}
+    assert documented("Metrics") == histograms | {n for n in others if n.startswith("vaylix_")}
+    assert documented("Alerts") == set(re.findall(r"- alert: (\w+)", RULES))
+
+
+def test_the_page_lists_exactly_the_reasons_of_health():
+    sources = {
+        path: path.read_text(encoding="utf-8")
+        for package in ("server", "node")
+        for path in ROOT.glob(f"packages/vaylix-{package}/src/**/*.py")
+    }
+    found = set()
+    for path, text in sources.items():
+        if path.name == "report.py":
+            # The reasons that follow from the state of a node.
+            methods = re.findall(r"def \w+_reason\(.*?\n\n", text, re.DOTALL)
+            found.update(re.findall(r'"([a-z]+_[a-z_]+)"', "".join(methods)))
+        elif path.name == "fence.py":
+            found.update(re.findall(r'^    [A-Z_]+ = "(\w+)"$', text, re.MULTILINE))
+        elif path.name != "problems.py":
+            constants = dict(re.findall(r'^(\w+): Final = "(\w+)"$', text, re.MULTILINE))
+            for literal, constant in re.findall(
+                r'problems\.report\(\s*(?:"(\w+)"|([A-Z_]+))', text
+            ):
+                found.add(literal or constants[constant])
+    assert found <= documented("Health")
+    assert all(
+        any(f'"{name}"' in text for text in sources.values()) for name in documented("Health")
+    )
+    assert {"awaiting_leader", "directory_lost", "log_failed", "memory_low"} <= found
 
 
 @pytest.mark.skipif(not shutil.which("promtool"), reason="promtool is not installed")

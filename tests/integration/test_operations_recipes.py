@@ -1,8 +1,9 @@
 """The recipes of the pages for operators, run as they are written there.
 
 Each section with fenced blocks has a scenario. It prepares what the recipe needs, runs the blocks
-in order, and checks what the text around them promises. Only the directories are moved below that
-of the test, and the port and what only the reader can know (`PLACEHOLDERS`) are filled in.
+in order, and checks what the text around them promises. The directories are moved below that of
+the test, each machine 10.0.0.N becomes 127.0.0.1N with free ports, and the values that only the
+reader can know (`PLACEHOLDERS`) are filled in. No flag is added that the page should have.
 """
 
 from __future__ import annotations
@@ -13,11 +14,13 @@ import os
 import re
 import shlex
 import shutil
+import ssl
 import stat
 import subprocess
 import sys
 import textwrap
 import time
+import urllib.request
 from collections import deque
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
@@ -27,11 +30,10 @@ from pathlib import Path
 from typing import NamedTuple
 
 import pytest
-import trustme
 
 import vaylix_protocol as vtp
-from support.cluster_recipes import CLUSTER_SCENARIOS
-from vaylix_server.testing import ServerProcess, SocketClient
+from support.cluster_recipes import CLUSTER_SCENARIOS, PASSWORD
+from vaylix_server.testing import ServerProcess, SocketClient, free_ports
 from vaylix_storage import RealVfs
 from vaylix_storage.logical_backup import (
     BackupDirectory,
@@ -50,11 +52,14 @@ PROGRAMS = Path(sys.executable).parent
 # What a machine has before anybody follows a recipe.
 DIRECTORIES = ("/var/lib", "/var/backups", "/archive", "/backup", "/etc")
 DIRECTORY = re.compile(rf"(?<![\w/.])(?=(?:{'|'.join(DIRECTORIES)})/)")
+SERVER = re.compile(r"vaylix --(?!.* config show$)")
 # An entry and a moment that a restore should go back to.
 PLACEHOLDERS = frozenset({"1000", "2026-11-24T20:15:00+01:00"})
 
 Result = subprocess.CompletedProcess[str]
 DATA = "/var/lib/vaylix"
+# The "other flags" that backup.md tells the reader to keep.
+PRODUCTION = {"VAYLIX_BIND": "127.0.0.11", "VAYLIX_PASSWORD": PASSWORD}
 
 
 class Step(NamedTuple):
@@ -87,7 +92,7 @@ def steps_by_section() -> dict[str, list[Step]]:
 def split(kind: str, lines: list[str]) -> Iterator[Step]:
     """Yield the servers of a block of commands, and what lies between them."""
     lines = textwrap.dedent("\n".join(lines)).splitlines()
-    for is_server, group in groupby(lines, lambda line: line.startswith("vaylix --")):
+    for is_server, group in groupby(lines, lambda line: bool(SERVER.match(line))):
         if kind == "sh" and is_server:
             yield from (Step("server", line) for line in group)
         else:
@@ -103,8 +108,19 @@ class Recipe:
         # The one that clients talk to.
         self.server: ServerProcess | None = None
         self._last = Step("sh", "false")
+        self.ports = dict(zip((9173, 6379, 9180), free_ports(3), strict=True))
         for directory in DIRECTORIES:
             self.path(directory).mkdir(parents=True)
+
+    def local(self, text: str) -> str:
+        """Return a text of the page with the directories, addresses and ports of the test."""
+        for port, free in self.ports.items():
+            text = text.replace(f":{port}", f":{free}")
+        return DIRECTORY.sub(str(self.root), text).replace("10.0.0.", "127.0.0.1")
+
+    def write_password(self, password: str = PASSWORD) -> None:
+        self.path("/etc/vaylix").mkdir(exist_ok=True)
+        self.path("/etc/vaylix/password").write_text(password)
 
     def path(self, text: str) -> Path:
         return self.root / text.removeprefix("/")
@@ -134,19 +150,16 @@ class Recipe:
         return self.script(self._last.text)
 
     def server_lines(self, heading: str) -> list[str]:
-        """Return the servers of another section, with their directories below the root."""
+        """Return the servers of another section."""
         steps = [step for step in steps_by_section()[heading] if step.kind == "server"]
-        return [DIRECTORY.sub(str(self.root), step.text) for step in steps]
+        return [self.local(step.text) for step in steps]
 
     def borrow(self, heading: str) -> Result:
         """Run the first script of another section."""
-        return self.script(DIRECTORY.sub(str(self.root), steps_by_section()[heading][0].text))
+        return self.script(self.local(steps_by_section()[heading][0].text))
 
     def script(self, text: str) -> Result:
         """Run any script on the machine of the recipe."""
-        if self.server is not None:
-            host, port = self.server.address
-            text = text.replace("vaylix-client", f"vaylix-client --host {host} --port {port}")
         path = f"{PROGRAMS}{os.pathsep}{os.environ['PATH']}"
         return self._run(["sh", "-ec", text], {"PATH": path})
 
@@ -155,19 +168,29 @@ class Recipe:
         return self.commands(self.take("text").text)
 
     def commands(self, text: str) -> list[str]:
-        result = self.script(f"vaylix-client <<'END'\n{text}\nEND\n")
+        """Type lines into the shell, logged in at the server's address."""
+        assert self.server is not None
+        host, port = self.server.address
+        password = shlex.quote(os.environ.get("VAYLIX_PASSWORD", self.password))
+        flags = f"--url vaylix://{host}:{port} --password {password} --fail --quiet"
+        result = self.script(f"vaylix-client {flags} <<'END'\n{text}\nEND\n")
         assert result.returncode == 0, result
-        lines = [line for line in result.stdout.splitlines() if not line.startswith("[INFO]")]
-        # The first one answers the login that the client does by itself.
-        assert (lines[0], lines[-1]) == ("OK", "Exiting...")
-        return lines[1:-1]
+        return result.stdout.splitlines()
+
+    @property
+    def password(self) -> str:
+        file = self.path("/etc/vaylix/password")
+        return file.read_text().strip() if file.exists() else "vaylix"
 
     @contextmanager
     def serve(self, **environment: str) -> Iterator[ServerProcess]:
         """Run the next step, a server, until the end of the scope; then stop it by SIGTERM."""
-        program, flag, data_dir, *flags = shlex.split(self.take("server").text)
-        assert (program, flag) == ("vaylix", "--data-dir")
-        with self.run(ServerProcess(Path(data_dir), *flags, environment=environment)) as server:
+        _, *flags = shlex.split(self.take("server").text)
+        data_dir = self.path(DATA)
+        if flags[0] == "--data-dir":
+            data_dir, flags = Path(flags[1]), flags[2:]
+        port = f"--port={self.ports[9173]}"
+        with self.run(ServerProcess(data_dir, port, *flags, environment=environment)) as server:
             yield server
 
     @contextmanager
@@ -178,20 +201,22 @@ class Recipe:
             assert server.stop() == 0
 
     def take(self, kind: str) -> Step:
-        """Return the next step, with its directories below the root."""
+        """Return the next step, as it applies to the test."""
         step = self.steps.popleft()
         assert step.kind == kind, step.text
-        text = DIRECTORY.sub(str(self.root), step.text)
+        text = self.local(step.text)
         # What is not below the root would be of the real machine.
-        paths = re.findall(r"(?<![\w/.$}])/[\w/.-]+", text)
+        paths = re.findall(r"(?<![\w/.$}:])/(?!CN=)[\w/.-]+", text)
         assert all(path.startswith(str(self.root)) for path in paths), paths
         return Step(kind, text)
 
     def _run(self, command: list[str], environment: Mapping[str, str]) -> Result:
+        # The settings of the test's servers must not help a recipe along.
+        inherited = {name: os.environ[name] for name in os.environ.keys() - PRODUCTION.keys()}
         return subprocess.run(
             command,
             cwd=self.root,
-            env={**os.environ, **environment},
+            env={**inherited, **environment},
             capture_output=True,
             text=True,
             check=False,
@@ -208,6 +233,12 @@ def contents(path: Path) -> dict[str, bytes]:
     return {str(file.relative_to(path)): file.read_bytes() for file in files}
 
 
+def admin(server: ServerProcess) -> SocketClient:
+    client = server.client()
+    client.login(password=os.environ.get("VAYLIX_PASSWORD", "vaylix"))
+    return client
+
+
 def get(client: SocketClient, key: bytes) -> bytes | None:
     reply = client.ask(vtp.Get(key))
     assert isinstance(reply, vtp.Value | vtp.NotFound)
@@ -216,13 +247,13 @@ def get(client: SocketClient, key: bytes) -> bytes | None:
 
 def keys_of(path: Path, *flags: str) -> set[bytes]:
     """Start a server on a directory, and return which of k0 to k19 it has."""
-    with ServerProcess(path, *flags) as server, server.admin() as client:
+    with ServerProcess(path, *flags) as server, admin(server) as client:
         names = [b"k%d" % number for number in range(20)]
         return {name for name in names if get(client, name) is not None}
 
 
 def write(server: ServerProcess, *numbers: int) -> None:
-    with server.admin() as client:
+    with admin(server) as client:
         for number in numbers:
             assert client.ask(vtp.Set(b"k%d" % number, b"v" * 100)) == vtp.Ok()
 
@@ -295,7 +326,7 @@ def restore(recipe: Recipe) -> None:
     with recipe.run(ServerProcess(data)) as server:
         write(server, 2, 3)
         assert recipe.commands(f"RESTORE CHECK FROM {name}") == ["2"]
-        with server.admin() as client:
+        with admin(server) as client:
             assert get(client, b"k3") is not None
         assert recipe.ask() == ["2", "2"]
     assert keys_of(data) == {b"k1", b"k2"}
@@ -313,16 +344,61 @@ def check_dump(recipe: Recipe) -> None:
     assert f"{path}: backup manifest does not match dump" in recipe.again().stderr
 
 
-def encrypt(recipe: Recipe) -> None:
-    directory, authority = recipe.path("/etc/vaylix"), trustme.CA()
-    directory.mkdir()
-    issued = authority.issue_cert("127.0.0.1")
-    authority.cert_pem.write_to_path(directory / "ca.pem")
-    issued.cert_chain_pems[0].write_to_path(directory / "server.pem")
-    issued.private_key_pem.write_to_path(directory / "server.key")
+def configure(recipe: Recipe) -> None:
+    recipe.write_password()
+    recipe.path("/etc/vaylix/vaylix.toml").write_text(recipe.take("toml").text)
+    shown = recipe.sh()
+    assert (shown.returncode, shown.stderr) == (0, "")
+    assert f'"{recipe.path(DATA)}"' in shown.stdout
+    with recipe.serve() as server:
+        assert recipe.commands("BACKUP TO a.json") == ["OK"]
+        assert server.address[0] == server.address_of("resp")[0] == "127.0.0.11"
+        assert "vaylix_server_ready 1.0" in scrape(recipe.local("10.0.0.1:9180"))
+    assert not [line for line in server.lines if "[INFO]" not in line]
+    assert recipe.path("/var/backups/vaylix/a.json").exists()
+
+
+def monitor(recipe: Recipe) -> None:
     with recipe.serve():
+        (target,) = re.findall(r'targets: \["(.*)"\]', recipe.take("yaml").text)
+        assert "vaylix_server_ready 1.0" in scrape(target)
+
+
+def scrape(address: str) -> str:
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    with opener.open(f"http://{address}/metrics", timeout=30) as answer:
+        return str(answer.read().decode())
+
+
+def set_password(recipe: Recipe) -> None:
+    assert recipe.sh().returncode == 0
+    assert stat.S_IMODE(recipe.path("/etc/vaylix/password").stat().st_mode) == 0o600
+    with recipe.serve() as server, server.client() as client:
+        assert client.ask(vtp.Auth("vaylix", "vaylix")) != vtp.Ok()
+        client.login(password=recipe.password)
+
+
+def encrypt(recipe: Recipe) -> None:
+    recipe.write_password()
+    for _ in range(3):
+        result = recipe.sh()
+        assert result.returncode == 0, result.stderr
+    ca, cert, key = (recipe.root / name for name in ("ca.pem", "server.pem", "server.key"))
+    context = ssl.create_default_context(cafile=ca)
+    # The default from Python 3.13 on.
+    context.verify_flags |= ssl.VERIFY_X509_STRICT
+    context.load_cert_chain(cert, key)
+    with recipe.serve() as server:
         assert "PONG" in recipe.sh().stdout.splitlines()
-        assert recipe.script("echo PING | vaylix-client").returncode != 0
+        with pytest.raises(ConnectionError):
+            server.client()
+    # The certificate is good for a client, too, as which a node dials the others.
+    mutual = ("--ssl", f"--tls-cert={cert}", f"--tls-key={key}", f"--tls-client-ca={ca}")
+    with (
+        ServerProcess(recipe.path(DATA), "--bind=127.0.0.11", *mutual) as server,
+        SocketClient(server.address, tls=context) as client,
+    ):
+        client.login(password=PASSWORD)
 
 
 def verify(recipe: Recipe) -> None:
@@ -479,7 +555,7 @@ def keep_keys(recipe: Recipe) -> None:
     code, refusal = ServerProcess(data, old).wait()
     assert (code, refusal[:9], contents(data)) == (1, "[ENG-008]", before)
     assert len(keys_of(recipe.path("/backup/vaylix"), old)) == 10
-    with recipe.serve() as server, server.admin() as client:
+    with recipe.serve() as server, admin(server) as client:
         assert get(client, b"k9") is not None
     check_status(recipe, key)
     recipe.path("/archive/vaylix").mkdir()
@@ -510,7 +586,7 @@ def keep_key_in_a_variable(recipe: Recipe) -> None:
         moved = recipe.sh()
         assert moved.returncode == 0, moved.stderr
         variables.setenv("VAYLIX_STORAGE_KEY", keys[0])
-        with recipe.serve(VAYLIX_STORAGE_KEY=keys[0]) as server, server.admin() as client:
+        with recipe.serve(VAYLIX_STORAGE_KEY=keys[0]) as server, admin(server) as client:
             assert get(client, b"k9") is not None
         variables.setenv("VAYLIX_NEW_STORAGE_KEY", keys[1])
         changed = recipe.sh()
@@ -552,27 +628,38 @@ def migrate(recipe: Recipe) -> None:
         assert (get(client, b"app:1"), get(client, b"app:2")) == (b"one", b"two")
 
 
-SCENARIOS: dict[str, Callable[[Recipe], None]] = {
-    "Install and run": run,
+BACKUP_SCENARIOS: dict[str, Callable[[Recipe], None]] = {
     "Backup": back_up,
     "Restore": restore,
     "Check a dump without a server": check_dump,
-    "Encryption on the wire": encrypt,
-    **CLUSTER_SCENARIOS,
     "Verify": verify,
     "Repair": repair,
     "Copy": copy,
     "Restore a copy": restore_copy,
     "Dump": dump,
     "Point-in-time recovery": go_back,
+}
+SCENARIOS: dict[str, Callable[[Recipe], None]] = {
+    "Install and run": run,
+    "A configuration file": configure,
+    "Monitoring": monitor,
+    "The password of the administrator": set_password,
+    "Encryption on the wire": encrypt,
     "Keys": keep_keys,
     "A key in a variable": keep_key_in_a_variable,
+    **CLUSTER_SCENARIOS,
+    **BACKUP_SCENARIOS,
     "Steps": migrate,
 }
 
 
 @pytest.mark.parametrize("heading", SCENARIOS)
-def test_a_recipe_does_what_the_page_says(heading: str, tmp_path: Path) -> None:
+def test_a_recipe_does_what_the_page_says(
+    heading: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    if heading in BACKUP_SCENARIOS:
+        for name, value in PRODUCTION.items():
+            monkeypatch.setenv(name, value)
     recipe = Recipe(heading, tmp_path)
     SCENARIOS[heading](recipe)
     assert not recipe.steps, "a block was not run"

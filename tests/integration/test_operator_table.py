@@ -6,7 +6,6 @@ import json
 import os
 import re
 import shlex
-import shutil
 import ssl
 import subprocess
 import sys
@@ -24,7 +23,6 @@ pytestmark = pytest.mark.long
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGE = (ROOT / "docs" / "running.md").read_text(encoding="utf-8")
-FORMAT_3 = ROOT / "packages/vaylix-storage/tests/data/format3/c_users_roles"
 SECTION = PAGE.partition("## The flags and commands of an operator\n")[2].partition("\n## ")[0]
 ROWS = dict(re.findall(r"^\| (.*?) \| `(.*)` \|$", SECTION, re.MULTILINE))
 # Times that a test can wait for, ports that are free, sizes that are soon reached.
@@ -221,6 +219,7 @@ def cluster(machine):
     flags, ports = " ".join(machine.words), free_ports(2)
     for number, port in enumerate(ports, 1):
         flags = flags.replace(f"10.0.0.{number}:9173", f"127.0.0.1:{port}")
+    flags = flags.replace("--bind 10.0.0.1", "--bind 127.0.0.1")
     others = flags.replace("--node-id a", "--node-id b")
     first = ServerProcess(machine.data, f"--port={ports[0]}", *flags.split())
     second = ServerProcess(machine.path("/var/lib/b"), f"--port={ports[1]}", *others.split())
@@ -253,11 +252,6 @@ def verify(machine):
     assert machine.run()["state"] == "clean"
 
 
-def migrate(machine):
-    shutil.copytree(FORMAT_3, machine.data)
-    assert machine.run()["storage_format_version"] == "4"
-
-
 def inspect(machine):
     machine.write(machine.data)
     assert machine.run()["earliest_sequence"] == "0"
@@ -275,7 +269,7 @@ CHECKS = (
     *(address, data_dir, backup_dir, show_backups, credentials, certificates, certificates),
     *(wal_sync, retention, snapshots, sweeper, idle_timeout, memory, metrics),
     *(audit_commands, show_audit, audit_verify, cluster, replication, maintenance, maintenance),
-    *(maintenance, maintenance, verify, migrate, inspect, restore),
+    *(maintenance, maintenance, verify, inspect, restore),
 )
 
 

@@ -10,36 +10,26 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 import vaylix_protocol as vtp
-from vaylix_protocol.grammar import parse_typed_line
-from vaylix_server.testing import ServerProcess, SocketClient, free_ports
+from vaylix_server.testing import ServerProcess, SocketClient
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
     from integration.test_operations_recipes import Recipe
 
-__all__ = ["CLUSTER_SCENARIOS"]
+__all__ = ["CLUSTER_SCENARIOS", "PASSWORD"]
 
 PASSWORD = "a long secret 42"
 
 
 class Machines:
-    """Machines 10.0.0.1 to 10.0.0.9 of a recipe, each a port and a directory of this one."""
+    """Machines 10.0.0.1 to 10.0.0.9 of a recipe, each a loopback address and a directory."""
 
     def __init__(self, recipe: Recipe, stack: ExitStack) -> None:
         self.recipe = recipe
         self._stack = stack
-        ports = free_ports(9)
-        self.ports = {f"10.0.0.{number}": port for number, port in enumerate(ports, 1)}
         self.servers: dict[int, ServerProcess] = {}
-        password = recipe.path("/etc/vaylix/password")
-        password.parent.mkdir()
-        password.write_text(PASSWORD)
-
-    def local(self, text: str) -> str:
-        for address, port in self.ports.items():
-            text = text.replace(f"{address}:9173", f"127.0.0.1:{port}")
-        return text.replace("0.0.0.0", "127.0.0.1")
+        recipe.write_password()
 
     def directory(self, number: int) -> Path:
         return self.recipe.path(f"/var/lib/vaylix-{number}")
@@ -47,17 +37,21 @@ class Machines:
     def start(self, number: int, line: str | None = None, data: Path | None = None) -> None:
         """Run a line of the page on a machine, by default the next one."""
         line = self.recipe.take("server").text if line is None else line
-        _, _, _, *flags = shlex.split(self.local(line))
-        port = f"--port={self.ports[f'10.0.0.{number}']}"
-        server = ServerProcess(data or self.directory(number), port, *flags)
+        _, _, _, *flags = shlex.split(line)
+        port = self.recipe.ports[9173]
+        server = ServerProcess(data or self.directory(number), f"--port={port}", *flags)
         self.servers[number] = self._stack.enter_context(server)
-        server.wait_until_listening()
+        assert server.address == (self.recipe.local(f"10.0.0.{number}"), port)
+        assert not [text for text in server.lines if "advertises" in text]
+
+    def start_member(self, number: int, data: Path | None = None) -> None:
+        """Start a, b or c with its line of "Start a cluster"."""
+        self.start(number, self.recipe.server_lines("Start a cluster")[number - 1], data)
 
     def bootstrap(self) -> int:
-        """Start a, b and c as the page says; return the number of the leader."""
-        line = self.recipe.server_lines("Start a cluster")[0]
-        for number, name in enumerate("abc", 1):
-            self.start(number, line.replace("--node-id a", f"--node-id {name}"))
+        """Start a, b and c; return the number of the leader."""
+        for number in (1, 2, 3):
+            self.start_member(number)
         return self.leader()
 
     def client(self, number: int) -> SocketClient:
@@ -77,10 +71,10 @@ class Machines:
             time.sleep(0.1)
         raise TimeoutError([server.lines for server in self.servers.values()])
 
-    def type(self, client: SocketClient) -> list[vtp.Reply]:
-        """Type the next step at a node."""
-        lines = self.local(self.recipe.take("text").text).splitlines()
-        return [client.ask(parse_typed_line(line)) for line in lines]
+    def type(self, number: int) -> list[str]:
+        """Type the next step into the shell at a node."""
+        self.recipe.server = self.servers[number]
+        return self.recipe.ask()
 
     def lose(self, number: int) -> None:
         self.servers.pop(number).kill()
@@ -109,10 +103,14 @@ def members(client: SocketClient) -> dict[str, str]:
 def bootstrap(recipe: Recipe) -> None:
     with ExitStack() as stack:
         machines = Machines(recipe, stack)
-        machines.bootstrap()
+        for number in (1, 2, 3):
+            machines.start(number)
+        machines.leader()
+        shown = recipe.sh()
+        assert (shown.returncode, "role=leader" in shown.stdout) == (0, True), shown
         for number in machines.servers:
+            assert machines.client(number).ask(vtp.Get(b"greeting")) == vtp.Value(b"hello")
             assert machines.client(number).ask(vtp.Incr(b"visits")) == vtp.Integer(number)
-        recipe.take("server")
 
 
 def grow(recipe: Recipe) -> None:
@@ -125,10 +123,13 @@ def grow(recipe: Recipe) -> None:
         machines.start(1)
         assert machines.leader() == 1
         machines.start(2)
+        machines.start(3)
         client = machines.client(1)
-        assert machines.type(client)[0] == vtp.Ok()
+        assert machines.type(1)[0] == "OK"
         until(lambda: members(client) == {"a": "true", "b": "true"})
-        reader = machines.client(2)
+        assert machines.type(1) == ["OK"]
+        until(lambda: members(client) == {"a": "true", "b": "true", "c": "true"})
+        reader = machines.client(3)
         until(lambda: reader.ask(vtp.Get(b"old")) == vtp.Value(b"1"))
 
 
@@ -138,10 +139,10 @@ def replace_node(recipe: Recipe) -> None:
         if machines.bootstrap() == 2:
             assert machines.client(1).ask(vtp.PromoteFollower()) == vtp.Ok()
         machines.lose(2)
-        waiting = recipe.server_lines("Grow a server into a cluster")[1]
-        machines.start(4, waiting)
-        client = machines.client(machines.leader())
-        assert machines.type(client) == [vtp.Ok(), vtp.Ok()]
+        machines.start(4)
+        leader = machines.leader()
+        assert machines.type(leader) == ["OK", "OK"]
+        client = machines.client(leader)
         until(lambda: members(client) == {"a": "true", "b": "true", "c": "true"})
 
 
@@ -162,18 +163,17 @@ def recover(recipe: Recipe) -> None:
         assert "nothing was changed" in dry_run.stderr
         result = recipe.sh()
         assert result.returncode == 0, result.stderr
-        line = recipe.server_lines("Start a cluster")[0]
-        machines.start(1, line, recipe.path("/var/lib/vaylix"))
+        machines.start_member(1, recipe.path("/var/lib/vaylix"))
         assert machines.leader() == 1
         assert members(machines.client(1)) == {"a": "true"}
         assert machines.client(1).ask(vtp.Get(b"kept")) == vtp.Value(b"1")
-        machines.start(2, line.replace("--node-id a", "--node-id b"))
+        machines.start_member(2)
         old = machines.servers[2]
         until(lambda: any("superseded_by_recovery" in text for text in old.lines))
         machines.lose(2)
-        machines.start(2, line.replace("--node-id a", "--node-id b"))
+        machines.start_member(2)
         client = machines.client(1)
-        assert client.ask(vtp.ClusterJoin("b", machines.local("10.0.0.2:9173"))) == vtp.Ok()
+        assert client.ask(vtp.ClusterJoin("b", recipe.local("10.0.0.2:9173"))) == vtp.Ok()
         until(lambda: members(client) == {"a": "true", "b": "true"})
 
 
@@ -182,12 +182,12 @@ def return_to_standalone(recipe: Recipe) -> None:
         machines = Machines(recipe, stack)
         if machines.bootstrap() != 1:
             assert machines.client(1).ask(vtp.PromoteFollower()) == vtp.Ok()
-        assert machines.type(machines.client(1)) == [vtp.Ok(), vtp.Ok()]
+        assert machines.type(1) == ["OK", "OK"]
         machines.servers[1].stop()
         machines.directory(1).rename(recipe.path("/var/lib/vaylix"))
         assert "nothing is lost" in recipe.sh().stderr
         # The start has to log this, in the term that the cluster ended with.
-        recipe.path("/etc/vaylix/password").write_text("another secret")
+        recipe.write_password("another secret")
         machines.start(1, data=recipe.path("/var/lib/vaylix"))
         with machines.servers[1].client() as client:
             client.login(password="another secret")
