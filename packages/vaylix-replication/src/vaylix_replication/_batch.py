@@ -17,6 +17,7 @@ from vaylix_replication._limits import NAME_BYTES_MAX, PAYLOAD_BYTES_MAX
 from vaylix_replication.errors import InvalidNameError
 
 __all__ = [
+    "CONTROL_KINDS",
     "Batch",
     "BatchKind",
     "Identifier",
@@ -46,6 +47,10 @@ class BatchKind(IntEnum):
     NOOP = 0
     CONFIGURATION = 3
     SEMANTICS = 4
+
+
+# The kinds that change the state of the core, and that only the core makes.
+CONTROL_KINDS = frozenset((BatchKind.CONFIGURATION.value, BatchKind.SEMANTICS.value))
 
 
 class Batch(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=True, gc=False):

@@ -87,15 +87,17 @@ def on_append(state: NodeState, message: Append) -> None:
         return
     if log.checksum_at(message.prev_index) != message.prev_checksum:
         _report_difference(message.prev_index, message.prev_term)
-    new = _skip_present(state, message.batches)
-    if new:
-        if new[0].first_index <= log.last_index:
+    new = message.batches
+    if message.prev_index < log.last_index:
+        new = _skip_present(state, new)
+        if new and new[0].first_index <= log.last_index:
             state.truncate_after(new[0].first_index - 1)
-        for batch in new:
-            state.append(batch)
+    for batch in new:
+        state.append(batch)
     verified = message.batches[-1].last_index if message.batches else message.prev_index
     state.commit_to(commit_limit(state, message, verified))
-    _commit_if_present(state, *state.known_commit)
+    if state.known_commit[0] > state.commit:
+        _commit_if_present(state, *state.known_commit)
     _accept(state, message, verified)
 
 

@@ -14,24 +14,16 @@ class History(Generic[Value]):
     """Which value holds at which index of the log.
 
     Invariants: `_indexes` ascend strictly, there is at least one value, and the first one is that
-    of the snapshot before the log.
+    of the snapshot before the log. `latest` is the value at the end of the log, committed or not,
+    and `latest_index` the entry that has set it.
     """
 
-    __slots__ = ("_indexes", "_values")
+    __slots__ = ("_indexes", "_values", "latest", "latest_index")
 
     def __init__(self, base_index: int, value: Value) -> None:
         self._indexes = [base_index]
         self._values = [value]
-
-    @property
-    def latest(self) -> Value:
-        """The value at the end of the log, committed or not."""
-        return self._values[-1]
-
-    @property
-    def latest_index(self) -> int:
-        """The index of the entry that set the latest value."""
-        return self._indexes[-1]
+        self.latest_index, self.latest = base_index, value
 
     def at(self, index: int) -> Value:
         """Return the value as of `index`, which is not before the base."""
@@ -44,12 +36,14 @@ class History(Generic[Value]):
         assert index > self._indexes[-1]
         self._indexes.append(index)
         self._values.append(value)
+        self.latest_index, self.latest = index, value
 
     def truncate_after(self, index: int) -> None:
         """Undo the changes by entries after `index`."""
         keep = bisect_right(self._indexes, index)
         assert keep >= 1
         del self._indexes[keep:], self._values[keep:]
+        self.latest_index, self.latest = self._indexes[-1], self._values[-1]
 
     def compact(self, index: int) -> None:
         """Make the value as of `index` the base."""

@@ -27,7 +27,7 @@ _MESSAGE_BYTES_MIN: Final = 2 * WINDOW_BYTES_MIN
 class Inflight:
     """Unacknowledged messages, oldest first. Each ends at an index, or at a snapshot offset."""
 
-    __slots__ = ("_round_trip_ticks", "_sent", "size_bytes", "window_bytes")
+    __slots__ = ("_round_trip_ticks", "_sent", "message_bytes_max", "size_bytes", "window_bytes")
 
     def __init__(self) -> None:
         # (end, cost, bytes ahead of it, tick, round)
@@ -35,14 +35,11 @@ class Inflight:
         self._round_trip_ticks = 0
         self.size_bytes = 0
         self.window_bytes = WINDOW_BYTES_MIN
+        # Several messages fit into a larger window, so the link is never idle.
+        self.message_bytes_max = _MESSAGE_BYTES_MIN
 
     def __len__(self) -> int:
         return len(self._sent)
-
-    @property
-    def message_bytes_max(self) -> int:
-        """The size of one message: several fit into the window, so the link is never idle."""
-        return max(self.window_bytes // 4, _MESSAGE_BYTES_MIN)
 
     def add(self, end: int, cost_bytes: int, tick: int, round_number: int) -> None:
         """Record a message that was sent."""
@@ -63,6 +60,7 @@ class Inflight:
             # A message that was in time gives only a lower bound.
             if window > self.window_bytes or elapsed >= target_ticks:
                 self.window_bytes = max(window, WINDOW_BYTES_MIN)
+                self.message_bytes_max = max(window // 4, _MESSAGE_BYTES_MIN)
 
     def is_overtaken_by(self, round_number: int) -> bool:
         """Return whether the oldest message was sent before any message of this round."""

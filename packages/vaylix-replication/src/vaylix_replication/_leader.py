@@ -93,10 +93,12 @@ def on_append_reply(state: NodeState, message: AppendReply) -> None:
         raise DivergedPeerError(message.sender)
     elif progress.accepted(message.index, state.tick, state.queue_ticks):
         progress.match_round = leading.round
-        consider_promotion(state, leading, message.sender)
+        if state.joining:
+            consider_promotion(state, leading, message.sender)
         if message.sender == leading.transferee:
             _try_transfer(state, leading)
-        if message.sender in state.voters and advance_commit(state, leading):
+        counts = message.index > state.commit and message.sender in state.voters
+        if counts and advance_commit(state, leading):
             on_committed(state, leading)
             if state.leading is None:
                 return
@@ -111,7 +113,7 @@ def on_heartbeat_reply(state: NodeState, message: HeartbeatReply) -> None:
     if progress is None:
         return
     replicate(state, leading, message.sender, progress)
-    if progress.mode is ProgressMode.REPLICATE and progress.next_index > progress.match + 1:
+    if progress.next_index > progress.match + 1 and progress.mode is ProgressMode.REPLICATE:
         send_empty_append(state, leading, message.sender, progress)
 
 
@@ -172,7 +174,8 @@ def _record_reply(state: NodeState, leading: LeaderState, message: Reply) -> Pro
     progress.semantics_version_max = message.semantics_version_max
     if message.round > progress.confirmed_round:
         progress.confirmed_round = message.round
-        confirm_rounds(state, leading)
+        if leading.rounds or leading.lease_offers:
+            confirm_rounds(state, leading)
     return progress
 
 

@@ -15,7 +15,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from typing import TYPE_CHECKING
 
-from vaylix_replication._batch import Batch, BatchKind, batch_cost_bytes
+from vaylix_replication._batch import CONTROL_KINDS, Batch, batch_cost_bytes
 from vaylix_replication.errors import CorruptionError
 
 if TYPE_CHECKING:
@@ -83,7 +83,7 @@ class RaftLog:
         while self.last_index < self._reader.last_index:
             for batch in self._reader.read(self.last_index + 1, _START_READ_BYTES):
                 self.append(batch)
-                if batch.kind in (BatchKind.CONFIGURATION, BatchKind.SEMANTICS):
+                if batch.kind in CONTROL_KINDS:
                     control.append(batch)
             self.handed_index = self.durable_index = self.last_index
             self.evict()
@@ -173,10 +173,10 @@ class RaftLog:
             self._run_starts.append(batch.first_index)
             self._run_terms.append(batch.term)
             self.last_term = batch.term
-        self.last_index = batch.last_index
+        self.last_index = last_index = batch.last_index
         self.last_checksum = batch.checksum
         self._window.append(batch)
-        self._lasts.append(batch.last_index)
+        self._lasts.append(last_index)
         self.window_bytes += batch_cost_bytes(batch)
 
     def truncate_after(self, index: int) -> None:

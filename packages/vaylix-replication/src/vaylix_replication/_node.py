@@ -278,19 +278,18 @@ class RaftNode:
     def has_ready(self) -> bool:
         """Whether `ready` would return anything to do."""
         state = self._state
-        leading = state.leading
-        return bool(
-            state.messages
-            or state.messages_after_write
-            or self._needs_write()
-            or (
-                leading is not None
-                and (leading.appends_due or _read_index.may_begin_round(state, leading))
-            )
-            or (state.applied == state.handed_out < self._apply_limit())
-            or state.chunks
-            or state.dropped_reads
-            or (state.confirmed_reads and state.confirmed_reads[0].index <= state.applied)
+        if state.messages or state.messages_after_write or state.chunks or state.dropped_reads:
+            return True
+        leading, applied = state.leading, state.applied
+        if leading is not None and (
+            leading.appends_due
+            or (leading.reads_waiting and _read_index.may_begin_round(state, leading))
+        ):
+            return True
+        if state.confirmed_reads and state.confirmed_reads[0].index <= applied:
+            return True
+        return self._needs_write() or (
+            applied == state.handed_out < state.log.durable_index and applied < self._apply_limit()
         )
 
     def ready(self) -> Ready:
@@ -298,16 +297,18 @@ class RaftNode:
         state = self._state
         leading = state.leading
         if leading is not None:
-            _read_index.begin_round(state, leading)
+            if leading.reads_waiting:
+                _read_index.begin_round(state, leading)
             if leading.appends_due:
                 leading.appends_due = False
                 _sending.broadcast_appends(state, leading)
+        may_apply = state.applied == state.handed_out < state.log.durable_index
         ready = Ready(
-            write=self._next_write(),
+            write=self._next_write() if self._needs_write() else None,
             messages=state.messages,
             messages_after_write=state.messages_after_write,
-            committed=self._next_committed(),
-            reads=_read_index.pop_applied_reads(state),
+            committed=self._next_committed() if may_apply else (),
+            reads=_read_index.pop_applied_reads(state) if state.confirmed_reads else [],
             reads_dropped=state.dropped_reads,
             snapshot_chunks=state.chunks,
         )
@@ -328,9 +329,10 @@ class RaftNode:
         state.log.evict()
         if write.install is not None:
             state.applied = max(state.applied, write.install.index)
-        _elections.count_own_vote(state)
         if state.leading is not None:
             _leader.own_log_durable(state, state.leading)
+        elif state.leader_id is None:
+            _elections.count_own_vote(state)
 
     def applied(self, index: int) -> None:
         """Report that everything up to `index`, the end of a committed batch, is applied."""
@@ -502,9 +504,7 @@ class RaftNode:
             or state.installing is not None
         )
 
-    def _next_write(self) -> Write | None:
-        if not self._needs_write():
-            return None
+    def _next_write(self) -> Write:
         state = self._state
         log = state.log
         write = Write(
@@ -526,21 +526,23 @@ class RaftNode:
         if not self._is_applying:
             return state.handed_out
         limit = min(state.commit, state.log.durable_index)
+        if state.semantics.latest_index <= state.applied:
+            return limit
         barrier = state.semantics_barrier
         return limit if barrier is None else min(limit, barrier - 1)
 
     def _next_committed(self) -> tuple[Batch, ...]:
-        """Hand out the next committed batches, if those handed out before are applied."""
+        """Hand out the next committed batches; those handed out before are applied."""
         state = self._state
         limit = self._apply_limit()
-        if state.applied != state.handed_out or state.handed_out >= limit:
+        if state.handed_out >= limit:
             return ()
         batches = state.log.read(state.handed_out + 1, state.settings.apply_bytes_max)
         end = len(batches)
-        while batches[end - 1].last_index > limit:
+        while (last_index := batches[end - 1].last_index) > limit:
             end -= 1
         assert end > 0
-        state.handed_out = batches[end - 1].last_index
+        state.handed_out = last_index
         return batches[:end]
 
 

@@ -39,7 +39,8 @@ class Progress:
 
     Invariants: `match < next_index`. `match` grows only by the member's own replies in this term,
     and falls only when one proves that its disk has lost what it had acknowledged. While a snapshot
-    is being sent, `next_index` is `match + 1` and has no meaning.
+    is being sent, `next_index` is `match + 1` and has no meaning. `snapshot` is set exactly in
+    SNAPSHOT, and `probe_sent` only in PROBE.
     """
 
     __slots__ = (
@@ -142,8 +143,7 @@ class Progress:
         advanced = index > self.match
         if advanced:
             self.match = index
-        if self.mode is ProgressMode.SNAPSHOT:
-            assert self.snapshot is not None
+        if self.snapshot is not None:
             if self.match >= self.snapshot.index:
                 self.probe(self.match + 1)
             else:

@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from vaylix_replication._batch import Batch, BatchKind, batch_cost_bytes, find_fault
+from vaylix_replication._batch import CONTROL_KINDS, Batch, batch_cost_bytes, find_fault
 from vaylix_replication._quorum import majority_reached
 from vaylix_replication.errors import (
     BacklogFullError,
@@ -24,9 +24,6 @@ if TYPE_CHECKING:
     from vaylix_replication._state import LeaderState, NodeState
 
 __all__ = ["advance_commit", "append_own", "propose", "require_leadership"]
-
-# An application may log its own no-op, to advance the time.
-_CORE_KINDS = frozenset((BatchKind.CONFIGURATION, BatchKind.SEMANTICS))
 
 
 def require_leadership(state: NodeState) -> LeaderState:
@@ -48,7 +45,8 @@ def propose(state: NodeState, batch: Batch) -> None:
             f"the batch is for index {batch.first_index} in term {batch.term}, the next is for "
             f"index {state.log.last_index + 1} in term {state.term}"
         )
-    if batch.kind in _CORE_KINDS:
+    # An application may log its own no-op, to advance the time.
+    if batch.kind in CONTROL_KINDS:
         raise ProposalMismatchError(f"batches of kind {batch.kind} are made by the core itself")
     if batch.timestamp_ms < state.time_ms:
         raise ProposalMismatchError(
@@ -57,8 +55,8 @@ def propose(state: NodeState, batch: Batch) -> None:
     fault = find_fault(batch)
     if fault is not None:
         raise UnreadableBatchError(f"peers could not decode the batch: {fault}")
-    cost = batch_cost_bytes(batch)
-    if leading.backlog and leading.backlog_bytes + cost > state.settings.uncommitted_bytes_max:
+    free_bytes = state.settings.uncommitted_bytes_max - leading.backlog_bytes
+    if leading.backlog and batch_cost_bytes(batch) > free_bytes:
         raise BacklogFullError(f"{leading.backlog_bytes} bytes are not committed yet")
     append_own(state, leading, batch)
 

@@ -132,7 +132,8 @@ def begin_round(state: NodeState, leading: LeaderState) -> None:
     reads = leading.reads_waiting
     leading.reads_waiting = []
     leading.rounds.append(ReadRound(leading.round, state.commit, _read_time_ms(state), reads))
-    confirm_rounds(state, leading)
+    if len(state.voters) == 1:
+        confirm_rounds(state, leading)
 
 
 def _read_time_ms(state: NodeState) -> int:
@@ -178,13 +179,12 @@ def lease_index(state: NodeState, now: int) -> int | None:
 
 def pop_applied_reads(state: NodeState) -> list[ReadState]:
     """Return the confirmed reads whose index is applied."""
-    if not state.confirmed_reads:
-        return []
-    ready = [read for read in state.confirmed_reads if read.index <= state.applied]
-    if ready:
-        later = [read for read in state.confirmed_reads if read.index > state.applied]
-        state.confirmed_reads = later
-    return ready
+    applied: list[ReadState] = []
+    later: list[ReadState] = []
+    for read in state.confirmed_reads:
+        (applied if read.index <= state.applied else later).append(read)
+    state.confirmed_reads = later
+    return applied
 
 
 def _queue(leading: LeaderState, read: WaitingRead) -> None:

@@ -31,10 +31,13 @@ __all__ = [
 # A busy member that is so many rounds behind the majority is left out of rounds for reads.
 _ROUNDS_BEHIND_MAX: Final = 8
 
+# An append, its last index and its cost in bytes.
+_SizedAppend = tuple[Append, int, int]
+
 
 def broadcast_appends(state: NodeState, leading: LeaderState) -> None:
     """Send each member the entries that it lacks."""
-    shared: dict[int, Append] = {}
+    shared: dict[int, _SizedAppend] = {}
     for peer, progress in leading.peers.items():
         replicate(state, leading, peer, progress, shared)
 
@@ -45,24 +48,16 @@ def broadcast_heartbeats(
     """Begin a new round, in which the members confirm that this node still leads."""
     leading.round += 1
     for peer, progress in leading.peers.items():
-        if for_reads and _is_congested(leading, progress):
+        is_behind = progress.confirmed_round + _ROUNDS_BEHIND_MAX < leading.confirmed_round
+        if for_reads and is_behind and progress.inflight.size_bytes >= WINDOW_BYTES_MIN:
             # Rounds begin as fast as the quickest majority answers, which could fill a slow link.
             continue
-        if progress.mode is ProgressMode.PROBE:
-            # It is not known where the logs differ, and the probe may be lost: probe again, without
-            # its batches. The probe serves as the heartbeat, unless it waits behind much data.
-            send_empty_append(state, leading, peer, progress)
-            if progress.probe_queue_bytes <= WINDOW_BYTES_MIN:
+        if progress.mode is not ProgressMode.REPLICATE:
+            if _probe(state, leading, peer, progress):
                 continue
-        elif progress.mode is ProgressMode.SNAPSHOT and _is_overdue(state, progress):
-            # A chunk or its reply may be lost. A heartbeat is not sufficient: a member with an
-            # old membership that does not contain this leader ignores it.
-            send_chunk(state, leading, peer, progress, probe=True)
-            if progress.inflight.size_bytes <= WINDOW_BYTES_MIN:
-                continue
-        elif _is_stuck(state, progress):
-            # Likewise for lost appends, and for a disk that was rolled back: the entry that names
-            # this leader may be among what is missing.
+        elif state.tick - progress.contact_tick >= state.settings.election_ticks_max:
+            # A member whose membership does not contain this leader ignores heartbeats. The entry
+            # that names it may be in a lost append, or on a disk that was rolled back.
             send_empty_append(state, leading, peer, progress)
         # A member may commit only what it has verified, which is what it has acknowledged.
         commit = min(state.commit, progress.match)
@@ -84,7 +79,7 @@ def replicate(
     leading: LeaderState,
     peer: str,
     progress: Progress,
-    shared: dict[int, Append] | None = None,
+    shared: dict[int, _SizedAppend] | None = None,
 ) -> None:
     """Send appends to one member until it is up to date or its inflight limit is reached.
 
@@ -92,11 +87,9 @@ def replicate(
     the same index receive the same object and it is encoded once.
     """
     log, inflight = state.log, progress.inflight
-    if progress.mode is ProgressMode.SNAPSHOT:
-        return
-    if progress.mode is ProgressMode.PROBE and progress.probe_sent:
-        return
     while progress.next_index <= log.last_index:
+        if progress.probe_sent or progress.snapshot is not None:
+            return
         if progress.next_index <= log.base_index:
             _begin_snapshot(state, leading, peer, progress)
             return
@@ -104,16 +97,14 @@ def replicate(
         if free_bytes <= 0 or inflight.size_bytes >= inflight.window_bytes:
             return
         bytes_max = min(free_bytes, state.settings.append_bytes_max, inflight.message_bytes_max)
-        message = None if shared is None else shared.get(progress.next_index)
-        if message is None or (len(message.batches) > 1 and _cost_bytes(message) > bytes_max):
-            message = _append_from(state, leading, progress.next_index, bytes_max)
-        last_index = message.batches[-1].last_index
+        append = None if shared is None else shared.get(progress.next_index)
+        if append is None or (append[2] > bytes_max and len(append[0].batches) > 1):
+            append = _append_from(state, leading, progress.next_index, bytes_max)
+        message, last_index, cost_bytes = append
         if shared is not None and last_index == log.last_index:
-            shared[progress.next_index] = message
-        progress.sent(last_index, _cost_bytes(message), state.tick)
+            shared[progress.next_index] = append
+        progress.sent(last_index, cost_bytes, state.tick)
         state.send(peer, message)
-        if progress.mode is ProgressMode.PROBE:
-            return
 
 
 def send_empty_append(
@@ -191,10 +182,13 @@ def _begin_snapshot(state: NodeState, leading: LeaderState, peer: str, progress:
     send_chunk(state, leading, peer, progress, probe=True)
 
 
-def _append_from(state: NodeState, leading: LeaderState, index: int, bytes_max: int) -> Append:
+def _append_from(
+    state: NodeState, leading: LeaderState, index: int, bytes_max: int
+) -> _SizedAppend:
     # The limit in bytes does not limit the number: a `LogReader` counts payloads only.
     batches = state.log.read(index, bytes_max)[:BATCHES_MAX]
-    return _append(state, leading, index - 1, state.log.checksum_at(index - 1), batches)
+    message = _append(state, leading, index - 1, state.log.checksum_at(index - 1), batches)
+    return message, batches[-1].last_index, sum(map(batch_cost_bytes, batches))
 
 
 def _append(
@@ -221,22 +215,18 @@ def _append(
     )
 
 
-def _cost_bytes(message: Append) -> int:
-    return sum(map(batch_cost_bytes, message.batches))
-
-
-def _is_congested(leading: LeaderState, progress: Progress) -> bool:
-    return (
-        progress.confirmed_round + _ROUNDS_BEHIND_MAX < leading.confirmed_round
-        and progress.inflight.size_bytes >= WINDOW_BYTES_MIN
-    )
-
-
-def _is_stuck(state: NodeState, progress: Progress) -> bool:
-    return (
-        progress.mode is ProgressMode.REPLICATE
-        and state.tick - progress.contact_tick >= state.settings.election_ticks_max
-    )
+def _probe(state: NodeState, leading: LeaderState, peer: str, progress: Progress) -> bool:
+    """Repeat a probe, without data; return whether it arrives soon enough to be the heartbeat."""
+    if progress.mode is ProgressMode.PROBE:
+        # It is not known where the logs differ, and the last probe may be lost.
+        send_empty_append(state, leading, peer, progress)
+        return progress.probe_queue_bytes <= WINDOW_BYTES_MIN
+    if not _is_overdue(state, progress):
+        return False
+    # A chunk or its reply may be lost. A heartbeat is not sufficient: a member with an old
+    # membership that does not contain this leader ignores it.
+    send_chunk(state, leading, peer, progress, probe=True)
+    return progress.inflight.size_bytes <= WINDOW_BYTES_MIN
 
 
 def _is_overdue(state: NodeState, progress: Progress) -> bool:

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
-from vaylix_replication._batch import Batch, BatchKind
+from vaylix_replication._batch import CONTROL_KINDS, Batch, BatchKind
 from vaylix_replication._configuration import Configuration, MemberKind
 from vaylix_replication._history import History
 from vaylix_replication._log import RaftLog
@@ -405,7 +405,7 @@ class NodeState:
         """Append one batch; a membership change takes effect now."""
         self.log.append(batch)
         self.time_ms = max(self.time_ms, batch.timestamp_ms)
-        if batch.kind in (BatchKind.CONFIGURATION, BatchKind.SEMANTICS):
+        if batch.kind in CONTROL_KINDS:
             self.apply_control_batch(batch)
             self.refresh_configuration()
 

@@ -50,10 +50,12 @@ class Writes:
         assert (write.index, write.term) == (index, term), "writes are reported once, in order"
         self.durable_term = write.hard_state.term
         self.durable_vote = write.hard_state.vote
-        if log.term_at(index) != term or any(later.install for later in self._outstanding):
+        if log.term_at(index) != term:
             return write
         proven = index if log.pending_truncation is None else min(index, log.pending_truncation)
         for later in self._outstanding:
+            if later.install is not None:
+                return write
             if later.truncate_after is not None:
                 proven = min(proven, later.truncate_after)
         log.durable_index = max(log.durable_index, proven)
