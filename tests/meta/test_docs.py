@@ -11,7 +11,7 @@ from pathlib import Path
 import click
 import pytest
 
-from vaylix_protocol import errors_markdown
+from vaylix_protocol import ErrorCode
 from vaylix_protocol.grammar import commands_markdown
 from vaylix_server import hookspecs
 from vaylix_server.cli.command import root_command
@@ -21,9 +21,24 @@ ROOT = Path(__file__).resolve().parents[2]
 DOCUMENTS = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/*.md"), *ROOT.glob("packages/*/*.md")])
 
 
+def rows_of_errors() -> list[list[str]]:
+    tables = tables_of(ROOT / "docs" / "errors.md")
+    return [row for table in tables if table[0][0] == "code" for row in table[2:]]
+
+
 def test_the_page_of_errors_is_the_catalogue() -> None:
-    page = (ROOT / "docs" / "errors.md").read_text(encoding="utf-8")
-    assert page.endswith("\n\n" + errors_markdown())
+    aliases = {code: name for name, code in ErrorCode.__members__.items() if name != code.name}
+    assert sorted(row[:3] for row in rows_of_errors()) == sorted(
+        [f"{code.code} `{alias}`", f"{code.title}: `{code.template}`", code.aftermath.value]
+        for code, alias in aliases.items()
+    )
+
+
+def test_every_error_has_a_remedy_that_names_only_flags_that_exist() -> None:
+    remedies = {row[0].split()[0]: row[3] for row in rows_of_errors()}
+    assert [code.code for code in ErrorCode if len(remedies[code.code].split()) < 4] == []
+    flags = {flag_of(setting.name) for setting in dataclasses.fields(Settings)}
+    assert set(re.findall(r"`(--[a-z-]+)[ `]", " ".join(remedies.values()))) <= flags
 
 
 def test_the_page_of_commands_has_the_command_table() -> None:
