@@ -517,13 +517,14 @@ def go_back(recipe: Recipe) -> None:
     assert to_entry.returncode == 0, to_entry.stderr
     assert "would restore up to entry 11 from" in to_entry.stderr
     assert "restored up to entry 11 from" in to_entry.stderr
-    with ServerProcess(restored) as server, server.client() as client:
+    # A start with the default password leaves the restored users as they are.
+    with ServerProcess(restored, "--password=vaylix") as server, server.client() as client:
         client.login("ann", "secret")
         assert get(client, b"n") == b"5"
     to_moment = recipe.sh()
     assert to_moment.returncode == 0, to_moment.stderr
     assert len(list(recipe.path("/var/lib").glob("restored.replaced-*"))) == 1
-    with recipe.serve() as server, server.client() as client:
+    with recipe.serve(VAYLIX_PASSWORD="vaylix") as server, server.client() as client:
         client.login("ann", "secret")
         assert get(client, b"n") == b"%d" % ((last_then - 1) // 2)
     assert contents(recipe.path("/backup/vaylix")) == before
