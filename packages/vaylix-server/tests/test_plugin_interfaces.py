@@ -167,3 +167,13 @@ async def test_an_object_that_can_serve_without_a_member_gets_a_warning(tmp_path
     reply, log = await increment(tmp_path, plugin, **settings)
     assert reply == vtp.Integer(1)
     assert re.search(rf"\[WARN\].* own: .* lacks {member}, so", log)
+
+
+async def test_a_transact_with_the_wrong_parameters_fails_only_the_write(tmp_path) -> None:
+    class Wrong(MemoryEngine):
+        async def transact(self, keys):
+            raise AssertionError(keys)
+
+    reply, log = await increment(tmp_path, Wrong(), data_engine="in-memory", data_engine_url="x")
+    assert reply.code == "SRV-003"
+    assert "transact() takes 2 positional arguments" in log

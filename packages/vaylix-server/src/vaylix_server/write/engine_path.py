@@ -270,7 +270,7 @@ class EnginePath(RunPath):
         keys = self._keys_for_store(lane, batch)
         if lane.writes:
             batch.change = TrackedChange(partial(self._change, batch))
-            work = self._store.transact(keys, batch.change)
+            work = self._transact(keys, batch.change)
         else:
             work = self._read(batch, keys)
         call = self._call(work)
@@ -305,6 +305,10 @@ class EnginePath(RunPath):
 
     def _too_late(self) -> TimeoutError:
         return TimeoutError(f"no answer in {self._timeout_seconds:g} seconds")
+
+    async def _transact(self, keys: Sequence[bytes], change: TrackedChange) -> None:
+        """Call the store inside the task, so that a call that raises at once fails the batch."""
+        await self._store.transact(keys, change)
 
     async def _read(self, batch: Batch, keys: Sequence[bytes]) -> None:
         view = await self._store.read(keys)
