@@ -90,8 +90,8 @@ def test_a_log_without_the_secret_is_refused_unless_the_file_still_has_it(tmp_pa
 
 def test_the_secret_is_logged_only_once_every_member_would_keep_it(tmp_path, monkeypatch):
     (tmp_path / "sitecustomize.py").write_text(
-        "from vaylix_server.cluster.members import handshake\n"
-        "from vaylix_server.cluster.network import wire\n"
+        "from vaylix_node.internal.members import handshake\n"
+        "from vaylix_node.internal.network import wire\n"
         "handshake.Hello = lambda logs_secret, **fields: wire.Hello(**fields)\n"
     )
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))

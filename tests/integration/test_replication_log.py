@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 import vaylix_replication
 import vaylix_storage
 from support.crashes import stops
+from vaylix_node.internal.raft.log import ReplicationLog
 from vaylix_replication import (
     Batch,
     Configuration,
@@ -26,7 +27,6 @@ from vaylix_replication import (
     Write,
 )
 from vaylix_replication.testing import MemoryLog, MemorySnapshots
-from vaylix_server.cluster.raft.log import ReplicationLog
 from vaylix_storage import Log, LogBase, LogOptions, SyncPolicy
 from vaylix_storage.errors import CorruptionError
 from vaylix_storage.testing import (

@@ -10,9 +10,9 @@ import io
 from contextlib import AsyncExitStack
 from dataclasses import replace
 
+from vaylix_node.internal.raft.driver import Driver
 from vaylix_protocol import Auth, Entries, Health, Ok
 from vaylix_server.app.server import compose
-from vaylix_server.cluster.raft.driver import Driver
 from vaylix_server.settings import Settings
 from vaylix_server.telemetry.event_log import EventLog
 from vaylix_server.testing import WireClient, free_ports
@@ -38,7 +38,7 @@ async def stop_all(nodes) -> None:
     """Stop nodes together; their leader does not wait for a successor."""
     for node in nodes:
         if node.is_running and (cluster := node.server.services.cluster) is not None:
-            cluster._leadership._election_seconds = 0
+            cluster.member._leadership._election_seconds = 0
     await asyncio.gather(*(node.stop() for node in nodes))
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 import vaylix_protocol as vtp
-from vaylix_server.cluster.network.wire import PeerStream, StreamError
+from vaylix_node.internal.network.wire import PeerStream, StreamError
 from vaylix_server.testing import WireClient
 
 

@@ -17,19 +17,22 @@ from unittest import mock
 from support.native_runs import hold_natively, results_of
 from support.simulated_clocks import Clocks
 from support.simulated_disks import DATA, DiskFaults, Journal, limit_space
+from vaylix_node.internal.members.state import ClusterState, StoredMember
+from vaylix_node.internal.monitors.disks import DiskWatch
+from vaylix_node.internal.options import Options
+from vaylix_node.internal.raft.clock import ClusterClock
+from vaylix_node.internal.raft.driver import Driver, Start
+from vaylix_node.internal.raft.log import HistoryInTheWayError
+from vaylix_node.internal.raft.observer import Observer
 from vaylix_protocol import ErrorReply
 from vaylix_replication import Join, Leave, decode_message, encode_message
 from vaylix_replication.errors import RefusedError
 from vaylix_replication.testing.simulation.linearizability import Interval, is_linearizable
-from vaylix_server.cluster.disk.watch import watch_disks
+from vaylix_server.cluster.dialect import TERMS
 from vaylix_server.cluster.events import Events
-from vaylix_server.cluster.members.state import ClusterState, StoredMember
-from vaylix_server.cluster.raft.clock import ClusterClock, Times
-from vaylix_server.cluster.raft.driver import Driver
-from vaylix_server.cluster.raft.log import HistoryInTheWayError, ReplicationLog
-from vaylix_server.cluster.raft.transfers import Transfers
+from vaylix_server.cluster.persister import ClusterPersister
 from vaylix_server.interfaces import AckMode
-from vaylix_server.state.machine import describe_batch
+from vaylix_server.state.machine import SEMANTICS_VERSION, describe_batch
 from vaylix_server.state.recovery import replay, restore
 from vaylix_server.state.sections import StateSnapshot
 from vaylix_server.telemetry.metrics import Metrics
@@ -47,7 +50,13 @@ KEYS = (b"a", b"b", b"c")
 YEAR_MS = 365 * 24 * 3600 * 1000
 # In doubt, and never written.
 BROKEN_DISK = ("ENG-002", "SRV-005")
-TIMES = Times(heartbeat_ms=300, election_min_ms=1500, election_max_ms=3000)
+OPTIONS = Options(
+    program="sim",
+    semantics_version=SEMANTICS_VERSION,
+    heartbeat_ms=300,
+    election_min_ms=1500,
+    election_max_ms=3000,
+)
 
 
 class _Owner:
@@ -133,7 +142,7 @@ class Disk:
         """Nothing is to be stopped."""
 
 
-class Node:
+class Node(Observer):
     """A server without sockets, which can crash and start again."""
 
     def __init__(self, world, name: str, clock_offset_ms: int) -> None:
@@ -154,6 +163,8 @@ class Node:
 
     def start(self) -> None:
         world = self._world
+        # A scenario may add these after each start.
+        self.forwarding = self.election_log = None
         engine = Engine.open(
             DATA,
             vfs=self.vfs,
@@ -184,41 +195,75 @@ class Node:
             if other != self.name:
                 offset = world.offsets[other] - self.clock_offset_ms
                 clock.observe(other, self.wall_ms() + offset)
-        transfers = Transfers(self.storage)
-        self.driver = Driver(
-            log=ReplicationLog(
-                self.storage.group_log, install=transfers.install, history=self.storage.history
-            ),
-            transfers=transfers,
+        self.driver = driver = Driver(
+            OPTIONS,
+            storage=self.storage,
+            start=Start(self.machine.last_applied, self.machine.restored_entry),
+            machine=self,
+            observer=self,
+            send=lambda messages: world.send(self, driver, messages),
             disk=self.disk,
             clock=clock,
-            times=TIMES,
             draw=world.chance.randint,
-            ack_timeout_seconds=world.ack_timeout_seconds,
             now=loop.time,
+        )
+        self._persister = ClusterPersister(
+            driver, self.storage, ack_timeout_seconds=world.ack_timeout_seconds
         )
         self.path = WritePath(
             machine=self.machine,
             clock=clock,
-            persister=self.driver,
+            persister=self._persister,
             ack_mode=AckMode(name="majority", acknowledged=lambda progress: progress.commit),
             metrics=Metrics(),
             on_failure=self._on_failure,
             read_index=self.driver.read_index,
             read_timeout_seconds=3,
         )
-        driver = self.driver
         self.problems = Problems(self.journal, Metrics())
-        watch_disks(driver, self.problems, Events(self.journal, None), self._replace_snapshot)
-        driver.join(
-            world.state(self.name),
-            self.machine.restored_entry,
-            send=lambda messages: world.send(self, driver, messages),
-            on_elected=lambda: None,
-            on_configuration=lambda _members, _is_committed: None,
-        )
+        events = Events(self.journal, None, self.problems)
+        self._disks = DiskWatch(driver, events, TERMS, self._replace_snapshot)
+        driver.join(world.state(self.name))
         self.machine.describe_entry = driver.describe_entry
         world.on_start(self)
+
+    def apply(self, batch) -> None:
+        self.path.committed(batch)
+
+    def restore(self):
+        return self._persister.restore()
+
+    def find_shortage(self, _size_bytes, _item_count) -> None:
+        return None
+
+    def on_tick(self) -> None:
+        self._disks.tick()
+        if self.election_log is not None:
+            self.election_log.tick()
+        self._persister.on_tick()
+
+    def on_progress(self) -> None:
+        if self.forwarding is not None:
+            self.forwarding.observe()
+        self._persister.on_progress()
+
+    def on_capacity(self) -> None:
+        self.path.resume()
+
+    def on_lead(self) -> None:
+        self._persister.on_lead()
+
+    def on_step_down(self) -> None:
+        if self.forwarding is not None:
+            self.forwarding.forwarder.on_step_down()
+        self._persister.on_step_down()
+
+    def on_diverged_peer(self, node_id) -> None:
+        self._disks.note_diverged(node_id)
+
+    def on_stopped(self, failure) -> None:
+        self._disks.end()
+        self._persister.on_stopped(failure)
 
     def ask(self, command) -> asyncio.Future:
         """Submit a command as a session does."""

@@ -11,10 +11,11 @@ from types import SimpleNamespace
 import msgspec
 
 from support.simulated_cluster import BROKEN_DISK, KEYS
+from vaylix_node.internal.network.wire import encode_frame
 from vaylix_protocol import ErrorReply
 from vaylix_server.cluster.forwarding.admission import LeaderAdmission
 from vaylix_server.cluster.forwarding.wiring import Forwarding
-from vaylix_server.cluster.network.wire import Forward, ForwardReply, encode_frame
+from vaylix_server.cluster.messages import Forward, ForwardReply
 from vaylix_server.limits.maintenance import Maintenance
 from vaylix_server.limits.memory import MemoryLimit
 from vaylix_server.limits.quotas import Limits
@@ -106,7 +107,6 @@ class Serving:
             ),
             metrics=node.metrics,
         )
-        driver.on_progress = node.forwarding.observe
 
     def _send(self, sender: str, name: str, message) -> bool:
         world, chance, loop = self._world, self._chance, asyncio.get_running_loop()

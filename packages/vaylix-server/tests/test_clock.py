@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 
 import vaylix_protocol as vtp
 from support.backends import OF_TEST, Backend
+from vaylix_node.internal.system.clock import TimeKeeper
 from vaylix_server.interfaces import StorageRequest
 from vaylix_server.state.machine import SEMANTICS_VERSION, encode_semantics_version
-from vaylix_server.system.clock import TimeKeeper
 from vaylix_server.testing import WireClient, serve_in_memory
 from vaylix_storage import Batch, BatchKind
 from vaylix_storage.backend import Storage, memory_storage

@@ -10,10 +10,10 @@ import pytest
 
 import vaylix_protocol as vtp
 from support.local_cluster import QUICK, LocalCluster, LocalNode, until
-from vaylix_server.cluster.members import joins, membership
+from vaylix_node.internal.members import joins, membership
+from vaylix_node.internal.system.addresses import may_reach
 from vaylix_server.errors import SettingsError
 from vaylix_server.settings import Settings
-from vaylix_server.settings.addresses import may_reach
 from vaylix_server.testing import free_ports
 
 

@@ -10,11 +10,11 @@ import pytest
 
 from support.simulated_cluster import simulate
 from support.simulated_disks import DATA, copy_disk, limit_space, restore_disk
+from vaylix_node.internal.monitors.snapshots import RETRY_SECONDS
+from vaylix_node.internal.raft.transfers import PAUSE_SECONDS_MIN
+from vaylix_node.internal.raft.writes import HELD_MESSAGES_MAX
 from vaylix_protocol import ErrorReply
 from vaylix_replication.messages import AppendReply, HeartbeatReply, InstallSnapshot, PreVote
-from vaylix_server.cluster.disk.snapshots import RETRY_SECONDS
-from vaylix_server.cluster.raft.transfers import PAUSE_SECONDS_MIN
-from vaylix_server.cluster.raft.writes import HELD_MESSAGES_MAX
 from vaylix_storage import commands as log
 
 HUNG = float("inf")

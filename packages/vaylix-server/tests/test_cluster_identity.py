@@ -13,9 +13,9 @@ from click.testing import CliRunner
 
 import vaylix_protocol as vtp
 from support.local_cluster import QUICK, LocalCluster, LocalNode, stop_all, until
+from vaylix_node.internal.network import peers
 from vaylix_server.app import housekeeping
 from vaylix_server.cli.tools.cluster import cluster as cluster_tool
-from vaylix_server.cluster.network import peers
 from vaylix_server.errors import StartupError
 from vaylix_server.testing import free_ports
 

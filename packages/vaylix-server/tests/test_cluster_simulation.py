@@ -11,9 +11,9 @@ import os
 import pytest
 
 from support.simulated_cluster import YEAR_MS, simulate
+from vaylix_node.internal.raft.backlog import BATCHES_BYTES_MAX, BATCHES_MAX, SPACING_SECONDS
 from vaylix_protocol import ErrorReply
 from vaylix_replication.messages import Append, AppendReply, PreVote
-from vaylix_server.cluster.raft.backlog import BATCHES_BYTES_MAX, BATCHES_MAX, SPACING_SECONDS
 from vaylix_storage import commands as log
 
 

@@ -8,10 +8,10 @@ from types import SimpleNamespace
 import pytest
 
 from support.simulated_cluster import YEAR_MS, simulate
+from vaylix_node.internal.members.clocks import ClockExchange
+from vaylix_node.internal.network.wire import ClockReading
+from vaylix_node.internal.raft.clock import ClusterClock
 from vaylix_replication.messages import PreVote
-from vaylix_server.cluster.members.clocks import ClockExchange
-from vaylix_server.cluster.network.wire import ClockReading
-from vaylix_server.cluster.raft.clock import ClusterClock
 from vaylix_storage import commands as log
 
 LOCK = log.Set(b"lock", b"one", log.SetOptions(ttl_ms=30_000))

@@ -6,9 +6,8 @@ import asyncio
 import re
 from types import SimpleNamespace
 
-from support.simulated_cluster import simulate
-from vaylix_server.cluster.monitors.election_log import ElectionLog
-from vaylix_server.settings import Settings
+from support.simulated_cluster import OPTIONS, simulate
+from vaylix_node.internal.monitors.election_log import ElectionLog
 
 
 async def watch(world):
@@ -17,7 +16,7 @@ async def watch(world):
     for node in world.nodes.values():
         node.lines = []
         events = SimpleNamespace(inform=node.lines.append, warn=node.lines.append)
-        node.driver.on_progress = ElectionLog(Settings(), node.driver, events).observe
+        node.election_log = ElectionLog(OPTIONS, node.driver, events)
     await asyncio.sleep(1)
     return sorted(world.nodes.values(), key=lambda node: not node.driver.is_active_leader)
 

@@ -13,12 +13,12 @@ import pytest
 import vaylix_client
 import vaylix_protocol as vtp
 from support.local_cluster import LocalCluster, lose_messages, stop_all, until
+from vaylix_node.internal.members.handshake import Handshake
+from vaylix_node.internal.raft.driver import Driver
 from vaylix_protocol import Entries, ErrorReply, Get, Incr, Integer, NotFound, Ok, Set, Value
 from vaylix_replication.messages import Append, ReadIndexReply
 from vaylix_server.cluster.forwarding import forwarder
-from vaylix_server.cluster.members.handshake import Handshake
-from vaylix_server.cluster.network.wire import ForwardReply
-from vaylix_server.cluster.raft.driver import Driver
+from vaylix_server.cluster.messages import ForwardReply
 from vaylix_server.connections.flow_control import SESSION_WEIGHT_MAX
 from vaylix_server.testing import WireClient
 
@@ -326,7 +326,7 @@ async def test_no_write_of_a_long_pipeline_is_applied_behind_an_unknown_one(
     async with serving(tmp_path, 2, **WITH_USERS) as cluster:
         leader, follower = await cluster.roles()
         node, lost = follower.server.services.cluster, []
-        handle = node._handle_request
+        handle = node.on_message
 
         def lose_the_first_results(sender, request) -> None:
             if isinstance(request, ForwardReply) and request.results and not lost:
@@ -335,7 +335,7 @@ async def test_no_write_of_a_long_pipeline_is_applied_behind_an_unknown_one(
                 handle(sender, request)
 
         # Not in the forwarder: the methods of a compiled class cannot be replaced.
-        monkeypatch.setattr(node, "_handle_request", lose_the_first_results)
+        monkeypatch.setattr(node, "on_message", lose_the_first_results)
         # More than a session submits at a time, so the rest is still its input at the error.
         first = [Set(b"first", b"1"), *[Get(b"k")] * SESSION_WEIGHT_MAX]
         rest = [Set(b"k", bytes(40))] * 500

@@ -12,15 +12,11 @@ import pytest
 
 from support.simulated_cluster import simulate
 from support.simulated_forwarding import Connection, Serving
+from vaylix_node.internal.network.wire import encode_frame
 from vaylix_protocol import FRAME_BYTES_MAX
 from vaylix_replication.messages import Append, ReadIndex
 from vaylix_server.cluster.forwarding import receiver, sender
-from vaylix_server.cluster.network.wire import (
-    FORWARD_BYTES_MAX,
-    Forward,
-    ForwardReply,
-    encode_frame,
-)
+from vaylix_server.cluster.messages import FORWARD_BYTES_MAX, Forward, ForwardReply
 from vaylix_server.write import gather
 from vaylix_storage import Answer, FailureCode
 from vaylix_storage.commands import Get, GetDel, Incr, MGet, Set

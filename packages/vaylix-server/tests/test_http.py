@@ -10,10 +10,10 @@ from prometheus_client.parser import text_string_to_metric_families
 
 import vaylix_protocol as vtp
 from support.local_cluster import LocalCluster
+from vaylix_node.internal.system.system_time import wall_ms
 from vaylix_server.errors import SettingsError, StartupError
 from vaylix_server.settings import Settings
 from vaylix_server.status import info
-from vaylix_server.system.system_time import wall_ms
 from vaylix_server.testing import serve_in_memory
 from vaylix_storage import DiskSpace
 from vaylix_storage.errors import LogPoisonedError

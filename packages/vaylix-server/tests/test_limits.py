@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from vaylix_node.internal.system.sync_gate import SyncGate
 from vaylix_server.access.lockout import GUESSES_MAX, LockoutPolicy, LockoutTable
 from vaylix_server.limits.rate_limit import TokenBucket
-from vaylix_server.write.sync_gate import SyncGate
 
 
 def test_a_record_keeps_a_bounded_number_of_guesses() -> None:

@@ -9,9 +9,8 @@ import pytest
 
 import vaylix_protocol as vtp
 from support.local_cluster import LocalCluster, until
-from vaylix_server.app import server as server_module
-from vaylix_server.cluster.members.bootstrap import create_cluster
-from vaylix_server.cluster.members.notices import (
+from vaylix_node.internal.members.bootstrap import create_cluster
+from vaylix_node.internal.members.notices import (
     FORMER_MEMBERS_MAX,
     Kind,
     derive_keys,
@@ -19,9 +18,8 @@ from vaylix_server.cluster.members.notices import (
     with_former_cluster,
     with_removals,
 )
-from vaylix_server.cluster.members.state import ClusterState, NewNode
-from vaylix_server.cluster.network.wire import (
-    PEER_NAME,
+from vaylix_node.internal.members.state import ClusterState, NewNode
+from vaylix_node.internal.network.wire import (
     Notice,
     PeerStream,
     Refusal,
@@ -29,6 +27,8 @@ from vaylix_server.cluster.network.wire import (
     StreamError,
     encode_frame,
 )
+from vaylix_server.app import server as server_module
+from vaylix_server.cluster.dialect import PEER_NAME
 
 
 def cluster_of(node):
@@ -53,7 +53,7 @@ async def call(node, answer) -> None:
         while not connection.receive_data(await reader.read(4096)):
             pass
     hello = msgspec.structs.replace(
-        cluster_of(node).hello(), node_id="b", directory_id="dir-b", cluster_id="another"
+        cluster_of(node).member.hello(), node_id="b", directory_id="dir-b", cluster_id="another"
     )
     stream = PeerStream(hello, lambda _: b"", dials=True)
     writer.write(stream.to_send)
@@ -68,8 +68,8 @@ async def call(node, answer) -> None:
 async def test_a_caller_stops_a_single_node_only_with_a_fresh_proof_of_the_credentials(tmp_path):
     async with LocalCluster(tmp_path, count=1, auth_failure_limit=4) as cluster:
         (node,) = await cluster.roles()
-        key = cluster_of(node)._handshake.credentials_key()
-        earlier = cluster_of(node).hello()
+        key = cluster_of(node)._credentials.configured_key()
+        earlier = cluster_of(node).member.hello()
 
         def refusal(kind, keys, hello):
             return Refusal("stop", make_notice(kind, "b", keys, hello))
@@ -98,7 +98,7 @@ async def test_a_member_obeys_only_the_node_that_it_has_dialed_and_only_with_pro
     async with LocalCluster(tmp_path, count=2) as cluster:
         leader, other = await cluster.roles()
         node = cluster_of(leader)
-        state, hello, name = node._store.state, node.hello(), other.name
+        state, hello, name = node._store.state, node.member.hello(), other.name
         keys = derive_keys(state, kind, state.directory_id)
         valid = make_notice(kind, name, keys, hello)
         # What a removed node may have kept proves nothing about another directory.
@@ -107,12 +107,12 @@ async def test_a_member_obeys_only_the_node_that_it_has_dialed_and_only_with_pro
         for notice, dialed in (
             (make_notice(kind, name, [], hello), name),
             (make_notice(kind, name, [b"", *of_another], hello), name),
-            (make_notice(kind, name, keys, node.hello()), name),
+            (make_notice(kind, name, keys, node.member.hello()), name),
             (msgspec.structs.replace(valid, kind=other_kind), name),
             (valid, "elsewhere"),
         ):
-            node.on_notice(notice, hello, dialed=dialed)
-        node.on_caller_notice(valid, hello, cluster_of(other).hello(), "127.0.0.1")
+            node.member.on_notice(notice, hello, dialed=dialed)
+        node.member.on_caller_notice(valid, hello, cluster_of(other).member.hello(), "127.0.0.1")
         await assert_serves(leader)
 
         await other.stop()
@@ -123,7 +123,7 @@ async def test_a_member_obeys_only_the_node_that_it_has_dialed_and_only_with_pro
             return node.driver.status.last_index > commit or waiting.done()
 
         await until(is_logged)
-        node.on_notice(valid, hello, dialed=name)
+        node.member.on_notice(valid, hello, dialed=name)
         assert (await waiting).code in {"SRV-035", "SRV-037"}
         assert (await leader.ask(vtp.Get(b"k"))).code == "SRV-037"
 
@@ -132,13 +132,13 @@ async def test_a_node_is_not_stopped_by_its_own_answer_to_its_own_hello(tmp_path
     async with LocalCluster(tmp_path, count=1) as cluster:
         (leader,) = await cluster.roles()
         node = cluster_of(leader)
-        hello = node.hello()
+        hello = node.member.hello()
         with pytest.raises(StreamError) as refused:
-            node.authorize(hello, dialed=None, sent=node.hello())
+            node.member.authorize(hello, dialed=None, sent=node.member.hello())
         assert refused.value.notice.kind == Kind.COPIED
         for dialed in ("n1", "n2"):
-            node.on_notice(refused.value.notice, hello, dialed=dialed)
-        node.on_caller_notice(refused.value.notice, hello, hello, "127.0.0.1")
+            node.member.on_notice(refused.value.notice, hello, dialed=dialed)
+        node.member.on_caller_notice(refused.value.notice, hello, hello, "127.0.0.1")
         await assert_serves(leader)
 
 

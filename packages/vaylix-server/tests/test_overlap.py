@@ -16,17 +16,17 @@ import pytest
 import vaylix_protocol as vtp
 from support.backends import OF_TEST, Backend, WrappedLog
 from support.native_runs import hold_natively, results_of
+from vaylix_node.internal.system.clock import TimeKeeper
+from vaylix_node.internal.system.sync_gate import INLINE_BYTES_MAX, SyncGate
 from vaylix_protocol import ErrorReply, Integer, Ok
 from vaylix_server.builtin.ack_modes import vaylix_ack_modes
 from vaylix_server.interfaces import StorageRequest
 from vaylix_server.state.keyspace_payload import encode_items, join_payload
 from vaylix_server.state.machine import StateMachine
-from vaylix_server.system.clock import TimeKeeper
 from vaylix_server.telemetry.metrics import Metrics
 from vaylix_server.testing import serve_in_memory
-from vaylix_server.write.persist import INLINE_BYTES_MAX, OVERLAP_COMMANDS, LocalPersister
+from vaylix_server.write.persist import OVERLAP_COMMANDS, LocalPersister
 from vaylix_server.write.run import Run
-from vaylix_server.write.sync_gate import SyncGate
 from vaylix_server.write.write_path import WritePath
 from vaylix_storage import Answer, Batch, BatchKind, Keyspace, Result
 from vaylix_storage import commands as log

@@ -16,15 +16,15 @@ import trustme
 import vaylix_protocol as vtp
 from support.local_cluster import LocalCluster, until
 from support.peer_client import dial_as
+from vaylix_node.internal.members.notices import Kind, make_notice
+from vaylix_node.internal.network import peers
+from vaylix_node.internal.network.wire import NONCE_BYTES, Hello, StreamError
 from vaylix_protocol import Get, Ok, Set, Value
 from vaylix_server.access import AccessState, ReconcileAdmin
 from vaylix_server.access.passwords import hash_password
 from vaylix_server.app.server import compose
 from vaylix_server.cluster.members.admission import REMEMBERED_NODES_MAX, Admission
-from vaylix_server.cluster.members.credentials import Credentials
-from vaylix_server.cluster.members.notices import Kind, make_notice
-from vaylix_server.cluster.network import peers
-from vaylix_server.cluster.network.wire import NONCE_BYTES, Hello, StreamError
+from vaylix_server.cluster.members.credentials import PasswordCredentials
 from vaylix_server.settings import Settings
 from vaylix_server.state.machine import SEMANTICS_VERSION
 from vaylix_server.telemetry.event_log import EventLog
@@ -110,13 +110,13 @@ async def test_only_one_proof_of_the_present_password_stops_a_single_node(tmp_pa
         (node,) = await cluster.roles()
         assert await node.ask(Set(b"k", b"v")) == Ok()
         peer = node.server.services.cluster
-        key = Credentials(node.settings, AccessState()).configured_key()
+        key = PasswordCredentials(node.settings, AccessState(), None).configured_key()
         caller = msgspec.structs.replace(NEW_NODE, cluster_id="another")
 
         async def serves_after(*keys: bytes) -> bool:
-            hello = peer.hello()
+            hello = peer.member.hello()
             notice = make_notice(Kind.NAME_TAKEN, caller.node_id, keys, hello)
-            peer.on_caller_notice(notice, hello, caller, "127.0.0.1")
+            peer.member.on_caller_notice(notice, hello, caller, "127.0.0.1")
             return await node.ask(Get(b"k")) == Value(b"v")
 
         # Many guesses would count as one failure.
@@ -138,7 +138,7 @@ async def test_a_replication_password_is_unaffected_by_that_of_the_administrator
 
 def test_a_node_of_an_older_release_is_admitted_until_the_password_changes() -> None:
     access, older = AccessState(), msgspec.structs.replace(NEW_NODE, semantics_version=3)
-    credentials = Credentials(Settings(password=OLD), access)
+    credentials = PasswordCredentials(Settings(password=OLD), access, None)
     access.apply([ReconcileAdmin("vaylix", hash_password(OLD))])
     assert credentials.key_of_member(older, credentials.salt) == credentials.configured_key()
     salt = credentials.salt
@@ -154,7 +154,7 @@ async def test_failures_lock_admission_from_their_address_and_nothing_else(tmp_p
     async with LocalCluster(tmp_path, count=2, **flags) as cluster:
         leader, member = await cluster.roles()
         port, metrics = leader.settings.port, leader.server.services.metrics
-        key = Credentials(leader.settings, AccessState()).configured_key()
+        key = PasswordCredentials(leader.settings, AccessState(), None).configured_key()
         # Enough to lock a user out from all addresses.
         guessers = ["127.0.0.1", "127.0.0.2", "127.0.0.3"]
         for source in guessers * 2:

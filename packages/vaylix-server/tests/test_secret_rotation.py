@@ -12,13 +12,14 @@ import pytest
 import vaylix_protocol as vtp
 from support.local_cluster import LocalCluster, stop_all, until
 from support.peer_client import dial_as
+from vaylix_node.internal.members.handshake import secret_id
+from vaylix_node.internal.network import peers
+from vaylix_node.internal.network.wire import StreamError
+from vaylix_node.internal.raft.driver import Driver
 from vaylix_protocol import Get, Ok, Set, Value
 from vaylix_replication import Configuration, Member
 from vaylix_server.app import housekeeping
-from vaylix_server.cluster.members.secret import secret_id
-from vaylix_server.cluster.network import peers
-from vaylix_server.cluster.network.wire import StreamError
-from vaylix_server.cluster.raft import driver, lead
+from vaylix_server.cluster import node as node_module
 from vaylix_server.state.cluster_secret import ClusterSecret, after_configuration, after_entry
 from vaylix_server.state.machine import StateMachine
 from vaylix_storage import BatchKind, Engine
@@ -53,7 +54,7 @@ async def one_secret(nodes, *, but: bytes = b"") -> bytes:
     """Wait until the nodes accept one secret only, the same, and need no other."""
 
     async def found():
-        known = {tuple(node.server.services.cluster.hello().secret_ids) for node in nodes}
+        known = {tuple(node.server.services.cluster.member.hello().secret_ids) for node in nodes}
         phases = {(await node.fields(vtp.ShowCluster()))["cluster_secret"] for node in nodes}
         secret = applied(nodes[0]).current
         is_one = known == {(secret_id(secret),)} and phases == {"current"}
@@ -77,7 +78,7 @@ async def test_a_removed_node_never_gets_the_new_secret_and_the_old_one_ends(tmp
         leader, other, removed = await cluster.roles()
         old = await one_secret(cluster.nodes)
         # With the secret, a removed node can call itself by the name of a member.
-        hello = other.server.services.cluster.hello()
+        hello = other.server.services.cluster.member.hello()
         stream = await dial_as(hello, old, leader.settings.port)
         assert await leader.ask(vtp.ClusterRemove(removed.name)) == Ok()
         assert (await leader.fields(vtp.ShowCluster()))["cluster_secret"] != "current"
@@ -86,7 +87,7 @@ async def test_a_removed_node_never_gets_the_new_secret_and_the_old_one_ends(tmp
         await asyncio.wait_for(stream.closed.wait(), 60)
         with pytest.raises(StreamError, match="share no valid cluster secret"):
             await dial_as(hello, old, leader.settings.port)
-        for secret_ids in ((), leader.server.services.cluster.hello().secret_ids):
+        for secret_ids in ((), leader.server.services.cluster.member.hello().secret_ids):
             claim = msgspec.structs.replace(hello, secret_ids=secret_ids)
             with pytest.raises(StreamError, match="does not know the secret"):
                 await dial_as(claim, old, leader.settings.port)
@@ -118,7 +119,7 @@ async def test_a_member_that_misses_several_removals_comes_back_by_itself(
         if by_snapshot:
             # As for a member that lags too far.
             monkeypatch.setattr(
-                driver.Driver, "min_match_index", property(lambda self: self.status.commit)
+                Driver, "min_match_index", property(lambda self: self.status.commit)
             )
             for node in (leader, other):
                 for number in range(20):
@@ -196,9 +197,8 @@ async def test_all_nodes_may_stop_right_after_the_removal_or_the_rotation(tmp_pa
 async def test_a_removal_before_the_upgrade_leads_to_a_rotation_after_it(
     tmp_path, monkeypatch
 ) -> None:
-    version = driver.SEMANTICS_VERSION
-    for module in (driver, lead):
-        monkeypatch.setattr(module, "SEMANTICS_VERSION", 3)
+    version = node_module.SEMANTICS_VERSION
+    monkeypatch.setattr(node_module, "SEMANTICS_VERSION", 3)
     async with LocalCluster(tmp_path) as cluster:
         leader, other, removed = await cluster.roles()
         old = await one_secret(cluster.nodes)
@@ -208,8 +208,7 @@ async def test_a_removal_before_the_upgrade_leads_to_a_rotation_after_it(
         await assert_replicates(cluster, [leader, other])
         await stop_all([leader, other])
         assert logged_secrets(leader) == {old}
-        for module in (driver, lead):
-            monkeypatch.setattr(module, "SEMANTICS_VERSION", version)
+        monkeypatch.setattr(node_module, "SEMANTICS_VERSION", version)
         for node in (leader, other):
             await node.start()
         await one_secret([leader, other], but=old)

@@ -9,19 +9,19 @@ import time
 from dataclasses import dataclass, replace
 from typing import TYPE_CHECKING
 
+from vaylix_node.internal.members.state import read_state
+from vaylix_node.internal.system.clock import TimeKeeper
+from vaylix_node.internal.system.sync_gate import SyncGate
+from vaylix_node.internal.system.system_time import boot_ms, wall_ms
 from vaylix_protocol import Compression, ConnectionSettings
 from vaylix_server.access.authenticator import Authenticator
 from vaylix_server.access.lockout import LockoutPolicy, LockoutTable
 from vaylix_server.app.engine_marker import adopt_engine
 from vaylix_server.audit.opening import open_trail
-from vaylix_server.cluster.assembly import make_driver, make_node
-from vaylix_server.cluster.disk.watch import watch_disks
 from vaylix_server.cluster.events import Events
-from vaylix_server.cluster.members.bootstrap import check_startup
 from vaylix_server.cluster.members.secret import with_secret
-from vaylix_server.cluster.members.state import read_state
-from vaylix_server.cluster.node import Host
-from vaylix_server.cluster.raft.log import describe_state
+from vaylix_server.cluster.members.startup import check_startup, directory_errors_translated
+from vaylix_server.cluster.node import ClusterNode, Host, describe_state
 from vaylix_server.commands.services import Services
 from vaylix_server.commands.tasks import TaskRunner
 from vaylix_server.errors import SettingsError, StartupError, refusal
@@ -36,9 +36,7 @@ from vaylix_server.snapshots.snapshotter import Snapshotter
 from vaylix_server.state.recovery import bootstrap, rebuild, replay, restore
 from vaylix_server.status.info import Diagnostics, StartFacts
 from vaylix_server.status.usage import Usage
-from vaylix_server.system.clock import TimeKeeper
 from vaylix_server.system.ids import uuid7
-from vaylix_server.system.system_time import boot_ms, wall_ms
 from vaylix_server.waits.engine_tags import EngineTags
 from vaylix_server.waits.index_builder import IndexBuilder
 from vaylix_server.waits.keyspace_tags import KeyspaceTags
@@ -47,7 +45,6 @@ from vaylix_server.waits.registry import WaitRegistry
 from vaylix_server.write.engine import Engine
 from vaylix_server.write.persist import LocalPersister
 from vaylix_server.write.serve_path import LeaderPath
-from vaylix_server.write.sync_gate import SyncGate
 from vaylix_server.write.write_path import WritePath
 from vaylix_storage import RealVfs
 from vaylix_storage.errors import StorageError
@@ -58,20 +55,17 @@ if TYPE_CHECKING:
     from contextlib import AsyncExitStack
     from pathlib import Path
 
+    from vaylix_node.internal.members.state import ClusterState
+    from vaylix_node.internal.system.clock import Clock
     from vaylix_server.audit.trail import AuditTrail
-    from vaylix_server.cluster.members.state import ClusterState
-    from vaylix_server.cluster.node import ClusterNode
     from vaylix_server.interfaces import AckMode, DataEngine, KeySource, StorageBackend
     from vaylix_server.settings import Settings
     from vaylix_server.state.machine import StateMachine
     from vaylix_server.status.clients import Clients
     from vaylix_server.system.certificates import Certificates
-    from vaylix_server.system.clock import Clock
     from vaylix_server.telemetry.event_log import EventLog
     from vaylix_server.telemetry.metrics import Metrics
     from vaylix_server.telemetry.problems import Problems
-    from vaylix_server.write.persist import Persister
-    from vaylix_server.write.read_barrier import ReadIndex
     from vaylix_server.write.run_path import RunPath
     from vaylix_storage.backend import Storage
 
@@ -95,16 +89,17 @@ class Composition:
     cluster: ClusterNode | None = None
 
 
-@dataclass(frozen=True, slots=True)
-class _ClusterWiring:
-    """What a member of a cluster adds to the wiring of a standalone server."""
+@dataclass(frozen=True, slots=True, kw_only=True)
+class _Base:
+    """The parts that exist before the write path, which a cluster node builds itself."""
 
-    wire_node: Callable[
-        [WritePath, Snapshotter, AuditTrail | None, Maintenance, MemoryLimit], ClusterNode
-    ]
-    # Called before segments are removed, so that Raft no longer refers to their entries.
-    compact_log: Callable[[], None]
-    read_index: ReadIndex
+    storage: Storage
+    machine: StateMachine
+    start: StartFacts
+    maintenance: Maintenance
+    memory: MemoryLimit
+    limit_bytes: int | None
+    audit: AuditTrail | None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -127,6 +122,7 @@ class Foundation:
     # Of all installed protocols, since other nodes may serve those that this one does not.
     highest_limits: Limits
 
+    @directory_errors_translated()
     def open(self, opened: AsyncExitStack) -> Composition:
         """Open the storage, rebuild the state from its log, and wire everything together.
 
@@ -167,14 +163,21 @@ class Foundation:
             is_password_current = bootstrap(settings, storage, machine, clock)
         except (StorageError, OSError) as error:
             raise refusal(error) from error
-        persister = LocalPersister(
-            storage,
-            term=machine.last_term,
+        write_path = WritePath(
+            machine=machine,
             clock=clock,
-            gate=SyncGate(),
-            histograms=self.metrics.histograms,
+            persister=LocalPersister(
+                storage,
+                term=machine.last_term,
+                clock=clock,
+                gate=SyncGate(),
+                histograms=self.metrics.histograms,
+            ),
+            ack_mode=self.ack_mode,
+            metrics=self.metrics,
+            on_failure=self.on_failure,
         )
-        services = self._wire(storage, machine, clock, persister, self._start_facts(started))
+        services = self._wire(self._open_base(storage, machine, started), clock, write_path, None)
         return Composition(
             storage=storage, services=services, is_password_current=is_password_current
         )
@@ -195,46 +198,24 @@ class Foundation:
                 own = with_secret(stored, machine, storage)
         except (StorageError, OSError) as error:
             raise refusal(error) from error
-        driver = make_driver(self.settings, storage)
-        machine.describe_entry = driver.describe_entry
-        has_standalone_snapshot = (
-            storage.snapshots.current is not None and not machine.restored_entry
+        base = self._open_base(storage, machine, started)
+        host = Host(
+            settings=self.settings,
+            storage=storage,
+            machine=machine,
+            ack_mode=self.ack_mode,
+            maintenance=base.maintenance,
+            memory=base.memory,
+            limits=self.highest_limits,
+            certificates=self.certificates,
+            events=Events(self.log, base.audit, self.problems),
+            problems=self.problems,
+            metrics=self.metrics,
+            on_failure=self.on_failure,
+            take_snapshot=lambda: services.snapshotter.request(),  # noqa: PLW0108 - made below.
         )
-        snapshots = storage.group_snapshots
-        assert snapshots is not None
-
-        def wire_node(
-            write_path: WritePath,
-            snapshotter: Snapshotter,
-            audit: AuditTrail | None,
-            maintenance: Maintenance,
-            memory: MemoryLimit,
-        ) -> ClusterNode:
-            host = Host(
-                settings=self.settings,
-                storage=storage,
-                access=machine.access,
-                write_path=write_path,
-                machine=machine,
-                maintenance=maintenance,
-                memory=memory,
-                limits=self.highest_limits,
-                events=Events(self.log, audit),
-                metrics=self.metrics,
-                problems=self.problems,
-                restored_entry=restored_entry,
-                replace_snapshot=snapshotter.request if has_standalone_snapshot else None,
-            )
-            node = make_node(own, host, driver, self.certificates)
-            watch_disks(driver, self.problems, host.events, snapshotter.request)
-            machine.access.interim_admin = node.interim_admin
-            return node
-
-        start = self._start_facts(started)
-        cluster = _ClusterWiring(
-            wire_node, lambda: driver.compact_before(snapshots.removes_before), driver.read_index
-        )
-        services = self._wire(storage, machine, driver.clock, driver, start, cluster)
+        cluster = ClusterNode(host, own, restored_entry)
+        services: Services = self._wire(base, cluster.driver.clock, cluster.write_path, cluster)
         services.backups.stale_reason = services.diagnostics.cluster_reason
         return Composition(
             storage=storage, services=services, is_password_current=True, cluster=services.cluster
@@ -245,48 +226,34 @@ class Foundation:
         if self.backend.is_durable and directory.exists():
             adopt_engine(directory, self.settings.data_engine, has_keys=has_keys, log=self.log)
 
-    def _start_facts(self, started: float) -> StartFacts:
-        return StartFacts(
-            recovery_ms=round((time.perf_counter() - started) * 1000),
-            is_durable=self.backend.is_durable,
+    def _open_base(self, storage: Storage, machine: StateMachine, started: float) -> _Base:
+        settings, is_durable = self.settings, self.backend.is_durable
+        recovery_ms = round((time.perf_counter() - started) * 1000)
+        maintenance = Maintenance(settings.data_dir if is_durable else None)
+        maintenance.set_cluster_reason(machine.maintenance_reason)
+        machine.on_maintenance = maintenance.set_cluster_reason
+        limit_bytes = settings.max_memory_bytes or container_limit()
+        return _Base(
+            storage=storage,
+            machine=machine,
+            start=StartFacts(recovery_ms=recovery_ms, is_durable=is_durable),
+            maintenance=maintenance,
+            memory=MemoryLimit(limit_bytes, machine.keyspace, self.problems, held_bytes),
+            limit_bytes=limit_bytes,
+            audit=open_trail(settings, self.problems, self.log, is_durable=is_durable),
         )
 
     def _wire(
-        self,
-        storage: Storage,
-        machine: StateMachine,
-        clock: Clock,
-        persister: Persister,
-        start: StartFacts,
-        wiring: _ClusterWiring | None = None,
+        self, base: _Base, clock: Clock, write_path: WritePath, cluster: ClusterNode | None
     ) -> Services:
         settings, loop = self.settings, asyncio.get_running_loop()
-        maintenance = Maintenance(settings.data_dir if start.is_durable else None)
-        maintenance.set_cluster_reason(machine.maintenance_reason)
-        machine.on_maintenance = maintenance.set_cluster_reason
-        write_path = WritePath(
-            machine=machine,
-            clock=clock,
-            persister=persister,
-            ack_mode=self.ack_mode,
-            metrics=self.metrics,
-            on_failure=self.on_failure,
-            read_index=None if wiring is None else wiring.read_index,
-            read_timeout_seconds=settings.replication_election_timeout_max_ms / 1000,
-        )
+        storage, machine, memory = base.storage, base.machine, base.memory
         engine = self._wire_engine(machine)
         run_path = write_path if engine is None else engine.path
         authenticator = self._wire_authenticator(machine)
-        limit_bytes = settings.max_memory_bytes or container_limit()
-        memory = MemoryLimit(limit_bytes, machine.keyspace, self.problems, held_bytes)
         snapshotter, backups = self._wire_snapshots(
-            storage, machine, write_path, run_path, memory, wiring
+            storage, machine, write_path, run_path, memory, cluster
         )
-        audit = open_trail(settings, self.problems, self.log, is_durable=self.backend.is_durable)
-        cluster = None
-        if wiring is not None:
-            cluster = wiring.wire_node(write_path, snapshotter, audit, maintenance, memory)
-            cluster.driver.transfers.find_shortage = memory.find_shortage
         serve_path = run_path if cluster is None else cluster.forwarding.forwarder.path
         index = IndexBuilder(machine.keyspace, memory, write_path.sweep_time_ms)
         tags = KeyspaceTags(machine, write_path, index) if engine is None else EngineTags(engine)
@@ -315,9 +282,9 @@ class Foundation:
                 clock=clock,
                 snapshotter=snapshotter,
                 backups=backups,
-                start=start,
-                usage=Usage(self.metrics, limit_bytes, loop.time),
-                maintenance_scope=lambda: maintenance.scope,
+                start=base.start,
+                usage=Usage(self.metrics, base.limit_bytes, loop.time),
+                maintenance_scope=lambda: base.maintenance.scope,
                 cluster=cluster,
             ),
             snapshotter=snapshotter,
@@ -330,12 +297,12 @@ class Foundation:
             problems=self.problems,
             log=self.log,
             new_server_id=lambda: uuid7(wall_ms(), secrets.token_bytes(10)),
-            maintenance=maintenance,
+            maintenance=base.maintenance,
             memory=memory,
-            budget=Budget(budget_bytes(limit_bytes)),
+            budget=Budget(budget_bytes(base.limit_bytes)),
             clients=self.clients,
             cluster=cluster,
-            audit=audit,
+            audit=base.audit,
         )
 
     def _wire_engine(self, machine: StateMachine) -> Engine | None:
@@ -373,7 +340,7 @@ class Foundation:
         write_path: WritePath,
         run_path: RunPath,
         memory: MemoryLimit,
-        wiring: _ClusterWiring | None,
+        cluster: ClusterNode | None,
     ) -> tuple[Snapshotter, Backups]:
         iteration_lock = IterationLock(storage)
         snapshotter = Snapshotter(
@@ -385,7 +352,7 @@ class Foundation:
             metrics=self.metrics,
             problems=self.problems,
             wall_ms=wall_ms,
-            before_removal=None if wiring is None else wiring.compact_log,
+            before_removal=None if cluster is None else cluster.compact_log,
         )
         backups = Backups(
             machine=machine,

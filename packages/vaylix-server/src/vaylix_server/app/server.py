@@ -17,7 +17,7 @@ from vaylix_server.app.plugins import Plugins, load_plugins
 from vaylix_server.app.startup_log import announce
 from vaylix_server.app.wire_listeners import WireListeners
 from vaylix_server.builtin.storage_wal import check_key_variable
-from vaylix_server.cluster.members.bootstrap import unfit_backend
+from vaylix_server.cluster.members.startup import unfit_backend
 from vaylix_server.commands.caller import Caller
 from vaylix_server.connections.listeners import Listeners
 from vaylix_server.connections.local_socket import open_local_socket

@@ -5,12 +5,12 @@ from __future__ import annotations
 from ipaddress import ip_address
 from typing import TYPE_CHECKING
 
+from vaylix_node.internal.system.addresses import host_of, may_reach
+from vaylix_node.internal.system.clock import JUMP_MS_MAX
 from vaylix_server.app.build_info import ALL_IS_COMPILED
 from vaylix_server.commands.handlers.engine import REFUSED_NAMES
-from vaylix_server.settings.addresses import host_of, may_reach
 from vaylix_server.status.info import SERVER_VERSION
 from vaylix_server.status.native import IS_NATIVE, explain_slowness
-from vaylix_server.system.clock import JUMP_MS_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Sequence

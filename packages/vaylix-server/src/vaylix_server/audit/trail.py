@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_audit import AuditEvent, AuditLog, EventTemplate, Occurrence, finished_logs
 from vaylix_audit.errors import AuditError
+from vaylix_node.internal.system.system_time import wall_ms
 from vaylix_server.audit.encoding import chain
-from vaylix_server.system.system_time import wall_ms
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping

@@ -1,5 +1,4 @@
-"""Runs `vaylix_replication` on this server's log and network.
+"""Runs the keyspace and the users on a member of `vaylix_node`.
 
-From the top down: `assembly` builds a node, `report` describes it, `node` routes its events,
-`members` decides who belongs to the cluster. Below them, `raft` and `network` are independent.
+`node` connects the parts and routes their events, and `report` describes the result.
 """

@@ -1,4 +1,4 @@
-"""Where the parts of a node report: the server log, and the audit log."""
+"""Where the parts of a node report: the server log, the audit log and HEALTH."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ if TYPE_CHECKING:
 
     from vaylix_server.audit.trail import AuditTrail
     from vaylix_server.telemetry.event_log import EventLog
+    from vaylix_server.telemetry.problems import Problems
 
 __all__ = ["COMPONENT", "Events"]
 
@@ -18,7 +19,8 @@ COMPONENT: Final = "server.cluster"
 class Events:
     """Writes the events of a node. `trail` is None without an audit log."""
 
-    def __init__(self, log: EventLog, trail: AuditTrail | None) -> None:
+    def __init__(self, log: EventLog, trail: AuditTrail | None, problems: Problems) -> None:
+        self._problems = problems
         self._log = log
         self._trail = trail
 
@@ -34,3 +36,11 @@ class Events:
         """Add an event to the audit log, if there is one."""
         if self._trail is not None:
             self._trail.runtime(event_type, details)
+
+    def report(self, name: str, text: str, *, stops_service: bool = False) -> None:
+        """Report a problem; see `Problems.report`."""
+        self._problems.report(name, text, stops_service=stops_service)
+
+    def resolve(self, name: str) -> None:
+        """End the problem of this name, if there is one."""
+        self._problems.resolve(name)

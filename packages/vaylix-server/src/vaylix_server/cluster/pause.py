@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING
 from vaylix_protocol import ErrorCode, ErrorReply, Ok, Reply
 
 if TYPE_CHECKING:
+    from vaylix_node.internal.raft.driver import Driver
     from vaylix_server.cluster.events import Events
-    from vaylix_server.cluster.raft.driver import Driver
 
 __all__ = ["Pause"]
 

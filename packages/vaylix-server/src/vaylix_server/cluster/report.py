@@ -58,7 +58,7 @@ class ClusterReport:
         """The Raft role, or "standalone"."""
         if self._node is None:
             return "standalone"
-        if self._status is None or not self._node.membership.is_member:
+        if self._status is None or not self._node.member.membership.is_member:
             return "follower"
         return _ROLES[self._status.role]
 

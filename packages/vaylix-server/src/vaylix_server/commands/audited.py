@@ -26,10 +26,10 @@ from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
 from vaylix_audit import NIL_REQUEST, AuditEvent, AuditStatus, EventTemplate
+from vaylix_node.internal.system.system_time import wall_ms
 from vaylix_protocol import ErrorCode, ErrorReply, InvalidPayload, Reply, Request, error_reply
 from vaylix_protocol.commands import CommandBase
 from vaylix_server.commands.actions import Action, Poll, Read, Start, Submit
-from vaylix_server.system.system_time import wall_ms
 from vaylix_server.wire_protocols import NamedRequest
 from vaylix_storage import Answer, AtomicResult, CommandFailure
 from vaylix_storage.commands import ReadPrefix

@@ -13,7 +13,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 import vaylix_protocol as vtp
-from vaylix_server.cluster.network.wire import PEER_NAME
+from vaylix_server.cluster.dialect import PEER_NAME
 from vaylix_server.connections.flow_control import unauthenticated_frame_bytes
 
 if TYPE_CHECKING:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from vaylix_node.internal.system.addresses import is_loopback, is_wildcard
 from vaylix_server.errors import SettingsError
-from vaylix_server.settings.addresses import is_loopback, is_wildcard
 from vaylix_server.settings.audit import Audit
 from vaylix_server.settings.limits import Limits
 from vaylix_server.settings.listen import parse_options

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from vaylix_node.internal.system.addresses import host_of, split_address
 from vaylix_server.errors import SettingsError
-from vaylix_server.settings.addresses import host_of, split_address
 
 __all__ = ["Endpoint", "parse_endpoints", "parse_options"]
 

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
+from vaylix_node.internal.options import NODE_ID_BYTES_MAX
+from vaylix_node.internal.system.addresses import host_of, is_local, is_loopback, split_address
 from vaylix_server.errors import SettingsError
-from vaylix_server.settings.addresses import host_of, is_local, is_loopback, split_address
 from vaylix_server.settings.kinds import (
     U32,
     Choice,
@@ -19,9 +20,7 @@ from vaylix_server.settings.kinds import (
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["NODE_ID_BYTES_MAX", "Replication"]
-
-NODE_ID_BYTES_MAX: Final = 255
+__all__ = ["Replication"]
 
 
 @dataclass(frozen=True, kw_only=True)

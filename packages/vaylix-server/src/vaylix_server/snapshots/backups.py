@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING, TypeVar
 import msgspec
 
 import vaylix_protocol as vtp
+from vaylix_node.internal.system.clock import REPORTED_OFFSET_MS
 from vaylix_protocol import ErrorCode, ErrorReply, Reply, error_reply
-from vaylix_server.system.clock import REPORTED_OFFSET_MS
 from vaylix_server.write.run import FutureOwner, Run
 from vaylix_storage import CommandFailure, RealVfs
 from vaylix_storage.internal import revision_advance, with_revision

@@ -20,9 +20,9 @@ import msgspec
 
 from vaylix_replication import Configuration
 
-__all__ = ["SECRET_BYTES", "ClusterSecret", "after_configuration", "after_entry"]
+__all__ = ["ClusterSecret", "after_configuration", "after_entry"]
 
-SECRET_BYTES: Final = 32
+_SECRET_BYTES: Final = 32
 _MARK: Final = b"\xff"
 _Fields = tuple[str, int, bytes, tuple[str, ...], bool]
 
@@ -56,7 +56,7 @@ class ClusterSecret(msgspec.Struct, frozen=True, kw_only=True):
     @classmethod
     def decode(cls, payload: bytes) -> ClusterSecret:
         """Parse a payload; the empty one belongs to no cluster. Raises `msgspec.MsgspecError`."""
-        current, rest = payload[:SECRET_BYTES], payload[SECRET_BYTES:]
+        current, rest = payload[:_SECRET_BYTES], payload[_SECRET_BYTES:]
         if not rest.startswith(_MARK):
             return cls(cluster_id=rest.decode(errors="replace"), current=current)
         cluster_id, serial, previous, members, is_exposed = msgspec.msgpack.decode(

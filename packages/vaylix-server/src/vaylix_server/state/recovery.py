@@ -22,8 +22,8 @@ from vaylix_storage import Batch, BatchKind, Keyspace
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+    from vaylix_node.internal.system.clock import TimeKeeper
     from vaylix_server.settings import Settings
-    from vaylix_server.system.clock import TimeKeeper
     from vaylix_storage.backend import Storage
 
 __all__ = ["bootstrap", "rebuild", "replay", "restore", "restore_beside"]

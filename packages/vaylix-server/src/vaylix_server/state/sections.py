@@ -4,7 +4,7 @@
     access       users, roles and grants; see `access`
     maintenance  during cluster maintenance: [reason]
     keyspace     all keys; see vaylix_storage
-    entry        in a cluster: the last entry of the state, as the replication core describes it
+    entry        first, in a cluster: the state's last entry, as the replication core describes it
 
 The state may go on changing while its chunks are taken one by one: the small sections are encoded
 at the beginning, and the dump of the keyspace shows what it held then.
@@ -16,13 +16,13 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from vaylix_node.internal.raft.transfers import ENTRY
 from vaylix_server.access import decode_access_state, encode_access_state
 from vaylix_server.errors import StartupError
 from vaylix_storage import KeyspaceDump, KeyspaceLoader, SnapshotMeta, load_keyspace_chunk
 
 if TYPE_CHECKING:
     from vaylix_server.state.machine import StateMachine
-    from vaylix_storage.backend import SnapshotSource
 
 __all__ = [
     "ACCESS",
@@ -31,13 +31,11 @@ __all__ = [
     "StateLoader",
     "StateSnapshot",
     "encode_machine",
-    "find_entry",
 ]
 
 MACHINE: Final = "machine"
 ACCESS: Final = "access"
 KEYSPACE: Final = "keyspace"
-ENTRY: Final = "entry"
 MAINTENANCE: Final = "maintenance"
 
 
@@ -84,16 +82,6 @@ class StateSnapshot:
     def close(self) -> None:
         """Release the state."""
         self._keyspace.close()
-
-
-def find_entry(source: SnapshotSource) -> bytes | None:
-    """Return the section `entry`, None in a snapshot of a standalone server."""
-    for section, plain in source.chunks():
-        if section == ENTRY:
-            return plain
-        if section == KEYSPACE:
-            break
-    return None
 
 
 class StateLoader:

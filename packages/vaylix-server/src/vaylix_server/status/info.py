@@ -7,14 +7,15 @@ from dataclasses import dataclass
 from importlib.metadata import version
 from typing import TYPE_CHECKING
 
+from vaylix_node.internal.system.system_time import wall_ms
 from vaylix_protocol import FRAME_BYTES_MAX, ConnectionSettings, Entries, Opcode, Value
 from vaylix_server.cluster.report import ClusterReport
 from vaylix_server.status.native import IS_NATIVE
-from vaylix_server.system.system_time import wall_ms
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
 
+    from vaylix_node.internal.system.clock import Clock
     from vaylix_server.access import Rights
     from vaylix_server.access.authenticator import Authenticator
     from vaylix_server.cluster.node import ClusterNode
@@ -23,7 +24,6 @@ if TYPE_CHECKING:
     from vaylix_server.snapshots.snapshotter import Snapshotter
     from vaylix_server.status.usage import Usage
     from vaylix_server.system.certificates import Certificates
-    from vaylix_server.system.clock import Clock
     from vaylix_server.telemetry.metrics import Metrics
     from vaylix_server.telemetry.problems import Problems
     from vaylix_server.write.write_path import WritePath

@@ -23,6 +23,7 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, Protocol, TypeVar
 
+from vaylix_node.internal.system.sync_gate import INLINE_BYTES_MAX
 from vaylix_server.interfaces import Progress
 from vaylix_server.write.gather import Position
 from vaylix_storage.errors import LogPoisonedError
@@ -30,19 +31,15 @@ from vaylix_storage.errors import LogPoisonedError
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from vaylix_node.internal.system.clock import TimeKeeper
+    from vaylix_node.internal.system.sync_gate import SyncGate
     from vaylix_protocol import ErrorReply
-    from vaylix_server.state.machine import StateMachine
-    from vaylix_server.system.clock import TimeKeeper
     from vaylix_server.telemetry.histograms import Histograms
-    from vaylix_server.write.read_gate import ReadGate
-    from vaylix_server.write.sync_gate import SyncGate
     from vaylix_storage import Batch
     from vaylix_storage.backend import LogPort, Storage
 
 __all__ = [
-    "INLINE_BYTES_MAX",
     "OVERLAP_COMMANDS",
-    "ClusterPipeline",
     "LocalPersister",
     "Persister",
     "Pipeline",
@@ -52,9 +49,6 @@ __all__ = [
 # when a sync takes at least as long, and so does the loop for its commands.
 OVERLAP_SYNC_SECONDS: Final = 0.0003
 OVERLAP_COMMANDS: Final = 128
-# The loop writes no more than this itself, however quick the disk is: sealing and writing 8 MiB
-# takes it 10 ms where a small batch takes 0.1.
-INLINE_BYTES_MAX: Final = 256 * 1024
 
 _T = TypeVar("_T")
 
@@ -70,25 +64,6 @@ class Pipeline(Protocol):
 
     def resume(self) -> None:
         """Begin the next batch, since there is capacity for one, or refuse what has gathered."""
-
-
-class ClusterPipeline(Pipeline, Protocol):
-    """What the persister of a cluster calls back in addition."""
-
-    read_gate: ReadGate
-    commit_index: int
-
-    def replace_state(self, state: StateMachine) -> None:
-        """Continue from the state of a snapshot, after which the log continues."""
-
-    def progressed(self) -> None:
-        """Answer what the ack mode has held back, since more nodes have it by now."""
-
-    def drop_reads(self) -> None:
-        """Refuse the reads that wait: this node does not lead any more."""
-
-    def time_out(self, started_before: float) -> None:
-        """Answer what has waited since then with a timeout; its outcome is unknown."""
 
 
 class Persister(Protocol):

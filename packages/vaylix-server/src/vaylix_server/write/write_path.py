@@ -58,9 +58,9 @@ from vaylix_server.write.run_path import RunPath
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from vaylix_node.internal.system.clock import Clock
     from vaylix_server.interfaces import AckMode
     from vaylix_server.state.machine import StateMachine
-    from vaylix_server.system.clock import Clock
     from vaylix_server.telemetry.metrics import Metrics
     from vaylix_server.write.persist import Persister
     from vaylix_server.write.read_barrier import Confirmation, ReadIndex

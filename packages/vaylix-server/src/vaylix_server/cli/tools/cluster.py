@@ -7,6 +7,8 @@ from typing import TYPE_CHECKING
 
 import click
 
+from vaylix_node.internal.members.fence import FenceFile
+from vaylix_node.internal.members.state import STATE_NAME, read_state
 from vaylix_server.cli.tools._common import (
     EXIT_CORRUPT,
     data_dir_option,
@@ -17,9 +19,8 @@ from vaylix_server.cli.tools._common import (
     progress,
     provider_of,
 )
-from vaylix_server.cluster.members.fence import FenceFile
 from vaylix_server.cluster.members.recovery import describe_losses, recover
-from vaylix_server.cluster.members.state import STATE_NAME, read_state
+from vaylix_server.cluster.members.startup import directory_errors_translated
 from vaylix_server.errors import StartupError
 from vaylix_storage import RealVfs
 from vaylix_storage.offline import State, verify_directory
@@ -46,7 +47,8 @@ def recover_command(
     """Start a new cluster from the data of one node, after showing what is lost."""
     vfs, provider = RealVfs(), provider_of(key_provider, key_file, data_dir)
     try:
-        state = read_state(data_dir, vfs)
+        with directory_errors_translated():
+            state = read_state(data_dir, vfs)
     except StartupError as error:
         click.echo(str(error), err=True)
         sys.exit(1)

@@ -15,7 +15,7 @@ from vaylix_storage.operations import is_write
 if TYPE_CHECKING:
     from vaylix_server.access import AccessState
     from vaylix_server.cluster.forwarding.codec import ForwardedRun
-    from vaylix_server.cluster.network.wire import Quotas
+    from vaylix_server.cluster.messages import Quotas
     from vaylix_server.limits.maintenance import Maintenance
     from vaylix_server.limits.quotas import Limits
     from vaylix_server.write.write_path import WritePath

@@ -29,9 +29,9 @@ from vaylix_server.write.serve_path import ServePath
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from vaylix_node.internal.raft.driver import Driver
     from vaylix_server.cluster.forwarding.sender import Sender, Stream
-    from vaylix_server.cluster.network.wire import Forward, ForwardReply
-    from vaylix_server.cluster.raft.driver import Driver
+    from vaylix_server.cluster.messages import Forward, ForwardReply
     from vaylix_server.state.machine import Outcome, StateMachine
     from vaylix_server.telemetry.metrics import Metrics
     from vaylix_server.write.read_barrier import Confirmation

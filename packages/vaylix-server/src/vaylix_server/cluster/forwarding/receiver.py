@@ -18,7 +18,7 @@ import msgspec
 
 from vaylix_protocol import FRAME_BYTES_MAX, ErrorCode, ErrorReply
 from vaylix_server.cluster.forwarding.codec import decode_run, encode_result
-from vaylix_server.cluster.network.wire import FORWARD_BYTES_MAX, ForwardReply, RunResults
+from vaylix_server.cluster.messages import FORWARD_BYTES_MAX, ForwardReply, RunResults
 from vaylix_server.write.run import Run
 from vaylix_storage import Answer, CommandFailure, FailureCode, reply_bytes
 from vaylix_storage.operations import is_write
@@ -26,9 +26,9 @@ from vaylix_storage.operations import is_write
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
+    from vaylix_node.internal.raft.driver import Driver
     from vaylix_server.cluster.forwarding.admission import LeaderAdmission
-    from vaylix_server.cluster.network.wire import Forward
-    from vaylix_server.cluster.raft.driver import Driver
+    from vaylix_server.cluster.messages import Forward
     from vaylix_server.state.machine import Outcome, StateMachine
     from vaylix_server.telemetry.metrics import Metrics
     from vaylix_server.write.write_path import WritePath

@@ -19,14 +19,14 @@ from typing import TYPE_CHECKING, Final
 from vaylix_protocol import ErrorCode, ErrorReply
 from vaylix_server.cluster.forwarding.codec import decode_result, encode_run
 from vaylix_server.cluster.forwarding.queues import State
-from vaylix_server.cluster.network.wire import FORWARD_BYTES_MAX, Forward
+from vaylix_server.cluster.messages import FORWARD_BYTES_MAX, Forward
 from vaylix_storage import Answer
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from vaylix_server.cluster.forwarding.queues import Pending
-    from vaylix_server.cluster.network.wire import ForwardReply, Quotas, RunResults
+    from vaylix_server.cluster.messages import ForwardReply, Quotas, RunResults
     from vaylix_server.telemetry.metrics import Metrics
 
 __all__ = ["Sender", "Stream"]

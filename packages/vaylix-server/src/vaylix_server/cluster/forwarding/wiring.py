@@ -10,9 +10,9 @@ from vaylix_server.cluster.forwarding.receiver import Receiver
 from vaylix_server.cluster.forwarding.sender import Sender
 
 if TYPE_CHECKING:
+    from vaylix_node.internal.raft.driver import Driver
     from vaylix_server.cluster.forwarding.admission import LeaderAdmission
     from vaylix_server.cluster.forwarding.forwarder import Links
-    from vaylix_server.cluster.raft.driver import Driver
     from vaylix_server.settings import Settings
     from vaylix_server.state.machine import StateMachine
     from vaylix_server.telemetry.metrics import Metrics
@@ -63,7 +63,6 @@ class Forwarding:
         )
         self._driver = driver
         self._tick = driver.tick_count
-        driver.on_step_down = self.forwarder.on_step_down
 
     def observe(self) -> None:
         """Follow the driver; called whenever it has worked."""

@@ -1,1 +1,1 @@
-"""Who belongs to a cluster: its stored state, bootstrap and membership changes."""
+"""What a server adds to membership: passwords, the rotation of the secret, and recovery."""

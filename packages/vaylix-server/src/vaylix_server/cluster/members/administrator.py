@@ -14,14 +14,14 @@ import msgspec
 
 from vaylix_server.access import ADMIN_ROLE, ReconcileAdmin, User
 from vaylix_server.access.passwords import hash_password, verify_password
-from vaylix_server.cluster.network.wire import WriteAdmin
+from vaylix_server.cluster.messages import WriteAdmin
 from vaylix_server.write.run import FutureOwner, Run
 
 if TYPE_CHECKING:
+    from vaylix_node.internal.members.state import ClusterState, StateStore
+    from vaylix_node.internal.network.peers import Peers
+    from vaylix_node.internal.raft.driver import Driver
     from vaylix_server.access import AccessState
-    from vaylix_server.cluster.members.state import StateStore
-    from vaylix_server.cluster.network.peers import Peers
-    from vaylix_server.cluster.raft.driver import Driver
     from vaylix_server.settings import Settings
     from vaylix_server.write.write_path import WritePath
 
@@ -66,6 +66,13 @@ class Administrator:
         """Who may log in while no user is in the log."""
         user = User(self._command.password_hash, frozenset((ADMIN_ROLE,)))
         return self._command.username, user
+
+    def complete_state(self, state: ClusterState, *, has_log: bool) -> ClusterState:
+        """Return the first cluster state of this node, with the credentials that it remembers."""
+        # The first leader logs its administrator, and those of the others count as reconciled.
+        # A former standalone server has users: there the configured one applies, as before.
+        reconciled = ("", "") if has_log else self.credentials
+        return msgspec.structs.replace(state, administrator=reconciled)
 
     def reconcile(self) -> None:
         """Have the configured credentials logged if need be; retry until that is done."""

@@ -9,15 +9,16 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
+from vaylix_node.internal.network.wire import StreamError
 from vaylix_server.access.lockout import LockoutPolicy, LockoutTable
-from vaylix_server.cluster.network.wire import PEER_NAME, StreamError
+from vaylix_server.cluster.dialect import PEER_NAME
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from vaylix_node.internal.members.state import StateStore
+    from vaylix_node.internal.network.wire import Hello
     from vaylix_server.cluster.events import Events
-    from vaylix_server.cluster.members.state import StateStore
-    from vaylix_server.cluster.network.wire import Hello
     from vaylix_server.settings import Settings
     from vaylix_server.telemetry.metrics import Metrics
 

@@ -9,33 +9,35 @@ from __future__ import annotations
 
 import hmac
 from base64 import b64decode
-from hashlib import scrypt
 from typing import TYPE_CHECKING, Final
 
+from vaylix_node.internal.members.credentials import Credentials, key_label
+from vaylix_node.internal.network.wire import StreamError
 from vaylix_server.access.passwords import DUMMY_HASH, hash_password, verify_password
-from vaylix_server.cluster.network.wire import StreamError
 
 if TYPE_CHECKING:
+    from vaylix_node.internal.network.wire import Hello
     from vaylix_server.access import AccessState
-    from vaylix_server.cluster.network.wire import Hello
+    from vaylix_server.cluster.members.admission import Admission
     from vaylix_server.settings import Settings
 
-__all__ = ["Credentials"]
+__all__ = ["PasswordCredentials"]
 
 _READS_SALT_SINCE: Final = 4
 _SALT_BYTES: Final = 16
 
 
-class Credentials:
+class PasswordCredentials(Credentials):
     """Derives the keys. Hashes are computed on the loop, 30 ms once for each salt."""
 
-    def __init__(self, settings: Settings, access: AccessState) -> None:
+    def __init__(self, settings: Settings, access: AccessState, admission: Admission) -> None:
         self._user, self._password = settings.peer_credentials
+        super().__init__(self._user, self._password.encode())
+        self._admission = admission
         self._explicit_user = settings.replication_user
         # Whether no change in the log affects the credentials.
         self.is_fixed = settings.replication_password is not None or settings.disable_auth
         self._access = access
-        self._configured_key = b""
         # The last salt that a member has sent, and the key for it.
         self._salted = (b"", b"")
         # The last hash that the configured password was checked against, and the outcome.
@@ -46,14 +48,13 @@ class Credentials:
         """What a member sends in its hello; empty where the configured credentials count."""
         return _salt_of(self._logged_hash) if self._follows_log else b""
 
-    def configured_key(self) -> bytes:
-        """Return the key of the flags. The first call is slow, and may be in a thread."""
-        if not self._configured_key:
-            # Slow on purpose: whoever has seen a proof can guess passwords offline.
-            self._configured_key = scrypt(
-                self._password.encode(), salt=_label(self._user), n=2**14, r=8, p=1
-            )
-        return self._configured_key
+    def on_proof(self, hello: Hello, address: str, is_correct: bool) -> None:  # noqa: FBT001
+        """Count the proof as a login; raises `StreamError` if the address is locked out."""
+        self._admission.on_proof(hello, address, is_correct)
+
+    def accepts_configured_key(self, address: str) -> bool:
+        """Return False after a change of the password, which may have leaked, and for a lockout."""
+        return not self._admission.is_locked(address) and self.is_configured_valid()
 
     def is_configured_valid(self) -> bool:
         """Return False if the log has replaced the credentials of the flags."""
@@ -118,8 +119,4 @@ def _salt_of(phc: str) -> bytes:
 
 
 def _key_of(user: str, phc: str) -> bytes:
-    return hmac.digest(phc.encode(), _label(user), "sha256")
-
-
-def _label(user: str) -> bytes:
-    return b"vaylix peer " + user.encode()
+    return hmac.digest(phc.encode(), key_label(user), "sha256")

@@ -14,29 +14,30 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from vaylix_replication import Configuration
-from vaylix_server.cluster.members.notices import with_former_cluster
-from vaylix_server.cluster.members.secret import with_secret
-from vaylix_server.cluster.members.state import (
+from vaylix_node.internal.members.bootstrap import log_members
+from vaylix_node.internal.members.notices import with_former_cluster
+from vaylix_node.internal.members.state import (
     SECRET_BYTES,
     ClusterState,
     StoredMember,
     new_cluster_id,
 )
+from vaylix_replication import Configuration
+from vaylix_server.cluster.members.secret import with_secret
 from vaylix_server.errors import StartupError
 from vaylix_server.state.machine import StateMachine
 from vaylix_server.state.sections import KEYSPACE, StateLoader
-from vaylix_storage import Batch, BatchKind, Engine, HardState, replace_file_durably
+from vaylix_storage import Engine, replace_file_durably
 from vaylix_storage.backend import wal_storage
 
 if TYPE_CHECKING:
     from pathlib import Path
 
-    from vaylix_storage import KeyProvider, SnapshotMeta, Vfs
-    from vaylix_storage.backend import GroupLogPort, Storage
+    from vaylix_storage import KeyProvider, Vfs
+    from vaylix_storage.backend import Storage
     from vaylix_storage.offline import Verification
 
-__all__ = ["describe_losses", "log_members", "recover"]
+__all__ = ["describe_losses", "recover"]
 
 
 def describe_losses(state: ClusterState, found: Verification) -> list[str]:
@@ -120,26 +121,3 @@ def _with_old_secret(state: ClusterState, storage: Storage) -> ClusterState:
     except (StartupError, msgspec.MsgspecError):
         # Recovery is also the remedy for a lost secret. Old members are then only refused.
         return state
-
-
-def log_members(log: GroupLogPort, snapshot: SnapshotMeta | None, members: Configuration) -> None:
-    """Append a configuration with these members, which overrides all earlier ones.
-
-    Only for a log that no other node continues.
-    """
-    time_ms, term = (0, 0) if snapshot is None else (snapshot.timestamp_ms, snapshot.term)
-    if log.last_index >= log.first_index:
-        (last,) = log.read(log.last_index)
-        time_ms, term = last.timestamp_ms, last.term
-    hard_state = log.hard_state
-    term = 1 + max(hard_state.term, term)
-    batch = Batch.create(
-        first_index=log.last_index + 1,
-        count=1,
-        term=term,
-        kind=BatchKind.CONFIGURATION,
-        timestamp_ms=time_ms,
-        payload=members.encode(),
-    )
-    log.append((batch,), HardState(term=term, vote=b"", commit=hard_state.commit))
-    log.sync()

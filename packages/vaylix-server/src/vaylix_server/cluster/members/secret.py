@@ -15,37 +15,33 @@ still valid. So at most two are valid, and a member has one of them however long
 
 from __future__ import annotations
 
-import hmac
 import secrets
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
+from vaylix_node.internal.members.handshake import secret_id
+from vaylix_node.internal.members.state import SECRET_BYTES
 from vaylix_replication.errors import RefusedError
-from vaylix_server.cluster.members.state import startup_error
-from vaylix_server.cluster.network.wire import SECRET_ID_BYTES, HasSecret
-from vaylix_server.state.cluster_secret import SECRET_BYTES, ClusterSecret, after_entry
+from vaylix_server.cluster.members.startup import startup_error
+from vaylix_server.cluster.messages import HasSecret
+from vaylix_server.state.cluster_secret import ClusterSecret, after_entry
 from vaylix_storage import BatchKind
 
 if TYPE_CHECKING:
+    from vaylix_node.internal.members.state import ClusterState, StateStore
+    from vaylix_node.internal.network.peers import Peers
+    from vaylix_node.internal.network.wire import Hello
+    from vaylix_node.internal.raft.driver import Driver
     from vaylix_server.access import AccessState
     from vaylix_server.cluster.events import Events
-    from vaylix_server.cluster.members.state import ClusterState, StateStore
-    from vaylix_server.cluster.network.peers import Peers
-    from vaylix_server.cluster.network.wire import Hello
-    from vaylix_server.cluster.raft.driver import Driver
     from vaylix_server.state.machine import StateMachine
     from vaylix_storage.backend import Storage
 
-__all__ = ["SecretKeeper", "secret_id", "with_secret"]
+__all__ = ["SecretKeeper", "with_secret"]
 
 _ROTATES_SINCE: Final = 4
-
-
-def secret_id(secret: bytes) -> bytes:
-    """Return a name for a secret that reveals nothing about it."""
-    return hmac.digest(secret, b"vaylix secret id", "sha256")[:SECRET_ID_BYTES]
 
 
 class SecretKeeper:
@@ -144,7 +140,7 @@ class SecretKeeper:
         is_logged = _is_meant_for(state, applied)
         # After a start the log may hold it beyond the commit point.
         self._has_applied_secret |= is_logged
-        updated = _with_logged(state, applied, state.unapplied_secret)
+        updated = _with_logged(state, applied, _secret_of(state, state.unapplied_secret))
         if self._has_applied_secret:
             updated = msgspec.structs.replace(updated, is_secret_logged=is_logged)
         if updated != state:
@@ -256,5 +252,8 @@ def _with_logged(
         valid += applied.valid
     others = tuple(other for other in dict.fromkeys(valid) if other != secret)
     return msgspec.structs.replace(
-        state, secret=secret, other_secrets=others, unapplied_secret=unapplied
+        state,
+        secret=secret,
+        other_secrets=others,
+        unapplied_secret=b"" if unapplied is None else unapplied.encode(),
     )

@@ -1,1 +1,1 @@
-"""What follows the Raft driver from tick to tick: catching up, missing voters, elections."""
+"""What follows the Raft driver from tick to tick: catching up, and missing voters."""

@@ -19,9 +19,9 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 if TYPE_CHECKING:
+    from vaylix_node.internal.members.state import StateStore
+    from vaylix_node.internal.raft.driver import Driver
     from vaylix_replication import Status
-    from vaylix_server.cluster.members.state import StateStore
-    from vaylix_server.cluster.raft.driver import Driver
     from vaylix_server.settings import Settings
     from vaylix_server.write.write_path import WritePath
 

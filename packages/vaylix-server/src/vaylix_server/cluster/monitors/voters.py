@@ -18,9 +18,9 @@ from vaylix_server.interfaces import Progress
 if TYPE_CHECKING:
     from collections.abc import Collection
 
+    from vaylix_node.internal.raft.driver import Driver
     from vaylix_replication import PeerStatus, Status
     from vaylix_server.cluster.events import Events
-    from vaylix_server.cluster.raft.driver import Driver
     from vaylix_server.settings import Settings
     from vaylix_server.telemetry.problems import Problems
     from vaylix_server.write.write_path import WritePath

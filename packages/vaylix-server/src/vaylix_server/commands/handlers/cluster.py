@@ -70,7 +70,7 @@ def _promote(caller: Caller, _request: Request) -> Action:
     cluster = caller.services.cluster
     if cluster is None:
         return error_reply(ErrorCode.PROMOTION_DENIED, detail="only followers may be promoted")
-    return _start(caller, cluster.promote)
+    return _start(caller, cluster.promotion.promote)
 
 
 def _change_members(caller: Caller, request: Request) -> Action:
@@ -82,13 +82,12 @@ def _change_members(caller: Caller, request: Request) -> Action:
             detail="this server is standalone; with --node-id, --replication-role leader and "
             "--replication-advertise-addr it becomes a cluster that others can join",
         )
-    members = cluster.membership
     if isinstance(command, vtp.ClusterJoin):
         name, address = command.node_id, command.address
-        return _start(caller, lambda answer: cluster.joins.join(name, address, answer))
+        return _start(caller, lambda answer: cluster.join(name, address, answer))
     assert isinstance(command, vtp.ClusterRemove)
     name = command.node_id
-    return _start(caller, lambda answer: members.remove(name, answer))
+    return _start(caller, lambda answer: cluster.remove(name, answer))
 
 
 def _pause(caller: Caller, request: Request) -> Action:

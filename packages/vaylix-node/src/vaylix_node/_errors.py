@@ -1,0 +1,29 @@
+"""The errors of a node. Those of a proposal or a membership change say whether it has happened."""
+
+from __future__ import annotations
+
+__all__ = ["DirectoryError", "NodeError", "NotAppliedError", "OutcomeUnknownError"]
+
+
+class NodeError(Exception):
+    """Base of every exception that this package raises on purpose."""
+
+
+class NotAppliedError(NodeError):
+    """The change has certainly not happened, and never will. It is safe to repeat it."""
+
+
+class OutcomeUnknownError(NodeError):
+    """The change may have happened, or may still happen."""
+
+
+class DirectoryError(NodeError):
+    """The data directory cannot be used. Nothing in it was changed."""
+
+    def __init__(self, cause: str, remedy: str) -> None:
+        super().__init__(cause, remedy)
+        self.cause = cause
+        self.remedy = remedy
+
+    def __str__(self) -> str:
+        return f"{self.cause}; {self.remedy}"

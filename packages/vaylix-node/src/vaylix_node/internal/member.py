@@ -1,0 +1,351 @@
+"""A member of a cluster: starts and stops its parts, and routes events between them.
+
+    no cluster-state.json   bootstrap runs; writes are refused
+    cluster-state.json      the Raft driver runs
+
+The decisions are made in `members`. A new request between members is a struct in `network.wire`
+and a case in `Member._handle_request`; an application has `Dialect.message_types` for its own.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from typing import TYPE_CHECKING, Final
+
+from vaylix_node.internal.members.addresses import Addresses
+from vaylix_node.internal.members.bootstrap import Bootstrap
+from vaylix_node.internal.members.clocks import ClockExchange
+from vaylix_node.internal.members.fence import FenceFile, Reason
+from vaylix_node.internal.members.handshake import Handshake
+from vaylix_node.internal.members.identity import IdentityGuard
+from vaylix_node.internal.members.joins import Joins
+from vaylix_node.internal.members.leadership import Leadership
+from vaylix_node.internal.members.membership import Membership
+from vaylix_node.internal.members.state import NewNode
+from vaylix_node.internal.monitors.disks import DiskWatch
+from vaylix_node.internal.monitors.election_log import ElectionLog
+from vaylix_node.internal.network.peers import Peers
+from vaylix_node.internal.network.wire import (
+    AddLearner,
+    ClockReading,
+    Leave,
+    MinMatchIndex,
+    Moved,
+    Removed,
+    StreamError,
+    TransferLeader,
+)
+from vaylix_node.internal.raft.clock import ClusterClock
+from vaylix_node.internal.raft.driver import Driver
+from vaylix_node.internal.raft.log_thread import LogThread
+from vaylix_node.internal.raft.observer import Observer
+from vaylix_node.internal.system.system_time import boot_ms, wall_ms
+from vaylix_replication.messages import Append, Heartbeat, InstallSnapshot, PreVote, Vote
+from vaylix_storage import RealVfs
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from vaylix_node.internal.application import Application
+    from vaylix_node.internal.events import Events
+    from vaylix_node.internal.members.credentials import Credentials
+    from vaylix_node.internal.members.fence import Fence
+    from vaylix_node.internal.members.state import ClusterState, StateStore
+    from vaylix_node.internal.network.links import Dial
+    from vaylix_node.internal.network.wire import Control, Dialect, Hello, InitialState, Notice
+    from vaylix_node.internal.options import Options
+    from vaylix_node.internal.raft.driver import Start
+    from vaylix_node.internal.raft.observer import Machine
+    from vaylix_replication import Configuration, Message
+    from vaylix_storage.backend import Storage
+
+__all__ = ["Member"]
+
+# What a guest may send; see `members.handshake`.
+_GUEST_MESSAGES: Final = (Append, Heartbeat, InstallSnapshot, PreVote, Vote)
+
+
+class Member(Observer):
+    """The observer of its driver, and the `PeerHandler` of its links. For the loop's thread only.
+
+    `take_snapshot` begins one, and returns. Raises `DirectoryError`.
+    """
+
+    def __init__(  # noqa: PLR0913 - one for each collaborator
+        self,
+        options: Options,
+        *,
+        storage: Storage,
+        store: StateStore,
+        start: Start,
+        machine: Machine,
+        application: Application,
+        events: Events,
+        credentials: Credentials,
+        dialect: Dialect,
+        dial: Dial,
+        take_snapshot: Callable[[], None],
+    ) -> None:
+        self._storage = storage
+        self._store = store
+        self._application = application
+        self._events = events
+        self._credentials = credentials
+        self.peers = peers = Peers(
+            self,
+            dial,
+            events.warn,
+            dialect=dialect,
+            fallbacks=self._find_fallbacks,
+            on_down=self._on_down,
+            on_proof=credentials.on_proof,
+        )
+        self.driver = driver = Driver(
+            options,
+            storage=storage,
+            start=start,
+            machine=machine,
+            observer=self,
+            send=peers.send,
+            disk=LogThread(),
+            clock=ClusterClock(wall_ms=wall_ms, elapsed_ms=boot_ms),
+            draw=random.SystemRandom().randint,
+        )
+        self.membership = Membership(
+            options, store=store, driver=driver, peers=peers, events=events
+        )
+        self.joins = Joins(
+            store.node_id, options, membership=self.membership, driver=driver, peers=peers
+        )
+        self._handshake = Handshake(options, store, driver, credentials)
+        self._clocks = ClockExchange(store, driver.clock, peers)
+        self._leadership = Leadership(
+            store.node_id, options, driver=driver, peers=peers, events=events
+        )
+        self._addresses = Addresses(options, store=store, driver=driver, peers=peers, events=events)
+        self._bootstrap = Bootstrap(
+            options,
+            storage=storage,
+            store=store,
+            peers=peers,
+            complete_state=application.complete_state,
+            inform=events.inform,
+            on_done=self._on_bootstrapped,
+        )
+        self.identity = IdentityGuard(
+            store=store,
+            file=FenceFile(store.directory, RealVfs()),
+            driver=driver,
+            peers=peers,
+            credentials=credentials,
+            events=events,
+            on_fenced=self._on_fenced,
+        )
+        self._disks = DiskWatch(driver, events, options.terms, take_snapshot)
+        self._election_log = ElectionLog(options, driver, events)
+        self._min_match_index = 0
+
+    # Called by the application
+
+    def start(self) -> None:
+        """Take part in the cluster, or begin the bootstrap."""
+        # In a thread and in advance, so that clients do not wait for it when a node joins.
+        asyncio.get_running_loop().run_in_executor(None, self._credentials.configured_key)
+        if self._store.state is not None:
+            self._addresses.start()
+            self._start_raft(self._store.state)
+        self.identity.start()
+        if self.identity.fence is not None:
+            self._leave()
+        if isinstance(self._store.own, NewNode):
+            self._bootstrap.start(self._store.own)
+
+    async def stop(self) -> None:
+        """Hand leadership over, and close all connections to peers. The driver still runs."""
+        self._bootstrap.stop()
+        self.identity.stop()
+        self._addresses.stop()
+        self.joins.stop()
+        await self._leadership.step_down()
+        await self.peers.close()
+
+    def maintain(self) -> None:
+        """Do the periodic work; to be called about once a second."""
+        self.identity.tick()
+        self._leadership.tick()
+        if self.identity.may_move:
+            self._addresses.tick()
+        self.driver.end_transfers()
+        self._clocks.tick()
+        self._broadcast_min_match_index()
+
+    # Called by the connections to peers
+
+    def hello(self) -> Hello:
+        """Return the hello of this node, with a new nonce."""
+        return self._handshake.hello()
+
+    def authorize(self, hello: Hello, *, dialed: str | None, sent: Hello) -> bytes:
+        """Return the key that a peer must know; raises `StreamError` to refuse it."""
+        if (key := self.identity.screen(hello, dialed=dialed)) is not None:
+            return key
+        return self._handshake.key_for(
+            hello, dialed=dialed, invited=self.membership.invited, sent=sent
+        )
+
+    def on_authenticated(self, hello: Hello, *, dialed: bool) -> InitialState | AddLearner | None:
+        """Register an authenticated peer; return the first message for it."""
+        self._clocks.on_authenticated(hello, dialed=dialed)
+        self._application.on_authenticated(hello, dialed=dialed)
+        own = self._store.own
+        if isinstance(own, NewNode):
+            return self._bootstrap.on_authenticated(own, hello, dialed=dialed)
+        return self.membership.on_authenticated(own, hello, dialed=dialed)
+
+    def on_notice(self, notice: Notice, own_hello: Hello, *, dialed: str) -> None:
+        """Verify and obey a notice with which a dialed peer has refused a hello of this node."""
+        self.identity.on_notice(notice, own_hello, dialed=dialed)
+
+    def on_caller_notice(self, notice: Notice, own_hello: Hello, peer: Hello, address: str) -> None:
+        """Do the same for the notice of a peer that has dialed from this address."""
+        self.identity.on_caller_notice(notice, own_hello, peer, address)
+
+    def accept_state(self, received: InitialState) -> None:
+        """Join the cluster whose state a member has sent; raises `StreamError`."""
+        self._bootstrap.accept(received)
+
+    def add_learner(self, hello: Hello, request: AddLearner) -> str:
+        """Add a new node as a read replica; return the outcome, for its log."""
+        # Name and directory are those that it has authenticated with.
+        verified = AddLearner(hello.node_id, request.address, hello.directory_id)
+        return self._application.refuse_learner() or self.membership.add_learner(verified)
+
+    def receive(self, hello: Hello, message: Message) -> None:
+        """Handle a Raft message of a member or a guest; raises `StreamError` for any other node."""
+        if self._is_member(hello) or isinstance(message, _GUEST_MESSAGES):
+            self.driver.receive(message)
+
+    def receive_request(self, hello: Hello, request: Control) -> None:
+        """Handle any other message of a member; raises `StreamError` as `receive` does."""
+        if self._is_member(hello):
+            self._handle_request(hello.node_id, request)
+
+    def _is_member(self, hello: Hello) -> bool:
+        """Return False for a guest, and on a new node; raises `StreamError` for a former member."""
+        state = self._store.state
+        if state is not None and state.has(hello):
+            return True
+        if state is not None and hello.log_end <= self.driver.log_end:
+            raise StreamError(f"{hello.node_id} is no longer a member of the cluster")
+        return False
+
+    def _handle_request(self, sender: str, request: Control) -> None:
+        match request:
+            case MinMatchIndex(index):
+                self._release_log_before(index)
+            case Leave():
+                self.membership.handle_leave(sender)
+            case Removed():
+                self.identity.set_fence(Reason.REMOVED, sender)
+            case AddLearner():
+                self.membership.add_learner(request)
+            case Moved(address):
+                self._addresses.handle_moved(address)
+            case TransferLeader():
+                self._leadership.handle_transfer(sender)
+            case ClockReading():
+                self._clocks.receive(sender, request)
+            case _:
+                self._application.on_message(sender, request)
+
+    def _find_fallbacks(self, name: str) -> tuple[str, ...]:
+        return self._addresses.fallbacks(name)
+
+    def _on_down(self, name: str) -> None:
+        self.driver.report_down(name)
+
+    # Called by the driver
+
+    def on_tick(self) -> None:
+        """Look for faults of the disk, and log elections."""
+        self._disks.tick()
+        self._election_log.tick()
+        self._application.on_tick()
+
+    def on_progress(self) -> None:
+        """Notify the application."""
+        self._application.on_progress()
+
+    def on_capacity(self) -> None:
+        """Notify the application."""
+        self._application.on_capacity()
+
+    def on_lead(self) -> None:
+        """Notify the application."""
+        self._application.on_lead()
+
+    def on_elected(self) -> None:
+        """Record the election."""
+        self._leadership.on_elected()
+        self._application.on_elected()
+
+    def on_step_down(self) -> None:
+        """Notify the application."""
+        self._application.on_step_down()
+
+    def on_configuration(self, configuration: Configuration, *, is_committed: bool) -> None:
+        """Store and dial the members that the log names."""
+        self.membership.on_configuration(configuration, is_committed=is_committed)
+        self._application.on_configuration(configuration, is_committed=is_committed)
+
+    def on_diverged_peer(self, node_id: str) -> None:
+        """Log the member."""
+        self._disks.note_diverged(node_id)
+
+    def on_stopped(self, failure: Exception | None) -> None:
+        """End the reports that promise a recovery."""
+        self._disks.end()
+        self._application.on_stopped(failure)
+
+    # Joining and leaving
+
+    def _on_bootstrapped(self, state: ClusterState) -> None:
+        if (lifted := self.identity.lift_fence()) is not None:
+            self._application.on_unfenced(lifted)
+        self._leadership.on_bootstrapped()
+        self._start_raft(state)
+
+    def _start_raft(self, state: ClusterState) -> None:
+        self.driver.join(state)
+        self.membership.update_links()
+
+    def _on_fenced(self, fence: Fence) -> None:
+        self._application.on_fenced(fence)
+        self._leave()
+
+    def _leave(self) -> None:
+        if self._store.state is None:
+            self._bootstrap.stop()
+            self._store.forget_initial_members()
+        else:
+            self._addresses.stop()
+            self.driver.leave()
+            self.membership.leave()
+            self.peers.reconnect()
+
+    def _broadcast_min_match_index(self) -> None:
+        index, state = self.driver.min_match_index, self._store.state
+        if state is not None and index > self._min_match_index:
+            self._release_log_before(index)
+            for member in state.members:
+                self.peers.request(member.node_id, MinMatchIndex(index))
+
+    def _release_log_before(self, index: int) -> None:
+        """Let the retention policy remove the log before an entry that every member has.
+
+        The entry itself stays: the consistency check of the next append refers to it.
+        """
+        self._min_match_index = max(self._min_match_index, index)
+        if self._storage.keep_log_from is not None:
+            self._storage.keep_log_from(self._min_match_index)

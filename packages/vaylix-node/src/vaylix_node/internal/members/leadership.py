@@ -1,0 +1,102 @@
+"""Leadership transfers: on request, to the preferred first leader, and at shutdown."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from vaylix_node.internal.network.wire import TransferLeader
+from vaylix_replication.errors import RefusedError
+
+if TYPE_CHECKING:
+    from vaylix_node.internal.events import Events
+    from vaylix_node.internal.network.peers import Peers
+    from vaylix_node.internal.options import Options
+    from vaylix_node.internal.raft.driver import Driver
+
+__all__ = ["Leadership", "transfer_to_best"]
+
+# How often the preferred first leader asks for votes while the links of a new cluster come up.
+FIRST_CAMPAIGN_SECONDS: Final = 0.05
+
+
+def transfer_to_best(driver: Driver) -> bool:
+    """Transfer leadership to the most up-to-date voter; return whether that has begun."""
+    status = driver.status
+    if status is None or not driver.is_active_leader:
+        return False
+    voters = [peer for peer in status.peers if peer.node_id in status.configuration.voters]
+    if not voters:
+        return False
+    successor = max(voters, key=lambda peer: (peer.match, -peer.contact_ticks))
+    with suppress(RefusedError):
+        driver.transfer_to(successor.node_id)
+        return True
+    return False
+
+
+class Leadership:
+    """Requests leadership for this node, and gives it up. Used on the loop's thread only."""
+
+    def __init__(
+        self, node_id: str, options: Options, *, driver: Driver, peers: Peers, events: Events
+    ) -> None:
+        self._node_id = node_id
+        self._driver = driver
+        self._peers = peers
+        self._events = events
+        self._election_seconds = options.election_max_ms / 1000
+        self._is_configured_to_lead = options.leads_first
+        # From the bootstrap until it has led once, if it is configured to lead.
+        self._wants_first_lead = False
+
+    def handle_transfer(self, name: str) -> None:
+        """Transfer leadership to a member that has requested it."""
+        try:
+            self._driver.transfer_to(name)
+        except RefusedError as error:
+            self._events.warn(f"cannot transfer leadership to {name}: {error}")
+        else:
+            self._events.inform(f"transferring leadership to {name} at its request")
+
+    async def step_down(self) -> None:
+        """Hand leadership over, so that no client waits for an election."""
+        self._wants_first_lead = False
+        if transfer_to_best(self._driver):
+            with suppress(TimeoutError):
+                async with asyncio.timeout(self._election_seconds):
+                    await self._driver.is_following.wait()
+
+    def tick(self) -> None:
+        """Request the lead of a new cluster, if this node was too slow for the first election."""
+        leader = self._driver.leader
+        if self._wants_first_lead and leader is not None and leader[0] != self._node_id:
+            self._peers.request(leader[0], TransferLeader())
+
+    def on_bootstrapped(self) -> None:
+        """Apply `Options.leads_first`, which counts only for a new node."""
+        self._wants_first_lead = self._is_configured_to_lead
+        if self._wants_first_lead:
+            asyncio.get_running_loop().call_soon(self._campaign_for_first_term)
+
+    def _campaign_for_first_term(self) -> None:
+        """Ask for votes until there is a term; the others wait for their election timeout."""
+        status = self._driver.status
+        if self._wants_first_lead and status is not None and not status.term:
+            with suppress(RefusedError):
+                self._driver.campaign()
+                asyncio.get_running_loop().call_later(
+                    FIRST_CAMPAIGN_SECONDS, self._campaign_for_first_term
+                )
+
+    def on_elected(self) -> None:
+        """Record the election."""
+        status, node_id = self._driver.status, self._node_id
+        assert status is not None
+        self._wants_first_lead = False
+        self._events.inform(f"{node_id} leads in term {status.term}")
+        # An election ends with the vote that makes a majority.
+        votes = len(status.configuration.voters) // 2 + 1
+        details = {"node_id": node_id, "term": str(status.term), "votes": str(votes)}
+        self._events.audit("leader_elected", details)

@@ -1,0 +1,360 @@
+"""Membership changes: operators add and remove nodes, through the log and one at a time.
+
+join      the leader dials the new node -> handshake -> log -> the node receives the cluster state
+          and the log, and becomes a voter once it has caught up
+remove    is a majority of the others reachable? -> log -> the node is notified
+          A leader that is to be removed transfers leadership first, and asks its successor.
+
+Every node follows the members that its log names: it dials those, and accepts those.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
+
+from vaylix_node._errors import NodeError, NotAppliedError, OutcomeUnknownError
+from vaylix_node.internal.members.leadership import transfer_to_best
+from vaylix_node.internal.members.notices import with_removals
+from vaylix_node.internal.network.wire import Leave, Removed
+from vaylix_node.internal.raft.driver import NotLeaderError
+from vaylix_replication import Join, JoinAsLearner, MemberKind
+from vaylix_replication import Leave as RemoveMember
+from vaylix_replication.errors import ChangeInProgressError, NotReadyError, RefusedError
+
+if TYPE_CHECKING:
+    from vaylix_node.internal.events import Events
+    from vaylix_node.internal.members.state import ClusterState, StateStore
+    from vaylix_node.internal.network.peers import Peers
+    from vaylix_node.internal.network.wire import AddLearner, Hello, InitialState
+    from vaylix_node.internal.options import Options
+    from vaylix_node.internal.raft.driver import Driver
+    from vaylix_replication import Configuration, Member, MembershipChange
+
+__all__ = ["Answer", "Membership"]
+
+# Gets None once a change is committed, or the reason why it is not.
+Answer = Callable[[NodeError | None], None]
+# How often a step that is not possible yet is retried.
+RETRY_SECONDS: Final = 0.1
+# Below the default timeout of clients, 30 seconds.
+CHANGE_TIMEOUT_SECONDS: Final = 20.0
+
+
+class _Pending:
+    """A join or a removal that an operator waits for."""
+
+    def __init__(
+        self, name: str, address: str | None, answer: Answer, timer: asyncio.Handle
+    ) -> None:
+        self.name = name
+        # None to remove the node.
+        self.address = address
+        self.answer = answer
+        self.timer = timer
+        # Why it has not happened yet.
+        self.obstacle = ""
+
+
+class Membership:
+    """Changes the members, and keeps links to them. Used on the loop's thread only."""
+
+    def __init__(
+        self,
+        options: Options,
+        *,
+        store: StateStore,
+        driver: Driver,
+        peers: Peers,
+        events: Events,
+    ) -> None:
+        self._store = store
+        self._driver = driver
+        self._peers = peers
+        self._events = events
+        self._loop = asyncio.get_running_loop()
+        # How long a removal waits to hear from the voters that remain.
+        self._contact_timeout_ms = options.election_max_ms
+        self._terms = options.terms
+        self._pending: _Pending | None = None
+        self.is_member = True
+        # The directories that the log has named since its members were last committed, with those.
+        self._directory_ids: set[str] = set()
+        # Nodes whose log was newer at their handshake: their own address is the more recent one.
+        self._ahead: dict[str, Hello] = {}
+
+    @property
+    def invited(self) -> str | None:
+        """The node that an operator is adding, until the log names it."""
+        pending, state = self._pending, self._store.state
+        if pending is None or pending.address is None or state is None:
+            return None
+        return pending.name if state.find(pending.name) is None else None
+
+    # Commands of operators
+
+    def join(self, name: str, address: str, answer: Answer) -> None:
+        """Add a node, or change its address, as checked by `joins`; answer once it is logged."""
+        if self._begin(name, address, answer):
+            if self._find(name) is None:
+                # Its hello says which directory it has; see `on_authenticated`.
+                self.update_links()
+            else:
+                self._propose(Join(name, address))
+
+    def remove(self, name: str, answer: Answer) -> None:
+        """Remove a node, unless too few would be left; answer once the log says so."""
+        if self._begin(name, None, answer):
+            self._remove_when_safe(self._pending, self._driver.tick_count)
+
+    def _remove_when_safe(self, pending: _Pending | None, asked_tick: int) -> None:
+        """Wait for new answers of the other voters: one may have failed a moment ago."""
+        if pending is None or pending is not self._pending:
+            return
+        driver, name = self._driver, pending.name
+        waited_ticks = driver.tick_count - asked_tick
+        danger = self._danger_without(name, waited_ticks)
+        if not driver.is_leader:
+            self._end(NotLeaderError("this node does not lead any more"))
+        elif danger is not None and waited_ticks * driver.tick_ms <= self._contact_timeout_ms:
+            self._loop.call_later(RETRY_SECONDS, self._remove_when_safe, pending, asked_tick)
+        elif danger is not None:
+            self._end(NotAppliedError(danger))
+        elif name == self._store.node_id:
+            transfer_to_best(driver)
+            self._ask_successor()
+        else:
+            self._propose(RemoveMember(name))
+
+    def _danger_without(self, name: str, waited_ticks: int) -> str | None:
+        """Return why the cluster could not continue without a member, None if it could."""
+        driver = self._driver
+        status = driver.status
+        assert status is not None
+        voters = [voter for voter in status.configuration.voters if voter != name]
+        if len(voters) == len(status.configuration.voters):
+            return None
+        if not voters:
+            return f"{name} is the last voter"
+        # A reply in the first tick may have been sent before the removal was requested.
+        reachable = {peer.node_id for peer in status.peers if peer.contact_ticks < waited_ticks - 1}
+        missing = [voter for voter in voters if voter not in reachable | {self._store.node_id}]
+        quorum = len(voters) // 2 + 1
+        if len(voters) - len(missing) >= quorum:
+            return None
+        return (
+            f"without {name} {quorum} of {len(voters)} voters must agree, and {', '.join(missing)} "
+            "cannot be reached; bring that back, or remove it first"
+        )
+
+    def _begin(self, name: str, address: str | None, answer: Answer) -> bool:
+        if not self._driver.is_leader:
+            answer(NotLeaderError("this node does not lead"))
+        elif self._pending is not None:
+            answer(NotAppliedError(f"{self._pending.name} is being added or removed; try again"))
+        else:
+            timer = self._loop.call_later(CHANGE_TIMEOUT_SECONDS, self._time_out)
+            self._pending = _Pending(name, address, answer, timer)
+            return True
+        return False
+
+    def _time_out(self) -> None:
+        pending = self._pending
+        assert pending is not None
+        reason = pending.obstacle or self._peers.failure(pending.name)
+        if self.invited is not None and not pending.obstacle:
+            missing = f"{pending.name} was not found at {pending.address}: {reason or 'no answer'}"
+            self._end(NotAppliedError(f"{missing}; start it there, with an empty directory"))
+            return
+        self._end(
+            OutcomeUnknownError(
+                f"timed out{': ' if reason else ''}{reason}; the change may still happen, check "
+                f"{self._terms.members}"
+            )
+        )
+
+    def _end(self, error: NodeError | None) -> None:
+        pending, self._pending = self._pending, None
+        assert pending is not None
+        pending.timer.cancel()
+        self.update_links()
+        pending.answer(error)
+
+    def _propose(self, change: MembershipChange) -> None:
+        """Log a change, as soon as the one before it is committed."""
+        pending = self._pending
+        if pending is None or pending.name != change.node_id:
+            return
+        try:
+            self._driver.change_members(change)
+        except (ChangeInProgressError, NotReadyError) as error:
+            pending.obstacle = str(error)
+            self._loop.call_later(RETRY_SECONDS, self._propose, change)
+        except RefusedError as error:
+            self._end(NotAppliedError(str(error)))
+        else:
+            pending.obstacle = ""
+            # The log may say so already.
+            self._answer_if_committed()
+
+    def _ask_successor(self) -> None:
+        """Ask the next leader to remove this node, until it has done so."""
+        if self._pending is None or self._pending.name != self._store.node_id:
+            return
+        leader = self._driver.leader
+        if leader is not None and leader[0] != self._store.node_id:
+            self._peers.request(leader[0], Leave())
+        self._loop.call_later(RETRY_SECONDS, self._ask_successor)
+
+    # Events from peers
+
+    def on_authenticated(
+        self, state: ClusterState, hello: Hello, *, dialed: bool
+    ) -> InitialState | None:
+        """Register an authenticated peer; return the cluster state if it needs that."""
+        name, pending = hello.node_id, self._pending
+        if hello.cluster_id:
+            if hello.log_end > self._driver.log_end:
+                # Dial it back: this node may have missed its join, or its new address.
+                self._ahead[name] = hello
+                self.update_links(keep_former=True)
+            if name in state.awaited and state.has(hello):
+                self._store.update(state.without_awaited(name))
+        elif state.find(name) is not None:
+            return state.initial_state_for(name) if dialed else None
+        elif dialed and pending and pending.address is not None and pending.name == name:
+            self._propose(Join(name, pending.address, hello.directory_id))
+        return None
+
+    def handle_leave(self, name: str) -> None:
+        """Remove the former leader, at its request."""
+        driver = self._driver
+        if driver.is_active_leader:
+            try:
+                driver.change_members(RemoveMember(name))
+            except RefusedError as error:
+                self._events.warn(f"{name} cannot be removed yet: {error}; it will retry")
+
+    def add_learner(self, request: AddLearner) -> str:
+        """Add a read replica, or forward the request to the leader; return the outcome."""
+        driver, name = self._driver, request.node_id
+        if driver.is_active_leader:
+            known = self._find(name)
+            if known is not None and known.identity != request.directory_id:
+                return self._remove_lost_replica(known)
+            try:
+                driver.change_members(JoinAsLearner(name, request.address, request.directory_id))
+            except RefusedError as error:
+                return f"{name} cannot be added: {error}"
+            return f"{name} is being added; the leader will connect to it"
+        leader = driver.leader
+        if leader is None:
+            return "there is no leader now"
+        self._peers.request(leader[0], request)
+        return f"{leader[0]} was asked to add {name}"
+
+    def _remove_lost_replica(self, known: Member) -> str:
+        """Remove a read replica whose name a new node claims; that one asks again, and is added.
+
+        A replica has neither votes nor acknowledgements that the cluster relies on.
+        """
+        driver, name = self._driver, known.node_id
+        status = driver.status
+        assert status is not None
+        if known.kind is not MemberKind.LEARNER:
+            return f"{name} is no read replica; remove it from the cluster first"
+        idle_ticks = next((p.contact_ticks for p in status.peers if p.node_id == name), 0)
+        # A paused replica is idle, too, but keeps its links.
+        if idle_ticks * driver.tick_ms <= self._contact_timeout_ms or not self._peers.failure(name):
+            return (
+                f"a read replica {name} with another directory is still in contact; if that is "
+                f"not the former self of this node, choose another {self._terms.node_id}"
+            )
+        try:
+            driver.change_members(RemoveMember(name))
+        except RefusedError as error:
+            return f"{name} cannot be replaced yet: {error}"
+        self._events.warn(f"the read replica {name} has lost its directory, and is added anew")
+        return f"{name} is being replaced by this node"
+
+    def leave(self) -> None:
+        """Stop dialing, and answer a pending command: this node is no longer a member."""
+        self.is_member = False
+        self.update_links()
+        pending = self._pending
+        if pending is not None:
+            is_done = pending.name == self._store.node_id and pending.address is None
+            reason = f"this node has stopped serving; see {self._terms.health}"
+            self._end(None if is_done else OutcomeUnknownError(reason))
+
+    # Events from the log
+
+    def on_configuration(self, configuration: Configuration, *, is_committed: bool) -> None:
+        """Adopt the members that the log names."""
+        state = self._store.state
+        assert state is not None
+        updated = state.with_members(configuration)
+        named = {member.identity for member in configuration.members}
+        self._directory_ids |= named
+        if is_committed:
+            updated = with_removals(updated, self._directory_ids - named - {""})
+            self._directory_ids = named
+        if updated is not state:
+            self._store.update(updated)
+            for member in updated.members:
+                if state.find(member.node_id) is None:
+                    self._peers.restart(member.node_id)
+        if is_committed and self._driver.is_active_leader:
+            for name in self._peers.addresses:
+                if configuration.find(name) is None and not self._is_being_added(name):
+                    self._peers.request(name, Removed())
+        if is_committed or updated is not state:
+            self.update_links(keep_former=not is_committed)
+        self._answer_if_committed()
+
+    def update_links(self, *, keep_former: bool = False) -> None:
+        """Dial all members, and the node that is being added."""
+        state, peers = self._store.state, self._peers
+        assert state is not None
+        if not self.is_member:
+            peers.set_members({})
+            return
+        addresses = peers.addresses if keep_former else {}
+        addresses |= {member.node_id: member.advertise_addr for member in state.members}
+        end = self._driver.log_end
+        self._ahead = {name: hello for name, hello in self._ahead.items() if hello.log_end > end}
+        addresses |= {name: hello.address for name, hello in self._ahead.items()}
+        pending = self._pending
+        if pending is not None and pending.address is not None:
+            addresses.setdefault(pending.name, pending.address)
+        addresses.pop(self._store.node_id, None)
+        peers.set_members(addresses)
+
+    def _is_being_added(self, name: str) -> bool:
+        pending = self._pending
+        return pending is not None and pending.name == name and pending.address is not None
+
+    def _find(self, name: str) -> Member | None:
+        status = self._driver.status
+        return None if status is None else status.configuration.find(name)
+
+    def _answer_if_committed(self) -> None:
+        """Answer the operator once the requested change is committed."""
+        pending, status = self._pending, self._driver.status
+        if pending is None or status is None or status.configuration_index > status.commit:
+            return
+        member = status.configuration.find(pending.name)
+        if pending.address is None:
+            is_done = member is None
+        else:
+            is_done = member is not None and member.address == pending.address
+        if is_done:
+            voters = len(status.configuration.voters)
+            what = "removed" if member is None else "a member"
+            if member is not None and member.kind is MemberKind.JOINING:
+                what += ", and votes once it has caught up"
+            self._events.warn(
+                f"{pending.name} is {what}; {voters // 2 + 1} of {voters} voters must agree"
+            )
+            self._end(None)

@@ -1,0 +1,370 @@
+"""Links to the other nodes of a cluster, and the streams that they open to this one.
+
+A node dials every other node, and sends on what it has dialed; it receives on what others have
+dialed. For each node there are two links, so that no heartbeat waits behind megabytes of entries.
+A link that ends is dialed again, with backoff.
+
+What cannot be sent now is dropped: the replication core sends again what was lost. So a node that
+is slow or gone costs a bounded amount of memory and holds up no other.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final, cast
+
+from vaylix_node.internal.network.links import HANDSHAKE_TIMEOUT_SECONDS, Link
+from vaylix_node.internal.network.probe import Probe
+from vaylix_node.internal.network.wire import (
+    PLAIN_DIALECT,
+    AddLearner,
+    Control,
+    InitialState,
+    NoticeError,
+    PeerStream,
+    StreamError,
+    encode_frame,
+)
+from vaylix_replication import encode_message
+from vaylix_replication.messages import Append, InstallSnapshot
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping
+
+    from vaylix_node.internal.network.handler import PeerHandler
+    from vaylix_node.internal.network.links import Dial
+    from vaylix_node.internal.network.wire import Dialect, Hello
+    from vaylix_replication import Message
+
+__all__ = ["Peers"]
+
+# A failed handshake is answered only after this, which limits the rate of guesses.
+REFUSAL_DELAY_SECONDS: Final = 1.0
+# Incoming streams that may be in their handshake at a time.
+UNAUTHENTICATED_MAX: Final = 64
+# So many different refusals are remembered, and not logged again.
+LOGGED_REFUSALS_MAX: Final = 16
+# Forwarding waits while a link holds more, which leaves its capacity to the log.
+FORWARD_WAITING_BYTES_MAX: Final = 16 * 1024 * 1024
+
+
+class Peers:
+    """All links and streams of this node. Used on the loop's thread only."""
+
+    def __init__(
+        self,
+        handler: PeerHandler,
+        dial: Dial,
+        warn: Callable[[str], None],
+        *,
+        dialect: Dialect = PLAIN_DIALECT,
+        fallbacks: Callable[[str], tuple[str, ...]] = lambda _name: (),
+        on_down: Callable[[str], None] = lambda _name: None,
+        on_proof: Callable[[Hello, str, bool], None] = lambda _hello, _address, _is_correct: None,
+    ) -> None:
+        """See `LinkOwner` for `fallbacks`. `on_down` gets the name of a node that has ended.
+
+        `on_proof` gets a caller's hello and address, and whether its proof is correct.
+        """
+        self.dialect = dialect
+        self._handler = handler
+        self.dial = dial
+        self._warn = warn
+        self.fallbacks = fallbacks
+        self._on_down = on_down
+        # Those under way, by the nonce of their hello.
+        self.probes: dict[bytes, Probe] = {}
+        self._links: dict[str, tuple[Link, Link]] = {}
+        self._streams: set[_Receiver] = set()
+        self.unauthenticated_count = 0
+        self._logged_refusals: deque[str] = deque(maxlen=LOGGED_REFUSALS_MAX)
+        self.on_proof = on_proof
+        self.opened_count = 0
+        self.reconnect_count = 0
+        # Messages that were not sent: batches and snapshots, and all others.
+        self.dropped_bulk = 0
+        self.dropped_control = 0
+
+    def set_members(self, addresses: Mapping[str, str]) -> None:
+        """Keep links to these nodes, by their names, and to no others."""
+        for name in [name for name in self._links if name not in addresses]:
+            for link in self._links.pop(name):
+                link.close()
+        for name, address in addresses.items():
+            if name in self._links:
+                for link in self._links[name]:
+                    link.move(address)
+            else:
+                # One of them is enough to say why a node cannot be reached.
+                self._links[name] = (
+                    Link(self, name, address),
+                    Link(self, name, address, is_quiet=True),
+                )
+
+    @property
+    def addresses(self) -> dict[str, str]:
+        """The address of each node that is dialed."""
+        return {name: links[0].address for name, links in self._links.items()}
+
+    def connected_address(self, name: str) -> str | None:
+        """Return where a node has answered, None without a link to it."""
+        links = self._links.get(name)
+        return None if links is None else links[0].connected_address
+
+    async def probe(self, name: str, directory_id: str, address: str) -> None:
+        """Return if the node of this name and directory is at an address; raises `ProbeError`."""
+        probe = Probe(self, name, directory_id)
+        self.probes[probe.own_hello.nonce] = probe
+        try:
+            await probe.run(address)
+        finally:
+            del self.probes[probe.own_hello.nonce]
+
+    def send(self, messages: list[tuple[str, Message]]) -> None:
+        """Send messages to the nodes named beside them, or drop them."""
+        last: Message | None = None
+        frame = b""
+        for name, message in messages:
+            links = self._links.get(name)
+            if links is None:
+                continue
+            if message is not last:
+                last, frame = message, encode_frame(encode_message(message))
+            is_bulk = isinstance(message, InstallSnapshot) or (
+                isinstance(message, Append) and bool(message.batches)
+            )
+            if not links[is_bulk].send(frame):
+                if is_bulk:
+                    self.dropped_bulk += 1
+                else:
+                    self.dropped_control += 1
+
+    def request(self, name: str, request: Control) -> bool:
+        """Send a node a request, without a reply; return whether it could be sent."""
+        links = self._links.get(name)
+        return links is not None and links[0].send(encode_frame(request))
+
+    def accepts_forwards(self, name: str) -> bool | None:
+        """Return whether a node has announced forwarding; None without a link to it."""
+        links = self._links.get(name)
+        peer = None if links is None else links[1].peer
+        return None if peer is None else peer.accepts_forwards
+
+    def forward(self, name: str, message: Control) -> bool:
+        """Send on the link for entries, to a node that accepts it; return whether it was sent."""
+        return bool(self.accepts_forwards(name)) and self._links[name][1].send(
+            encode_frame(message), FORWARD_WAITING_BYTES_MAX
+        )
+
+    def accept(self, address: str = "unknown") -> asyncio.Protocol:
+        """Return the receiving end for a connection that another node has dialed from there."""
+        return cast("asyncio.Protocol", _Receiver(self, address))
+
+    def revoke(self, key: bytes) -> None:
+        """End all connections that were authenticated with a key; members then dial again."""
+        for stream in [stream for stream in self._streams if stream.uses(key)]:
+            stream.abort()
+        for link in [link for pair in self._links.values() for link in pair if link.uses(key)]:
+            link.restart()
+
+    def restart(self, name: str) -> None:
+        """Reconnect to a node, which needs a new handshake to receive the cluster state."""
+        for link in self._links.get(name, ()):
+            link.restart()
+
+    def failure(self, name: str) -> str:
+        """Return why a node cannot be reached, "" when nothing is known."""
+        links = self._links.get(name)
+        return "" if links is None else links[0].last_reason
+
+    def reconnect(self) -> None:
+        """End all streams, for new handshakes: this node has become a member."""
+        for stream in list(self._streams):
+            stream.abort()
+        for links in self._links.values():
+            for link in links:
+                link.restart()
+
+    async def close(self) -> None:
+        """End all links and streams."""
+        links = [link for pair in self._links.values() for link in pair]
+        self._links.clear()
+        for link in links:
+            link.close()
+        for stream in list(self._streams):
+            stream.abort()
+        await asyncio.gather(*(link.task for link in links), return_exceptions=True)
+
+    # For links and streams.
+
+    @property
+    def handler(self) -> PeerHandler:
+        """Who decides on handshakes, and gets the messages."""
+        return self._handler
+
+    def warn(self, line: str) -> None:
+        """Log a warning."""
+        self._warn(line)
+
+    def on_refused(self, name: str) -> None:
+        """Report a node as down, unless a stream from it is open: then only the dialing fails."""
+        if all(stream.peer_name != name for stream in self._streams):
+            self._on_down(name)
+
+    def log_refusal(self, line: str) -> None:
+        """Log a refusal, once while the same nodes try again and again."""
+        if line not in self._logged_refusals:
+            self._logged_refusals.append(line)
+            self._warn(line)
+
+    def add(self, stream: _Receiver) -> None:
+        """Register a stream, which is not authenticated yet."""
+        self._streams.add(stream)
+        self.unauthenticated_count += 1
+
+    def remove(self, stream: _Receiver, *, was_authenticated: bool) -> None:
+        """Unregister a stream."""
+        self._streams.discard(stream)
+        self.unauthenticated_count -= not was_authenticated
+
+
+class _Receiver:
+    """The receiving end of a stream, with the interface of `asyncio.Protocol`."""
+
+    def __init__(self, peers: Peers, address: str) -> None:
+        self._peers = peers
+        self._address = address
+        self._handler = peers.handler
+        self._transport: asyncio.Transport | None = None
+        self._hello = self._handler.hello()
+        self._stream = PeerStream(
+            self._hello,
+            self._authorize,
+            dials=False,
+            dialect=peers.dialect,
+            on_proof=self._on_proof,
+        )
+        self._is_authenticated = False
+        self._timer: asyncio.TimerHandle | None = None
+
+    @property
+    def peer_name(self) -> str | None:
+        """The name of the other node, once it is authenticated."""
+        peer = self._stream.peer
+        return peer.node_id if peer is not None and self._is_authenticated else None
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Wait for the hello of the other node, for a while."""
+        self._transport = cast("asyncio.Transport", transport)
+        if self._peers.unauthenticated_count >= UNAUTHENTICATED_MAX:
+            self._transport.abort()
+        self._peers.add(self)
+        self._timer = asyncio.get_running_loop().call_later(HANDSHAKE_TIMEOUT_SECONDS, self.abort)
+
+    def data_received(self, data: bytes) -> None:
+        """Handle the handshake, and then messages."""
+        transport = self._transport
+        if transport is None or transport.is_closing():
+            return
+        try:
+            received = self._stream.receive(data)
+            if self._stream.to_send:
+                transport.write(self._stream.to_send)
+                self._stream.to_send = b""
+            if self._stream.is_authenticated and not self._is_authenticated:
+                self._on_authenticated()
+            for message in received:
+                self._handle(message)
+        except StreamError as error:
+            self._refuse(error)
+            if isinstance(error, NoticeError) and (peer := self._stream.peer) is not None:
+                self._handler.on_caller_notice(error.received, error.own_hello, peer, self._address)
+
+    def eof_received(self) -> bool:
+        """Close the connection with the other end."""
+        return False
+
+    def connection_lost(self, _error: Exception | None) -> None:
+        """Unregister the stream."""
+        self._transport = None
+        if self._timer is not None:
+            self._timer.cancel()
+        self._peers.remove(self, was_authenticated=self._is_authenticated)
+
+    def pause_writing(self) -> None:
+        """Ignore backpressure: this end sends only the handshake."""
+
+    def resume_writing(self) -> None:
+        """Do nothing; see `pause_writing`."""
+
+    def abort(self) -> None:
+        """Close immediately."""
+        if self._transport is not None:
+            self._transport.abort()
+
+    def uses(self, key: bytes) -> bool:
+        """Return whether the handshake has chosen this key."""
+        return self._stream.uses(key)
+
+    def _on_proof(self, hello: Hello, is_correct: bool) -> None:  # noqa: FBT001
+        self._peers.on_proof(hello, self._address, is_correct)
+
+    def _authorize(self, hello: Hello) -> bytes:
+        if hello.nonce in self._peers.probes:
+            raise StreamError("this node has dialed itself")
+        return self._handler.authorize(hello, dialed=None, sent=self._hello)
+
+    def _on_authenticated(self) -> None:
+        self._is_authenticated = True
+        self._peers.unauthenticated_count -= 1
+        assert self._timer is not None
+        assert self._stream.peer is not None
+        # A new node asks a member at once. Later its password might no longer be valid.
+        if self._stream.peer.cluster_id or not self._hello.cluster_id:
+            self._timer.cancel()
+        self._handler.on_authenticated(self._stream.peer, dialed=False)
+
+    def _handle(self, message: Message | Control) -> None:
+        assert self._stream.peer is not None
+        if not self._stream.peer.cluster_id:
+            if not isinstance(message, AddLearner):
+                raise StreamError("only members of the cluster may send that")
+            # The stream ends here: the members dial the node as soon as it is one of them.
+            raise StreamError(self._handler.add_learner(self._stream.peer, message))
+        peer = self._stream.peer
+        if not isinstance(message, Control):
+            if message.sender != peer.node_id:
+                raise StreamError(f"{peer.node_id} speaks for {message.sender}")
+            self._handler.receive(peer, message)
+        elif isinstance(message, InitialState):
+            self._handler.accept_state(message)
+        else:
+            self._handler.receive_request(peer, message)
+
+    def _refuse(self, error: StreamError) -> None:
+        """Close; with a delay if the other node is unauthenticated, as it may be guessing."""
+        transport, peer = self._transport, self._stream.peer
+        if transport is None:
+            return
+        if peer is not None and peer.nonce in self._peers.probes:
+            self._peers.probes[peer.nonce].on_reached_self()
+            transport.close()
+            return
+        name = "a connection" if peer is None else f"a node that calls itself {peer.node_id}"
+        self._peers.log_refusal(f"refused {name}: {error}")
+
+        def close() -> None:
+            with suppress(RuntimeError):
+                transport.write(error.refusal_frame)
+                transport.close()
+
+        # A notice answers no guess, and its recipient must not get the time for an election.
+        if self._is_authenticated or error.notice is not None:
+            close()
+            return
+        transport.pause_reading()
+        assert self._timer is not None
+        self._timer.cancel()
+        self._timer = asyncio.get_running_loop().call_later(REFUSAL_DELAY_SECONDS, close)

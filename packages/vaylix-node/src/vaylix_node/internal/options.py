@@ -1,0 +1,57 @@
+"""How a node is configured."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+__all__ = ["NODE_ID_BYTES_MAX", "Options", "Terms"]
+
+NODE_ID_BYTES_MAX: Final = 255
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Terms:
+    """How messages name the commands and settings of an application; the defaults fit `Node`."""
+
+    # Commands
+    join: str = "add_member"
+    join_address: str = "add_member({node!r}, address)"
+    remove_node: str = "remove_member({node!r})"
+    members: str = "`Node.members`"
+    health: str = "its log"
+    recover: str = "a recovery"
+    # Settings
+    settings: str = "the arguments"
+    node_id: str = "node_id"
+    cluster_name: str = "cluster_name"
+    peers: str = "peers"
+    without_peers: str = "no peers"
+    peer_authority: str = "the TLS context"
+    # A remedy
+    repair_log: str = "replace this node by an empty one"
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Options:
+    """The settings of a node. Times are in milliseconds."""
+
+    # The version of the application, for the messages of other nodes.
+    program: str
+    # The newest state machine version that the application supports. A node that announces less
+    # than 4 counts as a server that cannot read `Moved` and `ClockReading`.
+    semantics_version: int
+    heartbeat_ms: int
+    election_min_ms: int
+    election_max_ms: int
+    # Where the settings say that the members are, this node included; the log may differ.
+    addresses: Mapping[str, str] = field(default_factory=dict)
+    # A read replica asks the node at `upstream` to add it with `own_address`.
+    upstream: str | None = None
+    own_address: str = ""
+    # Whether this node is to be the first leader of a new cluster.
+    leads_first: bool = False
+    terms: Terms = Terms()

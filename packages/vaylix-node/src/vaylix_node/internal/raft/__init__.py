@@ -1,0 +1,1 @@
+"""Drives the Raft core with a log, snapshots and a clock."""

@@ -1,0 +1,66 @@
+"""The chunks of a leader's snapshot on their way to the disk."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from vaylix_node.internal.raft.transfers import Transfers
+    from vaylix_node.internal.raft.writes import Disk
+    from vaylix_replication import SnapshotChunk, SnapshotMeta
+    from vaylix_replication.messages import InstallSnapshot
+
+__all__ = ["ChunkQueue"]
+
+# Chunks that have arrived and may wait for the disk.
+_CHUNKS_MAX: Final = 8
+
+
+class ChunkQueue:
+    """Stores chunks in their order, and bounds those that wait. Used on the loop's thread only.
+
+    `end` gets the outcome of a snapshot's last or failed chunk: True if it has arrived whole.
+    `receive` gets the message that was deferred, once there is room for it.
+    """
+
+    def __init__(
+        self,
+        transfers: Transfers,
+        disk: Disk,
+        *,
+        end: Callable[[SnapshotMeta, object], None],
+        receive: Callable[[InstallSnapshot], None],
+    ) -> None:
+        self._transfers = transfers
+        self._disk = disk
+        self._end = end
+        self._receive = receive
+        self._count = 0
+        self._deferred: InstallSnapshot | None = None
+
+    def admit(self, message: InstallSnapshot) -> bool:
+        """Return whether the core may have this message now; if not, it is deferred or dropped."""
+        if self._transfers.is_pausing:
+            return False
+        if self._count >= _CHUNKS_MAX:
+            # The leader sends the next one when this one is answered.
+            self._deferred = message
+            return False
+        return True
+
+    def add(self, chunk: SnapshotChunk) -> None:
+        """Queue a chunk that the core has accepted."""
+        self._count += 1
+        self._disk.submit(partial(self._transfers.store, chunk), partial(self._stored, chunk))
+
+    def _stored(self, chunk: SnapshotChunk, outcome: object) -> None:
+        self._count -= 1
+        self._transfers.note_stored(chunk, outcome)
+        if chunk.is_last or isinstance(outcome, Exception):
+            self._end(chunk.meta, outcome)
+        message, self._deferred = self._deferred, None
+        if message is not None:
+            self._receive(message)

@@ -1,0 +1,680 @@
+"""Drives the replication core with a log, a network, a clock and a state machine.
+
+The duties of a driver are numbered in docs/replication.md. This is the loop around `Ready`:
+
+    proposed batches, messages, ticks -> core -> log thread, peers, state machine
+
+A message that depends on a write is sent when that is durable; all others are sent immediately.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from time import monotonic
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeVar
+
+import msgspec
+
+import vaylix_replication
+from vaylix_node._errors import NotAppliedError
+from vaylix_node.internal.raft.backlog import Backlog
+from vaylix_node.internal.raft.chunks import ChunkQueue
+from vaylix_node.internal.raft.clock import Times
+from vaylix_node.internal.raft.lead import Lead
+from vaylix_node.internal.raft.log import ReplicationLog, to_replication, to_storage
+from vaylix_node.internal.raft.read_index import ReadIndexRequests
+from vaylix_node.internal.raft.transfers import CHUNK_BYTES, Failure, Transfers
+from vaylix_node.internal.raft.writes import WriteQueue
+from vaylix_replication import BatchKind, RaftNode, Restored, Role, Settings, SnapshotMeta
+from vaylix_replication.errors import CorruptionError, DivergedPeerError
+from vaylix_replication.messages import (
+    Append,
+    Heartbeat,
+    InstallSnapshot,
+    ReadIndex,
+    ReadIndexReply,
+)
+from vaylix_storage.errors import LogPoisonedError, StorageError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from vaylix_node.internal.options import Options
+    from vaylix_node.internal.raft.clock import ClusterClock
+    from vaylix_node.internal.raft.observer import Machine, Observer
+    from vaylix_node.internal.raft.writes import Disk, Outgoing
+    from vaylix_replication import (
+        AckProgress,
+        Configuration,
+        MembershipChange,
+        Message,
+        Ready,
+        Status,
+        Write,
+    )
+    from vaylix_storage import Batch
+    from vaylix_storage.backend import Storage
+
+__all__ = ["Driver", "Identity", "NotLeaderError", "Start"]
+
+_T = TypeVar("_T")
+
+# The core refuses more than this, which is never reached: the last batch may have 16 MiB.
+_UNCOMMITTED_BYTES_MAX: Final = 64 * 1024 * 1024
+# How long other callbacks may wait, such as while a restarted node applies its log.
+TURN_SECONDS: Final = 0.005
+# A member that is silent for so long no longer keeps a snapshot open that has been replaced.
+_ABSENT_MS: Final = 60_000
+
+
+class Identity(Protocol):
+    """Which member of which cluster a driver is."""
+
+    @property
+    def cluster_id(self) -> str:
+        """The unique id of the cluster."""
+
+    @property
+    def node_id(self) -> str:
+        """The name of this node."""
+
+    @property
+    def directory_id(self) -> str:
+        """The id of its data directory."""
+
+    @property
+    def configuration(self) -> Configuration:
+        """The members with which its log begins."""
+
+
+class Start(NamedTuple):
+    """The state with which a node starts."""
+
+    applied_index: int
+    # What `describe_entry` has returned for the entry that the restored snapshot ends with. It is
+    # used when the oldest entries are gone.
+    restored_entry: bytes
+
+
+class NotLeaderError(NotAppliedError):
+    """Only the leader can do that."""
+
+
+class Driver:
+    """One member of a Raft cluster. Used on the loop's thread only.
+
+    Until `join` there is no cluster: nothing is proposed, and no vote is given.
+    """
+
+    def __init__(  # noqa: PLR0913 - one for each collaborator
+        self,
+        options: Options,
+        *,
+        storage: Storage,
+        start: Start,
+        machine: Machine,
+        observer: Observer,
+        send: Callable[[Outgoing], None],
+        disk: Disk,
+        clock: ClusterClock,
+        draw: Callable[[int, int], int],
+        now: Callable[[], float] = monotonic,
+    ) -> None:
+        assert storage.group_log is not None
+        if storage.keep_log_from is not None:
+            # Until the leader says how much of the log every member has.
+            storage.keep_log_from(1)
+        self._loop = asyncio.get_running_loop()
+        self.transfers = transfers = Transfers(storage, machine.find_shortage)
+        self._log = log = ReplicationLog(
+            storage.group_log, install=transfers.install, history=storage.history
+        )
+        self._start = start
+        self._machine = machine
+        self._observer = observer
+        self._send = send
+        self._disk = disk
+        self.clock = clock
+        self._semantics_version = options.semantics_version
+        self._times = Times(
+            heartbeat_ms=options.heartbeat_ms,
+            election_min_ms=options.election_min_ms,
+            election_max_ms=options.election_max_ms,
+        )
+        self._draw = draw
+        # In seconds; also while a callback runs, when the time of some loops stands still.
+        self._now = now
+        self._members: tuple[Configuration | None, bool] = (None, False)
+        self._node: RaftNode | None = None
+        self.node_id = ""
+        self._ticker: asyncio.TimerHandle | None = None
+        self._is_scheduled = False
+        self.has_stopped = False
+        # Set when it has stopped because its log contradicts that of the leader.
+        self.has_diverged = False
+        self._log_damage: Failure | None = None
+        # See `pause`.
+        self.is_paused = False
+        self.ignores_messages = False
+        # A snapshot was installed during a pause, and its state is not loaded yet.
+        self.is_state_outdated = False
+        # Set while this node does not lead.
+        self.is_following = asyncio.Event()
+        self.is_following.set()
+        self._lead: Lead | None = None
+        self.backlog = Backlog()
+        self.tick_count = 0
+        self._writes = WriteQueue(
+            log,
+            disk,
+            restore=self._restore,
+            report=self._persisted,
+            end=self._all_persisted,
+            fail=self._fail,
+            forget=lambda index: self.compact_before(index + 1),
+        )
+        self._chunks = ChunkQueue(transfers, disk, end=self._snapshot_ended, receive=self.receive)
+        self._task_count = 0
+        self._read_requests = ReadIndexRequests()
+
+    # Lifecycle
+
+    def join(self, identity: Identity) -> None:
+        """Take part in a cluster; raises `ReplicationError` if the disk contradicts itself."""
+        assert self._node is None, "a node belongs to one cluster"
+        times = self._times
+        settings = Settings(
+            cluster_id=identity.cluster_id,
+            node_id=identity.node_id,
+            identity=identity.directory_id,
+            heartbeat_ticks=times.heartbeat_ticks,
+            election_ticks_min=times.election_ticks_min,
+            election_ticks_max=times.election_ticks_max,
+            uncommitted_bytes_max=_UNCOMMITTED_BYTES_MAX,
+            chunk_bytes_max=CHUNK_BYTES,
+            semantics_version_max=self._semantics_version,
+            allows_leases=False,
+        )
+        applied, restored_entry = self._start
+        base = SnapshotMeta(configuration=identity.configuration, semantics_version=0)
+        if self._log.first_index > 1:
+            base = self._log.find_base(restored_entry, identity.configuration)
+        restored = Restored(hard_state=self._log.hard_state, snapshot=base, applied=applied)
+        self.node_id = identity.node_id
+        self._node = RaftNode(
+            settings, restored, log=self._log, snapshots=self.transfers, draw=self._draw
+        )
+        self._ticker = self._loop.call_later(times.tick_seconds, self._tick)
+        self._wake()
+
+    def describe_entry(self, index: int) -> bytes:
+        """Return what a snapshot that ends with this entry stores about it."""
+        assert self._node is not None
+        return msgspec.msgpack.encode(self._node.describe_snapshot(index, b"", 0))
+
+    def stop(self) -> None:
+        """Stop taking part; a write in progress still completes."""
+        self.has_stopped = True
+        self._writes.stop()
+        if self._ticker is not None:
+            self._ticker.cancel()
+
+    def leave(self) -> None:
+        """Stop taking part although nothing has failed; writes in flight end as unknown."""
+        self._withdraw(None)
+
+    def _fail(self, error: Exception) -> None:
+        """Stop for good: only the next start can find out what is on the disk."""
+        if not self.has_stopped:
+            self.has_diverged = isinstance(error, CorruptionError)
+            self._withdraw(error)
+
+    def _withdraw(self, failure: Exception | None) -> None:
+        self.stop()
+        self._read_requests.drop()
+        self._step_down()
+        self._observer.on_stopped(failure)
+        self._observer.on_progress()
+
+    # Proposals
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this node leads; it accepts a batch unless it `is_busy`."""
+        return self._lead is not None
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a leader accepts no further batch now: its backpressure."""
+        node, lead = self._node, self._lead
+        return (
+            node is not None
+            and lead is not None
+            and (not lead.has_begun or node.is_transferring or self.backlog.is_full(self._now()))
+        )
+
+    @property
+    def has_tasks(self) -> bool:
+        """Whether work for `between_batches` is under way."""
+        return self._task_count > 0
+
+    def position(self) -> tuple[int, int, int]:
+        """Return index, term and time of the next batch; on a follower, as of which to read."""
+        node = self._node
+        assert node is not None
+        clock = self.clock if self._lead is None else self._lead.clock
+        return node.next_index, node.term, max(clock.now(), node.time_ms)
+
+    def propose(self, batch: Batch) -> None:
+        """Append a batch for the last `position`; it is sent and written in this loop iteration."""
+        assert self._node is not None
+        self._node.propose(to_replication(batch))
+        self.backlog.add(batch.last_index, len(batch.payload), self._now())
+        self._wake()
+
+    def ack_progress(self) -> AckProgress | None:
+        """Return how much of the log each voter has; None before `join`."""
+        return None if self._node is None else self._node.ack_progress()
+
+    def between_batches(self, work: Callable[[], _T]) -> asyncio.Future[_T]:
+        """Do `work` on the log thread while nothing else uses the log."""
+        future: asyncio.Future[_T] = self._loop.create_future()
+
+        def done(outcome: _T | Exception) -> None:
+            self._task_count -= 1
+            if isinstance(outcome, LogPoisonedError):
+                self._fail(outcome)
+            if not future.done():
+                if isinstance(outcome, Exception):
+                    future.set_exception(outcome)
+                else:
+                    future.set_result(outcome)
+            self._observer.on_capacity()
+
+        self._task_count += 1
+        self._disk.submit(lambda: self._log.exclude(work), done)
+        return future
+
+    def close(self) -> None:
+        """Stop, and return when the log thread has ended."""
+        self.stop()
+        self._disk.close()
+
+    # Status
+
+    @property
+    def status(self) -> Status | None:
+        """The status of the core, None before `join`.
+
+        A node that has stopped is reported as a follower without a leader.
+        """
+        if self._node is None:
+            return None
+        status = self._node.status()
+        if self.has_stopped:
+            status = msgspec.structs.replace(status, role=Role.FOLLOWER, leader_id=None, peers=())
+        return status
+
+    @property
+    def leader(self) -> tuple[str, str] | None:
+        """Name and address of the leader, as far as it is known."""
+        status = self.status
+        if status is None or status.leader_id is None:
+            return None
+        member = status.configuration.find(status.leader_id)
+        return None if member is None else (member.node_id, member.address)
+
+    @property
+    def leader_id(self) -> str | None:
+        """The name of the leader, as far as it is known; quicker than `leader`."""
+        return None if self._node is None or self.has_stopped else self._node.leader_id
+
+    @property
+    def term(self) -> int:
+        """The current term, 0 before `join`."""
+        return 0 if self._node is None else self._node.term
+
+    @property
+    def is_running(self) -> bool:
+        """Whether this node takes part in a cluster."""
+        return self._node is not None and not self.has_stopped
+
+    def now(self) -> float:
+        """Return the time, in seconds, by which the age of a run is measured."""
+        return self._now()
+
+    def leads_in(self, term: int) -> bool:
+        """Return whether this node leads, and does so in this term."""
+        return self._lead is not None and self._lead.term == term
+
+    @property
+    def is_active_leader(self) -> bool:
+        """Whether this node leads, and has committed an entry of its term: it may answer then."""
+        return self._lead is not None and self._lead.is_active
+
+    @property
+    def tick_ms(self) -> float:
+        """How long a tick lasts."""
+        return self._times.tick_seconds * 1000
+
+    @property
+    def election_ticks_min(self) -> int:
+        """The minimum election timeout."""
+        return self._times.election_ticks_min
+
+    @property
+    def log_damage(self) -> Failure | None:
+        """Why old entries could not be read; None once they are removed from the disk."""
+        damage = self._log_damage
+        return damage if damage is not None and damage.index >= self._log.first_index else None
+
+    @property
+    def write_number(self) -> int | None:
+        """Identifies the write that the disk is busy with; None while there is none."""
+        return self._writes.number
+
+    @property
+    def log_end(self) -> tuple[int, int]:
+        """Term and index of the last entry; the greater of two pairs is that of the newer log."""
+        if self._node is None:
+            return 0, 0
+        index = self._node.next_index - 1
+        return self._node.term_at(index) or 0, index
+
+    @property
+    def logged_version(self) -> int:
+        """The state machine version under which the next entry will be applied."""
+        return 0 if self._node is None else self._node.semantics_version
+
+    @property
+    def min_match_index(self) -> int:
+        """Leader: the last entry that every member has; 0 on others, and while one is unknown."""
+        status = self.status
+        if status is None or self._lead is None:
+            return 0
+        # A member that receives a snapshot continues after it.
+        return min(
+            (max(peer.match, peer.snapshot_index) for peer in status.peers), default=status.commit
+        )
+
+    def end_transfers(self) -> None:
+        """Close the snapshots that no member receives any more."""
+        status = self.status
+        if status is not None:
+            ticks_max = _ABSENT_MS / self.tick_ms
+            self.transfers.end(
+                {peer.snapshot_index for peer in status.peers if peer.contact_ticks < ticks_max}
+            )
+
+    def compact_before(self, index: int) -> None:
+        """Release the log before an entry that begins a segment; the storage removes it next."""
+        node = self._node
+        if node is not None and index > node.status().first_index:
+            node.compact(index - 1)
+
+    def mark_time(self, is_due: Callable[[int], bool]) -> None:
+        """Log the time of an idle leader, if something is due by it: nodes use the log's time."""
+        if self.is_active_leader and not self.backlog and not self.is_busy:
+            now_ms = self.position()[2]
+            if is_due(now_ms):
+                self.log_noop(b"", now_ms)
+
+    def log_noop(self, payload: bytes, time_ms: int = 0) -> None:
+        """Log an entry for which no client waits; raises `RefusedError`."""
+        node = self._node
+        assert node is not None
+        batch = vaylix_replication.Batch.create(
+            first_index=node.next_index,
+            term=node.term,
+            kind=BatchKind.NOOP,
+            timestamp_ms=max(time_ms, node.time_ms),
+            payload=payload,
+        )
+        node.propose(batch)
+        self._wake()
+
+    def read_index(self, done: Callable[[int | None], None]) -> bool:
+        """Call `done` once all that is committed now is applied here, with None if that failed.
+
+        Return False, and never call it, without a leader to ask.
+        """
+        node, time_ms = self._node, 0 if self._lead is None else self._lead.clock.now()
+        if node is None or self.has_stopped or not self._read_requests.submit(node, time_ms, done):
+            return False
+        self._wake()
+        return True
+
+    def pause(self, *, ignores_messages: bool) -> None:
+        """Apply nothing until `resume`, or until this node is elected."""
+        assert self._node is not None
+        assert self._lead is None
+        self.is_paused, self.ignores_messages = True, ignores_messages
+        self._node.pause_applying()
+        self._wake()
+
+    def resume(self) -> None:
+        """End a pause, if there is one."""
+        if not self.is_paused:
+            return
+        assert self._node is not None
+        self.is_paused = self.ignores_messages = False
+        if self.is_state_outdated:
+            self._writes.restore_again()
+        else:
+            self._node.resume_applying()
+            self._wake()
+
+    def transfer_to(self, name: str) -> None:
+        """Hand leadership to another voter; raises `RefusedError`."""
+        assert self._node is not None
+        self._node.transfer_leadership(name)
+        self._wake()
+
+    def change_members(self, change: MembershipChange) -> None:
+        """Log a change of the members; raises `RefusedError`."""
+        assert self._node is not None
+        self._node.propose_membership(change)
+        self._wake()
+
+    def campaign(self) -> None:
+        """Stand for election now; raises `RefusedError`."""
+        assert self._node is not None
+        self._node.campaign()
+        self._wake()
+
+    def report_down(self, name: str) -> None:
+        """Elect another leader soon, if this node, which has ended, was the leader."""
+        node = self._node
+        # A read replica elects nobody, and stays ready until its data counts as stale.
+        if node is not None and not self.has_stopped and self.node_id in node.configuration.voters:
+            node.report_down(name)
+            self._wake()
+
+    def report_committed(self, index: int, term: int) -> None:
+        """Apply the log up to an entry that a leader has called committed."""
+        if self._node is not None and not self.has_stopped and not self.ignores_messages:
+            self._node.report_committed(index, term)
+            self._wake()
+
+    def abstain(self, *, abstains: bool) -> None:
+        """Start no election from now on, or do so again."""
+        assert self._node is not None
+        self._node.abstain(abstains=abstains)
+
+    # The loop around the core
+
+    def receive(self, message: Message) -> None:
+        """Handle a message of another node."""
+        if self._node is None or self.has_stopped or self.ignores_messages:
+            return
+        if isinstance(message, InstallSnapshot) and not self._chunks.admit(message):
+            return
+        if isinstance(message, (Append, Heartbeat, InstallSnapshot)):
+            self.clock.hear(message.term, message.time_ms)
+        elif self._lead is not None and isinstance(message, ReadIndex):
+            # The follower reads as of the present, not as of the last tick.
+            self._node.advance_time(self._lead.clock.now())
+        if isinstance(message, ReadIndexReply) and message.granted:
+            # The read would wait for the next heartbeat otherwise. Its entry is of this term.
+            self._node.report_committed(message.index, message.term)
+        try:
+            self._node.step(message)
+        except DivergedPeerError as error:
+            self._observer.on_diverged_peer(error.node_id)
+        except StorageError as error:
+            self._give_up_history(self._node, error)
+        except CorruptionError as error:
+            self._fail(error)
+            return
+        self._sync_role()
+        self._wake()
+
+    def _give_up_history(self, node: RaftNode, error: StorageError) -> None:
+        """Read no applied entry again, since one is damaged; members get a snapshot instead."""
+        applied = node.status().applied
+        self._log_damage = Failure.of(applied, error)
+        try:
+            node.compact(applied)
+        except StorageError:
+            self._fail(error)
+
+    def _tick(self) -> None:
+        """Advance by one tick, even after a pause in which many ticks were missed."""
+        node = self._node
+        assert node is not None
+        if self.has_stopped:
+            return
+        self._ticker = self._loop.call_later(self._times.tick_seconds, self._tick)
+        self.tick_count += 1
+        try:
+            node.tick(time_ms=0 if self._lead is None else self._lead.clock.now())
+        except StorageError as error:
+            self._give_up_history(node, error)
+            return
+        if self._lead is not None:
+            self._lead.begin()
+        self._sync_role()
+        self._observer.on_tick()
+        # A transfer that has failed leaves no other trace.
+        self._observer.on_capacity()
+        self._wake()
+
+    def _wake(self) -> None:
+        if not self._is_scheduled:
+            self._is_scheduled = True
+            self._loop.call_soon(self._run)
+
+    def _run(self) -> None:
+        """Process the output of the core, yielding to the loop after `TURN_SECONDS`."""
+        self._is_scheduled = False
+        node = self._node
+        assert node is not None
+        if self.has_stopped:
+            return
+        began = self._now()
+        try:
+            while node.has_ready and not self.has_stopped:
+                self._handle(node, node.ready())
+                if self._now() - began >= TURN_SECONDS:
+                    self._wake()
+                    break
+        except Exception as error:
+            # A failed assertion, or a batch that could not be applied. Nothing may follow it.
+            self._fail(error)
+            raise
+        self._sync_role()
+        members = (node.configuration, node.is_settled)
+        if members != self._members:
+            self._members = members
+            self._observer.on_configuration(node.configuration, is_committed=node.is_settled)
+        self.clock.time_ms = node.time_ms
+        self._observer.on_progress()
+        lead = self._lead
+        if lead is not None and not lead.has_begun:
+            lead.begin()
+
+    def _handle(self, node: RaftNode, ready: Ready) -> None:
+        if ready.messages:
+            self._send(ready.messages)
+        for chunk in ready.snapshot_chunks:
+            self._chunks.add(chunk)
+        if ready.write is not None:
+            self._writes.add(ready.write, ready.messages_after_write)
+        elif ready.messages_after_write and not self._writes.hold(ready.messages_after_write):
+            self._send(ready.messages_after_write)
+        if ready.committed:
+            self._apply(node, ready)
+        self._read_requests.resolve(ready)
+
+    def _apply(self, node: RaftNode, ready: Ready) -> None:
+        self.backlog.commit(ready.committed[-1].last_index, self._now())
+        for batch in ready.committed:
+            self._machine.apply(to_storage(batch))
+        node.applied(ready.committed[-1].last_index)
+
+    def _persisted(self, write: Write, messages: Outgoing) -> None:
+        assert self._node is not None
+        self._node.persisted(write.index, write.term)
+        if messages:
+            self._send(messages)
+
+    def _all_persisted(self) -> None:
+        self._sync_role()
+        self._wake()
+
+    # Snapshots of a leader
+
+    def _snapshot_ended(self, meta: SnapshotMeta, outcome: object) -> None:
+        if self._node is not None and not self.has_stopped:
+            self._node.snapshot_received(meta, valid=outcome is True)
+            self._wake()
+
+    def _restore(self, done: Callable[[], None]) -> None:
+        """Continue from the state of an installed snapshot; clients are served meanwhile."""
+        if self.is_paused:
+            self.is_state_outdated = True
+            done()
+        else:
+            self._continue_restore(self._machine.restore(), done)
+
+    def _continue_restore(self, steps: Iterator[None], done: Callable[[], None]) -> None:
+        node, began = self._node, self._now()
+        if node is None or self.has_stopped:
+            return
+        try:
+            for _ in steps:
+                if self._now() - began >= TURN_SECONDS:
+                    self._loop.call_soon(self._continue_restore, steps, done)
+                    return
+        except Exception as error:  # noqa: BLE001 - the state is unknown, so the node stops.
+            self._fail(error)
+            return
+        self.is_state_outdated = False
+        if not self.is_paused:
+            node.resume_applying()
+        done()
+
+    # Leading
+
+    def _sync_role(self) -> None:
+        """Notify the observer as soon as the core has changed its role."""
+        node = self._node
+        assert node is not None
+        leads = node.role is Role.LEADER and not self.has_stopped
+        if self._lead is not None and (not leads or node.term != self._lead.term):
+            self._step_down()
+        if leads and self._lead is None:
+            self.is_following.clear()
+            self._writes.may_hold_loop = False
+            self._lead = Lead(node, self.clock, self._observer, self._semantics_version)
+            self._observer.on_lead()
+            self.resume()
+
+    def _step_down(self) -> None:
+        lead, self._lead = self._lead, None
+        if lead is not None:
+            self.is_following.set()
+            self._writes.may_hold_loop = True
+            self.backlog.clear()
+            self.clock.follow()
+            self._observer.on_step_down()

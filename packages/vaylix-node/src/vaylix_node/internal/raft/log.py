@@ -1,0 +1,191 @@
+"""The log of `vaylix_storage` behind the interface of the replication core.
+
+Neither package knows the other; both call the same seven fields a batch, compute its checksum in
+the same way, and number the kinds alike. So nothing is encoded or checked here: a value of one
+package becomes the value of the other, and the log still verifies every checksum it is given.
+"""
+
+from __future__ import annotations
+
+from threading import Lock
+from typing import TYPE_CHECKING, TypeVar
+
+import msgspec
+
+import vaylix_replication
+import vaylix_storage
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from vaylix_replication import Write
+    from vaylix_storage.backend import GroupLogPort, HistoryPort
+
+__all__ = [
+    "HistoryInTheWayError",
+    "ReplicationLog",
+    "to_replication",
+    "to_storage",
+]
+
+_T = TypeVar("_T")
+
+
+class HistoryInTheWayError(Exception):
+    """Nothing was written: the disk is too full unless the log up to `index` may be removed."""
+
+    def __init__(self, index: int) -> None:
+        super().__init__(f"the disk has no room beside the log up to entry {index}")
+        self.index = index
+
+
+class ReplicationLog:
+    """A `vaylix_replication.LogReader` over a log, which also carries out the core's writes.
+
+    The log must run under `SyncPolicy.SYNC`: what `write` has returned from counts as durable.
+    `install` makes a snapshot that was received and verified the current one, durably, so that from
+    then on the log opens with it as its base (`Engine.commit_snapshot(..., installed=True)`). One
+    thread may write while another reads; the errors are those of the log.
+    """
+
+    __slots__ = ("_history", "_install", "_lock", "_log")
+
+    def __init__(
+        self,
+        log: GroupLogPort,
+        *,
+        install: Callable[[vaylix_replication.SnapshotMeta], None] | None = None,
+        history: HistoryPort | None = None,
+    ) -> None:
+        self._history = history
+        self._log = log
+        self._install = install
+        self._lock = Lock()
+
+    @property
+    def last_index(self) -> int:
+        """Index of the newest entry; 0 when there is none."""
+        return self._log.last_index
+
+    @property
+    def first_index(self) -> int:
+        """Index of the oldest entry that is kept."""
+        return self._log.first_index
+
+    @property
+    def hard_state(self) -> vaylix_replication.HardState:
+        """What the node must not have forgotten; goes into `Restored` at a start."""
+        state = self._log.hard_state
+        vote = state.vote.decode() if state.vote else None
+        return vaylix_replication.HardState(term=state.term, vote=vote, commit=state.commit)
+
+    def read(self, index: int, bytes_max: int) -> Sequence[vaylix_replication.Batch]:
+        """Return the batch that holds `index`, and those after it while all fit `bytes_max`."""
+        batches: list[vaylix_replication.Batch] = []
+        payload_bytes = 0
+        with self._lock:
+            # The log stops after the bound, this method before it: at most one batch is wasted.
+            for batch in self._log.read(index, bytes_max=bytes_max + 1):
+                payload_bytes += len(batch.payload)
+                if batches and payload_bytes > bytes_max:
+                    break
+                batches.append(to_replication(batch))
+        return batches
+
+    def find_base(
+        self, restored_entry: bytes, configuration: vaylix_replication.Configuration
+    ) -> vaylix_replication.SnapshotMeta:
+        """Return the entry after which the log begins for the core: the oldest that is left.
+
+        `restored_entry` describes the one that the restored state ends with. That is the one, where
+        nothing before it is left.
+        """
+        known = msgspec.msgpack.decode(restored_entry, type=vaylix_replication.SnapshotMeta)
+        if not known.configuration.members:
+            known = msgspec.structs.replace(known, configuration=configuration)
+        if self.first_index > known.index:
+            return known
+        oldest = self.read(self.first_index, 0)[0]
+        # Changes of the membership between the two are still in the log, and are read from there.
+        return msgspec.structs.replace(
+            known,
+            index=oldest.last_index,
+            term=oldest.term,
+            checksum=oldest.checksum,
+            time_ms=oldest.timestamp_ms,
+        )
+
+    def write(self, *writes: Write) -> None:
+        """Per write, durably and in order: install, truncate, append, store the hard state.
+
+        A crash in between leaves a log truncated but not continued, with the old hard state.
+        That is safe: nothing was answered on the strength of this write yet, and what a later
+        leader made this node drop can never be committed. Had a majority acknowledged it, one of
+        them would have voted for that leader, and would not have without finding it there.
+
+        A crash after an install leaves the snapshot, and of the old log what agrees with it.
+        """
+        with self._lock:
+            for write in writes:
+                self._append(write)
+            self._log.sync()
+            assert self._log.durable_index == self._log.last_index, (
+                "a buffered log vouches for nothing"
+            )
+
+    def check_room(self, size_bytes: int, released_index: int) -> None:
+        """Raise `HistoryInTheWayError` if a write of this size needs the space of old entries.
+
+        The core no longer reads those up to `released_index`, so the write may remove them.
+        """
+        if self._history is not None:
+            self._history.release(released_index)
+            index = self._history.find_obstacle(size_bytes)
+            if index:
+                raise HistoryInTheWayError(index)
+
+    def exclude(self, work: Callable[[], _T]) -> _T:
+        """Do something to the log while nothing else reads or writes it."""
+        with self._lock:
+            return work()
+
+    def _append(self, write: Write) -> None:
+        if write.install is not None:
+            assert self._install is not None, "nobody receives snapshots here"
+            self._install(write.install)
+            # Also where the log holds the entry: what the core has dropped must not come back.
+            self._log.reset(write.install.index, write.install.term)
+        if write.truncate_after is not None:
+            self._log.truncate_after(write.truncate_after)
+        state = write.hard_state
+        vote = b"" if state.vote is None else state.vote.encode()
+        self._log.append(
+            [to_storage(batch) for batch in write.batches],
+            vaylix_storage.HardState(term=state.term, vote=vote, commit=state.commit),
+        )
+
+
+def to_replication(batch: vaylix_storage.Batch) -> vaylix_replication.Batch:
+    """Return the batch as the replication core knows it."""
+    return vaylix_replication.Batch(
+        batch.first_index,
+        batch.count,
+        batch.term,
+        batch.kind,
+        batch.timestamp_ms,
+        batch.payload,
+        batch.checksum,
+    )
+
+
+def to_storage(batch: vaylix_replication.Batch) -> vaylix_storage.Batch:
+    """Return the batch as the log and the state machine know it."""
+    return vaylix_storage.Batch(
+        batch.first_index,
+        batch.count,
+        batch.term,
+        batch.kind,
+        batch.timestamp_ms,
+        batch.payload,
+        batch.checksum,
+    )

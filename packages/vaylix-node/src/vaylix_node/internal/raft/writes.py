@@ -1,0 +1,161 @@
+"""The writes of the replication core on their way to the disk, and the messages that wait for them.
+
+All writes that wait are written together and synced once: by the log thread, or while the disk is
+fast by the loop itself, as two thread switches take longer than such a sync. The loop of a leader
+never syncs: it could neither hand over nor answer HEALTH if the disk hung.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+
+from vaylix_node.internal.raft.log import HistoryInTheWayError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from vaylix_node.internal.raft.log import ReplicationLog
+    from vaylix_replication import Message, Write
+
+__all__ = ["HELD_MESSAGES_MAX", "Disk", "Outgoing", "WriteQueue"]
+
+_T = TypeVar("_T")
+Outgoing = list[tuple[str, "Message"]]
+# Replies to heartbeats go on while a disk hangs. The oldest are dropped, as a network may do.
+HELD_MESSAGES_MAX: Final = 1024
+
+
+class Disk(Protocol):
+    """The log thread: runs tasks in order, off the event loop."""
+
+    def submit(self, work: Callable[[], _T], done: Callable[[_T | Exception], None]) -> None:
+        """Do `work`, then call `done` on the loop's thread with its result or exception."""
+
+    def write(
+        self,
+        work: Callable[[], None],
+        done: Callable[[Exception | None], None],
+        size_bytes: int,
+        *,
+        may_hold_loop: bool,
+    ) -> None:
+        """Do the same for a write to the log, perhaps before this returns; `done` comes later."""
+
+    def close(self) -> None:
+        """Accept no more work; return when all is done."""
+
+
+class WriteQueue:
+    """Makes writes durable in their order. Used on the loop's thread only.
+
+    `report` is called for each that is, with its messages, and `end` after the last of those that
+    were synced together; `fail` once, instead, when the log has failed. With a snapshot among them,
+    `restore` replaces the state before that, and calls back. On a full disk `forget` must make the
+    core give up the log up to an entry, so that the write can remove it.
+    """
+
+    def __init__(
+        self,
+        log: ReplicationLog,
+        disk: Disk,
+        *,
+        restore: Callable[[Callable[[], None]], None],
+        report: Callable[[Write, Outgoing], None],
+        end: Callable[[], None],
+        fail: Callable[[Exception], None],
+        forget: Callable[[int], None],
+    ) -> None:
+        self._log = log
+        self._disk = disk
+        self._restore = restore
+        self._report = report
+        self._end = end
+        self._fail = fail
+        self._forget = forget
+        self._released_index = 0
+        self.may_hold_loop = True
+        # Differs for each write to the disk; None while there is none in progress.
+        self.number: int | None = None
+        self._begun_count = 0
+        # Not reported yet, oldest first. The first ones are being written.
+        self._waiting: deque[tuple[Write, Outgoing]] = deque()
+        self._is_writing = False
+        self._must_restore = False
+        self._has_stopped = False
+
+    def add(self, write: Write, messages: Outgoing) -> None:
+        """Queue a write, and the messages that may be sent only when it is durable."""
+        self._waiting.append((write, messages))
+        self._begin()
+
+    def hold(self, messages: Outgoing) -> bool:
+        """Let messages wait for all writes that were added; False when there are none."""
+        if not self._waiting:
+            return False
+        held = self._waiting[-1][1]
+        held.extend(messages)
+        del held[:-HELD_MESSAGES_MAX]
+        return True
+
+    def restore_again(self) -> None:
+        """Call `restore` once no write is in progress, so that no other snapshot is installed."""
+        self._must_restore = True
+        if not self._is_writing:
+            self._is_writing = True
+            self._written(0, None)
+
+    def stop(self) -> None:
+        """Report nothing any more; a write in progress still completes."""
+        self._has_stopped = True
+
+    def _begin(self) -> None:
+        if self._is_writing or not self._waiting or self._has_stopped:
+            return
+        self._is_writing = True
+        writes = [write for write, _ in self._waiting]
+        size_bytes = sum(len(batch.payload) for write in writes for batch in write.batches)
+        self.number = self._begun_count = self._begun_count + 1
+
+        def work() -> None:
+            self._log.check_room(size_bytes, self._released_index)
+            self._log.write(*writes)
+
+        self._disk.write(
+            work,
+            lambda error: self._written(len(writes), error),
+            size_bytes,
+            may_hold_loop=self.may_hold_loop,
+        )
+
+    def _begin_again_without(self, index: int) -> None:
+        try:
+            self._forget(index)
+        except Exception as error:  # noqa: BLE001 - the write can never be done, so the node stops.
+            self._fail(error)
+            return
+        self._released_index = index
+        self._is_writing = False
+        self._begin()
+
+    def _written(self, count: int, error: Exception | None) -> None:
+        self.number = None
+        if isinstance(error, HistoryInTheWayError):
+            self._begin_again_without(error.index)
+            return
+        if error is not None:
+            self._fail(error)
+        if self._has_stopped:
+            return
+        written = [self._waiting[position][0] for position in range(count)]
+        if self._must_restore or any(write.install is not None for write in written):
+            self._restore(lambda: self._report_all(count))
+        else:
+            self._report_all(count)
+
+    def _report_all(self, count: int) -> None:
+        self._is_writing = self._must_restore = False
+        for _ in range(count):
+            self._report(*self._waiting.popleft())
+        self._begin()
+        self._end()

@@ -1,0 +1,111 @@
+"""Checks at a start that the flags and the data directory describe the same node of a cluster."""
+
+from __future__ import annotations
+
+from contextlib import contextmanager
+from typing import TYPE_CHECKING, Final
+
+from vaylix_node import DirectoryError
+from vaylix_node.internal.members.state import STATE_NAME, NewNode
+from vaylix_server.errors import StartupError
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from vaylix_node.internal.members.state import ClusterState
+    from vaylix_server.settings import Settings
+    from vaylix_storage.backend import Storage
+
+__all__ = ["check_startup", "directory_errors_translated", "startup_error", "unfit_backend"]
+
+_ADD_EMPTY: Final = (
+    "to add a node to a cluster, give it an empty directory: the leader sends it the data"
+)
+
+
+def startup_error(what: str, remedy: str) -> StartupError:
+    """Return the error for a data directory that cannot be used as this node of a cluster."""
+    return StartupError("SRV-030", "Invalid Arguments", what, remedy)
+
+
+@contextmanager
+def directory_errors_translated() -> Iterator[None]:
+    """Raise `StartupError` for a `DirectoryError`."""
+    try:
+        yield
+    except DirectoryError as error:
+        raise startup_error(error.cause, error.remedy) from error
+
+
+def unfit_backend(settings: Settings) -> StartupError:
+    """Return the error for a storage backend that a member of a cluster cannot use."""
+    return startup_error(
+        f"--storage-backend {settings.storage_backend} cannot keep the log of a cluster",
+        "choose `wal`",
+    )
+
+
+def check_startup(
+    stored: ClusterState | None, settings: Settings, storage: Storage
+) -> NewNode | ClusterState:
+    """Return what a node with this storage starts as; raises `StartupError` if it may not."""
+    if storage.group_log is None or storage.group_snapshots is None:
+        raise unfit_backend(settings)
+    if stored is not None:
+        if stored.directory_id != storage.node_id:
+            raise startup_error(
+                f"{settings.data_dir / STATE_NAME} belongs to another data directory",
+                "start the node with the directory that it joined the cluster with",
+            )
+        _check_name(stored, settings)
+        return stored
+    assert settings.node_id is not None
+    # A single-node cluster can begin with data: no other log can conflict with it.
+    if len(settings.initial_members) != 1 and storage.log.last_index:
+        raise _refuse_data(settings, storage)
+    return NewNode(
+        cluster_name=settings.replication_group_id,
+        node_id=settings.node_id,
+        directory_id=storage.node_id,
+        initial_members=settings.initial_members,
+    )
+
+
+def _check_name(stored: ClusterState, settings: Settings) -> None:
+    """Raise `StartupError` if the flags describe another node than the directory does.
+
+    Another name at the member's own address is ignored, like the other flags of the first start.
+    """
+    name, own = settings.node_id, stored.own_member
+    if name is None or name == own.node_id:
+        return
+    address = settings.configured_addresses.get(name)
+    if address != own.advertise_addr:
+        raise startup_error(
+            f"--node-id is {name}, but {settings.data_dir} is the directory of the member "
+            f"{own.node_id} of the cluster {stored.cluster_name!r}, or a copy of it",
+            f"{_ADD_EMPTY}; if this is {own.node_id} itself, start it with --node-id {own.node_id}",
+        )
+
+
+def _refuse_data(settings: Settings, storage: Storage) -> StartupError:
+    """Return the error for a new node that has data, but is to join others."""
+    rule = "but a node must be empty to bootstrap a cluster with others or to join one"
+    if _last_term(storage):
+        return startup_error(
+            f"{settings.data_dir} holds data from a member of a cluster, as a copy of its "
+            f"directory does, {rule}",
+            _ADD_EMPTY,
+        )
+    return startup_error(
+        f"{settings.data_dir} holds the data of a standalone server, {rule}",
+        f"{_ADD_EMPTY}; if there is no cluster yet, start this one with --replication-role leader "
+        "and without --cluster-peers, and let new nodes join it",
+    )
+
+
+def _last_term(storage: Storage) -> int:
+    """Return the term of the last entry: 0 unless an elected leader has written to this log."""
+    log, snapshot = storage.log, storage.snapshots.current
+    terms = [batch.term for batch in log.read(log.last_index)] if log.last_index else []
+    return max([0 if snapshot is None else snapshot.term, *terms])

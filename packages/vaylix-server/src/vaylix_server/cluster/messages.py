@@ -1,0 +1,85 @@
+"""The messages that servers send each other beside those of `vaylix_node`.
+
+A struct is encoded as an array: tag and field order are the protocol, the names are not.
+"""
+
+from __future__ import annotations
+
+from typing import Annotated, Final
+
+import msgspec
+
+from vaylix_node.internal.network.wire import SECRET_ID_BYTES, Control
+
+__all__ = [
+    "FORWARD_BYTES_MAX",
+    "MESSAGE_TYPES",
+    "Forward",
+    "ForwardReply",
+    "HasSecret",
+    "Quotas",
+    "RunResults",
+    "WriteAdmin",
+]
+
+# The largest forwarded run, and the most results in one reply.
+FORWARD_BYTES_MAX: Final = 16 * 1024 * 1024
+
+
+class WriteAdmin(Control, frozen=True, tag=6):
+    """The sender is configured with another administrator, which the leader is to log."""
+
+    username: str
+    password_hash: str
+
+
+class HasSecret(Control, frozen=True, tag=15):
+    """The sender has applied the entry with this new cluster secret."""
+
+    secret_id: Annotated[bytes, msgspec.Meta(max_length=SECRET_ID_BYTES)]
+
+
+# Bytes of a key and of a value, keys of a command, and the length of a transaction.
+Quotas = tuple[int, int, int, int]
+
+
+class Forward(Control, frozen=True, tag=32, kw_only=True):
+    """Runs of the sender's clients, for the leader of `term` only; see `cluster.forwarding`.
+
+    `source` identifies the sender's process, and `serial` counts its streams. `first` is the number
+    of the first run in its stream. The sender has checked them against its `quotas`.
+    """
+
+    term: int
+    source: int
+    serial: int
+    first: int
+    quotas: Quotas
+    runs: list[bytes]
+
+
+class RunResults(msgspec.Struct, frozen=True, array_like=True):
+    """The results of a run from `offset` on, or its error. With neither, all results are OK."""
+
+    number: int
+    offset: int = 0
+    encoded: list[bytes] | None = None
+    error: bytes | None = None
+
+
+class ForwardReply(Control, frozen=True, tag=33, kw_only=True):
+    """Results for a stream. Nothing more follows for the runs before `answered`.
+
+    No run from `refused_from` on was accepted, or will be. `applied` is index and term of a
+    committed entry that none of these runs stands behind.
+    """
+
+    source: int
+    serial: int
+    results: list[RunResults]
+    answered: int
+    refused_from: int | None
+    applied: tuple[int, int]
+
+
+MESSAGE_TYPES: Final = (WriteAdmin, HasSecret, Forward, ForwardReply)
