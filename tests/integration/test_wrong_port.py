@@ -96,6 +96,9 @@ async def test_a_tls_client_is_told_that_the_port_has_no_tls():
     async with serve() as server:
         for port in server.ports.values():
             assert "this port has no TLS" in await refusal_at(port, ssl=True)
+        flags = ["--ssl", f"--port={server.ports['VTP2']}"]
+        check = await asyncio.to_thread(CliRunner().invoke, healthcheck, flags)
+        assert "this port has no TLS" in check.stderr
 
 
 async def test_with_tls_the_port_is_named_outside_and_inside_of_the_encryption(tmp_path):

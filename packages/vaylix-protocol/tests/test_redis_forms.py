@@ -40,6 +40,7 @@ def test_a_command_of_redis_is_the_command_that_it_stands_for(line, meaning):
         ("keys", "usage: keys <pattern>"),
         ("setex k 5 v nx", "usage: setex <key> <seconds> <value>"),
         ("setex k v 5", "seconds"),
+        ("psetex k 0 v", "millis"),
         ("unlink", "usage: unlink"),
         ("decrby n x", "delta"),
         (f"decrby n {-(2**63)}", "delta"),

@@ -255,5 +255,5 @@ def _parse(
         if isinstance(error, click.NoSuchOption):
             refuse_flag(error.option_name)
         # A misplaced URL may hold a password.
-        why = re.sub(r"://.*@", "://...@", error.format_message()).rstrip(".")
+        why = re.sub(r"://.*@", "://...@", " ".join(error.format_message().split())).rstrip(".")
         raise click.UsageError(f"{why[0].lower()}{why[1:]}; usage: {usage}") from None

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from vaylix_protocol.grammar._errors import parse_signed, wrong_arity
+from vaylix_protocol.errors import CommandError, ErrorCode
+from vaylix_protocol.grammar._errors import parse_number, parse_signed, wrong_arity
 from vaylix_protocol.grammar._lexer import fold
 
 if TYPE_CHECKING:
@@ -53,5 +54,9 @@ def translated(tokens: Sequence[str]) -> Sequence[str]:
     operands = dict(zip(names, tokens, strict=False))
     if "<delta>" in operands:
         operands["-<delta>"] = str(-parse_signed("delta", operands["<delta>"]))
+    for name in ("seconds", "millis"):
+        # SET would delete the key with a lifetime of 0. Redis refuses it.
+        if (text := operands.get(f"<{name}>")) is not None and parse_number(name, text) == 0:
+            raise CommandError.of(ErrorCode.INVALID_INTEGER_ARGUMENT, field=name, value=text)
     words = form.meaning.partition(" [")[0].split()
     return [*(operands.get(word, word) for word in words), *tokens[len(names) :]]

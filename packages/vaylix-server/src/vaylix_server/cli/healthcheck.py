@@ -48,6 +48,8 @@ _READ_BYTES = 65_536
 # The longest wait that poll(2) takes.
 _WAIT_MS_MAX = 2**31 - 1
 _SEE_LOG = "see the log of the server"
+# What versions of OpenSSL say about an answer in plaintext.
+_AT_PLAIN_PORT = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
 _REMEDIES: dict[str | None, str] = {"TRN-014": "check the port", "SRV-011": "add --ssl"}
 
 
@@ -276,7 +278,9 @@ def _probe(options: _Options) -> None:
     except (socket.gaierror, UnicodeError) as error:
         raise _failed(f"failed to resolve {where}: {error}") from None
     except OSError as error:
-        raise _failed(f"failed to connect to {where}: {error}") from None
+        is_plain = getattr(error, "reason", None) in _AT_PLAIN_PORT
+        remedy = "this port has no TLS: check it, or leave out --ssl" if is_plain else _SEE_LOG
+        raise _failed(f"failed to connect to {where}: {error}", remedy) from None
     with connected:
         try:
             probe = _Probe(connected, logs_in=login is not None)

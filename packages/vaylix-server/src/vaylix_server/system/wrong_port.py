@@ -57,18 +57,16 @@ def wrong_port(first: bytes, port: str, *, expects_tls: bool = False) -> WrongPo
     elif client != port:
         name, flag = _PORTS[client]
         text += f"; {name} clients need the port that the server opens with {flag}"
-    if client in (port, "tls"):
-        refusal = vtp.error_reply(vtp.ErrorCode.TLS_HANDSHAKE_FAILED, err=text)
-    else:
-        refusal = vtp.error_reply(vtp.ErrorCode.NEGOTIATION_FAILED, detail=text)
-    reason = f"[{refusal.code}] {refusal.name}: {text}"
+    is_about_tls = client in (port, "tls")
+    error = vtp.ErrorCode.TLS_HANDSHAKE_FAILED if is_about_tls else vtp.ErrorCode.NEGOTIATION_FAILED
     if client == "vtp2":
+        refusal = vtp.ErrorReply(error.code, error.title, text)
         answer = vtp.Connection(vtp.Role.SERVER, vtp.ConnectionSettings()).reject(refusal)
     elif client == "resp":
-        answer = f"-ERR {text} [{refusal.code}]\r\n".encode()
+        answer = f"-ERR {text} [{error.code}]\r\n".encode()
     else:
         answer = (
             f"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\n"
             f"Content-Length: {len(text) + 1}\r\nConnection: close\r\n\r\n{text}\n"
         ).encode()
-    return WrongPort(answer, reason)
+    return WrongPort(answer, f"[{error.code}] {error.title}: {text}")
