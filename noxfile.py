@@ -10,9 +10,11 @@ from __future__ import annotations
 import argparse
 import fcntl
 import os
+import re
 import shutil
 import subprocess
 import sys
+import tomllib
 from contextlib import suppress
 from pathlib import Path
 
@@ -67,18 +69,21 @@ os.environ["PATH"] += f"{os.pathsep}{Path(uv.find_uv_bin()).parent}"
 os.environ.setdefault("VAYLIX_BUILD_CACHE", str(ROOT / ".nox" / ".cache" / "compiled"))
 
 PACKAGES = tuple(sorted(path.parent.name for path in ROOT.glob("packages/*/pyproject.toml")))
-# Those that mypyc compiles a part of.
-COMPILED = ("vaylix-protocol", "vaylix-storage", "vaylix-server")
+_PROJECTS = [
+    tomllib.loads(path.read_text(encoding="utf-8"))
+    for path in ROOT.glob("packages/*/pyproject.toml")
+]
+# One module of each package that mypyc compiles a part of.
+COMPILED_MODULES = sorted(
+    files[0].removeprefix("src/").removesuffix(".py").replace("/", ".")
+    for project in _PROJECTS
+    if (files := project["tool"].get("vaylix", {}).get("mypyc"))
+)
 _NATIVE_SOURCES = sorted(ROOT.glob("packages/*/src/**/*.pyx"))
 # Packages and names of the native modules.
 NATIVE = tuple(sorted({path.relative_to(ROOT).parts[1] for path in _NATIVE_SOURCES}))
 NATIVE_MODULES = tuple(
     ".".join(path.relative_to(ROOT).with_suffix("").parts[3:]) for path in _NATIVE_SOURCES
-)
-# Tests that run nothing compiled, or only on their way to something else.
-NEVER_COMPILED = (
-    "vaylix-replication or vaylix-audit or vaylix-tui or "
-    "(vaylix-storage and (format3 or migration or offline or pitr))"
 )
 NEWER_PYTHONS = ("3.14", "3.13", "3.12")
 # What applications import, and so run with a Python of their choice.
@@ -117,23 +122,20 @@ nox.options.error_on_missing_interpreters = True
 def _sync(
     session: nox.Session,
     *groups: str,
-    home: str = "",
     python: str = sys.executable,
     options: tuple[str, ...] = (),
     variables: dict[str, str] | None = None,
-    log: bool = True,
 ) -> None:
-    """Install all packages and the given groups, exactly as locked, into the session or `home`."""
+    """Install all packages and the given groups, exactly as locked, into the session."""
     session.run_install(
         *("uv", "sync", "--locked", "--all-packages", "--no-default-groups", *options),
         *(f"--group={group}" for group in groups),
         env={
-            "UV_PROJECT_ENVIRONMENT": home or session.virtualenv.location,
+            "UV_PROJECT_ENVIRONMENT": session.virtualenv.location,
             "UV_PYTHON": python,
             **(variables or {}),
         },
         external=True,
-        log=log,
     )
 
 
@@ -191,13 +193,20 @@ def cluster(session: nox.Session) -> None:
             server.wait(30)
 
 
-def _test(session: nox.Session, *selection: str, pure: bool = False) -> None:
-    """Run pytest in parallel, with the arguments of the session or else the given ones."""
-    # Many tests wait for timers, disks and processes, so there are more workers than cores.
-    workers = f"--numprocesses={(os.cpu_count() or 1) + 2}"
+def _test(session: nox.Session, *selection: str, pure: bool = False, waiting: int = 4) -> None:
+    """Run pytest in parallel, with the arguments of the session or else the given ones.
+
+    Many tests wait for timers, disks and processes, so there are `waiting` more workers than cores.
+    """
+    workers = (f"--numprocesses={(os.cpu_count() or 1) + waiting}", "--dist=worksteal")
     # Tests start a thousand programs; without cached bytecode each would compile its imports.
     env = {"PYTHONDONTWRITEBYTECODE": None} | ({"VAYLIX_PURE": "1"} if pure else {})
-    session.run("pytest", workers, "--dist=worksteal", *(session.posargs or selection), env=env)
+    session.run("pytest", *workers, "--durations=10", *(session.posargs or selection), env=env)
+
+
+def _test_quick(session: nox.Session) -> None:
+    """Run all quick tests. Taken together they mostly compute, so more workers would not help."""
+    _test(session, "-m", "not long", waiting=2)
 
 
 def _sync_native(session: nox.Session, python: str = sys.executable) -> None:
@@ -217,8 +226,14 @@ def _sync_compiled(session: nox.Session) -> None:
         return
     options = ("--no-editable", *_anew(*PACKAGES))
     _sync(session, "test", options=options, variables=_MUST_COMPILE)
-    modules = [package.replace("-", "_") for package in COMPILED]
-    checks = [f"import {module}; assert {module}.IS_COMPILED" for module in modules]
+    _check_compiled(session)
+
+
+def _check_compiled(session: nox.Session) -> None:
+    checks = [
+        f"import {name} as module; assert module.__file__.endswith('.so'), module"
+        for name in COMPILED_MODULES
+    ]
     session.run("python", "-c", "; ".join([*checks, _HAS_NATIVE]), env={"VAYLIX_PURE": None})
 
 
@@ -237,7 +252,7 @@ def _find_python(version: str) -> str:
 def tests(session: nox.Session) -> None:
     """Run the tests, but for those that are marked as long; with arguments, all that they name."""
     _sync_native(session)
-    _test(session, "-m", "not long")
+    _test_quick(session)
 
 
 @nox.session(default=False)
@@ -249,10 +264,10 @@ def long(session: nox.Session) -> None:
 
 @nox.session(default=False)
 def compiled(session: nox.Session) -> None:
-    """Run the quick tests of the hot modules on the compiled build."""
+    """Run the quick tests on the compiled build."""
     _require_compiler(session)
     _sync_compiled(session)
-    _test(session, "-m", "not long", "-k", f"not ({NEVER_COMPILED})")
+    _test_quick(session)
 
 
 @nox.session(default=False)
@@ -282,6 +297,25 @@ def pythons(session: nox.Session, version: str) -> None:
         session.error(f"install Python {version}")
     _sync_native(session, python)
     _test(session, "-m", "not long", *LIBRARY_TESTS, *NATIVE_TESTS)
+
+
+@nox.session(default=False)
+def coverage(session: nox.Session) -> None:
+    """Measure which lines and branches the quick tests run, or those that the arguments name."""
+    _sync(session, "test")
+    session.install("coverage>=7.13,<8")
+    session.run("coverage", "erase")
+    # Each Python that starts measures itself: the workers of pytest, servers and clients.
+    session.env["COVERAGE_PROCESS_START"] = str(ROOT / ".coveragerc")
+    session.env["COVERAGE_FILE"] = str(ROOT / ".coverage")
+    try:
+        # Native code is not measured, so its reference in Python runs instead.
+        _test(session, "-m", "not long", pure=True, waiting=2)
+    finally:
+        del session.env["COVERAGE_PROCESS_START"]
+        session.run("coverage", "combine", "--quiet")
+        session.run("coverage", "report")
+        session.run("coverage", "html")
 
 
 def _sync_sanitized(session: nox.Session, more_flags: str = "", **variables: str) -> None:
@@ -406,18 +440,27 @@ def soak(session: nox.Session) -> None:
 
 @nox.session(default=False)
 def minimums(session: nox.Session) -> None:
-    """Run the tests with the oldest dependencies that the packages allow."""
-    editable = [f"--editable=packages/{package}" for package in PACKAGES]
-    editable[PACKAGES.index("vaylix-client")] += "[import]"
-    session.install("--resolution=lowest-direct", *editable)
+    """Run the quick tests on the compiled build, with the oldest dependencies that it allows."""
+    _require_compiler(session)
+    folders = [f"./packages/{package}" for package in PACKAGES]
+    folders[PACKAGES.index("vaylix-client")] += "[import]"
+    options = ("--resolution=lowest-direct", "--no-sources", *_anew(*PACKAGES))
+    session.install(*options, *folders, env=_MUST_COMPILE)
     # The tools of the tests as locked: a new release of one must not fail this session.
     tools = Path(session.virtualenv.location, "tools.txt")
     export = ("uv", "export", "--quiet", "--locked", "--only-group=test", "--no-hashes")
-    # The packages need these, too, and have chosen their versions.
-    export += ("--prune=cryptography", "--prune=uvloop", f"--output-file={tools}")
+    # The packages need some of them, too, and have chosen their versions.
+    shared = {
+        re.split(r"[^\w-]", requirement)[0]
+        for project in (each["project"] for each in _PROJECTS)
+        for listed in (project["dependencies"], *project.get("optional-dependencies", {}).values())
+        for requirement in listed
+    }
+    export += (*(f"--prune={name}" for name in sorted(shared)), f"--output-file={tools}")
     session.run_install(*export, external=True)
     session.install(f"--requirements={tools}")
-    _test(session, "-m", "not long")
+    _check_compiled(session)
+    _test_quick(session)
 
 
 @nox.session(default=False, venv_backend="none")
