@@ -108,12 +108,12 @@ def test_a_reply_that_no_frame_holds_is_refused_and_the_connection_goes_on(admin
     assert admin.say("del wide") == "1"
 
 
-def test_a_client_with_mismatched_tls_gets_no_answer(node, admin):
+def test_a_client_with_mismatched_tls_gets_no_session(node, admin):
     """Plaintext to a TLS port and the reverse, and a client without a certificate."""
     if node.tls is not None:
         with socket.create_connection(node.process.address, timeout=30) as connection:
             connection.sendall(HELLO)
-            assert b"VTP2" not in rest_of(connection)
+            assert rest_of(connection).endswith(b"and it expects TLS")
     anonymous = ssl.create_default_context()
     anonymous.check_hostname, anonymous.verify_mode = False, ssl.CERT_NONE
     with socket.create_connection(node.process.address, timeout=30) as plain:
