@@ -17,10 +17,11 @@ from vaylix_node.internal.members.handshake import Handshake
 from vaylix_node.internal.raft.driver import Driver
 from vaylix_protocol import Entries, ErrorReply, Get, Incr, Integer, NotFound, Ok, Set, Value
 from vaylix_replication.messages import Append, ReadIndexReply
-from vaylix_server.cluster.forwarding import forwarder
+from vaylix_server.cluster.forwarding import codec, forwarder
 from vaylix_server.cluster.messages import ForwardReply
 from vaylix_server.connections.flow_control import SESSION_WEIGHT_MAX
 from vaylix_server.testing import WireClient
+from vaylix_storage.encoded import IS_NATIVE
 
 PASSWORD = "a long password 1"
 OTHER_PASSWORD = "another password 2"
@@ -154,6 +155,23 @@ async def test_a_follower_and_a_read_replica_answer_like_the_leader(tmp_path) ->
             assert "replication is paused" in (await replica.ask(command)).message
         assert await replica.ask(vtp.ResumeReplication()) == Ok()
         assert await replica.ask(Get(b"k")) == Value(b"1")
+
+
+async def test_forwarded_writes_stay_encoded_and_get_the_replies_of_the_leader(
+    tmp_path, monkeypatch
+) -> None:
+    sets = [Set(b"k%d" % number, b"1") for number in range(20)]
+    others = [Incr(b"k0"), vtp.GetDel(b"k1"), vtp.GetDel(b"none"), vtp.Add(b"k2", 5)]
+    transaction = [vtp.Multi(), Incr(b"k3"), Set(b"text", b"x"), vtp.Exec()]
+    pipelines = [sets[:1], sets, others, transaction, [Set(b"k", b"1"), Incr(b"text")]]
+    decoded, decode = [], codec._DECODE_COMMANDS
+    monkeypatch.setattr(codec, "_DECODE_COMMANDS", lambda raw: decoded.append(1) or decode(raw))
+    async with serving(tmp_path) as cluster:
+        leader, follower, _ = await cluster.roles()
+        expected = [await leader.client.ask_all(each) for each in pipelines]
+        assert [await follower.client.ask_all(each) for each in pipelines] == expected
+        assert bool(decoded) != IS_NATIVE
+        assert await follower.ask(Get(b"k3")) == Value(b"2")
 
 
 async def test_the_mode_belongs_to_the_connection_and_both_kinds_of_client_work(tmp_path) -> None:

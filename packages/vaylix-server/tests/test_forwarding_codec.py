@@ -13,6 +13,7 @@ from vaylix_server.access import UserCommand
 from vaylix_server.cluster.forwarding.codec import (
     RESULT_TYPES,
     ForwardedRun,
+    decode_commands,
     decode_result,
     decode_run,
     encode_result,
@@ -64,7 +65,7 @@ def test_every_log_command_arrives(kind) -> None:
     for command in commands:
         run.add_write(bytes(16), command, 1)
     assert commands
-    assert decode_run(encode_run(run)).commands == commands
+    assert decode_commands(decode_run(encode_run(run))) == commands
 
 
 def is_loggable(command) -> bool:
@@ -81,12 +82,15 @@ def test_every_change_of_users_and_roles_arrives(kind) -> None:
     for change in examples(kind):
         run = Run(None, change.principal)
         run.change, run.access_revision = change, 7
-        expected = ForwardedRun(change.principal, 7, [], has_reads=False, change=change)
+        expected = ForwardedRun(
+            change.principal, 7, msgspec.Raw(b"\x90"), has_reads=False, change=change
+        )
         assert decode_run(encode_run(run)) == expected
 
 
 def test_a_leader_of_an_older_release_decodes_a_run_with_a_reservation() -> None:
     fields = [(each.name, each.type) for each in msgspec.structs.fields(ForwardedRun)]
+    fields[2] = ("commands", list[Command])
     released = msgspec.defstruct("Released", fields[:5], array_like=True)
     run = Run(None, "ann")
     run.add_write(bytes(16), Set(b"k", b"v"), 1)

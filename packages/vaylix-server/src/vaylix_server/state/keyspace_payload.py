@@ -9,7 +9,14 @@ import msgspec
 from vaylix_server.access import Principal
 from vaylix_storage.commands import Command
 
-__all__ = ["KeyspacePayload", "decode_payload", "encode_items", "join_payload", "locate_commands"]
+__all__ = [
+    "KeyspacePayload",
+    "array_start",
+    "decode_payload",
+    "encode_items",
+    "join_payload",
+    "locate_commands",
+]
 
 
 class KeyspacePayload(msgspec.Struct, frozen=True, array_like=True):
@@ -33,7 +40,7 @@ _SHORT_ARRAY_STARTS: Final = [bytes((0x90 | count,)) for count in range(1 << 4)]
 
 def encode_items(commands: list[Command]) -> bytes:
     """Encode commands one behind the other."""
-    return _ENCODE(commands)[len(_array_start(len(commands))) :]
+    return _ENCODE(commands)[len(array_start(len(commands))) :]
 
 
 def join_payload(
@@ -42,18 +49,18 @@ def join_payload(
     """Return the payload for parts that hold `count` encoded commands in all."""
     # It ends with its commands; an empty array of them is one byte.
     head = _ENCODE((access_revision, principals, ()))[:-1]
-    return b"".join([head, _array_start(count), *parts])
+    return b"".join([head, array_start(count), *parts])
 
 
 def locate_commands(payload: bytes, count: int) -> tuple[int, int]:
     """Return the access revision of a payload, and the offset of its first command."""
     access_revision, _, commands = _DECODE_OUTLINE(payload)
-    offset, start = len(payload) - len(commands), _array_start(count)
+    offset, start = len(payload) - len(commands), array_start(count)
     assert payload.startswith(start, offset), "its commands are not as many as it says"
     return access_revision, offset + len(start)
 
 
-def _array_start(count: int) -> bytes:
+def array_start(count: int) -> bytes:
     """Return what stands before the items of an array."""
     if count < 1 << 4:
         return _SHORT_ARRAY_STARTS[count]

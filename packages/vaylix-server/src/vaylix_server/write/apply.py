@@ -105,6 +105,9 @@ class Applier:
             return
         if self._holds_nothing_back:
             acknowledged = self._machine.last_applied
+        elif len(self._unanswered) == 1 and not self._unanswered[0][0]:
+            # Mere reads need no node.
+            acknowledged = 0
         else:
             acknowledged = self._ack_mode.acknowledged(self._persister.progress())
         owners: dict[RunOwner, None] = {}

@@ -121,6 +121,7 @@ class WritePath(RunPath):
         self._applier = Applier(machine, ack_mode, persister)
         self._on_failure = on_failure
         self._turn_scheduled = False
+        self._asked_at = -1.0
         # The runs of the last batch, and of the last two: about as many writers are active.
         self._last_run_count = self._recent_run_count = 0
         # How often the next batch has waited a turn, and how many runs it had then.
@@ -232,7 +233,7 @@ class WritePath(RunPath):
         self._submitted_count += 1
         self.is_full = self.is_full or self._has_too_much()
         if not self._turn_scheduled:
-            self._schedule_turn()
+            self._schedule_gathered()
         elif gatherer.command_count >= OVERLAP_COMMANDS and self._is_worth_starting(
             time.perf_counter() - gatherer.since
         ):
@@ -260,7 +261,8 @@ class WritePath(RunPath):
         self._gatherer.add_admitted(run)
         self._submitted_count += 1
         self.is_full = self.is_full or self._has_too_much()
-        self._schedule_turn()
+        if not self._turn_scheduled:
+            self._schedule_gathered()
 
     def unanswered_runs(self) -> list[Run]:
         """Return the runs whose owners have not been called back, in the order of submission."""
@@ -400,8 +402,16 @@ class WritePath(RunPath):
             self._turn_scheduled = True
             self._loop.call_soon(self._turn)
 
+    def _schedule_gathered(self) -> None:
+        """Ask a cluster whether it is busy once in a turn of the loop, not for each run."""
+        if self._is_standalone:
+            self._schedule_turn()
+        elif (now := self._loop.time()) != self._asked_at:
+            self._asked_at = now
+            self._schedule_turn()
+
     def _turn(self) -> None:
-        self._turn_scheduled = False
+        self._turn_scheduled, self._asked_at = False, -1.0
         persister = self._persister
         if persister.is_busy or persister.begin_task(self.failure) or not self._gatherer.runs:
             return

@@ -5,10 +5,11 @@ Rights and cluster maintenance are not among them: the state machine checks thos
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
-from vaylix_protocol import ErrorCode, ErrorReply, error_reply
+from vaylix_protocol import FRAME_BYTES_MAX, GUARDS_MAX, ErrorCode, ErrorReply, error_reply
 from vaylix_server.limits.memory import MemoryLimit, may_grow
+from vaylix_storage import encoded
 from vaylix_storage.commands import Bounded, Exec
 from vaylix_storage.operations import is_write
 
@@ -22,6 +23,13 @@ if TYPE_CHECKING:
     from vaylix_storage.commands import Command
 
 __all__ = ["LeaderAdmission"]
+
+_ALL_KEYS: Final[encoded.Cover] = ((b"",), None)
+# By the first byte of an array in MessagePack, where its items begin; 0 if it is no array.
+_ITEMS_AT: Final = bytes(
+    1 if first >> 4 == 0x9 else {0xDC: 3, 0xDD: 5}.get(first, 0) for first in range(256)
+)
+_WEIGHT_MAX: Final = 2**30
 
 
 class LeaderAdmission:
@@ -51,6 +59,21 @@ class LeaderAdmission:
         self._maintenance = maintenance
         self._memory = memory
         self._write_path = write_path
+        self._native: encoded.Admission | None = None
+        if encoded.IS_NATIVE:
+            self._native = encoded.Admission(
+                key_bytes_max=limits.key_bytes_max,
+                value_bytes_max=limits.value_bytes_max,
+                batch_keys_max=limits.batch_keys_max,
+                queue_max=limits.atomic_commands_max,
+                guards_max=GUARDS_MAX,
+                command_bytes_max=limits.request_bytes_max,
+                reply_bytes_max=FRAME_BYTES_MAX,
+                readable=_ALL_KEYS,
+                writable=_ALL_KEYS,
+                value_weight=1,
+                weight_bytes=_WEIGHT_MAX,
+            )
 
     def admits_all(self, checked: Quotas) -> bool:
         """Return whether nothing is refused that is within the quotas of a follower."""
@@ -60,6 +83,17 @@ class LeaderAdmission:
             and self._write_path.data_refusal is None
             and all(theirs <= own for theirs, own in zip(checked, self.quotas, strict=True))
         )
+
+    def take(self, run: ForwardedRun) -> encoded.Span | None:
+        """Return a run for the native path, if all of it can go there; needs `admits_all`."""
+        if self._native is None or run.has_reads or run.reservation_id:
+            return None
+        commands = bytes(run.commands)
+        offset = _ITEMS_AT[commands[0]]
+        if not 0 < offset < len(commands):
+            return None
+        span = self._native.take(commands, offset, _WEIGHT_MAX, 0, False)  # noqa: FBT003
+        return span if span is not None and span.end == len(commands) else None
 
     def refuse_run(self, run: ForwardedRun) -> ErrorReply | None:
         """Return the refusal of a whole run, if there is one."""

@@ -1,7 +1,7 @@
 """Encodes the runs that a follower forwards, and the results that the leader returns. Pure.
 
-Commands are encoded as in the log. Results have no encoding of their own, so it derives from the
-`Outcome` union, in MessagePack:
+Commands are encoded as in the log, so writes of the native path stay bytes all the way. Results
+have no encoding of their own, so it derives from the `Outcome` union, in MessagePack:
 
     None, bool, int, str, bytes     itself
     tuple, list                     [0, items...], [1, items...]
@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Final, cast, get_args, get_type_hints
 import msgspec
 
 from vaylix_server.access import Principal, UserCommand
+from vaylix_server.state.keyspace_payload import array_start
 from vaylix_server.state.machine import Outcome
 from vaylix_storage.commands import Command
 
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
 __all__ = [
     "RESULT_TYPES",
     "ForwardedRun",
+    "decode_commands",
     "decode_result",
     "decode_run",
     "encode_result",
@@ -42,12 +44,12 @@ class ForwardedRun(msgspec.Struct, frozen=True, array_like=True):
     """Commands of one connection, or one change of users or roles, and who has asked for them.
 
     `access_revision` is the state of users and roles under which the follower has admitted them.
-    A leader of an older release ignores `reservation_id`.
+    `commands` is an array of them. A leader of an older release ignores `reservation_id`.
     """
 
     principal: Principal
     access_revision: int
-    commands: list[Command]
+    commands: msgspec.Raw
     has_reads: bool
     change: UserCommand | None
     reservation_id: int = 0
@@ -72,19 +74,29 @@ def _named_types(hint: object) -> dict[str, type]:
 RESULT_TYPES: Final = _named_types(Outcome)
 _ENCODE: Final = msgspec.msgpack.Encoder().encode
 _DECODE_RUN: Final = msgspec.msgpack.Decoder(ForwardedRun).decode
+_DECODE_COMMANDS: Final = msgspec.msgpack.Decoder(list[Command]).decode
 
 
 def encode_run(run: Run) -> bytes:
-    """Encode a run that is spelled out."""
-    assert run.span is None
-    has_reads = len(run.logged) < len(run.commands)
-    fields = (run.principal, run.access_revision, run.commands, has_reads, run.change)
+    """Encode a run; one with reads is spelled out for that."""
+    count = run.count
+    has_reads = run.logged_count < count
+    if has_reads:
+        run.spell_out()
+    span = run.span
+    commands = run.commands if span is None else msgspec.Raw(array_start(count) + span.logged())
+    fields = (run.principal, run.access_revision, commands, has_reads, run.change)
     return _ENCODE((*fields, run.reservation_id) if run.reservation_id else fields)
 
 
 def decode_run(data: bytes) -> ForwardedRun:
-    """Decode a run; raises `msgspec.MsgspecError`."""
+    """Decode a run, but for its commands; raises `msgspec.MsgspecError`."""
     return _DECODE_RUN(data)
+
+
+def decode_commands(run: ForwardedRun) -> list[Command]:
+    """Decode the commands of a run; raises `msgspec.MsgspecError`."""
+    return _DECODE_COMMANDS(run.commands)
 
 
 def encode_result(result: Outcome) -> bytes:

@@ -192,12 +192,12 @@ class Forwarder:
         """Follow the driver; called whenever it has worked, so the usual case is quick."""
         driver = self._driver
         leader, term = driver.leader_id, driver.term
-        if leader != self._leader or term != self._term or not driver.is_running:
+        if leader != self._leader or term != self._term or driver.has_stopped:
             self._leader, self._term, self._leads = leader, term, driver.leads_in(term)
             self.path.is_direct = self._leads and not self._queues
             self._sender.end_backoff()
             self._barrier.retry_now()
-            if not driver.is_running:
+            if driver.has_stopped:
                 self._sender.give_up_all("this node has left the cluster or stops")
             self._check_all()
         elif self._applying and self._applied != self._machine.last_applied:
@@ -338,7 +338,7 @@ class Forwarder:
         if any(each.state is not State.WAITING or each.refusal for each in queue.runs):
             return
         while queue.runs:
-            pending = queue.runs.popleft()
+            pending = queue.runs.pop(0)
             self._count(pending, -1)
             pending.run.owner = queue.owner
             # The write path measures its timeout from there.

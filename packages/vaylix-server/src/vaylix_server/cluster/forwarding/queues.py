@@ -12,7 +12,6 @@
 from __future__ import annotations
 
 import enum
-from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import ErrorCode, ErrorReply
@@ -95,7 +94,8 @@ class ConnectionQueue:
 
     def __init__(self, owner: RunOwner, on_change: Callable[[ConnectionQueue], None]) -> None:
         self.owner = owner
-        self.runs: deque[Pending] = deque()
+        # A list is quicker than a deque, and the flow control of its session keeps it short.
+        self.runs: list[Pending] = []
         # The last entry that an answered run has waited for, perhaps in vain.
         self.answered_index = 0
         self._on_change = on_change
@@ -172,7 +172,7 @@ class ConnectionQueue:
 
     def answer_first(self) -> None:
         """Pass the outcome of the first run to its owner, which has to be flushed afterwards."""
-        pending = self.runs.popleft()
+        pending = self.runs.pop(0)
         run, outcome = pending.run, pending.outcome
         self.answered_index = max(self.answered_index, pending.index)
         if pending is self._gap:

@@ -17,10 +17,11 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from vaylix_protocol import FRAME_BYTES_MAX, ErrorCode, ErrorReply
-from vaylix_server.cluster.forwarding.codec import decode_run, encode_result
+from vaylix_server.cluster.forwarding.codec import decode_commands, decode_run, encode_result
 from vaylix_server.cluster.messages import FORWARD_BYTES_MAX, ForwardReply, RunResults
 from vaylix_server.write.run import Run
 from vaylix_storage import Answer, CommandFailure, FailureCode, reply_bytes
+from vaylix_storage.encoded import decode_results
 from vaylix_storage.operations import is_write
 
 if TYPE_CHECKING:
@@ -75,7 +76,9 @@ class _Stream:
     def settle(self, run: Run, results: Sequence[Outcome]) -> None:
         """Take the results of the commands that were submitted."""
         accepted = self.submitted.pop(run)
-        if accepted.refusals:
+        if run.encoded_results:
+            results = decode_results(run.encoded_results)
+        elif accepted.refusals:
             results = list(results)
             for position, refusal in accepted.refusals.items():
                 results.insert(position, refusal)
@@ -121,6 +124,7 @@ class Receiver:
         self._pending_bytes = 0
         self._pending_count = 0
         self._is_stopping = False
+        self._received_at = 0.0
 
     def begin_stop(self) -> None:
         """Accept no further run, so that the write path can drain."""
@@ -148,6 +152,7 @@ class Receiver:
         if not leads or self._is_stopping or batch.first != stream.next_number:
             stream.is_closed = True
         admits_all = self._admission.admits_all(batch.quotas)
+        self._received_at = self._driver.now()
         for data in batch.runs:
             if self._pending_bytes >= PENDING_BYTES_MAX or self._pending_count >= PENDING_RUNS_MAX:
                 stream.is_closed = True
@@ -187,29 +192,34 @@ class Receiver:
         """Return what is to be submitted of a run; None if it has its outcome already."""
         try:
             forwarded = decode_run(data)
+            refusal = self._admission.refuse_run(forwarded)
+            span = self._admission.take(forwarded) if admits_all and refusal is None else None
+            commands = decode_commands(forwarded) if span is None else []
         except msgspec.MsgspecError as error:
             code = ErrorCode.UNSUPPORTED_COMMAND
             why = f"the leader cannot decode the command: {error}; upgrade all nodes"
             accepted.outcome = ErrorReply(code.code, code.title, why)
             return None
-        commands = forwarded.commands
-        if (refusal := self._admission.refuse_run(forwarded)) is not None:
+        if refusal is not None:
             accepted.outcome = [refusal] * (len(commands) or 1)
             return None
         if not admits_all:
             checked = enumerate(map(self._admission.refuse, commands))
             refusals = accepted.refusals = {at: why for at, why in checked if why is not None}
             commands = [command for at, command in enumerate(commands) if at not in refusals]
-        if not commands and forwarded.change is None:
+        if span is None and not commands and forwarded.change is None:
             accepted.outcome = list(accepted.refusals.values())
             return None
         run = Run(stream, forwarded.principal)
-        run.started = self._driver.now()
+        run.started = self._received_at
         run.access_revision = forwarded.access_revision
         run.change = forwarded.change
         run.reservation_id = forwarded.reservation_id
-        run.commands = commands
-        run.logged = list(filter(is_write, commands)) if forwarded.has_reads else commands
+        if span is None:
+            run.commands = commands
+            run.logged = list(filter(is_write, commands)) if forwarded.has_reads else commands
+        else:
+            run.hold(span, span.count, span.write_count, None, 0)
         run.payload_bytes = len(data)
         return run
 

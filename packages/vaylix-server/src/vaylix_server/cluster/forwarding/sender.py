@@ -122,7 +122,6 @@ class Sender:
         assert stream is not None
         if not self.has_capacity:
             return False
-        run.spell_out()
         data = encode_run(run)
         if len(data) > FORWARD_BYTES_MAX:
             pending.queue.end(pending, _TOO_LARGE)
@@ -224,7 +223,10 @@ class Sender:
             return
         if error is None and part.encoded is None:
             results = [Answer.OK] * count
-        if isinstance(error, ErrorReply):
+            if pending.run.span is not None:
+                # The native codec makes the replies; for it a zero byte is OK.
+                pending.run.encoded_results = bytes(count)
+        if error is not None and isinstance(error, ErrorReply):
             self._remove(stream, pending)
             pending.queue.finish(pending, error, 0)
         elif len(results) == count:
