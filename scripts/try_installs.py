@@ -86,6 +86,19 @@ def do_main_job(home: Path, readme: Path, server: Path | None = None) -> None:
     run(home / "bin" / "python", ROOT / "scripts" / "run_readme.py", readme, command)
 
 
+def use_alone(home: Path, package: str, server: Path) -> None:
+    """Import a package, and run its example or else its command."""
+    readme = ROOT / "packages" / package / "README.md"
+    run(home / "bin" / "python", "-c", f"import {package.replace('-', '_')}")
+    if package == "vaylix-resp":
+        # Its example needs a Redis client.
+        check_whole(home)
+    elif "```python" in readme.read_text(encoding="utf-8"):
+        do_main_job(home, readme, server)
+    elif package in COMMANDS:
+        run(home / "bin" / package, "--help")
+
+
 def check_compiled(home: Path) -> None:
     """Fail unless an installation has the native modules and those of mypyc."""
     version = run(home / "bin" / "vaylix", "--version")
@@ -135,18 +148,12 @@ def try_packages(work: Path, dist: Path) -> None:
         home = work / package
         run(sys.executable, "-m", "venv", home)
         run(home / "bin" / "pip", "install", *wheels(dist, ROOT / "packages" / package))
-        readme = ROOT / "packages" / package / "README.md"
         if package == "vaylix-postgres":
             # A plugin, whose main job needs a database.
             listed = run(home / "bin" / "vaylix", "plugins", "list")
             assert "--data-engine: postgres" in listed, listed
-        elif package == "vaylix-resp":
-            # Its example needs a Redis client.
-            check_whole(home)
-        elif "```python" in readme.read_text(encoding="utf-8"):
-            do_main_job(home, readme, work / "vaylix-server" / "bin" / "vaylix")
         else:
-            run(home / "bin" / package, "--help")
+            use_alone(home, package, work / "vaylix-server" / "bin" / "vaylix")
         if package == "vaylix-server":
             check_compiled(home)
             run(home / "bin" / "vaylix-client", "--help")  # The server tells people to type that.
@@ -165,13 +172,7 @@ def try_oldest(work: Path, dist: Path) -> None:
             *("uv", "pip", "install", f"--python={home}", "--no-sources", *wheels(dist, folder)),
             *("--resolution=lowest-direct", f"--requirements={folder / 'pyproject.toml'}"),
         )
-        run(home / "bin" / "python", "-c", f"import {package.replace('-', '_')}")
-        if package == "vaylix-resp":
-            check_whole(home)
-        elif "```python" in (folder / "README.md").read_text(encoding="utf-8"):
-            do_main_job(home, folder / "README.md", work / "oldest-vaylix-server/bin/vaylix")
-        elif package in COMMANDS:
-            run(home / "bin" / package, "--help")
+        use_alone(home, package, work / "oldest-vaylix-server" / "bin" / "vaylix")
         print(f"{package} works with its oldest dependencies", flush=True)
 
 
@@ -188,7 +189,7 @@ def try_libraries(work: Path, packages: list[str], server: Path) -> None:
     """Install each library alone as its README says, and run the example there."""
     for package in packages:
         install_as_documented(work / f"readme-{package}", package)
-        do_main_job(work / f"readme-{package}", ROOT / "packages" / package / "README.md", server)
+        use_alone(work / f"readme-{package}", package, server)
         print(f"the command in the README of {package} works", flush=True)
 
 
