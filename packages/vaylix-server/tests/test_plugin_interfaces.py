@@ -14,6 +14,7 @@ from support.plugin_examples import PAGE, example_with
 from support.reduced import Reduced
 from vaylix_server import Settings, StartupError, compose, hookimpl, interfaces, wire_protocols
 from vaylix_server.builtin import transport_memory
+from vaylix_server.builtin.storage_wal import open_wal
 from vaylix_server.telemetry.event_log import EventLog
 from vaylix_server.testing import MemoryEngine, serve_in_memory
 from vaylix_storage import KeyProvider, backend
@@ -129,6 +130,13 @@ async def test_a_listener_that_lacks_a_member_is_refused(member) -> None:
             pass
 
 
+async def test_a_backend_that_returns_no_storage_is_refused(tmp_path) -> None:
+    own = interfaces.StorageBackend(name="own", open=lambda _: None)
+    plugin = plugin_with("vaylix_storage_backends", own)
+    with refusal_of("--storage-backend", ".*keyspace.*"):
+        await increment(tmp_path, plugin, storage_backend="own")
+
+
 def with_engine(member):
     store = MemoryEngine()
     (engine,) = store.vaylix_data_engines()
@@ -147,11 +155,33 @@ def with_service(member):
     return plugin_with("vaylix_wire_protocols", own), {"listen": "own=127.0.0.1:0"}
 
 
+def with_port(field, interface, **settings):
+    def make(member):
+        def open_storage(request):
+            storage = open_wal(request)
+            return replace(storage, **{field: without(member, getattr(storage, field), interface)})
+
+        own = interfaces.StorageBackend(name="own", open=open_storage)
+        return plugin_with("vaylix_storage_backends", own), {"storage_backend": "own", **settings}
+
+    return make
+
+
+with_log = with_port("log", backend.LogPort)
+with_snapshots = with_port("snapshots", backend.SnapshotPort)
+LEADER = {"node_id": "a", "replication_role": "leader"}
+with_group_log = with_port("group_log", backend.GroupLogPort, **LEADER)
+
+
 @pytest.mark.parametrize(
     ("flag", "make", "members"),
     [
         ("--data-engine", with_engine, "read transact tend close"),
         ("--listen", with_service, "start"),
+        ("--storage-backend", with_log, "last_index size_bytes append sync read"),
+        ("--storage-backend", with_snapshots, "current open_current create prune"),
+        ("--storage-backend", with_port("disk", backend.DiskPort), "space freed_bytes"),
+        ("--storage-backend", with_group_log, "hard_state append sync"),
     ],
 )
 async def test_an_object_that_lacks_an_essential_member_is_refused(tmp_path, flag, make, members):
@@ -161,12 +191,21 @@ async def test_an_object_that_lacks_an_essential_member_is_refused(tmp_path, fla
             await increment(tmp_path, plugin, **settings)
 
 
-@pytest.mark.parametrize(("make", "member"), [(with_engine, "scan"), (with_service, "stop")])
+@pytest.mark.parametrize(
+    ("make", "member"), [(with_engine, "scan"), (with_service, "stop"), (with_log, "segment_count")]
+)
 async def test_an_object_that_can_serve_without_a_member_gets_a_warning(tmp_path, make, member):
     plugin, settings = make(member)
     reply, log = await increment(tmp_path, plugin, **settings)
     assert reply == vtp.Integer(1)
     assert re.search(rf"\[WARN\].* own: .* lacks {member}, so", log)
+
+
+async def test_an_incomplete_engine_is_refused_before_a_directory_is_made(tmp_path) -> None:
+    plugin, settings = with_engine("read")
+    with refusal_of("--data-engine", "read"):
+        await increment(tmp_path, plugin, **settings)
+    assert list(tmp_path.iterdir()) == []
 
 
 async def test_a_transact_with_the_wrong_parameters_fails_only_the_write(tmp_path) -> None:

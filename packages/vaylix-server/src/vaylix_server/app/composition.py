@@ -37,12 +37,13 @@ from vaylix_server.state.recovery import bootstrap, rebuild, replay, restore
 from vaylix_server.status.info import Diagnostics, StartFacts
 from vaylix_server.status.usage import Usage
 from vaylix_server.system.ids import uuid7
+from vaylix_server.system.plugin_objects import check_storage
 from vaylix_server.waits.engine_tags import EngineTags
 from vaylix_server.waits.index_builder import IndexBuilder
 from vaylix_server.waits.keyspace_tags import KeyspaceTags
 from vaylix_server.waits.prefix_reads import PrefixReadQueue
 from vaylix_server.waits.registry import WaitRegistry
-from vaylix_server.write.engine import Engine
+from vaylix_server.write.engine import Engine, open_store
 from vaylix_server.write.persist import LocalPersister
 from vaylix_server.write.serve_path import LeaderPath
 from vaylix_server.write.write_path import WritePath
@@ -58,7 +59,7 @@ if TYPE_CHECKING:
     from vaylix_node.internal.members.state import ClusterState
     from vaylix_node.internal.system.clock import Clock
     from vaylix_server.audit.trail import AuditTrail
-    from vaylix_server.interfaces import AckMode, DataEngine, KeySource, StorageBackend
+    from vaylix_server.interfaces import AckMode, DataEngine, EngineStore, KeySource, StorageBackend
     from vaylix_server.settings import Settings
     from vaylix_server.state.machine import StateMachine
     from vaylix_server.status.clients import Clients
@@ -134,6 +135,9 @@ class Foundation:
         is_member = stored is not None or settings.forms_cluster
         if is_member and self.data_engine is not None:
             raise SettingsError(ENGINE_IN_CLUSTER)
+        # First, so that a bad URL or an incomplete plugin is refused before any file is touched.
+        record = self.data_engine
+        store = None if record is None else open_store(record, settings, self.log)
         # Other nodes rely on what this one has written.
         effective = replace(settings, wal_sync="sync") if is_member else settings
         storage = self.backend.open(
@@ -144,6 +148,7 @@ class Foundation:
                 keeps_history=is_member,
             )
         )
+        check_storage(storage, self.backend, self.log, is_member=is_member)
         opened.callback(storage.abandon)
         # A backend that keeps its data elsewhere makes no data directory, and the default is in it.
         keeps_files = self.backend.is_durable and settings.data_dir.exists()
@@ -177,7 +182,8 @@ class Foundation:
             metrics=self.metrics,
             on_failure=self.on_failure,
         )
-        services = self._wire(self._open_base(storage, machine, started), clock, write_path, None)
+        base = self._open_base(storage, machine, started)
+        services = self._wire(base, clock, write_path, None, self._wire_engine(machine, store))
         return Composition(
             storage=storage, services=services, is_password_current=is_password_current
         )
@@ -244,11 +250,15 @@ class Foundation:
         )
 
     def _wire(
-        self, base: _Base, clock: Clock, write_path: WritePath, cluster: ClusterNode | None
+        self,
+        base: _Base,
+        clock: Clock,
+        write_path: WritePath,
+        cluster: ClusterNode | None,
+        engine: Engine | None = None,
     ) -> Services:
         settings, loop = self.settings, asyncio.get_running_loop()
         storage, machine, memory = base.storage, base.machine, base.memory
-        engine = self._wire_engine(machine)
         run_path = write_path if engine is None else engine.path
         authenticator = self._wire_authenticator(machine)
         snapshotter, backups = self._wire_snapshots(
@@ -305,11 +315,12 @@ class Foundation:
             audit=base.audit,
         )
 
-    def _wire_engine(self, machine: StateMachine) -> Engine | None:
-        if self.data_engine is None:
+    def _wire_engine(self, machine: StateMachine, store: EngineStore | None) -> Engine | None:
+        if self.data_engine is None or store is None:
             return None
         return Engine(
             self.data_engine,
+            store,
             self.settings,
             access=machine.access,
             metrics=self.metrics,

@@ -69,6 +69,7 @@ class Engine:
     def __init__(
         self,
         record: DataEngine,
+        store: EngineStore,
         settings: Settings,
         *,
         access: AccessState,
@@ -76,7 +77,7 @@ class Engine:
         problems: Problems,
         log: EventLog,
     ) -> None:
-        self._store = open_store(record, settings, log)
+        self._store = store
         self.record = record
         self._problems = problems
         self._log = log
