@@ -192,6 +192,8 @@ def _install(environment: Path, work: Path) -> None:
     if environment.name == "full":
         # Otherwise a compilation that fails would be left out, and never be tried again.
         variables["HATCH_BUILD_HOOK_ENABLE_MYPYC"] = "1"
+        # A first start does not wait for the bytecode of modules that it may never import.
+        variables["UV_COMPILE_BYTECODE"] = "1"
 
     def uv(*arguments: str | Path) -> None:
         command = ["uv", "--quiet", *arguments]
@@ -201,10 +203,8 @@ def _install(environment: Path, work: Path) -> None:
     uv("sync", "--locked", "--all-packages", "--no-default-groups", "--no-install-workspace")
     # Not with `uv sync`, which would cache a slower wheel for every later installation.
     uv("build", "--all-packages", "--wheel", f"--out-dir={work / 'wheels'}")
-    # A first start does not wait for the bytecode of modules that it may never import.
-    bytecode = ["--compile-bytecode"] if environment.name == "full" else []
     wheels = sorted(work.glob("wheels/*.whl"))
-    uv("pip", "install", f"--python={environment}", "--no-deps", *bytecode, *wheels)
+    uv("pip", "install", f"--python={environment}", "--no-deps", *wheels)
     if _digest() != environment.parent.name:
         raise SystemExit("The sources changed during the build.")
 
