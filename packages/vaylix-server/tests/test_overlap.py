@@ -87,14 +87,14 @@ class Owner:
         self.was_persisting: list[bool] = []
         self.news = asyncio.Event()
 
-    def submit(self, *commands: log.Command) -> Run:
+    def submit(self, *commands: log.Command, is_single: bool = False) -> Run:
         run = Run(self, "")
         for command in commands:
             if isinstance(command, log.Get):
                 run.add_read(bytes(16), command)
             else:
                 run.add_write(bytes(16), command, 10)
-        self._path.submit(run)
+        (self._path.submit_single if is_single else self._path.submit)(run)
         return run
 
     def submit_natively(self, *pairs: tuple[bytes, bytes]) -> None:
@@ -268,6 +268,31 @@ async def test_no_read_sees_an_earlier_time_than_a_run_of_the_same_turn(
         owner.submit(log.Get(b"k"))
         await owner.wait_for(1)
         assert lab.path.read_time_ms() == before + 1
+    lab.path.close()
+
+
+async def test_the_only_client_waits_for_no_turn_and_two_clients_share_a_read_index() -> None:
+    asked: list[Callable[[int | None], None]] = []
+    lab = Lab(QUICK, read_index=lambda done: asked.append(done) or True)
+    lab.path.read_gate.close()
+    one, other = Owner(lab.path), Owner(lab.path)
+
+    async def read(*owners: Owner) -> bool:
+        for owner in owners:
+            owner.submit(log.Get(b"a"), is_single=True)
+        is_at_once = bool(asked)
+        while not asked:
+            await asyncio.sleep(0)
+        asked.pop()(1)
+        assert not asked
+        assert not lab.path.gathered_count
+        await asyncio.sleep(0)
+        return is_at_once
+
+    assert [await read(one) for _ in range(4)][2:] == [True, True]
+    assert not await read(other, one)
+    assert not await read(one, other)
+    assert (len(one.outcomes), len(other.outcomes)) == (6, 2)
     lab.path.close()
 
 

@@ -76,6 +76,11 @@ class LeaderPath(_ConfirmingPath):
         self._write_path.submit(run)
         self.is_full = self._write_path.is_full
 
+    def submit_single(self, run: Run) -> None:
+        """Do the same for an owner that may be called back before this returns."""
+        self._write_path.submit_single(run)
+        self.is_full = self._write_path.is_full
+
     def when_capacity(self, callback: Callable[[], None]) -> None:
         """Call back when the backpressure has ended."""
         self._write_path.when_capacity(callback)
@@ -114,6 +119,15 @@ class ServePath(_ConfirmingPath):
             self.is_full = self._write_path.is_full
         else:
             self.is_full = self._relay.is_full
+
+    def submit_single(self, run: Run) -> None:
+        """Do the same for an owner that may be called back before this returns."""
+        if not self.is_direct:
+            self.submit(run)
+            return
+        run.access_revision, run.is_served = self._access.revision, True
+        self._write_path.submit_single(run)
+        self.is_full = self._write_path.is_full
 
     def when_capacity(self, callback: Callable[[], None]) -> None:
         """Call back when the backpressure has ended."""

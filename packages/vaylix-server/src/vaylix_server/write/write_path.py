@@ -131,8 +131,8 @@ class WritePath(RunPath):
         # The session that was answered without a batch since one was last begun in its turn.
         self._reader: RunOwner | None = None
         self._are_several_readers = False
-        # The session that had the last batch of a standalone server to itself.
-        self._only_writer: RunOwner | None = None
+        # The session that had the last batch, or the last confirmation of reads, to itself.
+        self._only_owner: RunOwner | None = None
         self._is_standalone = persister.is_standalone
         self._submitted_count = 0
         self._finished_count = 0
@@ -241,8 +241,8 @@ class WritePath(RunPath):
             self._begin(may_hold_loop=False, may_call_back=False)
 
     def submit_single(self, run: Run) -> None:
-        """Begin the batch of the only writer now: nothing would join it in this turn."""
-        is_alone = run.owner is self._only_writer and not self._gatherer.runs
+        """Begin the run of the only client now: nothing would join it in this turn."""
+        is_alone = run.owner is self._only_owner and not (self._gatherer.runs or self._in_flight)
         if self._turn_scheduled or not is_alone or self._reservations.is_active:
             self.submit(run)
             return
@@ -468,14 +468,14 @@ class WritePath(RunPath):
         if self.is_full:
             self._release_backpressure()
         self._polled_run_count = self._poll_count = 0
-        self._recent_run_count = len(proposal.runs) + self._last_run_count
-        self._last_run_count = len(proposal.runs)
-        batch = proposal.batch
+        runs, batch = proposal.runs, proposal.batch
+        only_owner = runs[0].owner if len(runs) == 1 else None
+        is_same = only_owner is not None and only_owner is self._only_owner
+        self._recent_run_count = 1 if is_same else len(runs) + self._last_run_count
+        self._last_run_count, self._only_owner = len(runs), only_owner
         if batch is None:
             self._begin_reads(proposal)
             return
-        runs = proposal.runs
-        self._only_writer = runs[0].owner if len(runs) == 1 and self._is_standalone else None
         self._in_flight.append(proposal)
         self._persister.begin(
             batch,
