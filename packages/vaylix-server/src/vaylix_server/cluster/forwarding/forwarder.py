@@ -106,6 +106,7 @@ class Forwarder:
         self._overdue: set[RunOwner] = set()
         self._is_scheduled = False
         self._waiting_bytes = 0
+        self._write_count = 0
         self._capacity_waiters: list[Callable[[], None]] = []
         # The term, its leader if known, and whether that is this node.
         self._term = 0
@@ -236,6 +237,7 @@ class Forwarder:
 
     def _count(self, pending: Pending, sign: int) -> None:
         self._waiting_bytes += sign * pending.payload_bytes
+        self._write_count += 0 if pending.is_read else sign
         self._metrics.forward_queue += sign * (pending.run.count or 1)
 
     def _on_change(self, queue: ConnectionQueue) -> None:
@@ -255,9 +257,10 @@ class Forwarder:
 
     def _pass(self) -> None:
         changed, self._changed = self._changed, {}
-        of_reads, of_writes = self._refuse_all(), self.refusal()
+        of_reads = self._refuse_all()
+        of_writes = self.refusal() if self._write_count else of_reads
         stream = None
-        if of_writes is None and self._leader is not None and not self._leads:
+        if self._write_count and of_writes is None and self._leader is not None and not self._leads:
             stream = self._sender.stream_to(self._leader, self._term)
         answered: list[RunOwner] = []
         try:
