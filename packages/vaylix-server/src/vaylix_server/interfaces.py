@@ -132,7 +132,7 @@ class AckMode:
 
 
 class BuiltinAckMode(AckMode):
-    """A standalone server skips these for each batch: they all return its commit index."""
+    """The server skips these for each batch, but for `all` in a cluster: a commit satisfies them."""
 
     __slots__ = ()
 

@@ -37,7 +37,10 @@ class Applier:
         self._machine = machine
         self._ack_mode = ack_mode
         self._persister = persister
-        self._holds_nothing_back = persister.is_standalone and isinstance(ack_mode, BuiltinAckMode)
+        # An applied batch is committed, and only `all` asks for more.
+        self._holds_nothing_back = isinstance(ack_mode, BuiltinAckMode) and (
+            persister.is_standalone or ack_mode.name != "all"
+        )
         # Whether changes of users and roles wait for the ack mode, too.
         self.holds_changes_back = True
         # Applied, and waiting for the ack mode: (last index, runs with results).
