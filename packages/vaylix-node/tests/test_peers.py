@@ -11,6 +11,7 @@ from vaylix_node.internal.network.links import LINK_BYTES_MAX
 from vaylix_node.internal.network.peers import UNAUTHENTICATED_MAX, Peers
 from vaylix_node.internal.network.wire import NONCE_BYTES, Hello, PeerStream, encode_frame
 from vaylix_replication.messages import Heartbeat
+from vaylix_replication.testing.solo import SoloNode, make_batches
 
 KEY = b"k" * 32
 HEARTBEAT = Heartbeat(
@@ -118,6 +119,25 @@ async def test_a_link_sends_up_to_its_bound_and_drops_the_rest() -> None:
     assert (wires[0].drain(), peers.dropped_control) == (b"", 2)
     await peers.close()
     assert all(wire.is_closed for wire in wires)
+
+
+async def test_an_empty_append_travels_behind_the_entries_and_a_heartbeat_beside_them() -> None:
+    wires = []
+
+    async def dial(_address, make_protocol):
+        wires.append(Wire(make_protocol()))
+
+    peers = Peers(PeerHandler(), dial, lambda _: None)
+    peers.set_members({"b": "h:1"})
+    while len(wires) < 2:
+        await asyncio.sleep(0)
+    for wire in wires:
+        open_link(wire)
+    messages = [SoloNode().append(*make_batches([0])), SoloNode().append(), HEARTBEAT]
+    peers.send([("b", message) for message in messages])
+    entries, probe, heartbeat = (encode_frame(peers_module.encode_message(m)) for m in messages)
+    assert [wire.drain() for wire in wires] == [heartbeat, entries + probe]
+    await peers.close()
 
 
 async def test_only_so_many_connections_may_be_unauthenticated() -> None:

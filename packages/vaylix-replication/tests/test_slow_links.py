@@ -201,7 +201,9 @@ def test_a_member_that_drops_chunks_is_sent_them_again_and_fewer_at_a_time() -> 
     node = sending_a_snapshot()
     for received in (0, 1, 2):
         offsets_after(node, received)
+    assert offsets_after(node, 2) == []
     node.tick()
+    assert node.of_kind(InstallSnapshot)[-1].data == b""
     assert [offsets_after(node, received, 1) for received in (2, 3)] == [[2, 3], [4]]
     node.tick()
     assert [offsets_after(node, received, 2) for received in (3, 4)] == [[3], [4]]

@@ -132,11 +132,10 @@ class Peers:
                 continue
             if message is not last:
                 last, frame = message, encode_frame(encode_message(message))
-            is_bulk = isinstance(message, InstallSnapshot) or (
-                isinstance(message, Append) and bool(message.batches)
-            )
+            # An empty append asks whether earlier ones have arrived, so it must not overtake them.
+            is_bulk = isinstance(message, (Append, InstallSnapshot))
             if not links[is_bulk].send(frame):
-                if is_bulk:
+                if message.batches if isinstance(message, Append) else is_bulk:
                     self.dropped_bulk += 1
                 else:
                     self.dropped_control += 1

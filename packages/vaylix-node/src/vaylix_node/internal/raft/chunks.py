@@ -13,17 +13,21 @@ if TYPE_CHECKING:
     from vaylix_replication import SnapshotChunk, SnapshotMeta
     from vaylix_replication.messages import InstallSnapshot
 
-__all__ = ["ChunkQueue"]
+__all__ = ["INFLIGHT_CHUNKS_MAX", "ChunkQueue"]
 
 # Chunks that have arrived and may wait for the disk.
 _CHUNKS_MAX: Final = 8
+# What a leader sends ahead of the replies: 4 MiB, the largest default send buffer of Linux.
+INFLIGHT_CHUNKS_MAX: Final = 16
+# Leaves room for the leader's probes.
+_DEFERRED_MAX: Final = 2 * INFLIGHT_CHUNKS_MAX
 
 
 class ChunkQueue:
     """Stores chunks in their order, and bounds those that wait. Used on the loop's thread only.
 
     `end` gets the outcome of a snapshot's last or failed chunk: True if it has arrived whole.
-    `receive` gets the message that was deferred, once there is room for it.
+    `receive` gets the messages that were deferred, once there is room.
     """
 
     def __init__(
@@ -39,15 +43,16 @@ class ChunkQueue:
         self._end = end
         self._receive = receive
         self._count = 0
-        self._deferred: InstallSnapshot | None = None
+        self._deferred: list[InstallSnapshot] = []
 
     def admit(self, message: InstallSnapshot) -> bool:
         """Return whether the core may have this message now; if not, it is deferred or dropped."""
         if self._transfers.is_pausing:
             return False
         if self._count >= _CHUNKS_MAX:
-            # The leader sends the next one when this one is answered.
-            self._deferred = message
+            # A deferred message gets no reply yet, which is the backpressure on the leader.
+            if len(self._deferred) < _DEFERRED_MAX:
+                self._deferred.append(message)
             return False
         return True
 
@@ -61,6 +66,6 @@ class ChunkQueue:
         self._transfers.note_stored(chunk, outcome)
         if chunk.is_last or isinstance(outcome, Exception):
             self._end(chunk.meta, outcome)
-        message, self._deferred = self._deferred, None
-        if message is not None:
+        deferred, self._deferred = self._deferred, []
+        for message in deferred:
             self._receive(message)

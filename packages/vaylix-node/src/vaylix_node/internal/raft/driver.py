@@ -18,7 +18,7 @@ import msgspec
 import vaylix_replication
 from vaylix_node._errors import NotAppliedError
 from vaylix_node.internal.raft.backlog import Backlog
-from vaylix_node.internal.raft.chunks import ChunkQueue
+from vaylix_node.internal.raft.chunks import INFLIGHT_CHUNKS_MAX, ChunkQueue
 from vaylix_node.internal.raft.clock import Times
 from vaylix_node.internal.raft.lead import Lead
 from vaylix_node.internal.raft.log import ReplicationLog, to_replication, to_storage
@@ -192,6 +192,7 @@ class Driver:
             election_ticks_max=times.election_ticks_max,
             uncommitted_bytes_max=_UNCOMMITTED_BYTES_MAX,
             chunk_bytes_max=CHUNK_BYTES,
+            inflight_chunks_max=INFLIGHT_CHUNKS_MAX,
             semantics_version_max=self._semantics_version,
             allows_leases=False,
         )
