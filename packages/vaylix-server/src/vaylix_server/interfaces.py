@@ -132,7 +132,7 @@ class AckMode:
 
 
 class BuiltinAckMode(AckMode):
-    """The server skips these for each batch, but for `all` in a cluster: a commit satisfies them."""
+    """A commit satisfies these, so the server skips them, except for `all` in a cluster."""
 
     __slots__ = ()
 
