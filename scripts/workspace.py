@@ -11,11 +11,16 @@ ROOT = Path(__file__).resolve().parent.parent
 PACKAGES = sorted(path.parent.name for path in ROOT.glob("packages/*/pyproject.toml"))
 
 
-def dependencies(folder: Path, *extras: str) -> set[str]:
-    """Return the packages of this repository that a project needs, directly or not."""
+def direct_dependencies(folder: Path, *extras: str) -> set[str]:
+    """Return the packages of this repository that the pyproject.toml of a project names."""
     project = tomllib.loads((folder / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     listed = [project["dependencies"], *(project["optional-dependencies"][name] for name in extras)]
-    direct = {re.split(r"[^\w-]", line)[0] for lines in listed for line in lines} & set(PACKAGES)
+    return {re.split(r"[^\w-]", line)[0] for lines in listed for line in lines} & set(PACKAGES)
+
+
+def dependencies(folder: Path, *extras: str) -> set[str]:
+    """Return the packages of this repository that a project needs, directly or not."""
+    direct = direct_dependencies(folder, *extras)
     return direct.union(*(dependencies(ROOT / "packages" / name) for name in direct))
 
 

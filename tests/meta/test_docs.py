@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import ast
 import dataclasses
+import html
 import re
 import shlex
+import tomllib
 from pathlib import Path
 
 import click
@@ -46,21 +48,33 @@ def test_the_page_of_commands_has_the_command_table() -> None:
     assert f"\n\n{commands_markdown()}\n" in page
 
 
-def test_readme_and_architecture_name_every_package() -> None:
+def test_the_readme_names_every_package() -> None:
     packages = {path.parent.name for path in ROOT.glob("packages/*/pyproject.toml")}
     readme = (ROOT / "README.md").read_text(encoding="utf-8")
-    page = (ROOT / "docs" / "architecture.md").read_text(encoding="utf-8")
     assert {name for name in packages if f"| [{name}](packages/{name}) |" not in readme} == set()
-    assert {name for name in packages if name not in page} == set()
 
 
-@pytest.mark.parametrize("package", ["server", "storage", "tui"])
-def test_the_page_of_the_architecture_has_every_folder(package: str) -> None:
+def test_the_diagram_of_the_packages_shows_their_dependencies() -> None:
+    expected = set()
+    for path in ROOT.glob("packages/*/pyproject.toml"):
+        project = tomllib.loads(path.read_text(encoding="utf-8"))["project"]
+        needed = re.findall(r"vaylix-\w+", " ".join(project["dependencies"]))
+        expected |= {project["name"], *(f"{project['name']}->{name}" for name in needed)}
+    # Graphviz gives each box and each arrow a title.
+    picture = html.unescape((ROOT / "docs" / "packages.svg").read_text(encoding="utf-8"))
+    drawn = set(re.findall(r"<title>(vaylix.*)</title>", picture))
+    assert drawn == expected, "run scripts/draw_packages.py"
+
+
+@pytest.mark.parametrize(
+    "package", ["vaylix_server", "vaylix_node.internal", "vaylix_storage", "vaylix_tui"]
+)
+def test_the_page_of_the_architecture_lists_the_folders_that_exist(package: str) -> None:
     page = (ROOT / "docs" / "architecture.md").read_text(encoding="utf-8")
-    source = ROOT / "packages" / f"vaylix-{package}" / "src" / f"vaylix_{package}"
-    folders = {path.parent.name for path in source.glob("*/__init__.py")}
-    assert folders
-    assert {folder for folder in folders if f"`{folder}/`" not in page} == set()
+    section = page.partition(f"### `{package}`\n")[2].partition("\n#")[0]
+    listed = re.findall(r"`(\w+)/`", " ".join(re.findall(r"^\|[^|]*", section, re.MULTILINE)))
+    (source,) = ROOT.glob(f"packages/*/src/{package.replace('.', '/')}")
+    assert sorted(listed) == sorted(path.parent.name for path in source.glob("*/__init__.py"))
 
 
 @pytest.mark.parametrize("path", DOCUMENTS, ids=lambda path: str(path.relative_to(ROOT)))
