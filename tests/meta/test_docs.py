@@ -110,7 +110,7 @@ def tables_of(path: Path) -> list[list[list[str]]]:
     )
     return [
         [[cell.strip() for cell in re.split(r"(?<!\\)\|", row)[1:-1]] for row in table.splitlines()]
-        for table in re.findall(r"(?:^\|.*\n)+", prose, re.MULTILINE)
+        for table in re.findall(r"(?:^ *\|.*\n)+", prose, re.MULTILINE)
     ]
 
 
@@ -121,6 +121,22 @@ def test_no_row_stands_twice_and_each_has_as_many_cells_as_its_head(path: Path) 
         assert len({len(row) for row in table}) == 1, table
     flags = [row[0] for table in tables for row in table if row[0].startswith("`--")]
     assert len(flags) == len(set(flags))
+
+
+def test_no_table_cell_exceeds_50_words() -> None:
+    pages = [*DOCUMENTS]
+    for folder in ("deploy", "docs", "examples", "packages", "scripts", "tests"):
+        pages += (ROOT / folder).rglob("*.md")
+    too_long = {
+        f"{path.relative_to(ROOT)}: {cell[:40]}"
+        for path in set(pages)
+        if "node_modules" not in path.parts
+        for table in tables_of(path)
+        for row in table
+        for cell in row
+        if len(cell.split()) > 50
+    }
+    assert too_long == set()
 
 
 def test_every_module_has_a_docstring() -> None:
