@@ -10,7 +10,7 @@ import io
 from contextlib import AsyncExitStack
 from dataclasses import replace
 
-from vaylix_node.internal.raft.driver import Driver
+from vaylix_node.internal.member import Member
 from vaylix_protocol import Auth, Entries, Health, Ok
 from vaylix_server.app.server import compose
 from vaylix_server.settings import Settings
@@ -44,15 +44,17 @@ async def stop_all(nodes) -> None:
 
 def lose_messages(monkeypatch, node, is_lost) -> list:
     """Let a node miss messages, also after a restart; return a list that collects them."""
-    receive, lost = Driver.receive, []
+    receive, lost = Member.receive, []
 
-    def filtered(driver, message) -> None:
-        if driver is node.server.services.cluster.driver and is_lost(message):
-            lost.append(message)
-        else:
-            receive(driver, message)
+    def filtered(member, hello, messages) -> None:
+        for message in messages:
+            if member is node.server.services.cluster.member and is_lost(message):
+                lost.append(message)
+            else:
+                receive(member, hello, [message])
 
-    monkeypatch.setattr(Driver, "receive", filtered)
+    # Not in the driver: the methods of a compiled class cannot be replaced.
+    monkeypatch.setattr(Member, "receive", filtered)
     return lost
 
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 
 import vaylix_protocol as vtp
-from vaylix_node.internal.network.wire import PeerStream, StreamError
+from vaylix_node.internal.network.stream import PeerStream
+from vaylix_node.internal.network.wire import StreamError
 from vaylix_server.testing import WireClient
 
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import random
-from weakref import WeakKeyDictionary, WeakSet
 
 from vaylix_protocol import ErrorReply
 from vaylix_replication.messages import Append, Heartbeat, InstallSnapshot, VoteReply
@@ -25,9 +24,9 @@ class Clocks:
         self._world = world
         self._chance = random.Random(seed)
         # By driver: when it last got a reading, by the driver that sent it.
-        self._read_at = WeakKeyDictionary()
+        self._read_at = {}
         # The drivers that have heard the time of a leader, themselves or from a voter.
-        self._informed = WeakSet()
+        self._informed = set()
         # When a leader began without that. Only then may the time step.
         self._began_anew_at = 0.0
         self.checked_lifetimes = 0
@@ -46,7 +45,7 @@ class Clocks:
         """Pass a message to a driver, behind a reading if the last one is a second old."""
         now = asyncio.get_running_loop().time()
         source = self._world.nodes[message.sender]
-        sender, read_at = source.driver, self._read_at.setdefault(driver, WeakKeyDictionary())
+        sender, read_at = source.driver, self._read_at.setdefault(driver, {})
         if sender is not None and now - read_at.get(sender, -1) >= 1:
             read_at[sender] = now
             driver.clock.observe(source.name, sender.clock.own_ms())

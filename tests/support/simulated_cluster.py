@@ -240,11 +240,13 @@ class Node(Observer):
         self._disks.tick()
         if self.election_log is not None:
             self.election_log.tick()
+        if self.forwarding is not None:
+            self.forwarding.tick()
         self._persister.on_tick()
 
     def on_progress(self) -> None:
         if self.forwarding is not None:
-            self.forwarding.observe()
+            self.forwarding.forwarder.observe()
         self._persister.on_progress()
 
     def on_capacity(self) -> None:

@@ -11,7 +11,7 @@ from types import SimpleNamespace
 import msgspec
 
 from support.simulated_cluster import BROKEN_DISK, KEYS
-from vaylix_node.internal.network.wire import encode_frame
+from vaylix_node.internal.network.stream import encode_frame
 from vaylix_protocol import ErrorReply
 from vaylix_server.cluster.forwarding.admission import LeaderAdmission
 from vaylix_server.cluster.forwarding.wiring import Forwarding

@@ -7,17 +7,13 @@ from itertools import pairwise
 
 import pytest
 
-from vaylix_node.internal.network.wire import (
+from vaylix_node.internal.network.stream import (
     FRAME_BYTES_MAX,
     HANDSHAKE_BYTES_MAX,
-    NONCE_BYTES,
-    Hello,
-    InitialState,
     PeerStream,
-    Refusal,
-    StreamError,
     encode_frame,
 )
+from vaylix_node.internal.network.wire import NONCE_BYTES, Hello, InitialState, Refusal, StreamError
 from vaylix_replication import Batch, encode_message
 from vaylix_replication.messages import Append, Heartbeat
 

@@ -9,7 +9,8 @@ import msgspec
 from vaylix_node.internal.network import peers as peers_module
 from vaylix_node.internal.network.links import LINK_BYTES_MAX
 from vaylix_node.internal.network.peers import UNAUTHENTICATED_MAX, Peers
-from vaylix_node.internal.network.wire import NONCE_BYTES, Hello, PeerStream, encode_frame
+from vaylix_node.internal.network.stream import PeerStream, encode_frame
+from vaylix_node.internal.network.wire import NONCE_BYTES, Hello
 from vaylix_replication.messages import Heartbeat
 from vaylix_replication.testing.solo import SoloNode, make_batches
 
@@ -47,8 +48,8 @@ class PeerHandler:
     def on_authenticated(self, _hello, **_how):
         return None
 
-    def receive(self, _hello, message):
-        self.received.append(message)
+    def receive(self, _hello, messages):
+        self.received += messages
 
 
 class Wire(asyncio.Transport):
@@ -72,6 +73,9 @@ class Wire(asyncio.Transport):
 
     def get_write_buffer_size(self):
         return self.waiting_bytes
+
+    def set_write_buffer_limits(self, high):
+        pass
 
     def is_closing(self):
         return self.is_closed

@@ -13,8 +13,8 @@ import pytest
 import vaylix_client
 import vaylix_protocol as vtp
 from support.local_cluster import LocalCluster, lose_messages, stop_all, until
+from vaylix_node.internal.member import Member
 from vaylix_node.internal.members.handshake import Handshake
-from vaylix_node.internal.raft.driver import Driver
 from vaylix_protocol import Entries, ErrorReply, Get, Incr, Integer, NotFound, Ok, Set, Value
 from vaylix_replication.messages import Append, ReadIndexReply
 from vaylix_server.cluster.forwarding import codec, forwarder
@@ -300,9 +300,9 @@ async def test_the_configured_password_of_a_new_node_writes_only_if_it_is_that_o
         (leader,) = await cluster.roles()
         assert await leader.ask(Set(b"k", b"1")) == Ok()
         with monkeypatch.context() as patch:
-            receive = Driver.receive
-            leading = leader.server.services.cluster.driver
-            patch.setattr(Driver, "receive", lambda to, each: to is leading and receive(to, each))
+            receive = Member.receive
+            leading = leader.server.services.cluster.member
+            patch.setattr(Member, "receive", lambda to, *rest: to is leading and receive(to, *rest))
             replica = await cluster.add(
                 "replica",
                 replication_upstream=f"127.0.0.1:{leader.settings.port}",
@@ -519,11 +519,11 @@ async def test_the_node_that_was_asked_audits_a_request_once(tmp_path) -> None:
 async def test_a_full_queue_holds_clients_back_and_loses_nothing(tmp_path, monkeypatch) -> None:
     async with serving(tmp_path, 2, replication_ack_timeout_ms=60_000) as cluster:
         _, follower = await cluster.roles()
-        peers = follower.server.services.cluster.peers
+        own = follower.server.services.cluster.forwarding.forwarder
         for bound in ("WAITING_COMMANDS_MAX", "WAITING_BYTES_MAX"):
             with monkeypatch.context() as patch:
                 patch.setattr(forwarder, bound, 1)
-                patch.setattr(peers, "accepts_forwards", lambda _name: None)
+                patch.setattr(own._sender, "_send", lambda _name, _message: False)
                 follower.client.send(Incr(bound.encode()))
                 await until(lambda: asyncio.sleep(0, metrics(follower).forward_queue))
                 for _ in range(9):

@@ -12,7 +12,7 @@ import pytest
 
 from support.simulated_cluster import simulate
 from support.simulated_forwarding import Connection, Serving
-from vaylix_node.internal.network.wire import encode_frame
+from vaylix_node.internal.network.stream import encode_frame
 from vaylix_protocol import FRAME_BYTES_MAX
 from vaylix_replication.messages import Append, ReadIndex
 from vaylix_server.cluster.forwarding import receiver, sender

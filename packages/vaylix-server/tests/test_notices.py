@@ -19,14 +19,8 @@ from vaylix_node.internal.members.notices import (
     with_removals,
 )
 from vaylix_node.internal.members.state import ClusterState, NewNode
-from vaylix_node.internal.network.wire import (
-    Notice,
-    PeerStream,
-    Refusal,
-    Removed,
-    StreamError,
-    encode_frame,
-)
+from vaylix_node.internal.network.stream import PeerStream, encode_frame
+from vaylix_node.internal.network.wire import Notice, Refusal, Removed, StreamError
 from vaylix_server.app import server as server_module
 from vaylix_server.cluster.dialect import PEER_NAME
 

@@ -12,10 +12,10 @@ import pytest
 import vaylix_protocol as vtp
 from support.local_cluster import LocalCluster, stop_all, until
 from support.peer_client import dial_as
+from vaylix_node.internal import member as member_module
 from vaylix_node.internal.members.handshake import secret_id
 from vaylix_node.internal.network import peers
 from vaylix_node.internal.network.wire import StreamError
-from vaylix_node.internal.raft.driver import Driver
 from vaylix_protocol import Get, Ok, Set, Value
 from vaylix_replication import Configuration, Member
 from vaylix_server.app import housekeeping
@@ -119,7 +119,9 @@ async def test_a_member_that_misses_several_removals_comes_back_by_itself(
         if by_snapshot:
             # As for a member that lags too far.
             monkeypatch.setattr(
-                Driver, "min_match_index", property(lambda self: self.status.commit)
+                member_module.Member,
+                "_broadcast_min_match_index",
+                lambda member: member._release_log_before(member.driver.status.commit),
             )
             for node in (leader, other):
                 for number in range(20):

@@ -221,10 +221,11 @@ class Member(Observer):
         verified = AddLearner(hello.node_id, request.address, hello.directory_id)
         return self._application.refuse_learner() or self.membership.add_learner(verified)
 
-    def receive(self, hello: Hello, message: Message) -> None:
-        """Handle a Raft message of a member or a guest; raises `StreamError` for any other node."""
-        if self._is_member(hello) or isinstance(message, _GUEST_MESSAGES):
-            self.driver.receive(message)
+    def receive(self, hello: Hello, messages: list[Message]) -> None:
+        """Handle Raft messages of a member or a guest; raises `StreamError` for any other node."""
+        if not self._is_member(hello):
+            messages = [each for each in messages if isinstance(each, _GUEST_MESSAGES)]
+        self.driver.receive(*messages)
 
     def receive_request(self, hello: Hello, request: Control) -> None:
         """Handle any other message of a member; raises `StreamError` as `receive` does."""
@@ -233,10 +234,12 @@ class Member(Observer):
 
     def _is_member(self, hello: Hello) -> bool:
         """Return False for a guest, and on a new node; raises `StreamError` for a former member."""
-        state = self._store.state
-        if state is not None and state.has(hello):
+        state = self._store.own
+        if isinstance(state, NewNode):
+            return False
+        if state.has(hello):
             return True
-        if state is not None and hello.log_end <= self.driver.log_end:
+        if hello.log_end <= self.driver.log_end:
             raise StreamError(f"{hello.node_id} is no longer a member of the cluster")
         return False
 

@@ -265,14 +265,20 @@ class ClusterNode(Application):
     # Events of the driver
 
     def on_tick(self) -> None:
-        """Answer the requests that have timed out."""
+        """Check this node and the voters, and answer the requests that have timed out."""
+        self.catch_up.observe()
+        self.voters.observe()
+        self.forwarding.tick()
         self._persister.on_tick()
 
     def on_progress(self) -> None:
-        """Follow the driver."""
-        self.catch_up.observe()
-        self.voters.observe()
-        self.forwarding.observe()
+        """Answer the requests that have waited for the log. This runs for each batch."""
+        # The end of a refusal does not wait for the next tick.
+        if self.driver.is_paused or not self.catch_up.is_current:
+            self.catch_up.observe()
+        if self.write_path.data_refusal is not None:
+            self.voters.observe()
+        self.forwarding.forwarder.observe()
         self._persister.on_progress()
 
     def on_capacity(self) -> None:
@@ -293,6 +299,7 @@ class ClusterNode(Application):
 
     def on_step_down(self) -> None:
         """Let the forwarder take the waiting runs before the write path refuses them."""
+        self.voters.observe()
         self.forwarding.forwarder.on_step_down()
         self._persister.on_step_down()
 

@@ -205,8 +205,11 @@ class ClusterState(
 
     def has(self, hello: Hello) -> bool:
         """Return whether a node is a member, by its name and its directory."""
-        member = self.find(hello.node_id)
-        return member is not None and member.directory_id == hello.directory_id
+        # A plain loop: this runs for each message.
+        for member in self.members:
+            if member.node_id == hello.node_id:
+                return member.directory_id == hello.directory_id
+        return False
 
     def without_awaited(self, node_id: str) -> ClusterState:
         """Return the state once a member has shown that it has stored its own."""

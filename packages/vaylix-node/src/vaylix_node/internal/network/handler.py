@@ -41,8 +41,8 @@ class PeerHandler(Protocol):
     def accept_state(self, received: InitialState) -> None:
         """Join the cluster whose state a member has sent; raises `StreamError`."""
 
-    def receive(self, hello: Hello, message: Message) -> None:
-        """Handle a Raft message; raises `StreamError` if the sender was removed."""
+    def receive(self, hello: Hello, messages: list[Message]) -> None:
+        """Handle Raft messages; raises `StreamError` if the sender was removed."""
 
     def receive_request(self, hello: Hello, request: Control) -> None:
         """Do the same for any other message of a node of the cluster."""

@@ -6,12 +6,8 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Final, Protocol, cast
 
-from vaylix_node.internal.network.wire import (
-    NoticeError,
-    PeerStream,
-    StreamError,
-    encode_frame,
-)
+from vaylix_node.internal.network.stream import PeerStream, encode_frame
+from vaylix_node.internal.network.wire import NoticeError, StreamError
 
 if TYPE_CHECKING:
     from vaylix_node.internal.network.handler import PeerHandler
@@ -21,8 +17,9 @@ __all__ = ["HANDSHAKE_TIMEOUT_SECONDS", "Dial", "Link", "LinkOwner", "Sender", "
 
 # What may wait on one link for the network. Above what the core has in flight to one follower.
 LINK_BYTES_MAX: Final = 64 * 1024 * 1024
-HANDSHAKE_TIMEOUT_SECONDS: Final = 2.0
-BACKOFF_SECONDS_MIN: Final = 0.05
+# Not Final: tests lower these two.
+HANDSHAKE_TIMEOUT_SECONDS = 2.0
+BACKOFF_SECONDS_MIN = 0.05
 BACKOFF_SECONDS_MAX: Final = 0.5
 
 # Connects a protocol to an address, within a time limit of its own; raises OSError.
@@ -201,7 +198,10 @@ class Sender:
         self._transport = cast("asyncio.Transport", transport)
         if self.authenticated.done():
             self._transport.abort()
-        elif self._opening is None:
+            return
+        # Otherwise uvloop sends only after the callbacks of this iteration, such as a sync.
+        self._transport.set_write_buffer_limits(high=0)
+        if self._opening is None:
             self._flush()
         else:
             self._write(next(self._opening))

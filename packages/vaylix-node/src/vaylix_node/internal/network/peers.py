@@ -17,15 +17,14 @@ from typing import TYPE_CHECKING, Final, cast
 
 from vaylix_node.internal.network.links import HANDSHAKE_TIMEOUT_SECONDS, Link
 from vaylix_node.internal.network.probe import Probe
+from vaylix_node.internal.network.stream import PeerStream, encode_frame
 from vaylix_node.internal.network.wire import (
     PLAIN_DIALECT,
     AddLearner,
     Control,
     InitialState,
     NoticeError,
-    PeerStream,
     StreamError,
-    encode_frame,
 )
 from vaylix_replication import encode_message
 from vaylix_replication.messages import Append, InstallSnapshot
@@ -41,7 +40,8 @@ if TYPE_CHECKING:
 __all__ = ["Peers"]
 
 # A failed handshake is answered only after this, which limits the rate of guesses.
-REFUSAL_DELAY_SECONDS: Final = 1.0
+# Not Final: tests lower it.
+REFUSAL_DELAY_SECONDS = 1.0
 # Incoming streams that may be in their handshake at a time.
 UNAUTHENTICATED_MAX: Final = 64
 # So many different refusals are remembered, and not logged again.
@@ -274,8 +274,8 @@ class _Receiver:
                 self._stream.to_send = b""
             if self._stream.is_authenticated and not self._is_authenticated:
                 self._on_authenticated()
-            for message in received:
-                self._handle(message)
+            if received:
+                self._handle_all(received)
         except StreamError as error:
             self._refuse(error)
             if isinstance(error, NoticeError) and (peer := self._stream.peer) is not None:
@@ -325,22 +325,32 @@ class _Receiver:
             self._timer.cancel()
         self._handler.on_authenticated(self._stream.peer, dialed=False)
 
-    def _handle(self, message: Message | Control) -> None:
-        assert self._stream.peer is not None
-        if not self._stream.peer.cluster_id:
-            if not isinstance(message, AddLearner):
+    def _handle_all(self, received: list[Message | Control]) -> None:
+        """Hand the messages over in their order; consecutive ones of Raft go together."""
+        peer = self._stream.peer
+        assert peer is not None
+        if not peer.cluster_id:
+            request = received[0]
+            if not isinstance(request, AddLearner):
                 raise StreamError("only members of the cluster may send that")
             # The stream ends here: the members dial the node as soon as it is one of them.
-            raise StreamError(self._handler.add_learner(self._stream.peer, message))
-        peer = self._stream.peer
-        if not isinstance(message, Control):
-            if message.sender != peer.node_id:
-                raise StreamError(f"{peer.node_id} speaks for {message.sender}")
-            self._handler.receive(peer, message)
-        elif isinstance(message, InitialState):
-            self._handler.accept_state(message)
-        else:
-            self._handler.receive_request(peer, message)
+            raise StreamError(self._handler.add_learner(peer, request))
+        messages: list[Message] = []
+        for message in received:
+            if not isinstance(message, Control):
+                if message.sender != peer.node_id:
+                    raise StreamError(f"{peer.node_id} speaks for {message.sender}")
+                messages.append(message)
+                continue
+            if messages:
+                self._handler.receive(peer, messages)
+                messages = []
+            if isinstance(message, InitialState):
+                self._handler.accept_state(message)
+            else:
+                self._handler.receive_request(peer, message)
+        if messages:
+            self._handler.receive(peer, messages)
 
     def _refuse(self, error: StreamError) -> None:
         """Close; with a delay if the other node is unauthenticated, as it may be guessing."""

@@ -5,6 +5,9 @@ The duties of a driver are numbered in docs/replication.md. This is the loop aro
     proposed batches, messages, ticks -> core -> log thread, peers, state machine
 
 A message that depends on a write is sent when that is durable; all others are sent immediately.
+
+The loop runs before `propose`, `read_index` and `receive` return: their callers have batched their
+input already, and an iteration of the event loop would only add latency.
 """
 
 from __future__ import annotations
@@ -144,11 +147,14 @@ class Driver:
         self._draw = draw
         # In seconds; also while a callback runs, when the time of some loops stands still.
         self._now = now
-        self._members: tuple[Configuration | None, bool] = (None, False)
+        # As the observer was last told.
+        self._configuration: Configuration | None = None
+        self._is_settled = False
         self._node: RaftNode | None = None
         self.node_id = ""
         self._ticker: asyncio.TimerHandle | None = None
-        self._is_scheduled = False
+        # Whether `_run` is scheduled or under way.
+        self._is_due = False
         self.has_stopped = False
         # Set when it has stopped because its log contradicts that of the leader.
         self.has_diverged = False
@@ -267,11 +273,11 @@ class Driver:
         return node.next_index, node.term, max(clock.now(), node.time_ms)
 
     def propose(self, batch: Batch) -> None:
-        """Append a batch for the last `position`; it is sent and written in this loop iteration."""
+        """Append a batch for the last `position`, and begin to send and write it."""
         assert self._node is not None
         self._node.propose(to_replication(batch))
         self.backlog.add(batch.last_index, len(batch.payload), self._now())
-        self._wake()
+        self._run_now()
 
     def ack_progress(self) -> AckProgress | None:
         """Return how much of the log each voter has; None before `join`."""
@@ -437,12 +443,12 @@ class Driver:
     def read_index(self, done: Callable[[int | None], None]) -> bool:
         """Call `done` once all that is committed now is applied here, with None if that failed.
 
-        Return False, and never call it, without a leader to ask.
+        That may be before this returns. Return False, and never call it, without a leader to ask.
         """
         node, time_ms = self._node, 0 if self._lead is None else self._lead.clock.now()
         if node is None or self.has_stopped or not self._read_requests.submit(node, time_ms, done):
             return False
-        self._wake()
+        self._run_now()
         return True
 
     def pause(self, *, ignores_messages: bool) -> None:
@@ -504,31 +510,36 @@ class Driver:
 
     # The loop around the core
 
-    def receive(self, message: Message) -> None:
-        """Handle a message of another node."""
-        if self._node is None or self.has_stopped or self.ignores_messages:
-            return
+    def receive(self, *messages: Message) -> None:
+        """Handle messages of another node."""
+        node = self._node
+        if node is not None:
+            for message in messages:
+                if not self.has_stopped and not self.ignores_messages:
+                    self._step(node, message)
+            self._run_now()
+
+    def _step(self, node: RaftNode, message: Message) -> None:
         if isinstance(message, InstallSnapshot) and not self._chunks.admit(message):
             return
         if isinstance(message, (Append, Heartbeat, InstallSnapshot)):
             self.clock.hear(message.term, message.time_ms)
         elif self._lead is not None and isinstance(message, ReadIndex):
             # The follower reads as of the present, not as of the last tick.
-            self._node.advance_time(self._lead.clock.now())
+            node.advance_time(self._lead.clock.now())
         if isinstance(message, ReadIndexReply) and message.granted:
             # The read would wait for the next heartbeat otherwise. Its entry is of this term.
-            self._node.report_committed(message.index, message.term)
+            node.report_committed(message.index, message.term)
         try:
-            self._node.step(message)
+            node.step(message)
         except DivergedPeerError as error:
             self._observer.on_diverged_peer(error.node_id)
         except StorageError as error:
-            self._give_up_history(self._node, error)
+            self._give_up_history(node, error)
         except CorruptionError as error:
             self._fail(error)
             return
         self._sync_role()
-        self._wake()
 
     def _give_up_history(self, node: RaftNode, error: StorageError) -> None:
         """Read no applied entry again, since one is damaged; members get a snapshot instead."""
@@ -561,33 +572,45 @@ class Driver:
         self._wake()
 
     def _wake(self) -> None:
-        if not self._is_scheduled:
-            self._is_scheduled = True
+        if not self._is_due:
+            self._is_due = True
             self._loop.call_soon(self._run)
+
+    def _run_now(self) -> None:
+        if not self._is_due:
+            self._is_due = True
+            self._run()
 
     def _run(self) -> None:
         """Process the output of the core, yielding to the loop after `TURN_SECONDS`."""
-        self._is_scheduled = False
         node = self._node
         assert node is not None
-        if self.has_stopped:
-            return
         began = self._now()
         try:
-            while node.has_ready and not self.has_stopped:
+            while not self.has_stopped and node.has_ready:
                 self._handle(node, node.ready())
                 if self._now() - began >= TURN_SECONDS:
-                    self._wake()
                     break
         except Exception as error:
             # A failed assertion, or a batch that could not be applied. Nothing may follow it.
             self._fail(error)
             raise
+        if self.has_stopped:
+            return
+        try:
+            self._notify(node)
+        finally:
+            self._is_due = False
+            # The time is over, or the observer has asked for more.
+            if node.has_ready:
+                self._wake()
+
+    def _notify(self, node: RaftNode) -> None:
         self._sync_role()
-        members = (node.configuration, node.is_settled)
-        if members != self._members:
-            self._members = members
-            self._observer.on_configuration(node.configuration, is_committed=node.is_settled)
+        configuration, is_settled = node.configuration, node.is_settled
+        if configuration is not self._configuration or is_settled != self._is_settled:
+            self._configuration, self._is_settled = configuration, is_settled
+            self._observer.on_configuration(configuration, is_committed=is_settled)
         self.clock.time_ms = node.time_ms
         self._observer.on_progress()
         lead = self._lead
@@ -603,15 +626,18 @@ class Driver:
             self._writes.add(ready.write, ready.messages_after_write)
         elif ready.messages_after_write and not self._writes.hold(ready.messages_after_write):
             self._send(ready.messages_after_write)
-        if ready.committed:
+        if ready.committed and not self.has_stopped:
             self._apply(node, ready)
-        self._read_requests.resolve(ready)
+        if (ready.reads or ready.reads_dropped) and not self.has_stopped:
+            self._read_requests.resolve(ready)
 
     def _apply(self, node: RaftNode, ready: Ready) -> None:
-        self.backlog.commit(ready.committed[-1].last_index, self._now())
+        last_index = ready.committed[-1].last_index
+        if self._lead is not None:
+            self.backlog.commit(last_index, self._now())
         for batch in ready.committed:
             self._machine.apply(to_storage(batch))
-        node.applied(ready.committed[-1].last_index)
+        node.applied(last_index)
 
     def _persisted(self, write: Write, messages: Outgoing) -> None:
         assert self._node is not None
@@ -621,7 +647,7 @@ class Driver:
 
     def _all_persisted(self) -> None:
         self._sync_role()
-        self._wake()
+        self._run_now()
 
     # Snapshots of a leader
 

@@ -3,29 +3,36 @@
 from __future__ import annotations
 
 import asyncio
-import time
-from concurrent.futures import ThreadPoolExecutor
-from typing import TYPE_CHECKING, TypeVar
+from collections.abc import Callable
+from contextlib import suppress
+from queue import SimpleQueue
+from threading import Thread
+from time import perf_counter
+from typing import Any, TypeVar
 
 from vaylix_node.internal.system.sync_gate import INLINE_BYTES_MAX, SyncGate
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-    from concurrent.futures import Future
 
 __all__ = ["LogThread"]
 
 _T = TypeVar("_T")
+# The work, its callback, and whether it is a write to the log.
+_Task = tuple[Callable[[], object], Callable[[Any], None], bool]
 
 
 class LogThread:
-    """Runs tasks in order in a thread; small writes to a fast disk run on the loop itself."""
+    """Runs tasks in order in a thread; small writes to a fast disk run on the loop itself.
+
+    Not an executor: its futures and locks cost more than the write of a small batch. The callers
+    bound the queue: one write, a few chunks of a snapshot, and the steps of taking one.
+    """
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
-        self._thread = ThreadPoolExecutor(1, thread_name_prefix="vaylix-log")
+        self._tasks: SimpleQueue[_Task | None] = SimpleQueue()
+        self._worker: Thread | None = None
+        self._is_closed = False
         self._gate = SyncGate()
-        # Tasks that the thread has not finished.
+        # Tasks whose callback is still to come.
         self._submitted_count = 0
 
     def write(
@@ -36,41 +43,61 @@ class LogThread:
         *,
         may_hold_loop: bool,
     ) -> None:
-        """Do a write to the log, perhaps before this returns; `done` is called later."""
-
-        def timed() -> None:
-            started = time.perf_counter()
-            work()
-            self._gate.record(time.perf_counter() - started)
-
+        """Do a write to the log and call `done`, both perhaps before this returns."""
         is_quick = size_bytes <= INLINE_BYTES_MAX and self._gate.is_open
-        if self._submitted_count or not (may_hold_loop and is_quick):
-            self.submit(timed, done)
-            return
-        outcome = None
-        try:
-            timed()
-        except Exception as error:  # noqa: BLE001 - it belongs to the caller, as with `submit`.
-            outcome = error
-        self._loop.call_soon(done, outcome)
+        if may_hold_loop and is_quick and not self._submitted_count:
+            done(self._perform(work, is_write=True))
+        else:
+            self._put((work, done, True))
 
     def submit(self, work: Callable[[], _T], done: Callable[[_T | Exception], None]) -> None:
         """Do `work`, then call `done` on the loop's thread with its result or exception."""
-        self._submitted_count += 1
-
-        def notify(outcome: _T | Exception) -> None:
-            self._submitted_count -= 1
-            done(outcome)
-
-        def finish(future: Future[_T]) -> None:
-            error = future.exception()
-            if error is None:
-                self._loop.call_soon_threadsafe(notify, future.result())
-            elif isinstance(error, Exception):
-                self._loop.call_soon_threadsafe(notify, error)
-
-        self._thread.submit(work).add_done_callback(finish)
+        self._put((work, done, False))
 
     def close(self) -> None:
         """Accept no more work; return when all is done."""
-        self._thread.shutdown(wait=True)
+        self._is_closed = True
+        if self._worker is not None:
+            self._tasks.put(None)
+            self._worker.join()
+
+    def _put(self, task: _Task) -> None:
+        if self._is_closed:
+            raise RuntimeError("the log thread has ended")
+        if self._worker is None:
+            worker = Thread(target=self._serve, name="vaylix-log", daemon=True)
+            worker.start()
+            self._worker = worker
+        self._submitted_count += 1
+        self._tasks.put(task)
+
+    def _serve(self) -> None:
+        while self._serve_one():
+            pass
+
+    def _serve_one(self) -> bool:
+        """Run the next task; a call of its own, so that no payload outlives its task."""
+        task = self._tasks.get()
+        if task is None:
+            return False
+        work, done, is_write = task
+        outcome = self._perform(work, is_write=is_write)
+        # The loop may be closed by now.
+        with suppress(RuntimeError):
+            self._loop.call_soon_threadsafe(self._finish, done, outcome)
+        return True
+
+    def _perform(self, work: Callable[[], object], *, is_write: bool) -> Any:  # noqa: ANN401
+        """Return the result of a task, or its exception."""
+        started = perf_counter()
+        try:
+            outcome = work()
+        except Exception as error:  # noqa: BLE001 - it belongs to the caller.
+            return error
+        if is_write:
+            self._gate.record(perf_counter() - started)
+        return outcome
+
+    def _finish(self, done: Callable[[Any], None], outcome: object) -> None:
+        self._submitted_count -= 1
+        done(outcome)

@@ -40,7 +40,7 @@ class Disk(Protocol):
         *,
         may_hold_loop: bool,
     ) -> None:
-        """Do the same for a write to the log, perhaps before this returns; `done` comes later."""
+        """Do the same for a write to the log; with `may_hold_loop` perhaps before this returns."""
 
     def close(self) -> None:
         """Accept no more work; return when all is done."""
@@ -81,6 +81,9 @@ class WriteQueue:
         # Not reported yet, oldest first. The first ones are being written.
         self._waiting: deque[tuple[Write, Outgoing]] = deque()
         self._is_writing = False
+        # The writes that the disk is busy with, and the size of their payloads.
+        self._writing: list[Write] = []
+        self._size_bytes = 0
         self._must_restore = False
         self._has_stopped = False
 
@@ -103,7 +106,7 @@ class WriteQueue:
         self._must_restore = True
         if not self._is_writing:
             self._is_writing = True
-            self._written(0, None)
+            self._written(None)
 
     def stop(self) -> None:
         """Report nothing any more; a write in progress still completes."""
@@ -113,20 +116,21 @@ class WriteQueue:
         if self._is_writing or not self._waiting or self._has_stopped:
             return
         self._is_writing = True
-        writes = [write for write, _ in self._waiting]
-        size_bytes = sum(len(batch.payload) for write in writes for batch in write.batches)
+        self._writing, self._size_bytes = [], 0
+        for write, _ in self._waiting:
+            self._writing.append(write)
+            self._must_restore = self._must_restore or write.install is not None
+            for batch in write.batches:
+                self._size_bytes += len(batch.payload)
         self.number = self._begun_count = self._begun_count + 1
+        # A restore must not begin before the driver has applied the batches of the same `Ready`.
+        may_hold_loop = self.may_hold_loop and not self._must_restore
+        self._disk.write(self._write, self._written, self._size_bytes, may_hold_loop=may_hold_loop)
 
-        def work() -> None:
-            self._log.check_room(size_bytes, self._released_index)
-            self._log.write(*writes)
-
-        self._disk.write(
-            work,
-            lambda error: self._written(len(writes), error),
-            size_bytes,
-            may_hold_loop=self.may_hold_loop,
-        )
+    def _write(self) -> None:
+        """Run on the log thread, or on the loop."""
+        self._log.check_room(self._size_bytes, self._released_index)
+        self._log.write(*self._writing)
 
     def _begin_again_without(self, index: int) -> None:
         try:
@@ -138,7 +142,7 @@ class WriteQueue:
         self._is_writing = False
         self._begin()
 
-    def _written(self, count: int, error: Exception | None) -> None:
+    def _written(self, error: Exception | None) -> None:
         self.number = None
         if isinstance(error, HistoryInTheWayError):
             self._begin_again_without(error.index)
@@ -147,13 +151,13 @@ class WriteQueue:
             self._fail(error)
         if self._has_stopped:
             return
-        written = [self._waiting[position][0] for position in range(count)]
-        if self._must_restore or any(write.install is not None for write in written):
-            self._restore(lambda: self._report_all(count))
+        if self._must_restore:
+            self._restore(self._report_all)
         else:
-            self._report_all(count)
+            self._report_all()
 
-    def _report_all(self, count: int) -> None:
+    def _report_all(self) -> None:
+        count, self._writing = len(self._writing), []
         self._is_writing = self._must_restore = False
         for _ in range(count):
             self._report(*self._waiting.popleft())

@@ -61,13 +61,8 @@ class Forwarding:
             send=links.forward,
             timeout_seconds=timeout_seconds,
         )
-        self._driver = driver
-        self._tick = driver.tick_count
 
-    def observe(self) -> None:
-        """Follow the driver; called whenever it has worked."""
-        self.forwarder.observe()
-        if self._tick != self._driver.tick_count:
-            self._tick = self._driver.tick_count
-            self.forwarder.tick()
-            self.receiver.tick()
+    def tick(self) -> None:
+        """Repeat and time out requests; called at each tick of the driver."""
+        self.forwarder.tick()
+        self.receiver.tick()

@@ -50,7 +50,6 @@ class CatchUp:
         self._is_new = state is None or state.is_new or not write_path.commit_index
         self._request_count = 0
         self._next_request_tick = 0
-        self._checked_tick = 0
         # The node has all that was committed at this tick.
         self._confirmed_tick = 0
         self._update_gate()
@@ -60,7 +59,7 @@ class CatchUp:
         return status.contact_ticks * self._driver.tick_ms > self._stale_ms
 
     def observe(self) -> None:
-        """Follow the driver; called whenever it has worked, so the usual case is quick."""
+        """Follow the driver: at each tick, and whenever it has worked while this is not current."""
         driver = self._driver
         tick = driver.tick_count
         if driver.is_paused or driver.is_state_outdated:
@@ -71,15 +70,13 @@ class CatchUp:
                 self._update_gate()
                 self._store_is_new()
             self._ask(tick, repeat_ticks=_REPEAT_TICKS)
-        elif not driver.is_following.is_set():
+        elif driver.is_leader:
             self._confirmed_tick = tick
-        elif tick != self._checked_tick:
-            self._checked_tick = tick
-            if self._has_fallen_behind(tick):
-                self.is_current = False
-                self._next_request_tick = 0
-            else:
-                self._ask(tick, repeat_ticks=driver.election_ticks_min // 2)
+        elif self._has_fallen_behind(tick):
+            self.is_current = False
+            self._next_request_tick = 0
+        else:
+            self._ask(tick, repeat_ticks=driver.election_ticks_min // 2)
 
     def _has_fallen_behind(self, tick: int) -> bool:
         status = self._driver.status
@@ -111,7 +108,7 @@ class CatchUp:
 
     def _update_gate(self) -> None:
         # A leader has the whole log, and its reads wait until that is applied.
-        if self._is_new and self._driver.is_following.is_set():
+        if self._is_new and not self._driver.is_leader:
             self._gate.refuse(
                 _NEVER_CURRENT,
                 "it does not have the data of its cluster yet; use another node, and if this "

@@ -61,7 +61,6 @@ class VoterWatch:
         self._ack_timeout_ms = settings.replication_ack_timeout_ms
         # The other voters, while this node leads.
         self._voters: dict[str, _Voter] = {}
-        self._checked_tick = -1
         # The missing voters without which no write is acknowledged.
         self._awaited: tuple[str, ...] = ()
 
@@ -73,12 +72,11 @@ class VoterWatch:
     def observe(self) -> None:
         """Follow the driver: once a tick, but at once while writes are refused."""
         driver = self._driver
-        if driver.is_following.is_set():
+        if not driver.is_leader:
             if self._voters:
                 self._voters = {}
                 self._await(())
-        elif self._awaited or driver.tick_count != self._checked_tick:
-            self._checked_tick = driver.tick_count
+        else:
             status = driver.status
             assert status is not None
             voters = status.configuration.voters
