@@ -10,10 +10,11 @@ import uvloop
 import vaylix_protocol as vtp
 from support.local_cluster import LocalCluster, lose_messages, until
 from support.simulated_cluster import simulate
+from vaylix_node.internal.system import read_barrier
+from vaylix_node.internal.system.read_barrier import ReadBarrier
 from vaylix_replication.messages import Append, AppendReply, ReadIndex, ReadIndexReply
 from vaylix_server.testing import WireClient
-from vaylix_server.write import read_barrier
-from vaylix_server.write.read_barrier import ReadBarrier
+from vaylix_server.write.read_barrier import UNCONFIRMED
 from vaylix_server.write.read_gate import ReadGate
 from vaylix_storage import commands as log
 
@@ -232,7 +233,8 @@ def test_a_leader_that_is_cut_off_confirms_nothing() -> None:
 def test_a_deadline_that_is_less_than_a_millisecond_away_refuses_the_read_on_uvloop() -> None:
     async def scenario():
         answers = asyncio.Queue()
-        ReadBarrier(ReadGate(), lambda _done: True).wait(answers.put_nowait, timeout_seconds=0.0001)
+        barrier = ReadBarrier(ReadGate(), lambda _done: True, UNCONFIRMED)
+        barrier.wait(answers.put_nowait, timeout_seconds=0.0001)
         return await asyncio.wait_for(answers.get(), 10)
 
     assert uvloop.run(scenario()).code == "SRV-037"
@@ -241,7 +243,7 @@ def test_a_deadline_that_is_less_than_a_millisecond_away_refuses_the_read_on_uvl
 def test_each_caller_has_its_own_timeout_and_only_one_that_retries_outlasts_a_failure() -> None:
     async def scenario(_world):
         requests, answers = [], asyncio.Queue()
-        barrier = ReadBarrier(ReadGate(), lambda done: requests.append(done) or True)
+        barrier = ReadBarrier(ReadGate(), lambda done: requests.append(done) or True, UNCONFIRMED)
         for name, seconds, retry in (("long", 9, True), ("brief", 1, True), ("once", 9, False)):
             barrier.wait(
                 lambda answer, name=name: answers.put_nowait((name, isinstance(answer, int))),

@@ -2,7 +2,7 @@
 
 A leader may answer a read once a majority has confirmed that it still leads, so it closes the read
 gate. A follower answers immediately, from committed state that may be stale, unless the command is
-linearizable everywhere; see `write.read_barrier`.
+linearizable everywhere; see `ReadBarrier`.
 """
 
 from __future__ import annotations

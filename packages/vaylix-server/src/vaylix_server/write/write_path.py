@@ -47,11 +47,12 @@ from itertools import groupby
 from math import inf
 from typing import TYPE_CHECKING, Final, TypeVar
 
+from vaylix_node.internal.system.read_barrier import ReadBarrier
 from vaylix_protocol import ErrorCode, ErrorReply, error_reply
 from vaylix_server.write.apply import UNANSWERED_BATCHES_MAX, Applier
 from vaylix_server.write.gather import Gatherer, Proposal
 from vaylix_server.write.persist import OVERLAP_COMMANDS
-from vaylix_server.write.read_barrier import ReadBarrier
+from vaylix_server.write.read_barrier import UNCONFIRMED
 from vaylix_server.write.reservations import Reservations
 from vaylix_server.write.run_path import RunPath
 
@@ -59,11 +60,12 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from vaylix_node.internal.system.clock import Clock
+    from vaylix_node.internal.system.read_barrier import ReadIndex
     from vaylix_server.interfaces import AckMode
     from vaylix_server.state.machine import StateMachine
     from vaylix_server.telemetry.metrics import Metrics
     from vaylix_server.write.persist import Persister
-    from vaylix_server.write.read_barrier import Confirmation, ReadIndex
+    from vaylix_server.write.read_barrier import Confirmation
     from vaylix_server.write.run import Run, RunOwner
     from vaylix_storage import Batch
 
@@ -109,7 +111,7 @@ class WritePath(RunPath):
         read_timeout_seconds: float = inf,
     ) -> None:
         super().__init__()
-        self.barrier = ReadBarrier(self.read_gate, read_index)
+        self.barrier = ReadBarrier(self.read_gate, read_index, UNCONFIRMED)
         self._read_timeout_seconds = read_timeout_seconds
         self._loop = asyncio.get_running_loop()
         self._machine = machine
