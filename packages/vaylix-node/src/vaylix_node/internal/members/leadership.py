@@ -10,6 +10,8 @@ from vaylix_node.internal.network.wire import TransferLeader
 from vaylix_replication.errors import RefusedError
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from vaylix_node.internal.events import Events
     from vaylix_node.internal.network.peers import Peers
     from vaylix_node.internal.options import Options
@@ -19,21 +21,23 @@ __all__ = ["Leadership", "transfer_to_best"]
 
 # How often the preferred first leader asks for votes while the links of a new cluster come up.
 FIRST_CAMPAIGN_SECONDS: Final = 0.05
+_LINK_CHECK_SECONDS: Final = 0.05
 
 
-def transfer_to_best(driver: Driver) -> bool:
-    """Transfer leadership to the most up-to-date voter; return whether that has begun."""
+def transfer_to_best(driver: Driver, has_link: Callable[[str], object] = bool) -> str | None:
+    """Transfer leadership to the most up-to-date voter; return its name if that has begun."""
     status = driver.status
     if status is None or not driver.is_active_leader:
-        return False
+        return None
     voters = [peer for peer in status.peers if peer.node_id in status.configuration.voters]
+    voters = [peer for peer in voters if has_link(peer.node_id)]
     if not voters:
-        return False
+        return None
     successor = max(voters, key=lambda peer: (peer.match, -peer.contact_ticks))
     with suppress(RefusedError):
         driver.transfer_to(successor.node_id)
-        return True
-    return False
+        return successor.node_id
+    return None
 
 
 class Leadership:
@@ -63,10 +67,15 @@ class Leadership:
     async def step_down(self) -> None:
         """Hand leadership over, so that no client waits for an election."""
         self._wants_first_lead = False
-        if transfer_to_best(self._driver):
+        driver, now = self._driver, asyncio.get_running_loop().time
+        find_link = self._peers.connected_address
+        successor = transfer_to_best(driver, find_link)
+        deadline = now() + self._election_seconds
+        # When a whole cluster stops, the successor may end first.
+        while successor and find_link(successor) and driver.is_leader and now() < deadline:
             with suppress(TimeoutError):
-                async with asyncio.timeout(self._election_seconds):
-                    await self._driver.is_following.wait()
+                async with asyncio.timeout(_LINK_CHECK_SECONDS):
+                    await driver.is_following.wait()
 
     def tick(self) -> None:
         """Request the lead of a new cluster, if this node was too slow for the first election."""
