@@ -2,7 +2,14 @@
 
 from __future__ import annotations
 
-__all__ = ["DirectoryError", "NodeError", "NotAppliedError", "OutcomeUnknownError"]
+__all__ = [
+    "DirectoryError",
+    "NodeError",
+    "NodeStoppedError",
+    "NotAppliedError",
+    "OutcomeUnknownError",
+    "ReadTimeoutError",
+]
 
 
 class NodeError(Exception):
@@ -13,8 +20,19 @@ class NotAppliedError(NodeError):
     """The change has certainly not happened, and never will. It is safe to repeat it."""
 
 
+class NodeStoppedError(NotAppliedError):
+    """This node does not run, so it is of no use to repeat the call here.
+
+    `__cause__` is the exception of the state machine or the disk, if one has stopped the node.
+    """
+
+
 class OutcomeUnknownError(NodeError):
     """The change may have happened, or may still happen."""
+
+
+class ReadTimeoutError(NodeError, TimeoutError):
+    """The node could not confirm in time that its state is current."""
 
 
 class DirectoryError(NodeError):

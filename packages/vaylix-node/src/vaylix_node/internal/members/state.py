@@ -247,7 +247,7 @@ class StateStore:
         self._path = directory / STATE_NAME
         self._vfs = vfs
         self._warn = warn
-        self._is_writing = False
+        self._written: asyncio.Future[None] | None = None
 
     @property
     def own(self) -> NewNode | ClusterState:
@@ -280,15 +280,19 @@ class StateStore:
         If the node crashes before it is written, the log names the same members.
         """
         self._own = state
-        if not self._is_writing:
-            self._is_writing = True
-            written = asyncio.get_running_loop().run_in_executor(
+        if self._written is None:
+            self._written = written = asyncio.get_running_loop().run_in_executor(
                 None, replace_file_durably, self._vfs, self._path, state.encode()
             )
             written.add_done_callback(partial(self._on_written, state))
 
+    async def flush(self) -> None:
+        """Return when no write is in progress."""
+        while self._written is not None:
+            await asyncio.wait([self._written])
+
     def _on_written(self, state: ClusterState, written: asyncio.Future[None]) -> None:
-        self._is_writing = False
+        self._written = None
         error = None if written.cancelled() else written.exception()
         if error is not None:
             self._warn(f"{self._path} cannot be written: {error}")

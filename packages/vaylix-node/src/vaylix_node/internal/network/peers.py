@@ -79,6 +79,7 @@ class Peers:
         self._links: dict[str, tuple[Link, Link]] = {}
         self._streams: set[_Receiver] = set()
         self.unauthenticated_count = 0
+        self.is_closed = False
         self._logged_refusals: deque[str] = deque(maxlen=LOGGED_REFUSALS_MAX)
         self.on_proof = on_proof
         self.opened_count = 0
@@ -89,6 +90,8 @@ class Peers:
 
     def set_members(self, addresses: Mapping[str, str]) -> None:
         """Keep links to these nodes, by their names, and to no others."""
+        if self.is_closed:
+            return
         for name in [name for name in self._links if name not in addresses]:
             for link in self._links.pop(name):
                 link.close()
@@ -187,7 +190,8 @@ class Peers:
                 link.restart()
 
     async def close(self) -> None:
-        """End all links and streams."""
+        """End all links and streams, for good."""
+        self.is_closed = True
         links = [link for pair in self._links.values() for link in pair]
         self._links.clear()
         for link in links:
@@ -257,7 +261,7 @@ class _Receiver:
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Wait for the hello of the other node, for a while."""
         self._transport = cast("asyncio.Transport", transport)
-        if self._peers.unauthenticated_count >= UNAUTHENTICATED_MAX:
+        if self._peers.is_closed or self._peers.unauthenticated_count >= UNAUTHENTICATED_MAX:
             self._transport.abort()
         self._peers.add(self)
         self._timer = asyncio.get_running_loop().call_later(HANDSHAKE_TIMEOUT_SECONDS, self.abort)

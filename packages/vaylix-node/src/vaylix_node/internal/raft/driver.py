@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeVar
 import msgspec
 
 import vaylix_replication
-from vaylix_node._errors import NotAppliedError
+from vaylix_node._errors import NodeStoppedError, NotAppliedError
 from vaylix_node.internal.raft.backlog import Backlog
 from vaylix_node.internal.raft.chunks import INFLIGHT_CHUNKS_MAX, ChunkQueue
 from vaylix_node.internal.raft.clock import Times
@@ -471,6 +471,15 @@ class Driver:
             self._node.resume_applying()
             self._wake()
 
+    def hold_state(self, *, is_held: bool) -> None:
+        """Apply nothing, whatever the role, or do so again. Not to be combined with `pause`."""
+        assert self._node is not None
+        if is_held:
+            self._node.pause_applying()
+        else:
+            self._node.resume_applying()
+            self._wake()
+
     def transfer_to(self, name: str) -> None:
         """Hand leadership to another voter; raises `RefusedError`."""
         assert self._node is not None
@@ -591,6 +600,9 @@ class Driver:
                 self._handle(node, node.ready())
                 if self._now() - began >= TURN_SECONDS:
                     break
+        except NodeStoppedError as error:
+            self._fail(error)
+            return
         except Exception as error:
             # A failed assertion, or a batch that could not be applied. Nothing may follow it.
             self._fail(error)

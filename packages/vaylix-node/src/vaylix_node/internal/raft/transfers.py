@@ -142,6 +142,13 @@ class Transfers:
                 transfer.close()
                 del self._sent[meta.snapshot_id]
 
+    def close(self) -> None:
+        """Close all files, once the log thread has ended."""
+        self.end(())
+        for incoming in (self._incoming, *self._complete.values()):
+            if incoming is not None:
+                incoming.abandon()
+
     def _describe(self, transfer: SnapshotTransfer) -> SnapshotMeta | None:
         source = self._storage.snapshots.open_current()
         assert source is not None

@@ -1,0 +1,289 @@
+"""A running node: builds the parts of the library around a `Member`, and routes its events."""
+
+from __future__ import annotations
+
+import asyncio
+from math import inf
+from typing import TYPE_CHECKING, Final
+
+from vaylix_node._changes import Changes
+from vaylix_node._directory import with_derived_secret
+from vaylix_node._errors import NodeError, NodeStoppedError, OutcomeUnknownError
+from vaylix_node._logging import LOGGER, EventLog
+from vaylix_node._messages import DIALECT, Change, Changed, Committed, Missing, Submit
+from vaylix_node._proposer import Proposer
+from vaylix_node._replica import Replica
+from vaylix_node._sequencer import Sequencer
+from vaylix_node._snapshots import Snapshotter
+from vaylix_node.internal.application import Application
+from vaylix_node.internal.member import Member
+from vaylix_node.internal.members.fence import Reason
+from vaylix_node.internal.members.state import NewNode, StateStore
+from vaylix_node.internal.network.dialer import Dialer
+from vaylix_node.internal.network.resolver import Resolver
+from vaylix_node.internal.raft.driver import Start
+from vaylix_node.internal.system.addresses import split_address
+from vaylix_node.internal.system.read_barrier import ReadBarrier
+from vaylix_storage import RealVfs
+
+if TYPE_CHECKING:
+    import ssl
+    from collections.abc import Iterator
+
+    from vaylix_node._replica import StateMachine
+    from vaylix_node._settings import Settings
+    from vaylix_node.internal.members.credentials import Credentials
+    from vaylix_node.internal.members.fence import Fence
+    from vaylix_node.internal.members.state import ClusterState
+    from vaylix_node.internal.network.wire import Control
+    from vaylix_replication import Configuration
+    from vaylix_storage import Batch
+    from vaylix_storage.backend import Storage
+
+TICK_SECONDS: Final = 0.1
+_TICKS_PER_SECOND: Final = 10
+# How long the other nodes may take to start before this one warns.
+START_TICKS = 100
+
+
+class Runtime(Application):
+    """The state machine and the observer of a `Member`. Used on the loop's thread only."""
+
+    def __init__(
+        self,
+        machine: StateMachine[object],
+        settings: Settings,
+        *,
+        storage: Storage,
+        own: NewNode | ClusterState,
+        credentials: Credentials,
+        dialing: ssl.SSLContext | None,
+    ) -> None:
+        self._options = options = settings.to_options()
+        self._credentials = credentials
+        self._events = events = EventLog(own.node_id)
+        self.store = StateStore(own, settings.directory, RealVfs(), events.warn)
+        self._replica = replica = Replica(machine, storage.snapshots)
+        restored_entry = replica.restore()
+        self.member = member = Member(
+            options,
+            storage=storage,
+            store=self.store,
+            start=Start(replica.index, restored_entry),
+            machine=self,
+            application=self,
+            events=events,
+            credentials=credentials,
+            dialect=DIALECT,
+            dial=Dialer(Resolver(), lambda: dialing, options.election_max_ms, options.terms).dial,
+            take_snapshot=lambda: self._snapshotter.begin(),  # noqa: PLW0108 - it is made below
+        )
+        self.driver = driver = member.driver
+        self.proposer = Proposer(lambda: None if self._lags else self.find_leader(), self._send)
+        self.changes = Changes(member, self._send)
+        self.barrier = ReadBarrier[str](self, driver.read_index, "unconfirmed")
+        self._sequencer = Sequencer(driver, self._send)
+        self._snapshotter: Snapshotter = Snapshotter(replica, storage, driver)
+        self._leader: tuple[str, int] | None = None
+        # From a change of the leader until a read barrier. Proposals are not sent meanwhile, since
+        # this node may catch up by a snapshot, which would leave their outcome unknown.
+        self._lags = False
+        # Why the node has stopped, and the exception behind that. Set before `has_stopped`.
+        self.refusal: str | None = None
+        self.cause: BaseException | None = None
+        self.has_stopped = asyncio.Event()
+
+    # Called by `Node`
+
+    async def listen(self, address: str, context: ssl.SSLContext | None) -> asyncio.Server:
+        """Accept the connections of other nodes; raises `NodeError`."""
+        try:
+            return await asyncio.get_running_loop().create_server(
+                self.member.peers.accept, *split_address(address), ssl=context
+            )
+        except OSError as error:
+            raise NodeError(
+                f"cannot listen at {address}: {error}; stop what uses the port, or give `listen` "
+                "a free address of this machine"
+            ) from error
+
+    def start(self) -> None:
+        """Take part in the cluster; raises `NodeStoppedError` on a node that was removed."""
+        if (fence := self.member.identity.fence) is not None:
+            self.on_fenced(fence)
+        if self.refusal is not None:
+            raise self.make_error()
+        self.member.start()
+        self._tick(1)
+
+    def stop(self, reason: str, cause: BaseException | None = None) -> None:
+        """End all calls, and refuse new ones; the first reason stays."""
+        if self.refusal is None:
+            self.refusal, self.cause = reason, cause
+            self.proposer.stop(lambda was_sent: self.make_error(was_sent=was_sent))
+            self.changes.stop(f"the change may still happen; {reason}")
+            self.barrier.end_retries()
+            self.has_stopped.set()
+
+    async def close(self) -> None:
+        """Hand leadership over, and end all connections, threads and writes."""
+        try:
+            await self.member.stop()
+        finally:
+            self.driver.stop()
+            await self._snapshotter.close()
+            self.driver.close()
+            self.driver.transfers.close()
+            await self.store.flush()
+
+    def make_error(self, *, was_sent: bool = False) -> NodeError:
+        """Return the error of a call on a node that has stopped."""
+        error: NodeError = NodeStoppedError(self.refusal)
+        if was_sent:
+            error = OutcomeUnknownError(f"the proposal may be applied all the same; {self.refusal}")
+        error.__cause__ = self.cause
+        return error
+
+    def find_leader(self) -> tuple[str, int] | None:
+        """Return name and term of the leader, if this node has a link to it."""
+        driver, name = self.driver, self.driver.leader_id
+        if name is None or not (driver.is_leader or self.member.peers.accepts_forwards(name)):
+            return None
+        return name, driver.term
+
+    def explain(self) -> str:
+        """Return why a call may have timed out."""
+        own = self.store.own
+        if self.driver.leader_id is not None:
+            what = f"the leader {self.driver.leader_id} is slow, or cannot reach a majority"
+        elif not isinstance(own, NewNode):
+            what = "there is no leader; a majority of the members must run and reach each other"
+        elif own.initial_members:
+            what = "this node is new, and waits for all of its peers, with the same secret"
+        else:
+            what = "this node waits for `add_member`"
+        warnings = self._events.warnings
+        return f"{what} (recent warnings: {' | '.join(warnings)})" if warnings else what
+
+    def _tick(self, count: int) -> None:
+        if self.refusal is not None:
+            return
+        asyncio.get_running_loop().call_later(TICK_SECONDS, self._tick, count + 1)
+        self.proposer.tick(self.explain)
+        self.barrier.tick()
+        if count % _TICKS_PER_SECOND == 0:
+            self.member.maintain()
+        if count == START_TICKS:
+            self._end_start()
+
+    def _end_start(self) -> None:
+        """Warn of what is still wrong."""
+        peers, node_id = self.member.peers, self.store.node_id
+        self._events.is_starting = False
+        if self.driver.leader_id is None:
+            LOGGER.warning("%s: %s", node_id, self.explain())
+            return
+        for name, address in peers.addresses.items():
+            if failure := peers.failure(name):
+                self._events.warn(f"no link to {name} at {address}: {failure}; trying again")
+
+    def _send(self, name: str, message: Control) -> None:
+        if name == self.store.node_id:
+            self.on_message(name, message)
+        else:
+            # Behind the entries: a probe must not overtake a run, nor `Committed` its batch.
+            self.member.peers.forward(name, message)
+
+    # The state machine
+
+    def apply(self, batch: Batch) -> None:
+        """Apply a committed batch, and give the callers on this node their results."""
+        self._sequencer.on_committed(batch)
+        self.proposer.on_term(batch.term)
+        self._replica.apply(batch, self.proposer.on_applied)
+
+    def restore(self) -> Iterator[None]:
+        """Continue from the state of an installed snapshot, in one step."""
+        self._snapshotter.interrupt()
+        self._replica.restore()
+        self.proposer.on_restored(self._replica.term)
+        self._events.inform(f"installed the leader's snapshot of entry {self._replica.index}")
+        yield
+
+    def find_shortage(self, size_bytes: int, item_count: int) -> None:
+        """Accept every snapshot: a node has no memory limit."""
+
+    # Events of the member
+
+    def on_progress(self) -> None:
+        """Pass on what waits for a leader, a commit or a snapshot."""
+        if (leader := self.find_leader()) != self._leader:
+            self._leader = leader
+            if leader is not None:
+                self._events.warnings.clear()
+                self.barrier.retry_now()
+            if not self._lags:
+                self._lags = True
+                self.barrier.wait(self._on_caught_up, timeout_seconds=inf, retry=True)
+        self._sequencer.flush()
+        self.proposer.flush_soon()
+        self._snapshotter.poll()
+
+    def _on_caught_up(self, _confirmation: int | str) -> None:
+        self._lags = False
+        self.proposer.flush_soon()
+
+    def on_capacity(self) -> None:
+        """Log the next batch."""
+        self._sequencer.flush()
+
+    def on_step_down(self) -> None:
+        """Drop the runs that are not logged; their senders learn that from the next term."""
+        self._sequencer.clear()
+
+    def on_configuration(self, configuration: Configuration, *, is_committed: bool) -> None:
+        """Answer the removals that have happened."""
+        if is_committed:
+            self.changes.on_removed(lambda name: configuration.find(name) is None)
+
+    def on_stopped(self, failure: Exception | None) -> None:
+        """Stop because the state machine or the log has failed."""
+        self._snapshotter.interrupt()
+        if failure is not None:
+            reason, cause = str(failure), failure.__cause__
+            if not isinstance(failure, NodeStoppedError):
+                reason = f"this node has stopped: {failure}; check its disk, and start it again"
+                cause = failure
+            LOGGER.error("%s: %s", self.store.node_id, reason, exc_info=cause)
+            self.stop(reason, cause)
+
+    def on_fenced(self, fence: Fence) -> None:
+        """Stop, unless this node is empty: that one can be added again while it runs."""
+        explanation = fence.explain(self._options.terms)
+        self._events.warn(explanation)
+        if fence.reason is Reason.REMOVED:
+            self.changes.on_removed(lambda name: name == self.store.node_id)
+        if self.store.state is not None:
+            self.stop(explanation)
+
+    def on_message(self, sender: str, message: object) -> None:
+        """Handle a message of a member, which may be this node."""
+        match message:
+            case Submit():
+                self._sequencer.receive(sender, message)
+            case Committed(index, term):
+                self.driver.report_committed(index, term)
+            case Missing():
+                self.proposer.on_missing(message)
+            case Change():
+                self.changes.on_change(sender, message)
+            case Changed():
+                self.changes.on_changed(message)
+
+    def complete_state(self, state: ClusterState) -> ClusterState:
+        """Keep the cluster secret out of the directory."""
+        return with_derived_secret(state, self._credentials)
+
+    def refuse_learner(self) -> str:
+        """Refuse a node that asks to be added."""
+        return "only `add_member` adds a node"

@@ -1,0 +1,104 @@
+"""Members are added and removed on any node; nodes that do not belong are told why."""
+
+import asyncio
+import shutil
+
+import pytest
+import trustme
+
+from support.nodes import Cluster, until
+from vaylix_node import NodeStoppedError, NotAppliedError, Tls, _runtime
+
+
+async def test_a_follower_adds_a_node_which_gets_the_state_and_removes_the_leader(tmp_path):
+    async with Cluster(tmp_path) as cluster:
+        leader, follower, other = await cluster.start_all()
+        await leader.propose(b"old")
+        await cluster.compact(leader, follower, other)
+        new = await cluster.start("n4")
+        assert (new.leader, new.members) == (None, {})
+        await follower.add_member("n4", cluster.network.addresses["n4"])
+        assert follower.members == cluster.network.addresses
+        await new.propose(b"new")
+        await follower.remove_member(leader.node_id)
+        assert set(follower.members) == {follower.node_id, other.node_id, "n4"}
+        with pytest.raises(NodeStoppedError, match="was removed"):
+            await leader.wait_stopped()
+        await cluster.stop(leader.node_id)
+        with pytest.raises(NodeStoppedError, match="was removed"):
+            await cluster.start(leader.node_id)
+        await cluster.stop("n4")
+        await cluster.start("n4")
+        assert await cluster.words() == [b"old", b"new"]
+
+
+async def test_a_follower_and_a_leader_remove_themselves_but_the_last_member_stays(tmp_path):
+    async with Cluster(tmp_path) as cluster:
+        leader, follower, last = await cluster.start_all()
+        await follower.remove_member(follower.node_id)
+        await leader.remove_member(leader.node_id)
+        with pytest.raises(NotAppliedError, match="last voter"):
+            await last.remove_member(last.node_id)
+        assert await last.propose(b"alone") == 1
+        assert list(last.members) == [last.node_id]
+
+
+async def test_a_leader_hands_over_when_it_is_closed_and_the_last_node_waits_for_nobody(tmp_path):
+    # No election timeout passes in this test.
+    async with asyncio.timeout(100), Cluster(tmp_path, election_timeout_seconds=3600) as cluster:
+        leader, follower, other = await cluster.start_all()
+        await cluster.stop(leader.node_id)
+        assert await follower.propose(b"") == 1
+        for node in sorted((follower, other), key=lambda node: node.leader == node.node_id):
+            await cluster.stop(node.node_id)
+
+
+async def test_a_wiped_node_is_refused_until_it_is_removed_and_added(tmp_path, caplog) -> None:
+    caplog.set_level("INFO", "vaylix_node")
+    async with Cluster(tmp_path) as cluster:
+        leader, follower, _ = await cluster.start_all()
+        name = follower.node_id
+        await leader.propose(b"kept")
+        await cluster.stop(name)
+        shutil.rmtree(tmp_path / name)
+        wiped = await cluster.start(name)
+        await until(lambda: any(f"{name}: " in m and "another data" in m for m in caplog.messages))
+        with pytest.raises(NotAppliedError, match="must be removed from the cluster and added"):
+            await wiped.propose(b"refused", timeout_seconds=0.01)
+        await leader.remove_member(name)
+        await leader.add_member(name, cluster.network.addresses[name])
+        assert await cluster.words() == [b"kept"]
+
+
+async def test_nodes_with_different_secrets_form_no_cluster_and_say_why(
+    tmp_path, caplog, monkeypatch
+) -> None:
+    monkeypatch.setattr(_runtime, "START_TICKS", 1)
+    async with Cluster(tmp_path, 2) as cluster:
+        nodes = [
+            await cluster.start("n2", secret="another secret than that"),
+            await cluster.start(),
+        ]
+        await until(lambda: len({m[:2] for m in caplog.messages if "another secret" in m}) == 2)
+        for node in nodes:
+            with pytest.raises(NotAppliedError, match="another secret; give all nodes the same"):
+                await node.propose(b"", timeout_seconds=0.01)
+            with pytest.raises(NotAppliedError, match="another secret"):
+                await node.remove_member("n2", timeout_seconds=0.01)
+
+
+async def test_nodes_with_tls_form_a_cluster_but_not_with_a_foreign_authority(tmp_path, caplog):
+    caplog.set_level("INFO", "vaylix_node")
+    authority = trustme.CA()
+    authority.cert_pem.write_to_path(tmp_path / "ca.pem")
+    trustme.CA().cert_pem.write_to_path(tmp_path / "foreign.pem")
+    own = tmp_path / "own.pem"
+    authority.issue_cert("127.0.0.1").private_key_and_cert_chain_pem.write_to_path(own)
+    tls = Tls(certificate=own, key=own, authority=tmp_path / "ca.pem")
+    async with Cluster(tmp_path, 2, tls=tls) as cluster:
+        await cluster.start("n2")
+        await cluster.start(tls=Tls(certificate=own, key=own, authority=tmp_path / "foreign.pem"))
+        await until(lambda: "an authority that `Tls.authority` names" in caplog.text)
+        await cluster.stop()
+        await (await cluster.start()).propose(b"confidential")
+        assert await cluster.words() == [b"confidential"]
