@@ -19,6 +19,12 @@ a majority, and votes carry it to the next leader, so what a client saw expire s
 leader's own `time_ms` is not sufficient, because no other node may know it yet. Nor is the time
 later than that of the first batch that is not committed, which may renew a key as of its own time.
 
+A request needs no round if its sender and the leader are a majority, as two of three voters are.
+Both were in this term after the read began, so no newer leader existed then. The reply carries the
+time to the follower, which ignores it after a vote in a newer term. But the leader does not learn
+whether that time has arrived, and a read under a lease would need to know; so with leases every
+request waits for a round.
+
 The lease
 ---------
 
@@ -35,7 +41,7 @@ before the lease ends. Two events invalidate that argument, and each ends the le
 
 from __future__ import annotations
 
-from vaylix_replication._quorum import majority_reached
+from vaylix_replication._quorum import majority_reached, majority_size
 from vaylix_replication._ready import ReadState
 from vaylix_replication._sending import broadcast_heartbeats
 from vaylix_replication._state import (
@@ -100,11 +106,25 @@ def drop_overdue_reads(state: NodeState) -> None:
 
 
 def on_read_index(state: NodeState, message: ReadIndex) -> None:
-    """Leader: queue the read of a follower. Other roles, and a leader at its limit, reject it."""
-    if state.leading is None or is_full(state):
+    """Leader: grant or queue the read of a follower. Other roles, and a full leader, reject it."""
+    leading = state.leading
+    if leading is None or is_full(state):
         _reply(state, message.sender, message.question, None)
-        return
-    _queue(state.leading, WaitingRead(message.sender, message.question))
+    elif _is_confirmed_by(state, leading, message.sender):
+        granted = ReadRound(leading.round, state.commit, _read_time_ms(state), [])
+        _reply(state, message.sender, message.question, granted)
+    else:
+        _queue(leading, WaitingRead(message.sender, message.question))
+
+
+def _is_confirmed_by(state: NodeState, leading: LeaderState, follower: str) -> bool:
+    """Return whether the request of this follower needs no round."""
+    voters = state.voters
+    return (
+        not state.settings.allows_leases
+        and state.commit >= leading.own_term_index
+        and (state.node_id in voters) + (follower in voters) >= majority_size(len(voters))
+    )
 
 
 def on_read_index_reply(state: NodeState, message: ReadIndexReply) -> None:

@@ -35,7 +35,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     `semantics_version_max`: the newest version of the state machine that this node supports.
     `identity`: see `Member`. A member of this name with another identity is a predecessor.
     `allows_leases`: the same on every node of a group. False forbids leases, and in return allows
-    `RaftNode.report_down`, and votes without delay in a group that has never had a term.
+    `RaftNode.report_down`, votes without delay in a group that has never had a term, and follower
+    reads without a round of heartbeats in a group of up to three voters.
     """
 
     cluster_id: str
