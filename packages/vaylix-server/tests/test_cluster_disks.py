@@ -392,8 +392,8 @@ def test_a_follower_refuses_a_snapshot_that_does_not_fit_until_there_is_a_smalle
         await until(lambda: reason(behind) == "snapshot_refused")
         messages = watch_messages(world)
         await asyncio.sleep(10 * PAUSE_SECONDS_MIN)
-        chunks = [one for one in messages if isinstance(one, InstallSnapshot) and one.data]
-        assert len(chunks) <= 30
+        sizes = [len(one.data) for one in messages if isinstance(one, InstallSnapshot)]
+        assert sum(sizes) <= 30 * 256 * 1024
         assert (behind.journal.count("cannot take"), behind.problems.is_serving) == (1, False)
         assert behind.vfs.list_directory(DATA / "snapshots") == []
         assert behind.driver.leader[0] == leader.name
