@@ -219,13 +219,13 @@ def _sync_native(session: nox.Session, python: str = sys.executable) -> None:
     session.run("python", "-c", _HAS_NATIVE, env={"VAYLIX_PURE": None})
 
 
-def _sync_compiled(session: nox.Session) -> None:
+def _sync_compiled(session: nox.Session, *groups: str) -> None:
     """Install for tests what users get: wheels, compiled where there is a compiler."""
     if not _can_compile():
-        _sync(session, "test")
+        _sync(session, "test", *groups)
         return
     options = ("--no-editable", *_anew(*PACKAGES))
-    _sync(session, "test", options=options, variables=_MUST_COMPILE)
+    _sync(session, "test", *groups, options=options, variables=_MUST_COMPILE)
     _check_compiled(session)
 
 
@@ -418,7 +418,7 @@ def docs(session: nox.Session) -> None:
 def bench(session: nox.Session) -> None:
     """Run the benchmarks of all packages, or those whose path holds a given word."""
     # Some use the pairs and disks that packages offer for tests.
-    _sync_compiled(session)
+    _sync_compiled(session, "bench")
     for script in sorted(ROOT.glob("packages/*/benchmarks/[a-z]*.py")):
         if not session.posargs or any(word in str(script) for word in session.posargs):
             session.run("python", str(script.relative_to(ROOT)))

@@ -81,7 +81,7 @@ class Runtime(Application):
         self.driver = driver = member.driver
         self.proposer = Proposer(lambda: None if self._lags else self.find_leader(), self._send)
         self.changes = Changes(member, self._send)
-        self.barrier = ReadBarrier[str](self, driver.read_index, "unconfirmed")
+        self.barrier: ReadBarrier[str] = ReadBarrier(self, driver.read_index, "unconfirmed")
         self._sequencer = Sequencer(driver, self._send)
         self._snapshotter: Snapshotter = Snapshotter(replica, storage, driver)
         self._leader: tuple[str, int] | None = None
