@@ -94,7 +94,7 @@ async def test_a_node_with_part_of_the_data_refuses_reads_until_it_has_caught_up
 async def test_a_restarted_node_is_ready_only_with_what_was_written_meanwhile(
     tmp_path, monkeypatch
 ) -> None:
-    monkeypatch.setattr(catch_up, "REQUESTS_MAX", 3)
+    monkeypatch.setattr(catch_up, "REQUESTS_MAX", 4)
     async with LocalCluster(tmp_path) as cluster:
         leader, behind, _ = await cluster.roles()
         await behind.stop()
@@ -110,10 +110,10 @@ async def test_a_restarted_node_is_ready_only_with_what_was_written_meanwhile(
         await behind.start()
 
         async def has_asked_long() -> bool:
-            return len(answers) >= 3 and len(lost) > 15
+            return len(answers) >= 4 and len(lost) > 15
 
         await until(has_asked_long)
-        assert len(answers) == 3, "the requests that wait are bounded"
+        assert len(answers) == 4, "the requests that wait are bounded"
         await behind.wait_for(ready="false", reason="catching_up", follower_phase="catching_up")
         assert await behind.ask(Get(b"k")) == vtp.NotFound(), "old data is served, as always"
         monkeypatch.undo()

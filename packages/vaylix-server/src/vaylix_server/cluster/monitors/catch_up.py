@@ -87,10 +87,14 @@ class CatchUp:
         return unconfirmed_ms > self._stale_ms + self._timeout_ms
 
     def _ask(self, tick: int, *, repeat_ticks: int) -> None:
-        is_due = tick >= self._next_request_tick and self._request_count < REQUESTS_MAX
-        if is_due and self._driver.read_index(partial(self._on_answer, tick)):
-            self._request_count += 1
-            self._next_request_tick = tick + repeat_ticks
+        if tick < self._next_request_tick or self._request_count >= REQUESTS_MAX:
+            return
+        # Counted first: the driver runs within the call, which may lead to `observe` again.
+        self._request_count += 1
+        self._next_request_tick = tick + repeat_ticks
+        if not self._driver.read_index(partial(self._on_answer, tick)):
+            self._request_count -= 1
+            self._next_request_tick = tick
 
     def _on_answer(self, sent_tick: int, time_ms: int | None) -> None:
         driver = self._driver
