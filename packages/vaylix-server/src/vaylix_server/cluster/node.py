@@ -286,8 +286,9 @@ class ClusterNode(Application):
         self.write_path.resume()
 
     def on_lead(self) -> None:
-        """Confirm reads from now on."""
+        """Confirm reads from now on, and report the voters without waiting for a tick."""
         self._persister.on_lead()
+        self.voters.observe()
 
     def on_elected(self) -> None:
         """Log the entries that only a leader can log."""
