@@ -151,6 +151,16 @@ async def test_a_leader_with_a_full_queue_gets_the_dropped_proposals_later(tmp_p
         assert await later == 1
 
 
+async def test_a_command_may_be_of_a_subclass_of_bytes(tmp_path) -> None:
+    class Digest(bytes):
+        pass
+
+    async with Cluster(tmp_path, 1) as cluster:
+        node = await cluster.start()
+        assert await asyncio.gather(node.propose(Digest(b"1")), node.propose(b"2")) == [1, 2]
+        assert await cluster.words() == [b"1", b"2"]
+
+
 async def test_commands_and_the_proposals_that_wait_are_bounded(tmp_path) -> None:
     async with Cluster(tmp_path, 2) as cluster:
         node = await cluster.start()
@@ -163,8 +173,12 @@ async def test_commands_and_the_proposals_that_wait_are_bounded(tmp_path) -> Non
         command = bytes(4 * MIB - 1024)
         waiting = [asyncio.create_task(node.propose(command)) for _ in range(64)]
         await asyncio.sleep(0)
+        # A caller that repeats the proposal at once must not block the event loop.
+        turns = []
+        asyncio.get_running_loop().call_soon(turns.append, 1)
         with pytest.raises(NotAppliedError, match="too many"):
             await node.propose(b"")
+        assert turns
         assert not any(task.done() for task in waiting)
         for task in waiting:
             task.cancel()

@@ -123,7 +123,13 @@ class Node(Generic[_Result]):
         if not isinstance(command, bytes):
             raise TypeError(f"a command is bytes, not {type(command).__name__}; encode it first")
         proposer = (await self._running(timeout_seconds)).proposer
-        proposal = proposer.add(command, timeout_seconds)
+        try:
+            # MessagePack refuses a subclass of `bytes`. An exact `bytes` is not copied.
+            proposal = proposer.add(bytes(command), timeout_seconds)
+        except NotAppliedError:
+            # As in `_running`: the queue drains only while the event loop runs.
+            await asyncio.sleep(0)
+            raise
         try:
             result: _Result = await proposal.result
         except asyncio.CancelledError:
