@@ -153,9 +153,14 @@ async def test_the_others_go_on_when_apply_fails_only_on_the_leader(tmp_path) ->
 
 async def test_a_failed_snapshot_is_logged_and_tried_again(tmp_path, caplog, monkeypatch) -> None:
     monkeypatch.setattr(_snapshots, "RETRY_SECONDS", 0.05)
+    # From Python 3.12 on, a task can end before `create_task` returns.
+    asyncio.get_running_loop().set_task_factory(getattr(asyncio, "eager_task_factory", None))
     async with Cluster(tmp_path, 1) as cluster:
-        node = await cluster.start(machine=(machine := Fixed([b"bytes", "text"])))
+        node = await cluster.start(machine=(machine := Fixed(None)))
+        del machine.content
         await node.propose(bytes(4 * MIB))
+        await until(lambda: "no attribute 'content'" in caplog.text)
+        machine.content = [b"bytes", "text"]
         await until(lambda: "consists of bytes, not of str" in caplog.text)
         assert await node.propose(b"") == 2
         machine.content = b"corrected"

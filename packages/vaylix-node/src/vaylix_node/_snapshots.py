@@ -56,7 +56,7 @@ class Snapshotter:
 
     def begin(self) -> None:
         """Begin a snapshot, unless one is being taken."""
-        if self._task is None:
+        if self._task is None or self._task.done():
             self._task = asyncio.create_task(self._run())
 
     def interrupt(self) -> None:
@@ -91,7 +91,6 @@ class Snapshotter:
                 )
         finally:
             self.interrupt()
-            self._task = None
 
     async def _take(self) -> None:
         driver, replica, snapshots = self._driver, self._replica, self._storage.snapshots
