@@ -96,12 +96,19 @@ class Asynchronous(Journal):
     async def apply(self, command): ...
 
 
+class Lazy(Journal):
+    def restore(self, chunks):
+        for chunk in chunks:
+            yield self.words.append(chunk)
+
+
 @pytest.mark.parametrize(
     ("changes", "message"),
     [
         ({"machine": Journal}, "an instance of Journal"),
         ({"machine": object()}, "needs a method `apply`"),
         ({"machine": Asynchronous()}, "not `async`"),
+        ({"machine": Lazy()}, "`restore` must not yield"),
         ({"node_id": ""}, "1 to 255 bytes"),
         ({"node_id": 1}, "is a str"),
         ({"node_id": "b"}, "must name this node"),

@@ -5,7 +5,7 @@ from __future__ import annotations
 import ssl
 from dataclasses import dataclass, field
 from importlib.metadata import version
-from inspect import isasyncgenfunction, iscoroutinefunction
+from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction
 from math import inf
 from typing import TYPE_CHECKING, Final
 
@@ -112,6 +112,8 @@ def check_machine(machine: object) -> None:
         method = getattr(machine, name, None)
         if not callable(method) or iscoroutinefunction(method) or isasyncgenfunction(method):
             raise TypeError(f"the state machine needs a method `{name}` that is not `async`")
+        if name != "snapshot" and isgeneratorfunction(method):
+            raise TypeError(f"`{name}` must not yield, since its body would never run")
 
 
 def check_member(node_id: object, address: str | None) -> None:
