@@ -94,7 +94,8 @@ async def test_other_tasks_run_between_two_chunks_but_no_command_is_applied(tmp_
 
 
 async def test_a_node_that_lags_gets_a_snapshot_which_ends_its_own_and_its_proposals(tmp_path):
-    async with Cluster(tmp_path, election_timeout_seconds=30) as cluster:
+    # The first chunk of the snapshot may be lost, and is sent again after an election timeout.
+    async with Cluster(tmp_path, election_timeout_seconds=2) as cluster:
         leader, other = await cluster.start("n1"), await cluster.start("n2")
         lagging = await cluster.start("n3", machine := Endless())
         await lagging.propose(b"first".ljust(4 * MIB))
