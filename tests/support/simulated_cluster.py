@@ -150,7 +150,8 @@ class Node(Observer):
         self.name = name
         self.clock_offset_ms = clock_offset_ms
         self.vfs = MemoryVfs()
-        self.fails_until = 0.0
+        # The calls of the disk that are to fail. A node that is cut off makes them much later.
+        self._failing_calls = []
         # How long each task of the disk takes at least.
         self.sync_seconds = 0.0
         self.journal = Journal()
@@ -284,7 +285,8 @@ class Node(Observer):
         if self.driver.has_diverged and self._world.expects_damage:
             return
         is_full = self.vfs.capacity_bytes is not None and "no space left" in reason
-        if self.fails_until <= asyncio.get_running_loop().time() and not is_full:
+        is_injected = any(f"call {call} failed" in reason for call in self._failing_calls)
+        if not is_injected and not is_full:
             self._world.fail(AssertionError(f"{self.name}: {reason}"))
         self._world.failed_disks += 1
         asyncio.get_running_loop().call_later(1.0, self._restart, self.driver)
@@ -296,8 +298,8 @@ class Node(Observer):
 
     def fail_disk(self) -> None:
         """Let one of the next calls of the disk fail."""
-        self.fails_until = asyncio.get_running_loop().time() + 10
-        self.vfs.fail_at(self.vfs.call_count + self._world.chance.randint(1, 4))
+        self._failing_calls.append(self.vfs.call_count + self._world.chance.randint(1, 4))
+        self.vfs.fail_at(self._failing_calls[-1])
 
     def crash(self) -> None:
         self.driver.stop()
