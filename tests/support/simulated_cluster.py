@@ -296,9 +296,9 @@ class Node(Observer):
             self.crash()
             self.start()
 
-    def fail_disk(self) -> None:
+    def fail_disk(self, calls_max: int = 4) -> None:
         """Let one of the next calls of the disk fail."""
-        self._failing_calls.append(self.vfs.call_count + self._world.chance.randint(1, 4))
+        self._failing_calls.append(self.vfs.call_count + self._world.chance.randint(1, calls_max))
         self.vfs.fail_at(self._failing_calls[-1])
 
     def crash(self) -> None:

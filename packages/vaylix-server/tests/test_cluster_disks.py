@@ -179,8 +179,7 @@ def test_a_hung_disk_that_then_fails_is_no_longer_reported_as_stalled() -> None:
         node.sync_seconds = HUNG
         await write(leader, 1)
         await until(lambda: reason(node) == "disk_stalled")
-        node.fail_disk()
-        node.vfs.fail_at(node.vfs.call_count + 1)
+        node.fail_disk(calls_max=1)
         node.sync_seconds = 0
         await until(lambda: world.failed_disks)
         assert not reason(node)
