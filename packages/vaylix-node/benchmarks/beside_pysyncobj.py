@@ -8,7 +8,8 @@ temporary files. One process, the leader or a follower, keeps a number of propos
 They do not promise the same. vaylix-node encrypts its log, and answers once a majority has synced
 it with fdatasync. PySyncObj writes its journal into a memory mapping and never syncs that, so a
 power cut can lose what it has acknowledged. By default it sends entries every 100 ms. The other
-rows poll every millisecond, and send every 2 ms, or each entry at once.
+rows poll every millisecond, and send every 2 ms, or each entry at once. `nan` means that
+PySyncObj has left a proposal unanswered.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ import time
 from contextlib import ExitStack
 from functools import partial
 from importlib import import_module
+from math import nan
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -118,8 +120,8 @@ def serve_pysyncobj(
 
         for _ in range(in_flight):
             counter.add(1, callback=done)
-        if not all(ended.acquire(timeout=seconds + 30) for _ in range(in_flight)):
-            raise TimeoutError("PySyncObj has not answered a proposal")
+        if not all(ended.acquire(timeout=seconds + 10) for _ in range(in_flight)):
+            return nan
         return count / (time.monotonic() - began)
 
     counter = SyncedCounter()
