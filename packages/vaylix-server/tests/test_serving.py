@@ -8,7 +8,7 @@ import shutil
 import vaylix_protocol as vtp
 from support.local_cluster import LocalCluster, lose_messages, until
 from vaylix_protocol import ErrorReply, Get, Ok, Set, Value
-from vaylix_replication.messages import Append, PreVoteReply, ReadIndexReply
+from vaylix_replication.messages import Append, AppendReply, PreVoteReply, ReadIndexReply
 from vaylix_server.cluster.monitors import catch_up
 
 READS = [
@@ -119,6 +119,25 @@ async def test_a_restarted_node_is_ready_only_with_what_was_written_meanwhile(
         monkeypatch.undo()
         await behind.wait_for(ready="true")
         assert await behind.ask(Get(b"k")) == Value(b"v")
+
+
+async def test_a_follower_is_streaming_while_its_newest_entry_waits_for_the_commit(
+    tmp_path, monkeypatch
+) -> None:
+    async with LocalCluster(tmp_path) as cluster:
+        leader, follower, _ = await cluster.roles()
+        await follower.wait_for(ready="true", follower_phase="streaming")
+        lose_messages(monkeypatch, leader, lambda message: isinstance(message, AppendReply))
+        leader.client.send(Set(b"k", b"v"))
+        report = {}
+
+        async def has_the_entry() -> bool:
+            report.update((await follower.ask(vtp.ShowReplication())).pairs)
+            return report[b"follower_lag_entries"] != b"0"
+
+        await until(has_the_entry)
+        assert report[b"follower_phase"] == b"streaming"
+        monkeypatch.undo()
 
 
 async def test_a_backup_without_a_leader_says_that_it_may_be_old(tmp_path) -> None:

@@ -136,7 +136,9 @@ class ClusterReport:
         if self._leader is None or self._is_stale:
             return "stale"
         is_current = self._node is not None and self._node.catch_up.is_current
-        return "streaming" if is_current and not _lag(status) else "catching_up"
+        # Not the lag: under steady writes the newest entry always waits for its commit.
+        has_committed = status.last_index >= status.leader_commit
+        return "streaming" if is_current and has_committed else "catching_up"
 
     @property
     def copy_count(self) -> int:

@@ -6,9 +6,10 @@ import secrets
 import socket
 import time
 from contextlib import ExitStack, suppress
+from math import inf
 from typing import TYPE_CHECKING, Self
 
-from vaylix_protocol import Entries, ErrorCode, ErrorReply, Health
+from vaylix_protocol import Entries, ErrorCode, ErrorReply, Health, ShowReplication
 from vaylix_server.testing._process import ServerProcess, SocketClient
 
 if TYPE_CHECKING:
@@ -148,15 +149,18 @@ class ClusterProcesses:
 
     def health(self, name: str) -> dict[str, str]:
         """Return HEALTH of a node; raises OSError when it does not answer."""
+        return self._report(name, Health())
+
+    def _report(self, name: str, request: Health | ShowReplication) -> dict[str, str]:
         if name not in self._watchers:
             self._watchers[name] = self.admin(name, timeout_seconds=_ANSWER_SECONDS)
         try:
             watcher = self._watchers[name]
-            reply = watcher.ask(Health())
+            reply = watcher.ask(request)
             if isinstance(reply, ErrorReply) and reply.code == ErrorCode.AUTH_REQUIRED.code:
                 # The users of a snapshot end the logins from before a new node had any.
                 watcher.login(password=self.password)
-                reply = watcher.ask(Health())
+                reply = watcher.ask(request)
         except OSError:
             # An answer that comes too late would be mistaken for that to the next request.
             self._watchers.pop(name).close()
@@ -178,13 +182,19 @@ class ClusterProcesses:
         raise TimeoutError(f"no leader within {_TIMEOUT_SECONDS} s: {lines}")
 
     def wait_until_current(self, name: str) -> None:
-        """Return when a node follows a leader and has applied all that it has of the log."""
-        end = time.monotonic() + _TIMEOUT_SECONDS
+        """Return when a node follows a leader and has applied all that it had of the log."""
+        end, goal = time.monotonic() + _TIMEOUT_SECONDS, inf
         while time.monotonic() < end:
             with suppress(OSError):
                 health = self.health(name)
                 if health["ready"] == "true" and health.get("follower_phase") == "streaming":
-                    return
+                    report = self._report(name, ShowReplication())
+                    applied = int(report["local_last_applied_sequence"])
+                    # The first end of the log counts: while clients write, a lag always remains.
+                    if (lag := report["follower_lag_entries"]).isdigit():
+                        goal = min(goal, applied + int(lag))
+                    if applied >= goal:
+                        return
             time.sleep(0.02)
         raise TimeoutError(f"{name} does not catch up: {self.nodes[name].lines[-5:]}")
 
