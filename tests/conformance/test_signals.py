@@ -102,6 +102,21 @@ def test_no_connection_is_accepted_while_requests_drain(start, number):
         assert_nothing_is_replayed(client)
 
 
+def test_a_request_that_is_not_read_any_more_destroys_no_earlier_reply(start):
+    keys = (b"big",) * 27
+    node = start("--disable-compression")
+    with node.login() as client:
+        assert client.ask(vtp.Set(b"big", b"v" * 262_144)) == Ok()
+        client.send([vtp.Ping(), vtp.MGet(keys), vtp.Incr(b"n")])
+        assert client.receive() == Value(b"PONG")
+        node.process.signal(signal.SIGTERM)
+        dial_until_refused(node.process.address)
+        client.send([vtp.Ping()])
+        assert client.receive() == vtp.Strings((b"v" * 262_144,) * 27)
+        assert client.receive() == vtp.Integer(1)
+    assert_it_stopped_well(node.process)
+
+
 def test_a_client_that_does_not_read_delays_a_stop_by_half_its_limit(start):
     # After the whole limit the exit code would be 1.
     node = start("--stop-timeout-seconds=8", "--disable-compression")

@@ -10,8 +10,10 @@ A value beyond 256 KiB weighs by its size in the keyspace when its command is ac
 
 from __future__ import annotations
 
+import fcntl
 import select
 import socket
+import termios
 from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import Request
@@ -41,6 +43,7 @@ __all__ = [
     "event_bytes",
     "frame_weight",
     "has_input",
+    "may_lose_replies",
     "peer_of",
     "presence_of",
     "tune",
@@ -141,6 +144,22 @@ def has_input(transport: asyncio.Transport) -> bool:
     poll = select.poll()
     poll.register(sock.fileno(), select.POLLIN)
     return bool(poll.poll(0))
+
+
+def may_lose_replies(transport: asyncio.Transport) -> bool:
+    """Return whether closing could destroy replies.
+
+    The kernel resets a connection with unread input, and drops what the client has not received.
+    """
+    if transport.get_write_buffer_size():
+        return True
+    if not has_input(transport):
+        return False
+    descriptor = transport.get_extra_info("socket").fileno()
+    try:
+        return any(fcntl.ioctl(descriptor, termios.TIOCOUTQ, bytes(4)))
+    except OSError:
+        return False
 
 
 def tune(transport: asyncio.Transport) -> None:

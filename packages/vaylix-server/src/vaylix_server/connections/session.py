@@ -43,6 +43,7 @@ from vaylix_server.connections.flow_control import (
     Hold,
     event_bytes,
     has_input,
+    may_lose_replies,
     peer_of,
     presence_of,
     tune,
@@ -73,6 +74,7 @@ __all__ = ["Session"]
 
 # How long a closing connection may take to send its last replies. Not Final: tests shorten it.
 LINGER_SECONDS = 10.0
+_LINGER_POLL_SECONDS: Final = 0.01
 # How long a session may occupy the loop, except for a single long command. Tests shorten it, too.
 TURN_SECONDS = 0.005
 _IN_DOUBT: Final = vtp.ErrorCode.ACK_TIMEOUT.code
@@ -219,11 +221,19 @@ class Session:
         answered = self.replies.is_muted or not self.replies.waiting
         if self._holds & Hold.ENDING and answered and self._transport is not None:
             self.write_out()
-            # The transport first sends what it has buffered. That must not take for ever.
-            self._transport.close()
             self._timer.stop()
             if self._linger is None:
-                self._linger = self._services.loop.call_later(LINGER_SECONDS, self.abort)
+                self._linger = self._loop.call_later(LINGER_SECONDS, self.abort)
+                self._close_when_sent()
+
+    def _close_when_sent(self) -> None:
+        transport = self._transport
+        if transport is None:
+            return
+        if not self._is_evicted and may_lose_replies(transport):
+            self._loop.call_later(_LINGER_POLL_SECONDS, self._close_when_sent)
+        else:
+            transport.close()
 
     def status(self) -> ClientStatus:
         """Return the line of SHOW CLIENTS."""
