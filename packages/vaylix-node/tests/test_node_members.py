@@ -7,7 +7,8 @@ import pytest
 import trustme
 
 from support.nodes import Cluster, until
-from vaylix_node import NodeStoppedError, NotAppliedError, Tls, _runtime
+from vaylix_node import NodeStoppedError, NotAppliedError, OutcomeUnknownError, Tls, _runtime
+from vaylix_node.internal.members import membership
 
 
 async def test_a_follower_adds_a_node_which_gets_the_state_and_removes_the_leader(tmp_path):
@@ -30,6 +31,32 @@ async def test_a_follower_adds_a_node_which_gets_the_state_and_removes_the_leade
         await cluster.stop("n4")
         await cluster.start("n4")
         assert await cluster.words() == [b"old", b"new"]
+
+
+@pytest.mark.long
+async def test_a_join_that_the_leader_has_logged_and_lost_has_an_unknown_outcome(
+    tmp_path, monkeypatch
+):
+    monkeypatch.setattr(membership, "CHANGE_TIMEOUT_SECONDS", 10.0)
+    async with Cluster(tmp_path) as cluster:
+        leader, follower, _ = await cluster.start_all()
+        await cluster.start("n4")
+        ways = set()
+
+        def is_held(source, target):
+            ways.add(target)
+            # From the handshake with the new node on, the leader reaches only that one.
+            return "n4" in ways and (leader.node_id in (source, target)) != (
+                "n4" in (source, target)
+            )
+
+        cluster.network.hold(is_held)
+        adding = asyncio.create_task(leader.add_member("n4", cluster.network.addresses["n4"]))
+        await until(lambda: "n4" in leader.members)
+        await until(lambda: follower.leader not in {None, leader.node_id})
+        cluster.network.heal(loses=True)
+        with pytest.raises(OutcomeUnknownError):
+            await adding
 
 
 async def test_a_follower_and_a_leader_remove_themselves_but_the_last_member_stays(tmp_path):

@@ -55,6 +55,8 @@ class _Pending:
         self.timer = timer
         # Why it has not happened yet.
         self.obstacle = ""
+        # Another leader may commit the entry then, even after it was overwritten here.
+        self.was_logged = False
 
 
 class Membership:
@@ -163,16 +165,15 @@ class Membership:
         pending = self._pending
         assert pending is not None
         reason = pending.obstacle or self._peers.failure(pending.name)
-        if self.invited is not None and not pending.obstacle:
+        if self.invited is not None and not pending.obstacle and not pending.was_logged:
             missing = f"{pending.name} was not found at {pending.address}: {reason or 'no answer'}"
             self._end(NotAppliedError(f"{missing}; start it there, with an empty directory"))
             return
-        self._end(
-            OutcomeUnknownError(
-                f"timed out{': ' if reason else ''}{reason}; the change may still happen, check "
-                f"{self._terms.members}"
-            )
-        )
+        self._end_unknown(f"timed out{': ' if reason else ''}{reason}")
+
+    def _end_unknown(self, reason: str) -> None:
+        advice = f"the change may still happen, check {self._terms.members}"
+        self._end(OutcomeUnknownError(f"{reason}; {advice}"))
 
     def _end(self, error: NodeError | None) -> None:
         pending, self._pending = self._pending, None
@@ -192,9 +193,12 @@ class Membership:
             pending.obstacle = str(error)
             self._loop.call_later(RETRY_SECONDS, self._propose, change)
         except RefusedError as error:
-            self._end(NotAppliedError(str(error)))
+            if pending.was_logged:
+                self._end_unknown(str(error))
+            else:
+                self._end(NotAppliedError(str(error)))
         else:
-            pending.obstacle = ""
+            pending.obstacle, pending.was_logged = "", True
             # The log may say so already.
             self._answer_if_committed()
 
