@@ -27,6 +27,7 @@ from vaylix_storage.logical_backup import (
     BackupEntry,
     BackupHeader,
     DocumentWriter,
+    list_backups,
     parse_document,
 )
 from vaylix_storage.testing import MemoryVfs, SimulatedCrash, Survival, counting_random_bytes
@@ -398,3 +399,28 @@ def test_paths_that_are_too_long_or_that_the_next_backup_would_delete_are_refuse
     with pytest.raises(BackupNameError, match=reason):
         directory.create(text)
     assert not base.exists()
+
+
+def test_a_listing_leaves_out_what_belongs_to_another_user(tmp_path: Path) -> None:
+    class Guarded(RealVfs):
+        """Root may read anything, so the refusals are simulated."""
+
+        def list_directory(self, path):
+            return super().list_directory(self._check(path))
+
+        def open(self, path):
+            return super().open(self._check(path))
+
+        def _check(self, path):
+            if path.name in {"lost+found", "foreign.json"} or path.name.startswith("own.json."):
+                raise PermissionError(path)
+            return path
+
+    for name in ("lost+found", "daily"):
+        (tmp_path / name).mkdir()
+    for name in ("daily/own.json", "foreign.json"):
+        (tmp_path / name).touch()
+    listed = list_backups(tmp_path, Guarded())
+    assert [(each.name, each.sidecar) for each in listed] == [("daily/own.json", None)]
+    with pytest.raises(PermissionError):
+        list_backups(tmp_path / "lost+found", Guarded())

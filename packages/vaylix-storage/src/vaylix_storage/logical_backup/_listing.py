@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from contextlib import closing
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from vaylix_storage.directory._staging import walk_files
 from vaylix_storage.errors import BackupVerificationError
 from vaylix_storage.logical_backup._sidecar import SIDECAR_SUFFIX, Sidecar
 
@@ -19,6 +18,8 @@ if TYPE_CHECKING:
 __all__ = ["StoredBackup", "list_backups"]
 
 _SIDECAR_BYTES_MAX: Final = 64 * 1024
+# It was removed meanwhile, or belongs to another user, as `lost+found` does.
+_INACCESSIBLE: Final = (FileNotFoundError, PermissionError)
 
 
 class StoredBackup(msgspec.Struct, frozen=True, kw_only=True):
@@ -38,18 +39,17 @@ class StoredBackup(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def list_backups(base: Path, vfs: Vfs) -> list[StoredBackup]:
-    """Return the dumps below a directory, which need not exist, by name. Raises OSError."""
+    """Return the readable dumps below a directory, which need not exist. Raises OSError."""
     if not vfs.exists(base):
         return []
     found: list[StoredBackup] = []
-    for path in sorted(walk_files(base, vfs)):
+    for path in sorted(_readable_files(base, vfs)):
         if path.name.endswith((SIDECAR_SUFFIX, ".tmp")):
             continue
         try:
             with closing(vfs.open(path)) as file:
                 size_bytes = file.size()
-        except FileNotFoundError:
-            # It was removed or replaced meanwhile.
+        except _INACCESSIBLE:
             continue
         name = str(path.relative_to(base))
         found.append(
@@ -58,9 +58,17 @@ def list_backups(base: Path, vfs: Vfs) -> list[StoredBackup]:
     return found
 
 
+def _readable_files(directory: Path, vfs: Vfs) -> list[Path]:
+    files = [directory / name for name in vfs.list_directory(directory)]
+    for name in vfs.list_subdirectories(directory):
+        with suppress(*_INACCESSIBLE):
+            files += _readable_files(directory / name, vfs)
+    return files
+
+
 def _read_sidecar(path: Path, vfs: Vfs) -> Sidecar | None:
     try:
         with closing(vfs.open(path.with_name(path.name + SIDECAR_SUFFIX))) as file:
             return Sidecar.parse(file.read_at(0, _SIDECAR_BYTES_MAX))
-    except (FileNotFoundError, BackupVerificationError):
+    except (*_INACCESSIBLE, BackupVerificationError):
         return None
