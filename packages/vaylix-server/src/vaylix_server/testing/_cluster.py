@@ -23,6 +23,8 @@ __all__ = ["ClusterProcesses", "free_ports"]
 _TIMEOUT_SECONDS = 60.0
 # How long a node may take for an answer, also on a busy machine.
 _ANSWER_SECONDS = 5.0
+# Under steady writes, a ready follower of version 0.11 reports the second.
+_FOLLOWING = ("streaming", "catching_up")
 _LOWEST_PORT = 10_000
 # From here on Linux chooses ports itself, by default.
 _SYSTEM_PORTS = 32_768
@@ -187,7 +189,7 @@ class ClusterProcesses:
         while time.monotonic() < end:
             with suppress(OSError):
                 health = self.health(name)
-                if health["ready"] == "true" and health.get("follower_phase") == "streaming":
+                if health["ready"] == "true" and health.get("follower_phase") in _FOLLOWING:
                     report = self._report(name, ShowReplication())
                     applied = int(report["local_last_applied_sequence"])
                     # The first end of the log counts: while clients write, a lag always remains.
