@@ -9,7 +9,7 @@ from vaylix_replication.testing import planted_bugs
 from vaylix_replication.testing.planted_bugs import BUGS, PlantedBug, find, plant
 from vaylix_replication.testing.simulation import SimulationOptions, ViolationError, simulate
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("core_from_sources")]
 
 
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)

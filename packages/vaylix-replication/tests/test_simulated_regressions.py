@@ -13,9 +13,9 @@ from typing import TYPE_CHECKING
 import msgspec
 import pytest
 
-from vaylix_replication import _leader, _sending
-from vaylix_replication._progress import Progress, ProgressMode
+from vaylix_replication import ProgressMode
 from vaylix_replication.errors import CorruptionError
+from vaylix_replication.testing._sources import MODULES
 from vaylix_replication.testing.planted_bugs import BUGS, PlantedBug, plant
 from vaylix_replication.testing.simulation import SimulationOptions, simulate
 from vaylix_replication.testing.simulation.nemesis import Nemesis
@@ -23,9 +23,11 @@ from vaylix_replication.testing.simulation.nemesis import Nemesis
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from vaylix_replication._progress import Progress
     from vaylix_replication._state import LeaderState, NodeState
     from vaylix_replication.messages import AppendReply
 
+_leader, _sending = MODULES["_leader"], MODULES["_sending"]
 _is_overdue = _sending._is_overdue
 _on_rejection = _leader._on_rejection
 _replicate = _sending.replicate
@@ -129,6 +131,7 @@ REGRESSIONS = (
 )
 
 
+@pytest.mark.usefixtures("core_from_sources")
 @pytest.mark.parametrize("regression", REGRESSIONS, ids=lambda regression: regression.name)
 def test_a_seed_that_once_failed_passes_and_still_shows_the_defect(
     regression: Regression,

@@ -24,11 +24,10 @@ from vaylix_replication._configuration import (
     MemberKind,
     MembershipChange,
 )
-from vaylix_replication._node import PeerStatus, RaftNode, Status
-from vaylix_replication._progress import ProgressMode
+from vaylix_replication._node import RaftNode
 from vaylix_replication._ready import ReadState, Ready, SnapshotChunk, Write
 from vaylix_replication._settings import Restored, Settings
-from vaylix_replication._state import Role
+from vaylix_replication._status import PeerStatus, ProgressMode, Role, Status
 from vaylix_replication.messages import Message, decode_message, encode_message
 from vaylix_replication.ports import HardState, LogReader, SnapshotMeta, SnapshotReader
 

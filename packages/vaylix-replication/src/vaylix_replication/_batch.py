@@ -6,39 +6,27 @@ the same term hold the same batch there, with the same boundaries. All code that
 instead of entries relies on this.
 """
 
-import struct
-import zlib
 from enum import IntEnum
 from typing import Annotated, Self
 
 import msgspec
 
-from vaylix_replication._limits import NAME_BYTES_MAX, PAYLOAD_BYTES_MAX
+from vaylix_replication._batch_rules import checksum_of, fits_checksum
+from vaylix_replication._limits import (
+    COUNT_MAX,
+    KIND_MAX,
+    NAME_BYTES_MAX,
+    NUMBER_MAX,
+    PAYLOAD_BYTES_MAX,
+)
 from vaylix_replication.errors import InvalidNameError
 
-__all__ = [
-    "CONTROL_KINDS",
-    "Batch",
-    "BatchKind",
-    "Identifier",
-    "Number",
-    "batch_cost_bytes",
-    "check_name",
-    "find_fault",
-]
-
-_NUMBER_MAX = 2**63 - 1
-_COUNT_MAX = 2**32 - 1
-_KIND_MAX = 255
+__all__ = ["CONTROL_KINDS", "Batch", "BatchKind", "Identifier", "Number", "check_name"]
 
 # A counter of the protocol: an index, a term, a round, a number of bytes.
-Number = Annotated[int, msgspec.Meta(ge=0, le=_NUMBER_MAX)]
+Number = Annotated[int, msgspec.Meta(ge=0, le=NUMBER_MAX)]
 # The name of a node or of a group; `check_name` checks its bytes.
 Identifier = Annotated[str, msgspec.Meta(min_length=1, max_length=NAME_BYTES_MAX)]
-
-# Size of a batch beyond its payload, in memory and on the wire, rounded up.
-_OVERHEAD_BYTES = 64
-_HEADER = struct.Struct(">QIQBQ")
 
 
 class BatchKind(IntEnum):
@@ -61,9 +49,9 @@ class Batch(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
     """
 
     first_index: Annotated[int, msgspec.Meta(ge=1, le=2**62)]
-    count: Annotated[int, msgspec.Meta(ge=1, le=_COUNT_MAX)]
+    count: Annotated[int, msgspec.Meta(ge=1, le=COUNT_MAX)]
     term: Number
-    kind: Annotated[int, msgspec.Meta(ge=0, le=_KIND_MAX)]
+    kind: Annotated[int, msgspec.Meta(ge=0, le=KIND_MAX)]
     timestamp_ms: Number
     payload: Annotated[bytes, msgspec.Meta(max_length=PAYLOAD_BYTES_MAX)]
     checksum: Annotated[int, msgspec.Meta(ge=0, le=2**32 - 1)]
@@ -85,8 +73,7 @@ class Batch(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
         timestamp_ms: int = 0,
     ) -> Self:
         """Make a batch and compute its checksum."""
-        header = _HEADER.pack(first_index, count, term, kind, timestamp_ms)
-        checksum = zlib.crc32(payload, zlib.crc32(header))
+        checksum = checksum_of(first_index, count, term, kind, timestamp_ms, payload)
         return cls(first_index, count, term, kind, timestamp_ms, payload, checksum)
 
     def verify(self) -> bool:
@@ -94,8 +81,7 @@ class Batch(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields=
 
         The header is first_index u64, count u32, term u64, kind u8, timestamp_ms u64, big endian.
         """
-        header = _HEADER.pack(self.first_index, self.count, self.term, self.kind, self.timestamp_ms)
-        return zlib.crc32(self.payload, zlib.crc32(header)) == self.checksum
+        return fits_checksum(self)
 
 
 def check_name(name: str) -> None:
@@ -108,23 +94,3 @@ def check_name(name: str) -> None:
         raise InvalidNameError(
             f"a name must have 1 to {NAME_BYTES_MAX} bytes of UTF-8, not {size_bytes}"
         )
-
-
-def find_fault(batch: Batch) -> str | None:
-    """Return why peers could not decode a batch, or None if they can."""
-    if len(batch.payload) > PAYLOAD_BYTES_MAX:
-        return f"its payload has {len(batch.payload)} bytes, more than {PAYLOAD_BYTES_MAX}"
-    if not 1 <= batch.count <= _COUNT_MAX:
-        return f"its count is {batch.count}"
-    if not 0 <= batch.kind <= _KIND_MAX:
-        return f"its kind is {batch.kind}"
-    if not 0 <= batch.timestamp_ms <= _NUMBER_MAX:
-        return f"its timestamp is {batch.timestamp_ms}"
-    if not batch.verify():
-        return "its checksum does not match"
-    return None
-
-
-def batch_cost_bytes(batch: Batch) -> int:
-    """Return the size of a batch for all limits in bytes."""
-    return len(batch.payload) + _OVERHEAD_BYTES

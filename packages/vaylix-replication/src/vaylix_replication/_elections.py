@@ -27,12 +27,17 @@ yet. A wrong report deposes no leader that a majority hears, but it would break 
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from vaylix_replication._configuration import Configuration, MemberKind
 from vaylix_replication._leader import become_leader
 from vaylix_replication._quorum import majority_size
-from vaylix_replication._state import NodeState, Role
+from vaylix_replication._status import Role
 from vaylix_replication.errors import LeaderHeardError, MembershipRefusedError, SettingsError
 from vaylix_replication.messages import PreVote, PreVoteReply, TimeoutNow, Vote, VoteReply
+
+if TYPE_CHECKING:
+    from vaylix_replication._state import NodeState
 
 __all__ = [
     "admits_vote",

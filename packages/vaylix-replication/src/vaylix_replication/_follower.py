@@ -16,9 +16,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from vaylix_replication._batch_rules import last_index_of
 from vaylix_replication._history import History
 from vaylix_replication._ready import SnapshotChunk
-from vaylix_replication._state import NodeState, Role
+from vaylix_replication._status import FOLLOWER, LEADER
 from vaylix_replication.errors import CorruptionError
 from vaylix_replication.messages import (
     Append,
@@ -31,6 +32,7 @@ from vaylix_replication.messages import (
 
 if TYPE_CHECKING:
     from vaylix_replication._batch import Batch
+    from vaylix_replication._state import NodeState
     from vaylix_replication.ports import SnapshotMeta
 
 __all__ = [
@@ -94,7 +96,7 @@ def on_append(state: NodeState, message: Append) -> None:
             state.truncate_after(new[0].first_index - 1)
     for batch in new:
         state.append(batch)
-    verified = message.batches[-1].last_index if message.batches else message.prev_index
+    verified = last_index_of(message.batches[-1]) if message.batches else message.prev_index
     state.commit_to(commit_limit(state, message, verified))
     if state.known_commit[0] > state.commit:
         _commit_if_present(state, *state.known_commit)
@@ -153,7 +155,7 @@ def snapshot_received(state: NodeState, meta: SnapshotMeta, *, valid: bool) -> N
     if state.incoming != meta:
         return
     state.incoming, state.incoming_bytes = None, 0
-    if not valid or is_obsolete(state, meta) or state.role is Role.LEADER:
+    if not valid or is_obsolete(state, meta) or state.role is LEADER:
         return
     if _is_held(state, meta):
         state.commit_to(meta.index)
@@ -172,7 +174,7 @@ def snapshot_received(state: NodeState, meta: SnapshotMeta, *, valid: bool) -> N
 def _follow(state: NodeState, message: FromLeader) -> None:
     """Recognise the sender as the leader of the current term."""
     assert message.term == state.term
-    if state.leader_id != message.sender or state.role is not Role.FOLLOWER:
+    if state.leader_id != message.sender or state.role is not FOLLOWER:
         if state.leader_id is not None:
             raise CorruptionError(f"{state.leader_id} and {message.sender} lead term {state.term}")
         state.become_follower(state.term, message.sender)
@@ -215,8 +217,8 @@ def _skip_present(state: NodeState, batches: tuple[Batch, ...]) -> tuple[Batch, 
         term = log.term_at(batch.first_index)
         if term is None or term != batch.term:
             return batches[position:]
-        if log.checksum_at(batch.last_index) != batch.checksum:
-            _report_difference(batch.last_index, batch.term)
+        if log.checksum_at(last_index_of(batch)) != batch.checksum:
+            _report_difference(last_index_of(batch), batch.term)
     return ()
 
 

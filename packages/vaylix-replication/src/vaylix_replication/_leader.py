@@ -7,9 +7,10 @@ committed.
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from vaylix_replication._batch import Batch, BatchKind
 from vaylix_replication._conf_change import consider_promotion, synchronise_peers
-from vaylix_replication._progress import Progress, ProgressMode
 from vaylix_replication._proposing import advance_commit, append_own, require_leadership
 from vaylix_replication._quorum import majority_size
 from vaylix_replication._read_index import confirm_rounds, offer_lease
@@ -20,9 +21,13 @@ from vaylix_replication._sending import (
     send_empty_append,
     send_timeout_now,
 )
-from vaylix_replication._state import LeaderState, NodeState, Role
+from vaylix_replication._state import Instant, LeaderState, NodeState
+from vaylix_replication._status import ProgressMode, Role
 from vaylix_replication.errors import CorruptionError, DivergedPeerError, MembershipRefusedError
 from vaylix_replication.messages import AppendReply, HeartbeatReply, InstallSnapshotReply
+
+if TYPE_CHECKING:
+    from vaylix_replication._progress import Progress
 
 __all__ = [
     "become_leader",
@@ -56,7 +61,7 @@ def become_leader(state: NodeState) -> None:
     append_own(state, leading, noop)
 
 
-def tick_leader(state: NodeState, leading: LeaderState, lease_deadline: int | None) -> None:
+def tick_leader(state: NodeState, leading: LeaderState, lease_deadline: Instant | None) -> None:
     """Let one tick pass."""
     settings = state.settings
     if leading.transferee is not None:

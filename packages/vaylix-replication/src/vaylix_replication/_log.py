@@ -13,9 +13,10 @@ Terms of all entries are in memory as runs, so that comparing logs never touches
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
-from vaylix_replication._batch import CONTROL_KINDS, Batch, batch_cost_bytes
+from vaylix_replication._batch import CONTROL_KINDS, Batch
+from vaylix_replication._batch_rules import batch_cost_bytes, last_index_of
 from vaylix_replication.errors import CorruptionError
 
 if TYPE_CHECKING:
@@ -23,7 +24,8 @@ if TYPE_CHECKING:
 
 __all__ = ["RaftLog"]
 
-_START_READ_BYTES = 1024 * 1024
+_START_READ_BYTES: Final = 1024 * 1024
+_NEWEST_COUNT: Final = 4
 
 
 class RaftLog:
@@ -104,7 +106,7 @@ class RaftLog:
         if index == self.base_index:
             return self.base_checksum
         batch = self.find(index)
-        return batch.checksum if batch.last_index == index else None
+        return batch.checksum if last_index_of(batch) == index else None
 
     def time_ms_at(self, index: int) -> int:
         """Return the time of the batch that holds an entry, or of the base."""
@@ -113,9 +115,8 @@ class RaftLog:
     def find(self, index: int) -> Batch:
         """Return the batch that holds an entry of the log."""
         assert self.base_index < index <= self.last_index
-        position = bisect_left(self._lasts, index)
-        if self._window and index >= self._window[0].first_index:
-            return self._window[position]
+        if self._is_in_memory(index):
+            return self._window[self._count_before(index)]
         return self._reader.read(index, 0)[0]
 
     def boundary_at_or_before(self, index: int) -> int:
@@ -125,7 +126,7 @@ class RaftLog:
         if index <= self.base_index:
             return self.base_index
         batch = self.find(index)
-        return index if batch.last_index == index else batch.first_index - 1
+        return index if last_index_of(batch) == index else batch.first_index - 1
 
     def last_index_with_term_at_most(self, term: int, index: int) -> int:
         """Return the largest index up to `index` whose term is `term` or less.
@@ -143,12 +144,12 @@ class RaftLog:
     def read(self, index: int, bytes_max: int) -> tuple[Batch, ...]:
         """Return at least one batch from the one that starts at `index` on, within the bound."""
         assert self.base_index < index <= self.last_index
-        if not self._window or index < self._window[0].first_index:
+        if not self._is_in_memory(index):
             batches = tuple(self._reader.read(index, bytes_max))
             assert batches
             assert batches[0].first_index == index
             return batches
-        start = bisect_left(self._lasts, index)
+        start = self._count_before(index)
         assert self._window[start].first_index == index
         end, cost = start, 0
         for end in range(start, len(self._window)):
@@ -159,9 +160,21 @@ class RaftLog:
 
     def unhanded(self) -> tuple[Batch, ...]:
         """Return the batches that no write contains yet, and mark them as handed out."""
-        start = bisect_right(self._lasts, self.handed_index)
+        start = self._count_before(self.handed_index + 1)
         self.handed_index = self.last_index
         return tuple(self._window[start:])
+
+    def _is_in_memory(self, index: int) -> bool:
+        return bool(self._window) and index >= self._window[0].first_index
+
+    def _count_before(self, index: int) -> int:
+        """Return how many batches in memory end before an entry."""
+        lasts = self._lasts
+        # Most entries that are asked for are among the newest, and a search misses the CPU's cache.
+        for count in range(len(lasts), max(0, len(lasts) - _NEWEST_COUNT), -1):
+            if lasts[count - 1] < index:
+                return count
+        return bisect_left(lasts, index)
 
     # -- Changing -----------------------------------------------------------------------------
 
@@ -173,7 +186,7 @@ class RaftLog:
             self._run_starts.append(batch.first_index)
             self._run_terms.append(batch.term)
             self.last_term = batch.term
-        self.last_index = last_index = batch.last_index
+        self.last_index = last_index = last_index_of(batch)
         self.last_checksum = batch.checksum
         self._window.append(batch)
         self._lasts.append(last_index)
@@ -185,7 +198,7 @@ class RaftLog:
         checksum, term = self.checksum_at(index), self.term_at(index)
         assert checksum is not None
         assert term is not None
-        keep = bisect_right(self._lasts, index)
+        keep = self._count_before(index + 1)
         self.window_bytes -= sum(batch_cost_bytes(batch) for batch in self._window[keep:])
         del self._window[keep:], self._lasts[keep:]
         runs = bisect_right(self._run_starts, index)
@@ -210,7 +223,7 @@ class RaftLog:
         assert checksum is not None
         assert term is not None
         self.base_time_ms = self.time_ms_at(index)
-        drop = bisect_right(self._lasts, index)
+        drop = self._count_before(index + 1)
         self._forget(drop)
         run = bisect_right(self._run_starts, index) - 1
         del self._run_starts[:run], self._run_terms[:run]

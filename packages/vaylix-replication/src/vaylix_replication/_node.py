@@ -1,133 +1,34 @@
-"""`RaftNode`, the interface for a driver, and the table of message handlers.
+"""`RaftNode`, the interface for a driver.
 
-The term of a message is compared with that of the node first (`_admit`). Then the handler for its
-kind and the current role is called. Messages without a handler are ignored: they are replies to
-stale requests.
+The algorithm is in modules that a wheel compiles. This class stays plain Python, so that programs
+can subclass it.
 """
 
 from collections.abc import Callable
-from typing import Any
-
-import msgspec
 
 from vaylix_replication import (
     _conf_change,
+    _dispatch,
     _elections,
     _follower,
     _leader,
+    _output,
     _proposing,
     _read_index,
-    _sending,
 )
 from vaylix_replication._ack_modes import AckProgress
 from vaylix_replication._batch import Batch
 from vaylix_replication._configuration import Configuration, MembershipChange
-from vaylix_replication._progress import Progress, ProgressMode
-from vaylix_replication._ready import Ready, Write
+from vaylix_replication._progress import Progress
+from vaylix_replication._ready import Ready
 from vaylix_replication._settings import Restored, Settings
-from vaylix_replication._state import NodeState, Role
-from vaylix_replication.errors import ForeignMessageError, SettingsError
-from vaylix_replication.messages import (
-    Append,
-    AppendReply,
-    Heartbeat,
-    HeartbeatReply,
-    InstallSnapshot,
-    InstallSnapshotReply,
-    Message,
-    PreVote,
-    PreVoteReply,
-    ReadIndex,
-    ReadIndexReply,
-    TimeoutNow,
-    Vote,
-    VoteReply,
-)
-from vaylix_replication.ports import HardState, LogReader, SnapshotMeta, SnapshotReader
+from vaylix_replication._state import NodeState
+from vaylix_replication._status import PeerStatus, Role, Status
+from vaylix_replication.errors import SettingsError
+from vaylix_replication.messages import Message
+from vaylix_replication.ports import LogReader, SnapshotMeta, SnapshotReader
 
-__all__ = ["PeerStatus", "RaftNode", "Status"]
-
-# Each handler takes the state and a message of its own kind. The type of a dict cannot express that
-# the kind depends on the key.
-Handler = Callable[[NodeState, Any], None]
-
-_ANY_ROLE: dict[type, Handler] = {
-    PreVote: _elections.on_pre_vote,
-    Vote: _elections.on_vote,
-    ReadIndex: _read_index.on_read_index,
-}
-_FROM_LEADER: dict[type, Handler] = {
-    Append: _follower.on_append,
-    Heartbeat: _follower.on_heartbeat,
-    InstallSnapshot: _follower.on_install_snapshot,
-}
-HANDLERS: dict[Role, dict[type, Handler]] = {
-    Role.FOLLOWER: {
-        **_ANY_ROLE,
-        **_FROM_LEADER,
-        TimeoutNow: _elections.on_timeout_now,
-        ReadIndexReply: _read_index.on_read_index_reply,
-    },
-    Role.PRE_CANDIDATE: {
-        **_ANY_ROLE,
-        **_FROM_LEADER,
-        PreVoteReply: _elections.on_pre_vote_reply,
-    },
-    Role.CANDIDATE: {**_ANY_ROLE, **_FROM_LEADER, VoteReply: _elections.on_vote_reply},
-    Role.LEADER: {
-        **_ANY_ROLE,
-        **dict.fromkeys(_FROM_LEADER, _follower.on_second_leader),
-        AppendReply: _leader.on_append_reply,
-        HeartbeatReply: _leader.on_heartbeat_reply,
-        InstallSnapshotReply: _leader.on_install_snapshot_reply,
-    },
-}
-
-
-class PeerStatus(msgspec.Struct, frozen=True):
-    """What a leader knows about a member. `contact_ticks`: ticks since its last reply.
-
-    The fields of the snapshot are 0 unless the member is receiving one. `lost_index` is 0 unless
-    it was found in this term to lack entries that it had acknowledged, up to that one.
-    """
-
-    node_id: str
-    match: int
-    mode: ProgressMode
-    contact_ticks: int
-    snapshot_index: int = 0
-    snapshot_bytes: int = 0
-    snapshot_received_bytes: int = 0
-    lost_index: int = 0
-
-
-class Status(msgspec.Struct, frozen=True, kw_only=True):
-    """The state of a node, for operators. `peers` is empty unless it leads."""
-
-    role: Role
-    term: int
-    vote: str | None
-    leader_id: str | None
-    commit: int
-    applied: int
-    durable_index: int
-    last_index: int
-    first_index: int
-    time_ms: int
-    configuration: Configuration
-    configuration_index: int
-    semantics_version: int
-    # The first entry that this node must not apply, because it does not support its version.
-    semantics_barrier: int | None
-    receives_snapshot: bool
-    transferee: str | None
-    peers: tuple[PeerStatus, ...]
-    # On a follower: ticks since the last message from its leader.
-    contact_ticks: int = 0
-    # The highest index that an append or a snapshot has shown to be committed, here or not.
-    leader_commit: int = 0
-    # An entry that this node has acknowledged and lost, as a heartbeat has shown; otherwise 0.
-    lost_index: int = 0
+__all__ = ["RaftNode"]
 
 
 class RaftNode:
@@ -153,7 +54,6 @@ class RaftNode:
         draw: Callable[[int, int], int],
     ) -> None:
         self._state = NodeState(settings, restored, log, snapshots, draw)
-        self._is_applying = True
 
     # -- Input --------------------------------------------------------------------------------
 
@@ -186,16 +86,7 @@ class RaftNode:
         Raises `ForeignMessageError` if it is not for this group, and `CorruptionError` if it proves
         that two logs differ where they must be equal; then the node must stop.
         """
-        state = self._state
-        if message.cluster_id != state.cluster_id:
-            raise ForeignMessageError(f"a message for the cluster {message.cluster_id!r}")
-        if message.sender == state.node_id:
-            raise ForeignMessageError(f"a message that claims to come from {state.node_id!r}")
-        if message.term != state.term and not _admit(state, message):
-            return
-        handler = HANDLERS[state.role].get(type(message))
-        if handler is not None:
-            handler(state, message)
+        _dispatch.step(self._state, message)
 
     def propose(self, batch: Batch) -> None:
         """Append a batch, made for `next_index` in `term`. Leader only.
@@ -262,77 +153,32 @@ class RaftNode:
 
         The batches wait on the disk, not in memory. A snapshot is still installed.
         """
-        self._is_applying = False
+        self._state.is_applying = False
 
     def resume_applying(self) -> None:
         """Hand out committed batches again. A leader answers no reads without that."""
-        self._is_applying = True
+        self._state.is_applying = True
 
     def abstain(self, *, abstains: bool) -> None:
         """Start no election from now on, or do so again. It still votes, and a leader stays."""
-        self._state.abstains = abstains
+        self._state.abstains = bool(abstains)
 
     # -- Output -------------------------------------------------------------------------------
 
     @property
     def has_ready(self) -> bool:
         """Whether `ready` would return anything to do."""
-        state = self._state
-        if state.messages or state.messages_after_write or state.chunks or state.dropped_reads:
-            return True
-        leading, applied = state.leading, state.applied
-        if leading is not None and (
-            leading.appends_due
-            or (leading.reads_waiting and _read_index.may_begin_round(state, leading))
-        ):
-            return True
-        if state.confirmed_reads and state.confirmed_reads[0].index <= applied:
-            return True
-        return self._needs_write() or (
-            applied == state.handed_out < state.log.durable_index and applied < self._apply_limit()
-        )
+        return _output.has_ready(self._state)
 
     def ready(self) -> Ready:
         """Return all new work since the last call. Each item is returned once."""
-        state = self._state
-        leading = state.leading
-        if leading is not None:
-            if leading.reads_waiting:
-                _read_index.begin_round(state, leading)
-            if leading.appends_due:
-                leading.appends_due = False
-                _sending.broadcast_appends(state, leading)
-        may_apply = state.applied == state.handed_out < state.log.durable_index
-        ready = Ready(
-            write=self._next_write() if self._needs_write() else None,
-            messages=state.messages,
-            messages_after_write=state.messages_after_write,
-            committed=self._next_committed() if may_apply else (),
-            reads=_read_index.pop_applied_reads(state) if state.confirmed_reads else [],
-            reads_dropped=state.dropped_reads,
-            snapshot_chunks=state.chunks,
-        )
-        state.messages = []
-        state.messages_after_write = []
-        state.dropped_reads = []
-        state.chunks = []
-        if ready.write is not None or ready.committed:
-            state.check_invariants()
-        return ready
+        return _output.ready(self._state)
 
     # -- Reports ------------------------------------------------------------------------------
 
     def persisted(self, index: int, term: int) -> None:
         """Report that the oldest unreported `Write`, which ends at `index`, is durable."""
-        state = self._state
-        write = state.writes.persisted(index, term, state.log)
-        state.log.evict()
-        if write.install is not None:
-            state.applied = max(state.applied, write.install.index)
-        if state.leading is not None:
-            _leader.own_log_durable(state, state.leading)
-        elif state.leader_id is None:
-            _elections.count_own_vote(state)
+        _output.persisted(self._state, index, term)
 
     def applied(self, index: int) -> None:
         """Report that everything up to `index`, the end of a committed batch, is applied."""
@@ -342,7 +188,7 @@ class RaftNode:
 
     def snapshot_received(self, meta: SnapshotMeta, *, valid: bool) -> None:
         """Report that all chunks of a snapshot have arrived, and whether the file is valid."""
-        _follower.snapshot_received(self._state, meta, valid=valid)
+        _follower.snapshot_received(self._state, meta, valid=bool(valid))
 
     def describe_snapshot(self, index: int, snapshot_id: bytes, size_bytes: int) -> SnapshotMeta:
         """Return what to store with a snapshot of the state as of `index`, which is applied."""
@@ -405,7 +251,7 @@ class RaftNode:
     @property
     def configuration(self) -> Configuration:
         """The members at the end of the log, committed or not."""
-        return self._state.configuration
+        return self._state.configurations.latest
 
     @property
     def is_settled(self) -> bool:
@@ -491,60 +337,6 @@ class RaftNode:
             lost_index=state.lost_index if state.lost_index > state.commit else 0,
         )
 
-    # -- Writes and committed batches ---------------------------------------------------------
-
-    def _needs_write(self) -> bool:
-        state = self._state
-        log, writes = state.log, state.writes
-        return (
-            log.handed_index != log.last_index
-            or state.term != writes.handed_term
-            or state.vote != writes.handed_vote
-            or log.pending_truncation is not None
-            or state.installing is not None
-        )
-
-    def _next_write(self) -> Write:
-        state = self._state
-        log = state.log
-        write = Write(
-            index=log.last_index,
-            term=log.last_term,
-            hard_state=HardState(state.term, state.vote, state.commit),
-            install=state.installing,
-            truncate_after=log.pending_truncation,
-            batches=log.unhanded(),
-        )
-        log.pending_truncation = None
-        state.installing = None
-        state.writes.add(write)
-        return write
-
-    def _apply_limit(self) -> int:
-        """Return the last index that may be applied: committed, durable here, and supported."""
-        state = self._state
-        if not self._is_applying:
-            return state.handed_out
-        limit = min(state.commit, state.log.durable_index)
-        if state.semantics.latest_index <= state.applied:
-            return limit
-        barrier = state.semantics_barrier
-        return limit if barrier is None else min(limit, barrier - 1)
-
-    def _next_committed(self) -> tuple[Batch, ...]:
-        """Hand out the next committed batches; those handed out before are applied."""
-        state = self._state
-        limit = self._apply_limit()
-        if state.handed_out >= limit:
-            return ()
-        batches = state.log.read(state.handed_out + 1, state.settings.apply_bytes_max)
-        end = len(batches)
-        while (last_index := batches[end - 1].last_index) > limit:
-            end -= 1
-        assert end > 0
-        state.handed_out = last_index
-        return batches[:end]
-
 
 def _describe_peer(peer: str, progress: Progress, tick: int) -> PeerStatus:
     contact_ticks = tick - progress.contact_tick
@@ -563,36 +355,3 @@ def _describe_peer(peer: str, progress: Progress, tick: int) -> PeerStatus:
         snapshot_received_bytes=progress.snapshot_offset_bytes,
         lost_index=progress.lost_index,
     )
-
-
-def _admit(state: NodeState, message: Message) -> bool:
-    """Compare the terms, and report whether the message is to be handled.
-
-    A newer term is adopted, except from pre-votes, from requests for votes that are not considered,
-    and from nodes that the membership does not contain. Appends and snapshots of an unknown leader
-    count, because they may bring the membership that contains it.
-    """
-    kind = type(message)
-    if message.term < state.term:
-        _reply_to_stale(state, message)
-        return False
-    if kind is PreVote or (isinstance(message, PreVoteReply) and message.granted):
-        return True
-    if isinstance(message, Vote):
-        if not _elections.admits_vote(state, message):
-            _elections.reject_vote(state, message)
-            return False
-    elif kind is not Append and kind is not InstallSnapshot and state.is_non_member(message.sender):
-        return False
-    state.become_follower(message.term, message.sender if kind in _FROM_LEADER else None)
-    return True
-
-
-def _reply_to_stale(state: NodeState, message: Message) -> None:
-    """Tell a sender of an older term about the newer one, if it expects a reply."""
-    if isinstance(message, Append | Heartbeat | InstallSnapshot):
-        _follower.reply_to_stale_leader(state, message)
-    elif isinstance(message, PreVote):
-        _elections.on_pre_vote(state, message)
-    elif isinstance(message, Vote):
-        _elections.reject_vote(state, message)

@@ -15,23 +15,15 @@ be missing.
 
 from __future__ import annotations
 
-from enum import IntEnum
 from typing import TYPE_CHECKING
 
 from vaylix_replication._inflight import Inflight
+from vaylix_replication._status import PROBE, ProgressMode
 
 if TYPE_CHECKING:
     from vaylix_replication.ports import SnapshotMeta
 
-__all__ = ["Progress", "ProgressMode"]
-
-
-class ProgressMode(IntEnum):
-    """How the leader sends to a member."""
-
-    PROBE = 0
-    REPLICATE = 1
-    SNAPSHOT = 2
+__all__ = ["Progress"]
 
 
 class Progress:
@@ -74,7 +66,7 @@ class Progress:
         # Index and checksum of the entry that the last empty append has named.
         self.probed: tuple[int, int | None] | None = None
         self.next_index = next_index
-        self.mode = ProgressMode.PROBE
+        self.mode: ProgressMode = PROBE
         self.probe_sent = False
         # In PROBE: what was sent earlier, and may still be on the link ahead of a probe.
         self.probe_queue_bytes = 0
@@ -96,7 +88,7 @@ class Progress:
 
     def probe(self, next_index: int) -> None:
         """Search for the last matching entry, beginning with `next_index - 1`."""
-        self.mode = ProgressMode.PROBE
+        self.mode = PROBE
         self.next_index = max(next_index, self.match + 1)
         self.probe_sent = False
         self.snapshot = None
@@ -131,7 +123,7 @@ class Progress:
     def sent(self, last_index: int, cost_bytes: int, tick: int) -> None:
         """Record an append that was sent."""
         assert last_index >= self.next_index
-        if self.mode is ProgressMode.PROBE:
+        if self.mode is PROBE:
             self.probe_sent = True
             self.probe_queue_bytes += cost_bytes
             return
@@ -149,7 +141,7 @@ class Progress:
             else:
                 self.next_index = self.match + 1
                 return advanced
-        if self.mode is ProgressMode.PROBE:
+        if self.mode is PROBE:
             self.mode = ProgressMode.REPLICATE
             self.probe_sent = False
             self.next_index = self.match + 1

@@ -10,7 +10,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from vaylix_replication._batch import CONTROL_KINDS, Batch, batch_cost_bytes, find_fault
+from vaylix_replication._batch import CONTROL_KINDS, Batch
+from vaylix_replication._batch_rules import batch_cost_bytes, find_fault, last_index_of
 from vaylix_replication._quorum import majority_reached
 from vaylix_replication.errors import (
     BacklogFullError,
@@ -64,7 +65,7 @@ def propose(state: NodeState, batch: Batch) -> None:
 def append_own(state: NodeState, leading: LeaderState, batch: Batch) -> None:
     """Append a batch of this leader. The next Ready writes it and sends it to the peers."""
     cost = batch_cost_bytes(batch)
-    leading.backlog.append((batch.last_index, cost))
+    leading.backlog.append((last_index_of(batch), cost))
     leading.backlog_bytes += cost
     leading.appends_due = True
     state.append(batch)

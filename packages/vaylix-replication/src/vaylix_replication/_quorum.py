@@ -24,4 +24,4 @@ def majority_reached(values: Sequence[int]) -> int:
     """
     if not values:
         return 0
-    return sorted(values, reverse=True)[len(values) // 2]
+    return sorted(values)[(len(values) - 1) // 2]

@@ -45,6 +45,8 @@ from vaylix_replication._quorum import majority_reached, majority_size
 from vaylix_replication._ready import ReadState
 from vaylix_replication._sending import broadcast_heartbeats
 from vaylix_replication._state import (
+    Context,
+    Instant,
     LeaderState,
     LeaseOffer,
     NodeState,
@@ -70,7 +72,7 @@ __all__ = [
 ]
 
 
-def read_index(state: NodeState, context: int) -> None:
+def read_index(state: NodeState, context: Context) -> None:
     """Queue a read on the leader; a follower asks its leader."""
     if is_full(state):
         raise ReadBacklogFullError("too many reads are pending")
@@ -181,13 +183,13 @@ def confirm_rounds(state: NodeState, leading: LeaderState) -> None:
         leading.confirmed_time_ms = max(leading.confirmed_time_ms, offer.time_ms)
 
 
-def offer_lease(state: NodeState, leading: LeaderState, deadline: int) -> None:
+def offer_lease(state: NodeState, leading: LeaderState, deadline: Instant) -> None:
     """Record the lease that becomes valid when a majority acknowledges the current round."""
     if not leading.lease_forfeited:
         leading.lease_offers.append(LeaseOffer(leading.round, deadline, _read_time_ms(state)))
 
 
-def lease_index(state: NodeState, now: int) -> int | None:
+def lease_index(state: NodeState, now: Instant) -> int | None:
     """Return the index that a read at `now` must have applied, None without a lease."""
     leading = state.leading
     if leading is None or leading.lease_end is None or leading.lease_forfeited:

@@ -9,13 +9,15 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from vaylix_replication._batch import Batch, batch_cost_bytes
+from vaylix_replication._batch_rules import batch_cost_bytes, last_index_of
 from vaylix_replication._inflight import WINDOW_BYTES_MIN
 from vaylix_replication._limits import BATCHES_MAX
-from vaylix_replication._progress import Progress, ProgressMode
+from vaylix_replication._status import ProgressMode
 from vaylix_replication.messages import Append, Heartbeat, InstallSnapshot, TimeoutNow
 
 if TYPE_CHECKING:
+    from vaylix_replication._batch import Batch
+    from vaylix_replication._progress import Progress
     from vaylix_replication._state import LeaderState, NodeState
 
 __all__ = [
@@ -161,7 +163,7 @@ def send_chunk(
         term=state.term,
         meta=meta,
         offset_bytes=offset,
-        data=data,
+        data=bytes(data),
         round=leading.round,
         time_ms=state.time_ms,
     )
@@ -188,7 +190,7 @@ def _append_from(
     # The limit in bytes does not limit the number: a `LogReader` counts payloads only.
     batches = state.log.read(index, bytes_max)[:BATCHES_MAX]
     message = _append(state, leading, index - 1, state.log.checksum_at(index - 1), batches)
-    return message, batches[-1].last_index, sum(map(batch_cost_bytes, batches))
+    return message, last_index_of(batches[-1]), sum(batch_cost_bytes(each) for each in batches)
 
 
 def _append(

@@ -1,7 +1,7 @@
 """The state of a node, and the operations that all parts of the algorithm share.
 
 The rules are functions over this state, in modules of their own: `_elections`, `_follower`,
-`_leader`, `_sending`, `_read_index`, `_conf_change`. `_node` has the table of message handlers.
+`_leader`, `_sending`, `_read_index`, `_conf_change`, `_output`. `_dispatch` calls the handlers.
 
 Why a message may have to wait
 ------------------------------
@@ -16,8 +16,7 @@ in that term was; so its appends and heartbeats never wait.
 from __future__ import annotations
 
 from collections import deque
-from enum import IntEnum
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 
 import msgspec
 
@@ -25,32 +24,29 @@ from vaylix_replication._batch import CONTROL_KINDS, Batch, BatchKind
 from vaylix_replication._configuration import Configuration, MemberKind
 from vaylix_replication._history import History
 from vaylix_replication._log import RaftLog
+from vaylix_replication._status import FOLLOWER, LEADER, Role
 from vaylix_replication._writes import Writes
 from vaylix_replication.errors import CorruptionError, UnknownSemanticsError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from vaylix_replication._batch_rules import BatchFields
     from vaylix_replication._progress import Progress
     from vaylix_replication._ready import Outgoing, ReadState, SnapshotChunk
     from vaylix_replication._settings import Restored, Settings
     from vaylix_replication.messages import Message
     from vaylix_replication.ports import LogReader, SnapshotMeta, SnapshotReader
 
-__all__ = ["LeaderState", "LeaseOffer", "NodeState", "RemoteRead", "Role"]
+__all__ = ["Context", "Instant", "LeaderState", "LeaseOffer", "NodeState", "RemoteRead"]
 
 # Leaves enough ids for all read index requests until the next restart.
 _FIRST_REQUEST_ID_MAX = 2**62
 
-
-class Role(IntEnum):
-    """The role of a node. A learner is a follower without a vote."""
-
-    FOLLOWER = 0
-    # Asks whether it could win an election, without a new term (dissertation 9.6).
-    PRE_CANDIDATE = 1
-    CANDIDATE = 2
-    LEADER = 3
+# Values of the driver, which the core only returns or compares. Compiled code checks types, and
+# `int` would refuse what the sources accept.
+Context: TypeAlias = Any
+Instant: TypeAlias = int | float
 
 
 class WaitingRead:
@@ -58,7 +54,7 @@ class WaitingRead:
 
     __slots__ = ("context", "origin")
 
-    def __init__(self, origin: str | None, context: int) -> None:
+    def __init__(self, origin: str | None, context: Context) -> None:
         # None for a read of this node; otherwise the follower, and `context` is its request id.
         self.origin = origin
         self.context = context
@@ -67,7 +63,7 @@ class WaitingRead:
 class RemoteRead(NamedTuple):
     """A read for which a follower has sent a read index request."""
 
-    context: int
+    context: Context
     sent_tick: int
 
 
@@ -87,7 +83,7 @@ class LeaseOffer(NamedTuple):
     """The lease and the time that a confirmed round gives."""
 
     number: int
-    deadline: int
+    deadline: Instant
     time_ms: int
 
 
@@ -139,7 +135,7 @@ class LeaderState:
         self.confirmed_time_ms = 0
         # Leases that unconfirmed rounds would give.
         self.lease_offers: deque[LeaseOffer] = deque()
-        self.lease_end: int | None = None
+        self.lease_end: Instant | None = None
         self.lease_forfeited = False
         self.transferee: str | None = None
         self.transfer_elapsed = 0
@@ -171,6 +167,7 @@ class NodeState:
         "incoming",
         "incoming_bytes",
         "installing",
+        "is_applying",
         "joining",
         "known_commit",
         "leader_commit",
@@ -237,7 +234,7 @@ class NodeState:
         self.commit = max(self.applied, hard_state.commit)
         if self.commit > self.log.last_index or self.term < self.log.last_term:
             raise CorruptionError("the log is inconsistent with the stored term and commit index")
-        self.role = Role.FOLLOWER
+        self.role: Role = FOLLOWER
         self.leader_id: str | None = None
         self.leading: LeaderState | None = None
         self.votes: dict[str, bool] = {}
@@ -247,8 +244,9 @@ class NodeState:
         # Index and term of the last entry that the driver has reported as committed.
         self.known_commit = (0, 0)
         self.lost_index = 0
-        # Set by the driver; see `RaftNode.abstain`.
+        # Set by the driver; see `RaftNode.abstain` and `RaftNode.pause_applying`.
         self.abstains = False
+        self.is_applying = True
         # Ticks since the last message from a leader. A restarted node may have just acknowledged a
         # heartbeat that confirmed a lease, so it begins as if it had heard one now.
         self.contact_elapsed = 0
@@ -274,7 +272,7 @@ class NodeState:
         self.next_request_id = draw(0, _FIRST_REQUEST_ID_MAX)
         # Confirmed reads whose index may not be applied yet, by ascending index per leader.
         self.confirmed_reads: list[ReadState] = []
-        self.dropped_reads: list[int] = []
+        self.dropped_reads: list[Context] = []
 
     def check_invariants(self) -> None:
         """Assert what holds between any two calls."""
@@ -283,7 +281,7 @@ class NodeState:
         # Everything handed out is on disk, or is a snapshot that is being written.
         assert handed_out <= log.durable_index or log.durable_index == 0
         assert log.last_term <= self.term
-        assert (self.leading is None) is not (self.role is Role.LEADER)
+        assert (self.leading is None) is not (self.role is LEADER)
 
     # -- Sending ------------------------------------------------------------------------------
 
@@ -314,7 +312,7 @@ class NodeState:
             self.vote = None
         if leader_id != self.leader_id or self.leading is not None:
             self.drop_reads()
-        self.role = Role.FOLLOWER
+        self.role = FOLLOWER
         self.leading = None
         self.leader_id = leader_id
         self.votes.clear()
@@ -380,11 +378,11 @@ class NodeState:
         self.member_ids = frozenset(m.node_id for m in members)
         self.joining = frozenset(m.node_id for m in members if m.kind is MemberKind.JOINING)
 
-    def apply_control_batch(self, batch: Batch) -> None:
+    def apply_control_batch(self, batch: BatchFields) -> None:
         """Let a configuration or a state machine version take effect."""
         if batch.kind == BatchKind.CONFIGURATION:
             try:
-                configuration = Configuration.decode(batch.payload)
+                configuration = Configuration.decode(bytes(batch.payload))
             except (msgspec.MsgspecError, UnicodeDecodeError) as error:
                 raise CorruptionError(f"entry {batch.first_index}: {error}") from error
             self.configurations.append(batch.first_index, configuration)

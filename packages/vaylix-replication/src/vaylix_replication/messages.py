@@ -15,6 +15,7 @@ from typing import Annotated, Final
 import msgspec
 
 from vaylix_replication._batch import Batch, Identifier, Number, check_name
+from vaylix_replication._batch_rules import check_batches
 from vaylix_replication._limits import BATCHES_MAX, CHUNK_BYTES_MAX
 from vaylix_replication.errors import InvalidNameError, MalformedMessageError
 from vaylix_replication.ports import SnapshotMeta
@@ -207,13 +208,13 @@ def decode_message(data: bytes) -> Message:
     if data[:1] != _VERSION:
         raise MalformedMessageError("the message has an unsupported encoding version")
     try:
-        message = _DECODER.decode(memoryview(data)[1:])
+        message = _DECODER.decode(data[1:])
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise MalformedMessageError(str(error)) from error
     if not (message.sender.isascii() and message.cluster_id.isascii()):
         _check_names(message)
-    if isinstance(message, Append):
-        _check_batches(message)
+    if type(message) is Append:
+        check_batches(message.batches, message.prev_index, message.prev_term, message.term)
     return message
 
 
@@ -224,14 +225,3 @@ def _check_names(message: Message) -> None:
         check_name(message.cluster_id)
     except InvalidNameError as error:
         raise MalformedMessageError(str(error)) from error
-
-
-def _check_batches(message: Append) -> None:
-    """Reject batches that are not contiguous, or whose checksum does not match."""
-    index, term = message.prev_index, message.prev_term
-    for batch in message.batches:
-        if batch.first_index != index + 1 or not term <= batch.term <= message.term:
-            raise MalformedMessageError("the batches of an append are not contiguous")
-        if not batch.verify():
-            raise MalformedMessageError("a batch does not match its checksum")
-        index, term = batch.last_index, batch.term

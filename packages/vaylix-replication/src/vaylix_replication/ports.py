@@ -10,6 +10,7 @@ from typing import Annotated, Protocol
 import msgspec
 
 from vaylix_replication._batch import Batch, Number
+from vaylix_replication._batch_rules import Buffer
 from vaylix_replication._configuration import Configuration
 
 __all__ = ["HardState", "LogReader", "SnapshotMeta", "SnapshotReader"]
@@ -68,5 +69,5 @@ class SnapshotReader(Protocol):
         Once the log is compacted, there is one at or after the compaction point.
         """
 
-    def read(self, meta: SnapshotMeta, offset_bytes: int, bytes_max: int) -> bytes | None:
+    def read(self, meta: SnapshotMeta, offset_bytes: int, bytes_max: int) -> Buffer | None:
         """Return a chunk of the snapshot's file, or None when that snapshot is gone."""

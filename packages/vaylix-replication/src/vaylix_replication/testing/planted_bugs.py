@@ -4,6 +4,8 @@
 
 A bug is planted by replacing a function of the core, or a method of the simulated driver,
 while a block runs. `BUGS` lists them, each with a seed that finds it.
+
+Import this module before you create a node: it switches a compiled core to its sources.
 """
 
 from __future__ import annotations
@@ -17,21 +19,9 @@ from unittest import mock
 
 import msgspec
 
-from vaylix_replication import (
-    HardState,
-    Settings,
-    _conf_change,
-    _elections,
-    _follower,
-    _leader,
-    _proposing,
-    _read_index,
-    _sending,
-)
-from vaylix_replication._node import RaftNode
-from vaylix_replication._progress import Progress
-from vaylix_replication._state import NodeState
+from vaylix_replication import HardState, Settings
 from vaylix_replication.messages import AppendReply, TimeoutNow, Vote, VoteReply
+from vaylix_replication.testing._sources import MODULES
 from vaylix_replication.testing.simulation import SimulationOptions, simulate
 from vaylix_replication.testing.simulation.disk import Disk
 from vaylix_replication.testing.simulation.process import Process
@@ -40,7 +30,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from vaylix_replication import Batch, Message, Restored, SnapshotMeta
-    from vaylix_replication._state import LeaderState
+    from vaylix_replication._progress import Progress
+    from vaylix_replication._state import LeaderState, NodeState
     from vaylix_replication.ports import LogReader, SnapshotReader
 
 __all__ = ["BUGS", "PlantedBug", "find", "plant"]
@@ -82,9 +73,11 @@ def plant(bug: PlantedBug) -> Iterator[None]:
 
 # -- The bugs -----------------------------------------------------------------------------------
 
+_STATE_CLASS = MODULES["_state"].NodeState
+_PROGRESS_CLASS = MODULES["_progress"].Progress
 _restore = Disk.restore
-_truncate_after = NodeState.truncate_after
-_sent = Progress.sent
+_truncate_after = _STATE_CLASS.truncate_after
+_sent = _PROGRESS_CLASS.sent
 
 
 def _restore_without_vote(disk: Disk) -> Restored:
@@ -205,8 +198,8 @@ def _sync_again(process: Process) -> None:
     process.pump()
 
 
-_init = NodeState.__init__
-_vote_reply = _elections._vote_reply  # noqa: SLF001 - replaced by a planted bug
+_init = _STATE_CLASS.__init__
+_vote_reply: Callable[..., VoteReply] = vars(MODULES["_elections"])["_vote_reply"]
 _snapshot_saved = Process._snapshot_saved  # noqa: SLF001 - replaced by a planted bug
 
 
@@ -226,8 +219,8 @@ def _voters_only(state: NodeState) -> bool:
     return state.node_id in state.voters
 
 
-def _apply_what_is_durable(node: RaftNode) -> int:
-    return node._state.log.durable_index  # noqa: SLF001 - replaced by a planted bug
+def _apply_what_is_durable(state: NodeState) -> int:
+    return state.log.durable_index
 
 
 def _bug(
@@ -270,56 +263,56 @@ BUGS = (
         "a voter gives a second vote in one term",
         15,
         _TWO_LEADERS,
-        (_elections, "has_free_vote", _always),
+        (MODULES["_elections"], "has_free_vote", _always),
     ),
     _bug(
         "vote-for-short-logs",
         "a voter does not compare the logs",
         0,
         _LOST,
-        (_elections, "is_up_to_date", _always),
+        (MODULES["_elections"], "is_up_to_date", _always),
     ),
     _bug(
         "half-is-a-majority",
         "half of the voters elect a leader",
         2,
         _TWO_LEADERS,
-        (_elections, "majority_size", lambda voters: max(1, voters // 2)),
+        (MODULES["_elections"], "majority_size", lambda voters: max(1, voters // 2)),
     ),
     _bug(
         "vote-before-fsync",
         "a vote is sent before it is durable",
         0,
         ("fsync before message",),
-        (NodeState, "send_after_write", _send_too_early(VoteReply)),
+        (_STATE_CLASS, "send_after_write", _send_too_early(VoteReply)),
     ),
     _bug(
         "candidacy-before-fsync",
         "votes are asked for a log that is not durable",
         0,
         ("fsync before message",),
-        (NodeState, "send_after_write", _send_too_early(Vote)),
+        (_STATE_CLASS, "send_after_write", _send_too_early(Vote)),
     ),
     _bug(
         "ack-before-fsync",
         "an append is acknowledged before it is durable",
         0,
         ("fsync before message",),
-        (NodeState, "send_after_write", _send_too_early(AppendReply)),
+        (_STATE_CLASS, "send_after_write", _send_too_early(AppendReply)),
     ),
     _bug(
         "old-term-commit",
         "an entry of an older term is committed by counting",
         343,
         _LOST,
-        (_proposing, "may_commit", _always),
+        (MODULES["_proposing"], "may_commit", _always),
     ),
     _bug(
         "sent-is-received",
         "the leader counts what it has sent as acknowledged",
         1,
         _LOST,
-        (Progress, "sent", _count_what_was_only_sent),
+        (_PROGRESS_CLASS, "sent", _count_what_was_only_sent),
     ),
     _bug(
         "commit-unverified",
@@ -327,7 +320,7 @@ BUGS = (
         13,
         ("state machine safety",),
         (
-            _follower,
+            MODULES["_follower"],
             "commit_limit",
             lambda state, message, _: min(message.commit, state.log.last_index),
         ),
@@ -337,28 +330,28 @@ BUGS = (
         "a short or late append truncates what follows it",
         7,
         ("fsync before message", "commit never falls", "leader completeness"),
-        (_follower, "_skip_present", _truncate_after_a_short_append),
+        (MODULES["_follower"], "_skip_present", _truncate_after_a_short_append),
     ),
     _bug(
         "applied-uncommitted",
         "entries are applied when they are durable",
         0,
         ("handed_out <= self.commit",),
-        (RaftNode, "_apply_limit", _apply_what_is_durable),
+        (MODULES["_output"], "_apply_limit", _apply_what_is_durable),
     ),
     _bug(
         "read-unconfirmed",
         "a leader answers reads without asking whether it still leads",
         10,
         _STALE,
-        (_read_index, "majority_reached", max),
+        (MODULES["_read_index"], "majority_reached", max),
     ),
     _bug(
         "read-index-of-a-new-leader",
         "a new leader reads at a commit index it has not learned yet",
         6,
         ("linearizability",),
-        (_read_index, "may_begin_round", lambda _, leading: bool(leading.reads_waiting)),
+        (MODULES["_read_index"], "may_begin_round", lambda _, leading: bool(leading.reads_waiting)),
     ),
     _bug(
         "lease-on-a-jumping-clock",
@@ -372,35 +365,35 @@ BUGS = (
         "a lease outlives a leader transfer",
         30,
         _STALE,
-        (_leader, "send_timeout_now", _transfer_with_the_lease),
+        (MODULES["_leader"], "send_timeout_now", _transfer_with_the_lease),
     ),
     _bug(
         "change-without-own-commit",
         "a new leader changes the membership before it has committed anything",
         201,
         _LOST,
-        (_conf_change, "may_change", _always),
+        (MODULES["_conf_change"], "may_change", _always),
     ),
     _bug(
         "two-changes-at-once",
         "a change of the membership does not wait for the one before",
         93,
         _LOST,
-        (_conf_change, "_is_settled", _always),
+        (MODULES["_conf_change"], "_is_settled", _always),
     ),
     _bug(
         "membership-not-undone",
         "a membership outlives the entry that made it",
         1,
         ("equal memberships", "liveness: the nodes do not converge"),
-        (NodeState, "truncate_after", _truncate_but_keep_the_membership),
+        (_STATE_CLASS, "truncate_after", _truncate_but_keep_the_membership),
     ),
     _bug(
         "snapshot-rewinds",
         "an old snapshot replaces newer state",
         62,
         ("self.applied <= handed_out",),
-        (_follower, "is_obsolete", _never),
+        (MODULES["_follower"], "is_obsolete", _never),
     ),
     _bug(
         "snapshot-of-another-moment",
@@ -414,29 +407,29 @@ BUGS = (
         "a node does not campaign once its removal is appended",
         486,
         ("liveness: no leader",),
-        (_elections, "may_campaign", _voters_only),
+        (MODULES["_elections"], "may_campaign", _voters_only),
     ),
     _bug(
         "probe-not-repeated",
         "a lost probe is never sent again",
         2,
         ("liveness: the nodes do not converge",),
-        (_sending, "send_empty_append", _nothing),
-        (_leader, "send_empty_append", _nothing),
+        (MODULES["_sending"], "send_empty_append", _nothing),
+        (MODULES["_leader"], "send_empty_append", _nothing),
     ),
     _bug(
         "answer-of-a-former-life",
         "read index request ids start at 0 after every restart",
         972,
         _STALE,
-        (NodeState, "__init__", _init_with_request_id_zero),
+        (_STATE_CLASS, "__init__", _init_with_request_id_zero),
     ),
     _bug(
         "vote-without-time",
         "a vote does not carry the latest time that the voter knows",
         119,
         ("time never falls",),
-        (_elections, "_vote_reply", _vote_without_time),
+        (MODULES["_elections"], "_vote_reply", _vote_without_time),
     ),
     _bug(
         "sync-again",
@@ -450,14 +443,14 @@ BUGS = (
         "a node applies entries past a state machine version that it does not support",
         478,
         ("unspoken semantics",),
-        (NodeState, "semantics_barrier", None),
+        (_STATE_CLASS, "semantics_barrier", None),
     ),
     _bug(
         "rollback-unnoticed",
         "a leader takes every rejection of an acknowledged entry for a stale one",
         83,
         ("liveness: the nodes do not converge",),
-        (_leader, "_proves_loss", _never),
+        (MODULES["_leader"], "_proves_loss", _never),
     ),
 )
 

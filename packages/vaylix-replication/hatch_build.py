@@ -1,0 +1,1 @@
+../vaylix-server/hatch_build.py

@@ -1,0 +1,80 @@
+"""What a node reports about itself."""
+
+from enum import IntEnum
+from typing import Final
+
+import msgspec
+
+from vaylix_replication._configuration import Configuration
+
+__all__ = ["FOLLOWER", "LEADER", "PROBE", "PeerStatus", "ProgressMode", "Role", "Status"]
+
+
+class Role(IntEnum):
+    """The role of a node. A learner is a follower without a vote."""
+
+    FOLLOWER = 0
+    # Asks whether it could win an election, without a new term (dissertation 9.6).
+    PRE_CANDIDATE = 1
+    CANDIDATE = 2
+    LEADER = 3
+
+
+class ProgressMode(IntEnum):
+    """How the leader sends to a member."""
+
+    PROBE = 0
+    REPLICATE = 1
+    SNAPSHOT = 2
+
+
+# Reading a member of an enum is slow in Python 3.11.
+FOLLOWER: Final = Role.FOLLOWER
+LEADER: Final = Role.LEADER
+PROBE: Final = ProgressMode.PROBE
+
+
+class PeerStatus(msgspec.Struct, frozen=True):
+    """What a leader knows about a member. `contact_ticks`: ticks since its last reply.
+
+    The fields of the snapshot are 0 unless the member is receiving one. `lost_index` is 0 unless
+    it was found in this term to lack entries that it had acknowledged, up to that one.
+    """
+
+    node_id: str
+    match: int
+    mode: ProgressMode
+    contact_ticks: int
+    snapshot_index: int = 0
+    snapshot_bytes: int = 0
+    snapshot_received_bytes: int = 0
+    lost_index: int = 0
+
+
+class Status(msgspec.Struct, frozen=True, kw_only=True):
+    """The state of a node, for operators. `peers` is empty unless it leads."""
+
+    role: Role
+    term: int
+    vote: str | None
+    leader_id: str | None
+    commit: int
+    applied: int
+    durable_index: int
+    last_index: int
+    first_index: int
+    time_ms: int
+    configuration: Configuration
+    configuration_index: int
+    semantics_version: int
+    # The first entry that this node must not apply, because it does not support its version.
+    semantics_barrier: int | None
+    receives_snapshot: bool
+    transferee: str | None
+    peers: tuple[PeerStatus, ...]
+    # On a follower: ticks since the last message from its leader.
+    contact_ticks: int = 0
+    # The highest index that an append or a snapshot has shown to be committed, here or not.
+    leader_commit: int = 0
+    # An entry that this node has acknowledged and lost, as a heartbeat has shown; otherwise 0.
+    lost_index: int = 0

@@ -1,0 +1,76 @@
+"""Programs that work with the sources of the core also work where it is compiled."""
+
+import subprocess
+import sys
+
+import msgspec
+import pytest
+
+from vaylix_replication import JoinAsLearner, RaftNode, Role, decode_message, encode_message
+from vaylix_replication.testing import LockstepGroup, lockstep
+from vaylix_replication.testing.solo import SoloNode, make_batches
+
+# The long tests run on the compiled build.
+pytestmark = pytest.mark.long
+
+PLANTS_LATER = """
+from vaylix_replication.testing import LockstepGroup
+from vaylix_replication.testing.planted_bugs import BUGS, plant
+
+group = LockstepGroup("ab")
+group.cut = {"b"}
+with plant(next(bug for bug in BUGS if bug.name == "half-is-a-majority")):
+    while group.leader is None:
+        group.tick()
+group.cut = set()
+group.elect()
+"""
+
+
+def test_a_subclass_of_the_node_overrides_methods_and_has_attributes(monkeypatch):
+    class Counting(RaftNode):
+        step_count = 0
+
+        def step(self, message):
+            self.step_count += 1
+            super().step(message)
+
+    monkeypatch.setattr(lockstep, "RaftNode", Counting)
+    assert LockstepGroup("abc").elect().raft.step_count > 0
+
+
+@pytest.mark.parametrize("kind", [bytearray, memoryview])
+def test_payloads_snapshots_and_messages_may_be_any_buffer(kind):
+    group = LockstepGroup("abc")
+    leader = group.elect()
+    behind = next(node for node in group.nodes.values() if node is not leader)
+    group.cut = {behind.node_id}
+    group.propose(kind(b"value"))
+    group.settle()
+    assert leader.applied[-1].payload == b"value"
+    leader.raft.propose_membership(JoinAsLearner("d", "address"))
+    group.settle()
+    stored = [msgspec.structs.replace(b, payload=kind(b.payload)) for b in leader.log.batches]
+    assert SoloNode(batches=stored).raft.configuration.find("d")
+    leader.compact()
+    leader.snapshots.data = kind(leader.snapshots.data)
+    group.cut = set()
+    group.tick(5)
+    assert behind.snapshots.data == leader.snapshots.data
+    append = SoloNode().append(*make_batches([1]), term=1)
+    assert decode_message(kind(encode_message(append))) == append
+
+
+def test_the_clock_of_a_lease_may_be_a_float_and_the_context_of_a_read_any_object():
+    node = SoloNode(voters="a")
+    node.time_out()
+    assert node.raft.role is Role.LEADER
+    node.raft.tick(lease_deadline=2.5)
+    assert (node.raft.lease_index(2.25), node.raft.lease_index(2.5)) == (1, None)
+    node.raft.read_index("first")
+    node.run()
+    assert [read.context for read in node.reads] == ["first"]
+
+
+def test_a_bug_is_planted_in_nodes_that_exist_already():
+    subprocess.run([sys.executable, "-c", PLANTS_LATER], check=True, timeout=60)
