@@ -63,6 +63,8 @@ _TIMELINE_BYTES: Final = 16
 # Space that is reserved for the fast path, an append that only writes; more than an event loop
 # appends itself.
 _FAST_PATH_BYTES: Final = 512 * 1024
+# Reading a member of an enum is slow in Python 3.11.
+_SYNC: Final = SyncPolicy.SYNC
 # Errors of a process or a disk that may end by themselves.
 _SHORTAGES: Final = NO_SPACE | {errno.EMFILE, errno.ENFILE, errno.ENOMEM}
 
@@ -250,7 +252,7 @@ class Log:
     @property
     def appends_at_once(self) -> bool:
         """Whether the next `append` only writes: it need not end a segment, nor reserve space."""
-        return self._chain.writer.has_reserved(_FAST_PATH_BYTES) and not self._is_full()
+        return self._chain.has_room(_FAST_PATH_BYTES, self._options)
 
     def segments(self) -> tuple[SegmentStat, ...]:
         """Return the statistics of each segment without reading it; the last is active."""
@@ -285,21 +287,12 @@ class Log:
             check_vote(hard_state.vote)
         body = encode_body(batches, hard_state)
         try:
-            if self._is_full():
-                self._rotate()
-            writer = self._chain.writer
-            while not writer.reserve(len(body)) and self._reclaimer.remove_oldest(
-                self._chain.sealed
-            ):
-                pass
-            # Else `appends_at_once` would stay false until the rest is used up.
-            writer.reserve_ahead(_FAST_PATH_BYTES)
-            start = writer.position
-            writer.append(body)
+            if not self._chain.has_room(len(body) + _FAST_PATH_BYTES, self._options):
+                self._make_room(len(body))
+            self._chain.append(body, batches)
         except BaseException as error:
             self._poison(error)
             raise
-        self._chain.active.extend(start, writer.position, batches)
         for batch in batches:
             self._terms.note(batch.first_index, batch.term)
         if hard_state is not None:
@@ -311,7 +304,7 @@ class Log:
     def sync(self) -> None:
         """Do what the sync policy asks for; see `SyncPolicy`."""
         self._check_usable()
-        if self._must_sync or self._options.sync_policy is SyncPolicy.SYNC:
+        if self._must_sync or self._options.sync_policy is _SYNC:
             try:
                 self._chain.writer.sync()
             except BaseException as error:
@@ -513,9 +506,14 @@ class Log:
                 remedy="restart this node; recovery reads back what is on the disk",
             ) from error
 
-    def _is_full(self) -> bool:
-        bound = self._options.segment_bytes_max
-        return 0 < bound <= self._chain.writer.position.offset and self._chain.active.has_entries
+    def _make_room(self, body_bytes: int) -> None:
+        if self._chain.is_full(self._options):
+            self._rotate()
+        writer = self._chain.writer
+        while not writer.reserve(body_bytes) and self._reclaimer.remove_oldest(self._chain.sealed):
+            pass
+        # Else `appends_at_once` would stay false until the rest is used up.
+        writer.reserve_ahead(_FAST_PATH_BYTES)
 
     def _rotate(self) -> None:
         try:

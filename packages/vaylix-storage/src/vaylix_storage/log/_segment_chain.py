@@ -21,11 +21,12 @@ from vaylix_storage.errors import LogOrderError
 from vaylix_storage.log._segment_facts import Mark
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterator, Sequence
     from pathlib import Path
 
     from vaylix_storage.format._batch import Batch, HardState
     from vaylix_storage.log._catalog import SegmentInfo
+    from vaylix_storage.log._options import LogOptions
     from vaylix_storage.log._segment import SegmentWriter
     from vaylix_storage.log._segment_facts import SegmentStat
     from vaylix_storage.log._segment_files import SegmentFiles
@@ -65,6 +66,21 @@ class SegmentChain:
         """Return the statistics of each segment without reading it."""
         sealed = [info.stat(is_sealed=True) for info in self.sealed]
         return (*sealed, self.active.stat(is_sealed=False))
+
+    def is_full(self, options: LogOptions) -> bool:
+        """Return whether the active segment is to be ended before the next append."""
+        bound = options.segment_bytes_max
+        return 0 < bound <= self.writer.position.offset and self.active.has_entries
+
+    def has_room(self, size_bytes: int, options: LogOptions) -> bool:
+        """Return whether frames of this size need neither another segment nor more space."""
+        return self.writer.has_reserved(size_bytes) and not self.is_full(options)
+
+    def append(self, body: bytes, batches: Sequence[Batch]) -> None:
+        """Write the frame that holds these batches."""
+        start = self.writer.position
+        self.writer.append(body)
+        self.active.extend(start, self.writer.position, batches)
 
     def rotate(self, hard_state: HardState) -> None:
         """End the active segment, which has entries; all of them are on the disk then."""
