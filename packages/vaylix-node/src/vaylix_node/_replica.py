@@ -1,6 +1,6 @@
 """The user's state machine, and the rule for its exceptions.
 
-A committed command cannot be taken back, and nobody knows whether the other nodes have failed at it
+A committed command cannot be taken back, and this node cannot know whether the other nodes have failed at it
 too, or what this one has changed before. To go on would let replicas diverge. So the node stops.
 """
 

@@ -22,7 +22,7 @@ from vaylix_node.internal.members.identity import IdentityGuard
 from vaylix_node.internal.members.joins import Joins
 from vaylix_node.internal.members.leadership import Leadership
 from vaylix_node.internal.members.membership import Membership
-from vaylix_node.internal.members.state import NewNode
+from vaylix_node.internal.members.state import ClusterState, NewNode
 from vaylix_node.internal.monitors.disks import DiskWatch
 from vaylix_node.internal.monitors.election_log import ElectionLog
 from vaylix_node.internal.network.peers import Peers
@@ -51,7 +51,7 @@ if TYPE_CHECKING:
     from vaylix_node.internal.events import Events
     from vaylix_node.internal.members.credentials import Credentials
     from vaylix_node.internal.members.fence import Fence
-    from vaylix_node.internal.members.state import ClusterState, StateStore
+    from vaylix_node.internal.members.state import StateStore
     from vaylix_node.internal.network.links import Dial
     from vaylix_node.internal.network.wire import Control, Dialect, Hello, InitialState, Notice
     from vaylix_node.internal.options import Options
@@ -235,7 +235,7 @@ class Member(Observer):
     def _is_member(self, hello: Hello) -> bool:
         """Return False for a guest, and on a new node; raises `StreamError` for a former member."""
         state = self._store.own
-        if isinstance(state, NewNode):
+        if not isinstance(state, ClusterState):
             return False
         if state.has(hello):
             return True

@@ -375,7 +375,7 @@ def _options_of(settings: Settings) -> Options:
 def describe_state(machine: StateMachine) -> bytes:
     """Return what a former standalone server knows of the entry that its state ends with.
 
-    Nobody else has that entry, so its checksum is never compared.
+    No other node has that entry, so its checksum is never compared.
     """
     return msgspec.msgpack.encode(
         SnapshotMeta(

@@ -69,6 +69,8 @@ Outcome: TypeAlias = Result | ErrorReply
 _CHECKS_AGAIN: Final = 2
 _KNOWS_EMPTY_NAME: Final = 3
 _HAS_REVISIONS: Final = 5
+# Reading a member of an enum is slow in Python 3.11.
+_KEYSPACE: Final = BatchKind.KEYSPACE
 _ENCODER = msgspec.msgpack.Encoder()
 
 
@@ -141,7 +143,7 @@ class StateMachine:
     def replay(self, batch: Batch) -> None:
         """Apply a batch from the log; raises `StartupError` at a later state machine version."""
         self.keyspace.reclaim_ms_max = batch.timestamp_ms
-        if batch.kind == BatchKind.KEYSPACE:
+        if batch.kind == _KEYSPACE:
             self._replay_keyspace(batch)
         elif batch.kind == BatchKind.ACCESS:
             for command in decode_access_commands(batch.payload):

@@ -30,7 +30,7 @@ class Credentials:
     def configured_key(self) -> bytes:
         """Return the key of the settings. The first call is slow, and may be in a thread."""
         if not self._configured_key:
-            # Slow on purpose: whoever has seen a proof can guess passwords offline.
+            # Slow on purpose: an eavesdropper with a proof can guess passwords offline.
             self._configured_key = scrypt(self._secret, salt=self._label, n=2**14, r=8, p=1)
         return self._configured_key
 

@@ -107,7 +107,7 @@ class IdentityGuard:
     def screen(self, hello: Hello, *, dialed: str | None) -> bytes | None:
         """Look at a hello before the handshake does; raises `StreamError` to refuse the peer.
 
-        Returns a key that nobody knows where the peer is only to see the hello of this node, and
+        Returns a key that no node knows where the peer is only to see the hello of this node, and
         None where the handshake decides.
         """
         own = self._store.own

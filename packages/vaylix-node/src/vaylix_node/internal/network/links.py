@@ -260,7 +260,7 @@ class Sender:
         self.is_ready = False
         if not self.authenticated.done():
             self.authenticated.set_exception(ConnectionError(reason))
-            # It may be that nobody waits for it any more.
+            # The dialing task may have been cancelled.
             self.authenticated.exception()
         if not self.closed.done():
             self.closed.set_result(None)

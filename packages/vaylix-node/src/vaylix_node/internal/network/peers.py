@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final, cast
+from typing import TYPE_CHECKING, Final, cast, get_args
 
 from vaylix_node.internal.network.links import HANDSHAKE_TIMEOUT_SECONDS, Link
 from vaylix_node.internal.network.probe import Probe
@@ -26,16 +26,17 @@ from vaylix_node.internal.network.wire import (
     NoticeError,
     StreamError,
 )
-from vaylix_replication import encode_message
+from vaylix_replication import Message, encode_message
 from vaylix_replication.messages import Append, InstallSnapshot
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
+    from typing_extensions import TypeIs
+
     from vaylix_node.internal.network.handler import PeerHandler
     from vaylix_node.internal.network.links import Dial
     from vaylix_node.internal.network.wire import Dialect, Hello
-    from vaylix_replication import Message
 
 __all__ = ["Peers"]
 
@@ -48,6 +49,12 @@ UNAUTHENTICATED_MAX: Final = 64
 LOGGED_REFUSALS_MAX: Final = 16
 # Forwarding waits while a link holds more, which leaves its capacity to the log.
 FORWARD_WAITING_BYTES_MAX: Final = 16 * 1024 * 1024
+_RAFT_TYPES: Final = frozenset(get_args(Message))
+
+
+def _is_raft(message: Message | Control) -> TypeIs[Message]:
+    # `isinstance` is slow for a Struct of another class.
+    return type(message) in _RAFT_TYPES
 
 
 class Peers:
@@ -136,7 +143,7 @@ class Peers:
             if message is not last:
                 last, frame = message, encode_frame(encode_message(message))
             # An empty append asks whether earlier ones have arrived, so it must not overtake them.
-            is_bulk = isinstance(message, (Append, InstallSnapshot))
+            is_bulk = type(message) is Append or type(message) is InstallSnapshot
             if not links[is_bulk].send(frame):
                 if message.batches if isinstance(message, Append) else is_bulk:
                     self.dropped_bulk += 1
@@ -341,7 +348,7 @@ class _Receiver:
             raise StreamError(self._handler.add_learner(peer, request))
         messages: list[Message] = []
         for message in received:
-            if not isinstance(message, Control):
+            if _is_raft(message):
                 if message.sender != peer.node_id:
                     raise StreamError(f"{peer.node_id} speaks for {message.sender}")
                 messages.append(message)

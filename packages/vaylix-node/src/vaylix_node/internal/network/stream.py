@@ -24,10 +24,10 @@ refuse. A node thus has a stream of its own for what it sends, and needs no orde
 from __future__ import annotations
 
 import hmac
-import zlib
 from hashlib import sha256
 from struct import Struct
 from typing import TYPE_CHECKING, Final
+from zlib import crc32
 
 import msgspec
 
@@ -64,7 +64,7 @@ _HEADER_BYTES: Final = 8
 def encode_frame(content: bytes | Control) -> bytes:
     """Return the frame of an encoded `Message`, or of a `Control`."""
     body = content if isinstance(content, bytes) else _CONTROL + msgspec.msgpack.encode(content)
-    return _HEADER.pack(len(body), zlib.crc32(body)) + body
+    return _HEADER.pack(len(body), crc32(body)) + body
 
 
 class PeerStream:
@@ -120,7 +120,8 @@ class PeerStream:
             end = start = position + _HEADER_BYTES
             if len(data) < start:
                 break
-            length, checksum = _HEADER.unpack_from(data, position)
+            header: tuple[int, int] = _HEADER.unpack_from(data, position)
+            length, checksum = header
             limit = FRAME_BYTES_MAX if self.is_authenticated else HANDSHAKE_BYTES_MAX
             if not 0 < length <= limit:
                 raise _refuse(f"a frame has {length} bytes; up to {limit} are accepted here")
@@ -128,7 +129,7 @@ class PeerStream:
             if len(data) < end:
                 break
             body = data[start:end]
-            if zlib.crc32(body) != checksum:
+            if crc32(body) != checksum:
                 raise _refuse("a frame does not match its checksum")
             position = end
             self._handle(body, received)

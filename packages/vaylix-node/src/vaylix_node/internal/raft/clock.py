@@ -42,6 +42,7 @@ class ClusterClock:
         self._elapsed_ms = elapsed_ms
         # The clocks of others minus the elapsed time: the wall clock here may be set meanwhile.
         self._offsets_ms: dict[str, int] = {}
+        self._sorted_offsets_ms: list[int] = []
         # The latest time of a leader, 0 if none was heard; its term; the elapsed time then.
         self._heard_ms = 0
         self._heard_term = 0
@@ -81,10 +82,12 @@ class ClusterClock:
     def observe(self, node_id: str, wall_ms: int) -> None:
         """Record what the clock of another node says now."""
         self._offsets_ms[node_id] = wall_ms - self._elapsed_ms()
+        self._sorted_offsets_ms = sorted(self._offsets_ms.values())
 
     def retain(self, members: Container[str]) -> None:
         """Forget the clocks of all other nodes."""
         self._offsets_ms = {name: ms for name, ms in self._offsets_ms.items() if name in members}
+        self._sorted_offsets_ms = sorted(self._offsets_ms.values())
 
     def median_ms(self) -> int:
         """Return the median of the wall clocks.
@@ -92,8 +95,13 @@ class ClusterClock:
         Of two in the middle the earlier one counts: time that has run ahead cannot be taken back.
         """
         wall, elapsed = self._wall_ms(), self._elapsed_ms()
-        offsets = sorted([wall - elapsed, *self._offsets_ms.values()])
-        median = elapsed + offsets[(len(offsets) - 1) // 2]
+        others, median = self._sorted_offsets_ms, wall
+        # The median is this clock, limited to the range between the middle two of the others.
+        middle = len(others) // 2
+        if others:
+            median = min(median, elapsed + others[middle])
+        if middle:
+            median = max(median, elapsed + others[middle - 1])
         return median if abs(median - wall) > _PRECISION_MS else wall
 
     # The time of leaders

@@ -68,6 +68,8 @@ _UNCOMMITTED_BYTES_MAX: Final = 64 * 1024 * 1024
 TURN_SECONDS: Final = 0.005
 # A member that is silent for so long no longer keeps a snapshot open that has been replaced.
 _ABSENT_MS: Final = 60_000
+# Reading a member of an enum is slow in Python 3.11.
+_LEADER: Final = Role.LEADER
 
 
 class Identity(Protocol):
@@ -501,7 +503,7 @@ class Driver:
     def report_down(self, name: str) -> None:
         """Elect another leader soon, if this node, which has ended, was the leader."""
         node = self._node
-        # A read replica elects nobody, and stays ready until its data counts as stale.
+        # A read replica starts no election, and stays ready until its data counts as stale.
         if node is not None and not self.has_stopped and self.node_id in node.configuration.voters:
             node.report_down(name)
             self._wake()
@@ -529,14 +531,17 @@ class Driver:
             self._run_now()
 
     def _step(self, node: RaftNode, message: Message) -> None:
-        if isinstance(message, InstallSnapshot) and not self._chunks.admit(message):
-            return
-        if isinstance(message, (Append, Heartbeat, InstallSnapshot)):
+        # Not `isinstance`, which is slow for a Struct.
+        if type(message) is Append or type(message) is Heartbeat:
             self.clock.hear(message.term, message.time_ms)
-        elif self._lead is not None and isinstance(message, ReadIndex):
+        elif type(message) is InstallSnapshot:
+            if not self._chunks.admit(message):
+                return
+            self.clock.hear(message.term, message.time_ms)
+        elif type(message) is ReadIndex and self._lead is not None:
             # The follower reads as of the present, not as of the last tick.
             node.advance_time(self._lead.clock.now())
-        if isinstance(message, ReadIndexReply) and message.granted:
+        elif type(message) is ReadIndexReply and message.granted:
             # The read would wait for the next heartbeat otherwise. Its entry is of this term.
             node.report_committed(message.index, message.term)
         try:
@@ -618,7 +623,6 @@ class Driver:
                 self._wake()
 
     def _notify(self, node: RaftNode) -> None:
-        self._sync_role()
         configuration, is_settled = node.configuration, node.is_settled
         if configuration is not self._configuration or is_settled != self._is_settled:
             self._configuration, self._is_settled = configuration, is_settled
@@ -699,7 +703,7 @@ class Driver:
         """Notify the observer as soon as the core has changed its role."""
         node = self._node
         assert node is not None
-        leads = node.role is Role.LEADER and not self.has_stopped
+        leads = node.role is _LEADER and not self.has_stopped
         if self._lead is not None and (not leads or node.term != self._lead.term):
             self._step_down()
         if leads and self._lead is None:

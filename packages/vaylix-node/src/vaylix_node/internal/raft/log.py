@@ -11,6 +11,7 @@ from threading import Lock
 from typing import TYPE_CHECKING, TypeVar
 
 import msgspec
+from msgspec.structs import astuple
 
 import vaylix_replication
 import vaylix_storage
@@ -48,7 +49,7 @@ class ReplicationLog:
     thread may write while another reads; the errors are those of the log.
     """
 
-    __slots__ = ("_history", "_install", "_lock", "_log")
+    __slots__ = ("_history", "_install", "_lock", "_log", "_released_index")
 
     def __init__(
         self,
@@ -61,6 +62,7 @@ class ReplicationLog:
         self._log = log
         self._install = install
         self._lock = Lock()
+        self._released_index = 0
 
     @property
     def last_index(self) -> int:
@@ -125,13 +127,17 @@ class ReplicationLog:
 
         A crash after an install leaves the snapshot, and of the old log what agrees with it.
         """
-        with self._lock:
+        # Compiled, `with` takes several times as long.
+        self._lock.acquire()
+        try:
             for write in writes:
                 self._append(write)
             self._log.sync()
             assert self._log.durable_index == self._log.last_index, (
                 "a buffered log vouches for nothing"
             )
+        finally:
+            self._lock.release()
 
     def check_room(self, size_bytes: int, released_index: int) -> None:
         """Raise `HistoryInTheWayError` if a write of this size needs the space of old entries.
@@ -139,7 +145,9 @@ class ReplicationLog:
         The core no longer reads those up to `released_index`, so the write may remove them.
         """
         if self._history is not None:
-            self._history.release(released_index)
+            if released_index > self._released_index:
+                self._released_index = released_index
+                self._history.release(released_index)
             index = self._history.find_obstacle(size_bytes)
             if index:
                 raise HistoryInTheWayError(index)
@@ -151,7 +159,7 @@ class ReplicationLog:
 
     def _append(self, write: Write) -> None:
         if write.install is not None:
-            assert self._install is not None, "nobody receives snapshots here"
+            assert self._install is not None, "this log cannot install a snapshot"
             self._install(write.install)
             # Also where the log holds the entry: what the core has dropped must not come back.
             self._log.reset(write.install.index, write.install.term)
@@ -167,25 +175,9 @@ class ReplicationLog:
 
 def to_replication(batch: vaylix_storage.Batch) -> vaylix_replication.Batch:
     """Return the batch as the replication core knows it."""
-    return vaylix_replication.Batch(
-        batch.first_index,
-        batch.count,
-        batch.term,
-        batch.kind,
-        batch.timestamp_ms,
-        batch.payload,
-        batch.checksum,
-    )
+    return vaylix_replication.Batch(*astuple(batch))
 
 
 def to_storage(batch: vaylix_replication.Batch) -> vaylix_storage.Batch:
     """Return the batch as the log and the state machine know it."""
-    return vaylix_storage.Batch(
-        batch.first_index,
-        batch.count,
-        batch.term,
-        batch.kind,
-        batch.timestamp_ms,
-        batch.payload,
-        batch.checksum,
-    )
+    return vaylix_storage.Batch(*astuple(batch))

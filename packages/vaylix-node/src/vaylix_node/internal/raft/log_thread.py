@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
 from queue import SimpleQueue
 from threading import Thread
 from time import perf_counter
@@ -82,9 +81,11 @@ class LogThread:
             return False
         work, done, is_write = task
         outcome = self._perform(work, is_write=is_write)
-        # The loop may be closed by now.
-        with suppress(RuntimeError):
+        try:
             self._loop.call_soon_threadsafe(self._finish, done, outcome)
+        except RuntimeError:
+            # The loop is closed, and the remaining tasks still run.
+            return True
         return True
 
     def _perform(self, work: Callable[[], object], *, is_write: bool) -> Any:  # noqa: ANN401
