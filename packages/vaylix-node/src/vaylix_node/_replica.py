@@ -1,7 +1,7 @@
 """The user's state machine, and the rule for its exceptions.
 
-A committed command cannot be taken back, and this node cannot know whether the other nodes have failed at it
-too, or what this one has changed before. To go on would let replicas diverge. So the node stops.
+A committed command cannot be taken back, and a node cannot know whether the others have failed at
+it too, or what it has changed before. To go on would let replicas diverge. So the node stops.
 """
 
 from __future__ import annotations

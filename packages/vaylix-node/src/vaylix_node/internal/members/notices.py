@@ -10,9 +10,10 @@ nonce of the recipient's hello, and is therefore good for that one connection on
     NAME_TAKEN  a member that dials another directory      the replication credentials
 
 Keys from secrets are derived one way, for one kind and, but for RECOVERED, for one directory. So
-they can stay in `cluster-state.json` after the secret has changed: they admit no node. They are also
-too long to guess, so a node may answer with them before the other has authenticated. A password can
-be guessed, so NAME_TAKEN goes only to what a member has dialed in the place of another member.
+they can stay in `cluster-state.json` after the secret has changed: they admit no node. They are
+also too long to guess, so a node may answer with them before the other has authenticated. A
+password can be guessed, so NAME_TAKEN goes only to what a member has dialed in the place of another
+member.
 """
 
 from __future__ import annotations
