@@ -1,5 +1,6 @@
 """One server process for many tests, asked over its socket: in plaintext, and with certificates."""
 
+import socket
 import ssl
 from contextlib import ExitStack
 
@@ -26,6 +27,10 @@ class Client(SocketClient):
         """Send one request with metadata, and return its reply."""
         self.send_bytes(self._connection.send_request(bytes(16), command, metadata))
         return self.receive()
+
+    def shrink_window(self):
+        """Let most of a large reply wait at the server until this client reads it."""
+        self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 64 * 1024)
 
     def check(self, rows):
         """Say the line in front of each `=>`, and expect what is behind it."""

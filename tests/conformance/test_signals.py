@@ -102,18 +102,37 @@ def test_no_connection_is_accepted_while_requests_drain(start, number):
         assert_nothing_is_replayed(client)
 
 
-def test_a_request_that_is_not_read_any_more_destroys_no_earlier_reply(start):
-    keys = (b"big",) * 27
+# The kernel takes the smaller reply whole, but the client does not.
+@pytest.mark.parametrize("value_count", [3, 27])
+def test_a_request_that_is_not_read_any_more_destroys_no_earlier_reply(start, value_count):
     node = start("--disable-compression")
-    with node.login() as client:
+    with node.login() as client, node.login() as idle:
+        client.shrink_window()
         assert client.ask(vtp.Set(b"big", b"v" * 262_144)) == Ok()
-        client.send([vtp.Ping(), vtp.MGet(keys), vtp.Incr(b"n")])
+        client.send([vtp.Ping(), vtp.MGet((b"big",) * value_count), vtp.Incr(b"n")])
         assert client.receive() == Value(b"PONG")
         node.process.signal(signal.SIGTERM)
-        dial_until_refused(node.process.address)
+        with pytest.raises(ConnectionError):
+            idle.receive()
         client.send([vtp.Ping()])
-        assert client.receive() == vtp.Strings((b"v" * 262_144,) * 27)
+        assert client.receive() == vtp.Strings((b"v" * 262_144,) * value_count)
         assert client.receive() == vtp.Integer(1)
+    assert_it_stopped_well(node.process)
+
+
+def test_a_stop_does_not_wait_for_a_client_that_leaves_without_its_replies(start):
+    node = start("--disable-compression")
+    with node.login() as client, node.login() as idle:
+        client.shrink_window()
+        assert client.ask(vtp.Set(b"big", b"v" * 262_144)) == Ok()
+        client.send([vtp.Ping(), vtp.MGet((b"big",) * 3)])
+        assert client.receive() == Value(b"PONG")
+        node.process.signal(signal.SIGTERM)
+        with pytest.raises(ConnectionError):
+            idle.receive()
+    left_at = time.monotonic()
+    logged(node.process, "everything acknowledged is on disk")
+    assert time.monotonic() - left_at < REFUSED_WITHIN_SECONDS
     assert_it_stopped_well(node.process)
 
 

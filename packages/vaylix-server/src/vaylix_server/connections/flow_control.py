@@ -13,7 +13,7 @@ from __future__ import annotations
 import fcntl
 import select
 import socket
-import termios
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import Request
@@ -75,6 +75,8 @@ STOCK_READ_BYTES_MAX: Final = 32 * 1024
 KEEPALIVE_IDLE_SECONDS: Final = 60
 KEEPALIVE_INTERVAL_SECONDS: Final = 10
 KEEPALIVE_PROBES: Final = 6
+# Asks Linux how many bytes of a TCP socket are not sent yet.
+_SIOCOUTQNSD: Final = 0x894B
 
 
 class Hold:
@@ -147,19 +149,17 @@ def has_input(transport: asyncio.Transport) -> bool:
 
 
 def may_lose_replies(transport: asyncio.Transport) -> bool:
-    """Return whether closing could destroy replies.
+    """Return whether replies wait for a client that is still there.
 
-    The kernel resets a connection with unread input, and drops what the client has not received.
+    Input to a closed socket makes the kernel reset the connection, and drop what it has not sent.
     """
-    if transport.get_write_buffer_size():
-        return True
-    if not has_input(transport):
+    sock = transport.get_extra_info("socket")
+    if sock is None or presence_of(transport) is Presence.GONE:
         return False
-    descriptor = transport.get_extra_info("socket").fileno()
-    try:
-        return any(fcntl.ioctl(descriptor, termios.TIOCOUTQ, bytes(4)))
-    except OSError:
-        return False
+    with suppress(OSError):
+        if any(fcntl.ioctl(sock.fileno(), _SIOCOUTQNSD, bytes(4))):
+            return True
+    return bool(transport.get_write_buffer_size())
 
 
 def tune(transport: asyncio.Transport) -> None:
