@@ -274,7 +274,7 @@ def compiled(session: nox.Session) -> None:
 def pure(session: nox.Session) -> None:
     """Run the long tests without native code, as on a machine without a compiler."""
     _sync(session, "test")
-    _test(session, "-m", "long", "-k", "not (vaylix-replication or vaylix-audit)", pure=True)
+    _test(session, "-m", "long", "-k", "not vaylix-audit", pure=True)
 
 
 @nox.session(default=False)

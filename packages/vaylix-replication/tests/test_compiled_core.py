@@ -1,5 +1,7 @@
 """Programs that work with the sources of the core also work where it is compiled."""
 
+import copy
+import pickle
 import subprocess
 import sys
 
@@ -61,15 +63,37 @@ def test_payloads_snapshots_and_messages_may_be_any_buffer(kind):
     assert decode_message(kind(encode_message(append))) == append
 
 
-def test_the_clock_of_a_lease_may_be_a_float_and_the_context_of_a_read_any_object():
+def test_a_time_may_be_a_float_and_the_context_of_a_read_any_object():
     node = SoloNode(voters="a")
     node.time_out()
     assert node.raft.role is Role.LEADER
-    node.raft.tick(lease_deadline=2.5)
+    node.raft.tick(lease_deadline=2.5, time_ms=1e13)
     assert (node.raft.lease_index(2.25), node.raft.lease_index(2.5)) == (1, None)
     node.raft.read_index("first")
     node.run()
     assert [read.context for read in node.reads] == ["first"]
+
+
+@pytest.mark.parametrize(
+    "clone",
+    [copy.deepcopy, lambda group: pickle.loads(pickle.dumps(group))],
+    ids=["deepcopy", "pickle"],
+)
+def test_a_copy_of_a_group_goes_on_by_itself(clone):
+    group = LockstepGroup("abc")
+    group.elect()
+    group.cut = set(group.nodes)
+    for node in group.nodes.values():
+        node.raft.read_index(1)
+        node.raft.tick(lease_deadline=9)
+    group.settle()
+    group.leader.raft.read_index(2)
+    other = clone(group)
+    other.cut = set()
+    batch = other.propose(b"value")
+    other.tick()
+    assert (batch in other.leader.applied, other.leader.reads) == (True, [1, 2])
+    assert group.leader.raft.next_index == batch.first_index
 
 
 def test_a_bug_is_planted_in_nodes_that_exist_already():

@@ -77,7 +77,7 @@ def campaign(state: NodeState) -> None:
     _start_pre_vote(state)
 
 
-def report_down(state: NodeState, node_id: str) -> None:
+def report_down(state: NodeState, node_id: str | None) -> None:
     """Follower: forget a leader that is down, and campaign soon."""
     if state.settings.allows_leases:
         raise SettingsError("report_down would break leases; it needs allows_leases=False")

@@ -5,11 +5,14 @@ from __future__ import annotations
 from bisect import bisect_right
 from typing import Generic, TypeVar
 
+from vaylix_replication._compiling import mypyc_attr
+
 __all__ = ["History"]
 
 Value = TypeVar("Value")
 
 
+@mypyc_attr(serializable=True)
 class History(Generic[Value]):
     """Which value holds at which index of the log.
 

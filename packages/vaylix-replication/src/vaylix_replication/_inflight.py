@@ -16,6 +16,8 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
+from vaylix_replication._compiling import mypyc_attr
+
 __all__ = ["WINDOW_BYTES_MIN", "Inflight"]
 
 # So little delays no heartbeat, down to about 20 kB/s.
@@ -24,6 +26,7 @@ WINDOW_BYTES_MIN: Final = 8 * 1024
 _MESSAGE_BYTES_MIN: Final = 2 * WINDOW_BYTES_MIN
 
 
+@mypyc_attr(serializable=True)
 class Inflight:
     """Unacknowledged messages, oldest first. Each ends at an index, or at a snapshot offset."""
 

@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_replication._batch import CONTROL_KINDS, Batch
 from vaylix_replication._batch_rules import batch_cost_bytes, last_index_of
+from vaylix_replication._compiling import mypyc_attr
 from vaylix_replication.errors import CorruptionError
 
 if TYPE_CHECKING:
@@ -28,6 +29,7 @@ _START_READ_BYTES: Final = 1024 * 1024
 _NEWEST_COUNT: Final = 4
 
 
+@mypyc_attr(serializable=True)
 class RaftLog:
     """The batches after a snapshot.
 

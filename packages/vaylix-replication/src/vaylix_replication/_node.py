@@ -68,7 +68,7 @@ class RaftNode:
         if lease_deadline is not None and not state.settings.allows_leases:
             raise SettingsError("a lease needs allows_leases=True")
         state.tick += 1
-        state.time_ms = max(state.time_ms, time_ms)
+        state.time_ms = max(state.time_ms, int(time_ms))
         if state.leading is not None:
             _leader.tick_leader(state, state.leading, lease_deadline)
         else:
@@ -78,7 +78,7 @@ class RaftNode:
 
     def advance_time(self, time_ms: int) -> None:
         """Pass the time as with `tick`, without a tick; an earlier time changes nothing."""
-        self._state.time_ms = max(self._state.time_ms, time_ms)
+        self._state.time_ms = max(self._state.time_ms, int(time_ms))
 
     def step(self, message: Message) -> None:
         """Handle a message from a peer.
@@ -103,7 +103,7 @@ class RaftNode:
         A follower asks the leader. The answer may get lost, so the caller needs a deadline.
         A leader may pass `time_ms` as with `tick`, so that the read sees the present.
         """
-        self._state.time_ms = max(self._state.time_ms, time_ms)
+        self._state.time_ms = max(self._state.time_ms, int(time_ms))
         _read_index.read_index(self._state, context)
 
     def lease_index(self, now: int) -> int | None:

@@ -17,6 +17,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from vaylix_replication._compiling import mypyc_attr
 from vaylix_replication._inflight import Inflight
 from vaylix_replication._status import PROBE, ProgressMode
 
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
 __all__ = ["Progress"]
 
 
+@mypyc_attr(serializable=True)
 class Progress:
     """One member, as seen by the leader, within one term.
 

@@ -21,6 +21,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 import msgspec
 
 from vaylix_replication._batch import CONTROL_KINDS, Batch, BatchKind
+from vaylix_replication._compiling import mypyc_attr
 from vaylix_replication._configuration import Configuration, MemberKind
 from vaylix_replication._history import History
 from vaylix_replication._log import RaftLog
@@ -49,6 +50,7 @@ Context: TypeAlias = Any
 Instant: TypeAlias = int | float
 
 
+@mypyc_attr(serializable=True)
 class WaitingRead:
     """A read that waits for a round."""
 
@@ -67,6 +69,7 @@ class RemoteRead(NamedTuple):
     sent_tick: int
 
 
+@mypyc_attr(serializable=True)
 class ReadRound:
     """Reads that are answered by one confirmation of leadership."""
 
@@ -87,6 +90,7 @@ class LeaseOffer(NamedTuple):
     time_ms: int
 
 
+@mypyc_attr(serializable=True)
 class LeaderState:
     """State that exists only while leading.
 
@@ -141,6 +145,7 @@ class LeaderState:
         self.transfer_elapsed = 0
 
 
+@mypyc_attr(serializable=True)
 class NodeState:
     """The state of one node.
 

@@ -18,6 +18,8 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING
 
+from vaylix_replication._compiling import mypyc_attr
+
 if TYPE_CHECKING:
     from vaylix_replication._log import RaftLog
     from vaylix_replication._ready import Write
@@ -25,6 +27,7 @@ if TYPE_CHECKING:
 __all__ = ["Writes"]
 
 
+@mypyc_attr(serializable=True)
 class Writes:
     """The outstanding writes, oldest first, and the term and vote known to be durable."""
 

@@ -12,5 +12,5 @@ __all__ = ["ALL_IS_COMPILED", "IS_COMPILED"]
 
 # Whether the hot modules of the server are extension modules, made by mypyc.
 IS_COMPILED: Final = not str(session.__file__).endswith(".py")
-# The same for all packages that have hot modules.
+# The same for all packages that a standalone server runs for a request.
 ALL_IS_COMPILED: Final = IS_COMPILED and vaylix_protocol.IS_COMPILED and vaylix_storage.IS_COMPILED
