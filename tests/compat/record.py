@@ -9,7 +9,12 @@ import tempfile
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
-PARTS = ("api", "snapshot_and_log", "log_only", "stopped", "cluster", "postgres")
+PARTS = (
+    *("api", "snapshot_and_log", "log_only", "stopped", "cluster"),
+    *("postgres", "cockroach", "export", "store", "nodes"),
+)
+# With only loopback, no node of CockroachDB can report to anybody.
+ISOLATED = ("unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && "$@"', "-")
 
 
 def git(*arguments: str) -> bytes:
@@ -40,8 +45,11 @@ def main() -> None:
         if "api" in arguments.only:
             api = subprocess.check_output([python, HERE / "api_description.py", checkout])
             (record / "api.txt").write_bytes(api)
-        if data := [part for part in arguments.only if part != "api"]:
-            subprocess.run([python, HERE / "write_data.py", record, *data], check=True)
+        write_data = [python, HERE / "write_data.py", record]
+        if "cockroach" in arguments.only:
+            subprocess.run([*ISOLATED, *write_data, "cockroach"], check=True)
+        if data := [part for part in arguments.only if part not in ("api", "cockroach")]:
+            subprocess.run([*write_data, *data], check=True)
         shutil.copytree(record, target)
 
 

@@ -3,18 +3,25 @@
 python write_data.py TARGET PART...
 """
 
+import asyncio
 import json
 import runpy
 import subprocess
 import sys
 import tarfile
 import tempfile
+import time
+from collections.abc import Iterator
+from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 
 import vaylix_protocol as vtp
+from vaylix_node import Node, NodeStoppedError
 from vaylix_server.testing import ClusterProcesses, ServerProcess, SocketClient, free_ports
+from vaylix_storage import Store
 
 POSTGRES_FIXTURES = Path(__file__).parents[2] / "packages/vaylix-postgres/tests/conftest.py"
+COCKROACH_SUPPORT = Path(__file__).parents[1] / "support/cockroach.py"
 CENTURY = vtp.Expiration(vtp.TimeUnit.SECONDS, 100 * 365 * 24 * 3600)
 CENTURY_MS = CENTURY.amount * 1000
 # That of `ClusterProcesses`.
@@ -46,6 +53,7 @@ EARLY_WRITES = [
     vtp.Set(b"app:text", b"v1"),
     vtp.Set(b"app:text", b"v2"),
     vtp.Set("ключ".encode(), bytes(range(256))),
+    vtp.Set("app:名前".encode(), 'two "lines"\nof žofie'.encode()),
     vtp.MSet(((b"empty", b""), (b"old name", b"moved"), (b"deleted", b"x"), (b"taken", b"x"))),
     vtp.Set(b"large", b"0123456789" * 500),
     vtp.Set(b"expiring", b"early", expiration=CENTURY),
@@ -88,6 +96,45 @@ LATE_WRITES = [
     vtp.DropRole("dropped"),
     vtp.Set(b"last", b"write"),
 ]
+# A little less than the log after which a node takes a snapshot.
+NODE_PADDING_BYTES = (4096 - 4) * 1024
+
+
+class Journal:
+    """A state machine for `Node`. It reads recorded snapshots: never change their format."""
+
+    def __init__(self, *, is_chunked: bool = False) -> None:
+        self.commands: list[str] = []
+        self._is_chunked = is_chunked
+
+    def apply(self, command: bytes) -> int:
+        if len(command) < NODE_PADDING_BYTES:
+            self.commands.append(command.hex())
+        return len(self.commands)
+
+    def snapshot(self) -> bytes | Iterator[bytes]:
+        if self._is_chunked:
+            return map(bytes.fromhex, self.commands)
+        return json.dumps(self.commands).encode()
+
+    def restore(self, snapshot: bytes | Iterator[bytes]) -> None:
+        is_whole = isinstance(snapshot, bytes)
+        self.commands = json.loads(snapshot) if is_whole else [each.hex() for each in snapshot]
+
+
+def run_client(server: ServerProcess, *arguments: str | Path) -> None:
+    """Run `vaylix-client` at a server that has the default password."""
+    url = "vaylix://vaylix:vaylix@{}:{}".format(*server.address)
+    program = Path(sys.executable).with_name("vaylix-client")
+    subprocess.run([program, f"--url={url}", *arguments], check=True)
+
+
+def dump_ahead() -> str:
+    """Return an empty dump whose restore logs `AdvanceRevisions`, with a lead of a century."""
+    now_ms = time.time_ns() // 1_000_000
+    header = {"version": 2, "created_at_ms": now_ms, "source_engine_version": 3}
+    revision = (now_ms + CENTURY_MS) * 1024
+    return json.dumps(header | {"source_sequence": 1, "source_revision": revision, "entries": []})
 
 
 def ask(client: SocketClient, command: vtp.Command) -> vtp.Reply:
@@ -96,8 +143,10 @@ def ask(client: SocketClient, command: vtp.Command) -> vtp.Reply:
     return reply
 
 
-def write(client: SocketClient, root: Path, *, has_snapshot: bool) -> None:
+def write(client: SocketClient, root: Path, *, has_snapshot: bool, has_lead: bool = True) -> None:
     """Also note in `revisions.json` what depends on the time, and so differs between archives."""
+    if has_lead:
+        ask(client, vtp.Restore(dump_ahead()))
     keys, once = set(), {}
     for command in [*EARLY_WRITES, *[vtp.Save()] * has_snapshot, *LATE_WRITES]:
         reply = ask(client, command)
@@ -114,25 +163,36 @@ def write(client: SocketClient, root: Path, *, has_snapshot: bool) -> None:
         cursor, keys = page.cursor, keys | set(page.keys)
     items = ask(client, vtp.Read(tuple(sorted(keys)))).items
     revisions = {item.key.decode(): item.revision for item in items if item.value is not None}
-    (root / "revisions.json").write_text(json.dumps({"keys": revisions, "once": once}))
+    expiry = {item.key.decode(): item.expires_at_ms for item in items if item.value is not None}
+    timed = {"keys": revisions, "once": once, "expires_at_ms": expiry}
+    (root / "revisions.json").write_text(json.dumps(timed))
 
 
-def write_with_server(root: Path, *flags: str, has_snapshot: bool, is_killed: bool) -> None:
-    with ServerProcess(root / "data", f"--password={ADMIN_PASSWORD}", *flags) as server:
+def write_and_kill(root: Path, *, has_snapshot: bool) -> None:
+    with ServerProcess(root / "data", f"--password={ADMIN_PASSWORD}") as server:
         with server.client() as client:
             client.login(password=ADMIN_PASSWORD)
             write(client, root, has_snapshot=has_snapshot)
-        if is_killed:
-            server.kill()
+        server.kill()
+
+
+def write_to_engine(root: Path, url: str) -> None:
+    flags = (f"--password={ADMIN_PASSWORD}", "--data-engine=postgres", f"--data-engine-url={url}")
+    # Also the time limit of the engine, and the machine may be busy.
+    patience = "--replication-ack-timeout-ms=20000"
+    with ServerProcess(root / "data", *flags, patience) as server, server.client() as client:
+        client.login(password=ADMIN_PASSWORD)
+        # The revisions of an engine come from its database.
+        write(client, root, has_snapshot=False, has_lead=False)
 
 
 def snapshot_and_log(root: Path) -> None:
     # Killed, since a clean stop would take another snapshot.
-    write_with_server(root, has_snapshot=True, is_killed=True)
+    write_and_kill(root, has_snapshot=True)
 
 
 def log_only(root: Path) -> None:
-    write_with_server(root, has_snapshot=False, is_killed=True)
+    write_and_kill(root, has_snapshot=False)
 
 
 def stopped(root: Path) -> None:
@@ -170,8 +230,7 @@ def postgres(root: Path) -> None:
         database = fixtures["Postgres"](Path(home))
         try:
             url = database.new_database()
-            flags = ("--data-engine=postgres", f"--data-engine-url={url}")
-            write_with_server(root, *flags, has_snapshot=False, is_killed=False)
+            write_to_engine(root, url)
             command = [fixtures["BINARIES"][-1] / "pg_dump", "--inserts", "--no-owner", url]
             dump = subprocess.check_output(command, text=True)
         finally:
@@ -179,6 +238,97 @@ def postgres(root: Path) -> None:
     # Without what only psql, or only this version of PostgreSQL, understands.
     lines = [line for line in dump.splitlines(keepends=True) if not line.startswith(("SET ", "\\"))]
     (root / "table.sql").write_text("".join(lines))
+
+
+def cockroach(root: Path) -> None:
+    """As `postgres`; needs a network namespace that has only loopback."""
+    support = runpy.run_path(str(COCKROACH_SUPPORT))
+    with (
+        tempfile.TemporaryDirectory() as home,
+        support["Cockroach"]("cockroach", Path(home)) as nodes,
+    ):
+        database = nodes.new_database()
+        write_to_engine(root, nodes.url(database))
+        # Not `cockroach dump`, which fails at the version string of conda-forge's build.
+        statements = []
+        for (table,) in nodes.sql("SHOW TABLES", database):
+            ((_, create),) = nodes.sql(f"SHOW CREATE TABLE {table}", database)
+            # The zone configuration names the database, and a test has another.
+            statements.append(create.replace(f"{database}.public.", ""))
+            for row in nodes.sql(f"SELECT * FROM {table}", database):
+                fields = (f"x'{each.hex()}'" if type(each) is bytes else str(each) for each in row)
+                statements.append(f"INSERT INTO {table} VALUES ({', '.join(fields)})")
+    (root / "table.sql").write_text("".join(f"{each};\n" for each in statements))
+
+
+def export(root: Path) -> None:
+    with tempfile.TemporaryDirectory() as data, ServerProcess(Path(data)) as server:
+        with server.admin() as client:
+            write(client, root, has_snapshot=False)
+        run_client(server, "export", root / "export.jsonl")
+
+
+def store(root: Path) -> None:
+    """Leave a `Store` whose snapshot has a lead, with a write in the log behind it."""
+    (dump := root / "dump.json").write_text(dump_ahead())
+    with Store.open(root / "data") as opened:
+        opened.restore_backup(dump)
+        opened.set(b"early", bytes(range(256)))
+        opened.snapshot()
+        opened.set(b"late", b"text")
+        items = opened.read_prefix(b"")
+    dump.unlink()
+    noted = {item.key.decode(): [item.value.hex(), item.revision] for item in items}
+    (root / "items.json").write_text(json.dumps(noted))
+
+
+def is_compacted(directory: Path) -> bool:
+    return any(directory.glob("snapshots/*.snapshot")) and not any(directory.glob("wal/1-*.wal"))
+
+
+async def write_with_nodes(root: Path) -> None:
+    ports = dict(zip(("n1", "n2", "n3", "n4"), free_ports(4), strict=True))
+    addresses = {name: f"127.0.0.1:{port}" for name, port in ports.items()}
+    peers = {name: addresses[name] for name in ("n1", "n2", "n3")}
+    secret = "the secret of a recorded cluster"
+    nodes, journals = {}, {}
+
+    async def start_all(stack: AsyncExitStack) -> None:
+        for name in ports:
+            journal = journals[name] = Journal(is_chunked=name == "n3")
+            place = {"peers": peers} if name in peers else {"listen": addresses[name]}
+            node = Node(journal, directory=root / name, node_id=name, secret=secret, **place)
+            nodes[name] = await stack.enter_async_context(node)
+
+    async with AsyncExitStack() as stack:
+        await start_all(stack)
+        await nodes["n2"].add_member("n4", addresses["n4"])
+        early = (b"early", b"", bytes(range(256)), bytes(NODE_PADDING_BYTES))
+        await asyncio.gather(*map(nodes["n1"].propose, early))
+        await asyncio.gather(*(node.read_barrier() for node in nodes.values()))
+    # The encrypted padding does not compress. A restart seals its segment, and a snapshot removes
+    # that once the leader has said that all members have it. No event tells of that.
+    async with AsyncExitStack() as stack, asyncio.timeout(60):
+        await start_all(stack)
+        await nodes["n2"].propose(b"restarted")
+        await asyncio.sleep(3)
+        while not all(is_compacted(root / name) for name in nodes):
+            await nodes["n2"].propose(b"more")
+            await asyncio.sleep(0.05)
+        await asyncio.gather(*map(nodes["n3"].propose, (b"late", b"", "поздно".encode())))
+        await nodes["n2"].remove_member("n1")
+        with suppress(NodeStoppedError):
+            await nodes.pop("n1").wait_stopped()
+        await nodes["n4"].propose(b"last")
+        await asyncio.gather(*(node.read_barrier() for node in nodes.values()))
+        noted = {"members": nodes["n4"].members, "commands": journals["n4"].commands}
+    noted |= {"ports": ports, "peers": peers, "secret": secret}
+    (root / "nodes.json").write_text(json.dumps(noted))
+
+
+def nodes(root: Path) -> None:
+    """Add n4 before the snapshots, which have both forms, and remove n1 in the log behind them."""
+    asyncio.run(write_with_nodes(root))
 
 
 def observe_contents(root: Path) -> dict[str, object]:
@@ -205,7 +355,13 @@ def observe_contents(root: Path) -> dict[str, object]:
     }
 
 
-PARTS = {part.__name__: part for part in (snapshot_and_log, log_only, stopped, cluster, postgres)}
+PARTS = {
+    part.__name__: part
+    for part in (
+        *(snapshot_and_log, log_only, stopped, cluster),
+        *(postgres, cockroach, export, store, nodes),
+    )
+}
 
 
 def main(target: Path, parts: list[str]) -> None:
