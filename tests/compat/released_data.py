@@ -50,6 +50,7 @@ class Contents:
         self.values |= {key: bytes.fromhex(each["record"]) for key, each in self._once.items()}
         # Keys from before there were revisions have 1.
         self.revisions = {key: timed["keys"].get(key.decode(), 1) for key in self._keys}
+        self._expires_at_ms = timed.get("expires_at_ms")
         self.passwords = recorded["passwords"]
         self.admin_password = self.passwords["vaylix"]
 
@@ -62,6 +63,11 @@ class Contents:
 
     async def check_no_other_keys(self, client: WireClient) -> None:
         assert dict((await client.ask(vtp.List())).pairs) == self.values
+
+    async def check_exact_expiry(self, client: WireClient) -> None:
+        """Records before 097d748 lack these times."""
+        items = (await client.ask(vtp.Read(tuple(self._keys)))).items
+        assert {item.key.decode(): item.expires_at_ms for item in items} == self._expires_at_ms
 
     async def check_revisions(self, client: WireClient) -> None:
         items = (await client.ask(vtp.Read(tuple(self._keys)))).items

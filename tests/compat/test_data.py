@@ -1,18 +1,21 @@
-"""Data that a release has written opens unchanged: directories, audit logs, backups, clusters."""
+"""Data that a release has written opens unchanged: directories, backups, exports, clusters."""
 
 import asyncio
 import json
 import subprocess
 import sys
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, closing
 from pathlib import Path
 
 import pytest
 
 import vaylix_protocol as vtp
 from compat.released_data import Contents, archives, unpack
+from compat.write_data import Journal, run_client
+from vaylix_node import Node, NodeStoppedError
 from vaylix_server import Settings, compose
-from vaylix_server.testing import WireClient, free_ports, serve_in_memory
+from vaylix_server.testing import ServerProcess, WireClient, free_ports, serve_in_memory
+from vaylix_storage import Store
 
 
 def each_archive(*parts: str) -> pytest.MarkDecorator:
@@ -74,6 +77,17 @@ async def test_a_logical_backup_restores_to_a_new_server(archive: Path, tmp_path
         await contents.check_versions(client)
 
 
+@each_archive("store")
+def test_a_store_has_every_key_and_its_revisions_grow(archive: Path, tmp_path: Path) -> None:
+    unpack(archive, tmp_path)
+    recorded = json.loads((tmp_path / "items.json").read_bytes())
+    with Store.open(tmp_path / "data") as store:
+        items = store.read_prefix(b"")
+        assert {item.key.decode(): [item.value.hex(), item.revision] for item in items} == recorded
+        store.set(b"upgraded", b"yes")
+        assert store.read(b"upgraded").revision > max(item.revision for item in items)
+
+
 def forward_ports(monkeypatch: pytest.MonkeyPatch, forwards: dict[int, int]) -> None:
     """Send the connections of the running loop to other ports than they name."""
     loop = asyncio.get_running_loop()
@@ -90,6 +104,19 @@ async def log_in(port: int, password: str) -> WireClient:
     await client.say_hello()
     assert await client.ask(vtp.Auth("vaylix", password)) == vtp.Ok()
     return client
+
+
+@each_archive("export")
+async def test_an_export_imports_with_every_key_value_and_expiry(
+    archive: Path, tmp_path: Path
+) -> None:
+    unpack(archive, tmp_path)
+    contents = Contents(archive)
+    with ServerProcess(tmp_path / "data") as server:
+        run_client(server, "import", tmp_path / "export.jsonl")
+        with closing(await log_in(server.address[1], "vaylix")) as client:
+            await contents.check_no_other_keys(client)
+            await contents.check_exact_expiry(client)
 
 
 async def wait_for_leader(clients: list[WireClient]) -> WireClient:
@@ -139,3 +166,40 @@ async def test_a_cluster_elects_a_leader_has_everything_and_accepts_writes(
                 await asyncio.sleep(0.02)
             await contents.check_keys(client)
             await contents.check_access(client)
+
+
+@each_archive("nodes")
+async def test_nodes_have_every_command_and_member_and_accept_proposals(
+    archive: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    unpack(archive, tmp_path)
+    recorded = json.loads((tmp_path / "nodes.json").read_bytes())
+    ports, peers, members = recorded["ports"], recorded["peers"], recorded["members"]
+    forwards = dict(zip(ports.values(), free_ports(len(ports)), strict=True))
+    forward_ports(monkeypatch, forwards)
+    journals = {name: Journal() for name in ports}
+    nodes = {
+        name: Node(
+            journals[name],
+            directory=tmp_path / name,
+            node_id=name,
+            secret=recorded["secret"],
+            peers=peers if name in peers else None,
+            listen=f"127.0.0.1:{forwards[port]}",
+        )
+        for name, port in ports.items()
+    }
+    (removed,) = set(ports) - set(members)
+    async with AsyncExitStack() as stack:
+        with pytest.raises(NodeStoppedError, match="removed"):
+            await stack.enter_async_context(nodes.pop(removed))
+        for name, node in nodes.items():
+            await stack.enter_async_context(node)
+            assert journals[name].commands, "the snapshot is not restored"
+        commands = recorded["commands"]
+        for name, node in nodes.items():
+            commands.append(name.encode().hex())
+            assert await node.propose(name.encode()) == len(commands)
+        for name, node in nodes.items():
+            await node.read_barrier()
+            assert (journals[name].commands, node.members) == (commands, members)

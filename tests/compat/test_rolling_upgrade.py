@@ -19,7 +19,11 @@ from compat.record import export, git
 from vaylix_server.testing import ClusterProcesses, SocketClient, free_ports
 
 WITHOUT_REVISIONS = "79324c418507699d39e764601490e34818e3e889"
-RELEASES = (WITHOUT_REVISIONS, "71d06f0689028c3898748eed2ec7470296fab0ae")
+RELEASES = (
+    WITHOUT_REVISIONS,
+    "71d06f0689028c3898748eed2ec7470296fab0ae",
+    "097d748849b4c10b4cbd0ca2942f0d2df75de6f8",
+)
 NAMES = ("n1", "n2", "n3")
 WRITES_PER_STEP = 25
 SAMPLED_KEYS = 200
