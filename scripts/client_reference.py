@@ -1,7 +1,8 @@
 """A Griffe extension that shows the methods of the clients as users call them.
 
 The source declares each command once, as a static function that returns `Call[T]`; see
-`vaylix_client._command`. Griffe reads sources only, so it cannot see what that descriptor returns.
+`vaylix_client._commands.command`. Griffe reads sources only, so it cannot see what that descriptor
+returns.
 """
 
 from __future__ import annotations

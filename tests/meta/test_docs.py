@@ -67,7 +67,8 @@ def test_the_diagram_of_the_packages_shows_their_dependencies() -> None:
 
 
 @pytest.mark.parametrize(
-    "package", ["vaylix_server", "vaylix_node.internal", "vaylix_storage", "vaylix_tui"]
+    "package",
+    ["vaylix_server", "vaylix_node.internal", "vaylix_storage", "vaylix_client", "vaylix_tui"],
 )
 def test_the_page_of_the_architecture_lists_the_folders_that_exist(package: str) -> None:
     page = (ROOT / "docs" / "architecture.md").read_text(encoding="utf-8")

@@ -18,7 +18,7 @@ from vaylix_client import (
     Pipeline,
     connect,
 )
-from vaylix_client._settings import resolve
+from vaylix_client._base.settings import resolve
 from vaylix_client.errors import (
     AuthenticationError,
     CallTimeoutError,

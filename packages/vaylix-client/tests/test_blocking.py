@@ -51,9 +51,8 @@ from vaylix_protocol import (
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-    from vaylix_client._call import Call
-    from vaylix_client._session import Outcome
-    from vaylix_client._transaction import TransactionPlan
+    from vaylix_client._call import Call, Outcome
+    from vaylix_client._commands.transaction import TransactionPlan
     from vaylix_protocol import Reply
 
 

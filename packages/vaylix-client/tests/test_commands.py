@@ -11,9 +11,9 @@ import pytest
 
 import vaylix_client
 from vaylix_client import MISSING, Call, Client, InvalidCallError, Missing, Page, Pending, blocking
-from vaylix_client._admin_commands import AdminCommands
-from vaylix_client._command import command
-from vaylix_client._data_commands import DataCommands
+from vaylix_client._commands.admin_commands import AdminCommands
+from vaylix_client._commands.command import command
+from vaylix_client._commands.data_commands import DataCommands
 from vaylix_client.testing import ToyServer, toy_server_thread
 from vaylix_protocol import (
     Add,

@@ -12,11 +12,11 @@ import pytest
 
 from support.balancer import Balancer
 from support.client_kinds import call, following, kinds, opened
-from vaylix_client import ConnectError, NotSentError, OutcomeUnknownError, Pool, _logins, blocking
-from vaylix_client._route import Route
-from vaylix_client._search import Attempt, Search
-from vaylix_client._settings import resolve
-from vaylix_client._wire import dial_error
+from vaylix_client import ConnectError, NotSentError, OutcomeUnknownError, Pool, blocking
+from vaylix_client._base.settings import resolve
+from vaylix_client._connection.route import Route
+from vaylix_client._connection.search import Attempt, Search
+from vaylix_client._connection.wire import dial_error
 from vaylix_client.errors import AuthenticationError, ServerError
 from vaylix_client.testing import Fault, ToyServer, toy_server_thread
 from vaylix_protocol import Auth
@@ -214,7 +214,7 @@ async def test_calls_with_an_old_password_do_not_lock_the_user_out(kind):
 
 @kinds
 async def test_a_password_that_is_valid_again_is_accepted_later(kind, monkeypatch):
-    monkeypatch.setattr(_logins, "REPEAT_SECONDS", 0)
+    monkeypatch.setattr("vaylix_client._base.logins.REPEAT_SECONDS", 0)
     async with ToyServer() as server, opened(kind, server.url) as client:
         await change_password(server)
         for _ in range(3):

@@ -5,9 +5,9 @@ import inspect
 import pytest
 
 from vaylix_client import Client
-from vaylix_client._admin_commands import AdminCommands
-from vaylix_client._command import command
-from vaylix_client._data_commands import DataCommands
+from vaylix_client._commands.admin_commands import AdminCommands
+from vaylix_client._commands.command import command
+from vaylix_client._commands.data_commands import DataCommands
 from vaylix_client.contexts import reads_only
 from vaylix_client.testing import ToyServer
 from vaylix_protocol import COMMAND_TYPES, Set, reply_kind_of

@@ -10,7 +10,8 @@ from contextlib import AsyncExitStack, asynccontextmanager
 import pytest
 import trustme
 
-from vaylix_client import ConnectError, OutcomeUnknownError, Pool, _leader_watch, blocking, connect
+from vaylix_client import ConnectError, OutcomeUnknownError, Pool, blocking, connect
+from vaylix_client._connection import leader_watch
 from vaylix_client.leader import find_leader
 from vaylix_client.testing import Fault, ToyServer
 from vaylix_protocol import Auth, Entries, ErrorReply, Health, Set
@@ -21,13 +22,13 @@ kinds = pytest.mark.parametrize("kind", ["asyncio", "blocking"])
 @pytest.fixture(autouse=True)
 def _waits(monkeypatch):
     # Until `freeze`, so that a slow machine makes no client ask other nodes.
-    monkeypatch.setattr(_leader_watch, "UNANSWERED_SECONDS", 60)
-    monkeypatch.setattr(_leader_watch, "PAUSE_SECONDS_MIN", 0.01)
+    monkeypatch.setattr(leader_watch, "UNANSWERED_SECONDS", 60)
+    monkeypatch.setattr(leader_watch, "PAUSE_SECONDS_MIN", 0.01)
 
 
 def freeze(server):
     server.faults[Set] = Fault.HOLD
-    _leader_watch.UNANSWERED_SECONDS = 0.01
+    leader_watch.UNANSWERED_SECONDS = 0.01
 
 
 def address(server):
@@ -198,7 +199,7 @@ async def test_the_connections_of_a_pool_go_straight_to_the_known_leader(kind):
         elect(c, (b, c), 2)
         with pytest.raises(OutcomeUnknownError):
             await call(first.set, "k", "first")
-        _leader_watch.UNANSWERED_SECONDS = 60
+        leader_watch.UNANSWERED_SECONDS = 60
         await call(first.ping)
         before = len(a.received)
         await call(second.ping)

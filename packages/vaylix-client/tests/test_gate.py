@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from vaylix_client._gate import Gate, _Waiter
+from vaylix_client._aio.gate import Gate, _Waiter
 from vaylix_client.errors import NotSentError
 
 

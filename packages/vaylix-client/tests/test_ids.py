@@ -5,7 +5,7 @@ from uuid import RFC_4122, UUID
 from hypothesis import given
 from hypothesis import strategies as st
 
-from vaylix_client._ids import RequestIds
+from vaylix_client._base.ids import RequestIds
 
 
 def test_ids_are_version_7_uuids_of_the_clock() -> None:

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 
-from vaylix_client._link import Link
-from vaylix_client._session import Cause
-from vaylix_client._settings import Settings
-from vaylix_client._wire import new_connection, new_request_ids
+from vaylix_client._aio.link import Link
+from vaylix_client._base.settings import Settings
+from vaylix_client._connection.session import Cause
+from vaylix_client._connection.wire import new_connection, new_request_ids
 from vaylix_protocol import ClientHello, Connection, ConnectionSettings, Get, Request, Role, Value
 
 

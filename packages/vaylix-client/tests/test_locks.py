@@ -18,16 +18,10 @@ from datetime import timedelta
 import pytest
 
 import vaylix_client
-from vaylix_client import (
-    _lease,
-    _lock_clock,
-    _lock_keeper,
-    _lock_queue,
-    _lock_steps,
-    blocking,
-    errors,
-)
-from vaylix_client._steps import Pause
+from vaylix_client import blocking, errors
+from vaylix_client._aio import lock_keeper
+from vaylix_client._connection.steps import Pause
+from vaylix_client._locks import lease, lock_clock, lock_queue, lock_steps
 from vaylix_client.blocking import _lock as blocking_lock
 from vaylix_client.blocking import _lock_keeper as blocking_keeper
 from vaylix_client.testing import Fault, ToyServer, toy_server_thread
@@ -57,8 +51,8 @@ class Clock:
 @pytest.fixture(autouse=True)
 def clock(monkeypatch):
     clock = Clock()
-    monkeypatch.setattr(_lock_clock, "now", clock)
-    monkeypatch.setattr(_lock_keeper, "_POLL_SECONDS_MAX", 0.002)
+    monkeypatch.setattr(lock_clock, "now", clock)
+    monkeypatch.setattr(lock_keeper, "_POLL_SECONDS_MAX", 0.002)
     monkeypatch.setattr(blocking_keeper, "_POLL_SECONDS", 0.002)
     monkeypatch.setattr(blocking_lock, "_POLL_SECONDS", 0.002)
     return clock
@@ -109,7 +103,7 @@ class Driver:
         if kind.endswith("pool"):
             self.client = module.Pool(url, **{"size_max": 1, **options})
         else:
-            self.client = module.Client(vaylix_client._settings.resolve(url, options))
+            self.client = module.Client(vaylix_client._base.settings.resolve(url, options))
 
     async def call(self, function, *arguments):
         if self.is_blocking:
@@ -244,12 +238,12 @@ async def test_a_transaction_that_hangs_holds_up_no_renewal(kind, clock):
 async def test_a_renewal_without_an_answer_is_repeated_on_a_new_connection(
     kind, clock, fault, monkeypatch
 ):
-    monkeypatch.setattr(_lease, "_REPLY_SECONDS_MAX", 0.1)
+    monkeypatch.setattr(lease, "_REPLY_SECONDS_MAX", 0.1)
     async with running(kind) as (server, driver), driver.lock() as lock:
         server.fail_once(ExpireMs, fault)
         renewing = asyncio.create_task(renewed(lock, clock))
         await until(lambda: server.sent(ExpireMs))
-        monkeypatch.setattr(_lease, "_REPLY_SECONDS_MAX", 10)
+        monkeypatch.setattr(lease, "_REPLY_SECONDS_MAX", 10)
         await renewing
         assert server.connection_count >= 3
 
@@ -282,7 +276,7 @@ async def test_a_silent_leader_gets_only_a_part_of_what_is_left_of_a_lock(kind, 
 
 
 async def test_a_long_lock_whose_renewal_hangs_holds_up_no_short_one(kind, clock, monkeypatch):
-    monkeypatch.setattr(_lease, "_REPLY_SECONDS_MAX", 10_000)
+    monkeypatch.setattr(lease, "_REPLY_SECONDS_MAX", 10_000)
     async with running(kind) as (server, driver), driver.lock(ttl=30_000):
         clock.seconds += 9_999.9
         async with driver.block(driver.client.lock("short", ttl=1)):
@@ -400,7 +394,7 @@ async def test_a_loss_does_not_hide_the_exception_of_the_block(kind):
 async def test_renewals_fall_back_to_the_connection_of_the_application(
     kind, clock, trouble, monkeypatch
 ):
-    for keeper in (_lock_keeper, blocking_keeper):
+    for keeper in (lock_keeper, blocking_keeper):
         monkeypatch.setattr(keeper, "dial_seconds", lambda *_: 0.05 if trouble == "silence" else 60)
     async with running(kind) as (server, driver), driver.lock() as lock:
         if trouble == "password":
@@ -442,7 +436,7 @@ async def test_renewals_use_the_login_of_auth(kind, clock):
 
 
 async def test_closing_the_client_loses_its_locks(kind, monkeypatch):
-    monkeypatch.setattr(_lock_queue, "_HOLDER_SECONDS", 0.01)
+    monkeypatch.setattr(lock_queue, "_HOLDER_SECONDS", 0.01)
     async with running(kind) as (_, driver):
         with pytest.raises(errors.LockLostError, match="closed"):  # noqa: PT012
             async with driver.lock() as lock:
@@ -570,7 +564,7 @@ async def test_waiters_that_pass_a_lock_among_themselves_let_a_slower_process_ha
     # Each pause records whether another process could take the lock meanwhile.
     taken = []
     monkeypatch.setattr(
-        _lock_steps, "Pause", lambda _: taken.append(not server.store.values) or Pause(0)
+        lock_steps, "Pause", lambda _: taken.append(not server.store.values) or Pause(0)
     )
 
     async def contend():
@@ -603,9 +597,9 @@ async def test_a_server_that_hangs_holds_an_acquire_for_its_wait_and_one_request
     kind, hangs_at, monkeypatch
 ):
     """Every other time limit is beyond the timeout of the test."""
-    monkeypatch.setattr(_lock_steps, "_LAST_REQUEST_SECONDS", 0.1)
-    monkeypatch.setattr(_lock_steps, "ABANDON_SECONDS", 0.01)
-    monkeypatch.setattr("vaylix_client._watches.GRACE_SECONDS", 1000)
+    monkeypatch.setattr(lock_steps, "_LAST_REQUEST_SECONDS", 0.1)
+    monkeypatch.setattr(lock_steps, "ABANDON_SECONDS", 0.01)
+    monkeypatch.setattr("vaylix_client._commands.watches.GRACE_SECONDS", 1000)
     monkeypatch.setattr("vaylix_client.blocking._watch_connections._LATE_SECONDS", 0.01)
     limits = {"call_timeout_seconds": 1000, "connect_timeout_seconds": 10_000}
     async with running(kind, **limits) as (server, driver):
@@ -752,7 +746,7 @@ async def test_a_delayed_duplicate_of_an_acquire_costs_one_ttl_at_most(kind):
 
 
 async def test_an_acquire_whose_outcome_stays_unknown_says_so(kind, monkeypatch):
-    monkeypatch.setattr(_lock_steps, "ABANDON_SECONDS", 0.01)
+    monkeypatch.setattr(lock_steps, "ABANDON_SECONDS", 0.01)
     async with running(kind) as (server, driver):
         server.faults[Atomic] = Fault.DROP
         with pytest.raises(errors.OutcomeUnknownError):
@@ -780,7 +774,7 @@ async def spin(turns):
 @pytest.mark.parametrize("is_awaited", [True, False], ids=["awaited", "closed at once"])
 async def test_a_cancellation_at_any_await_leaves_no_lock(kind, is_awaited, monkeypatch):
     """Two tasks connect, queue, wait, acquire, change the value and release."""
-    monkeypatch.setattr(_lock_steps, "_OVERTAKEN_SECONDS", 0)
+    monkeypatch.setattr(lock_steps, "_OVERTAKEN_SECONDS", 0)
 
     async def hold(client):
         async with client.lock("job") as lock:
@@ -805,7 +799,7 @@ async def test_a_cancellation_at_any_await_leaves_no_lock(kind, is_awaited, monk
 
 
 async def test_the_release_of_a_cancelled_acquire_does_not_overtake_its_request(monkeypatch):
-    monkeypatch.setattr(_lock_steps, "_OVERTAKEN_SECONDS", 0)
+    monkeypatch.setattr(lock_steps, "_OVERTAKEN_SECONDS", 0)
     async with running("pool", size_max=2) as (server, driver):
         await driver.token()
         (slow,) = server.sessions
@@ -842,7 +836,7 @@ async def test_close_lets_a_release_finish(kind):
 
 
 async def test_close_waits_for_a_holder_that_stops_when_its_lock_is_lost(kind, monkeypatch):
-    monkeypatch.setattr(_lock_queue, "_HOLDER_SECONDS", 60)
+    monkeypatch.setattr(lock_queue, "_HOLDER_SECONDS", 60)
 
     async def lead():
         async with driver.lock() as lock:
@@ -989,12 +983,12 @@ async def test_a_lock_serves_one_block_after_the_other(kind):
 
 
 def test_the_clock_counts_a_suspend_where_the_system_can(monkeypatch):
-    assert _lock_clock.CLOCK_ID == time.CLOCK_BOOTTIME
+    assert lock_clock.CLOCK_ID == time.CLOCK_BOOTTIME
     try:
         with monkeypatch.context() as patch:
             patch.delattr(time, "CLOCK_BOOTTIME")
             patch.delattr(time, "CLOCK_MONOTONIC")
-            importlib.reload(_lock_clock)
-            assert time.monotonic() <= _lock_clock.now() <= time.monotonic()
+            importlib.reload(lock_clock)
+            assert time.monotonic() <= lock_clock.now() <= time.monotonic()
     finally:
-        importlib.reload(_lock_clock)
+        importlib.reload(lock_clock)

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 import pytest
 
 from vaylix_client import ClientError, NotSentError
-from vaylix_client._data_commands import DataCommands
-from vaylix_client._retry import backoff_seconds, election_pause_seconds, is_repeated
+from vaylix_client._commands.data_commands import DataCommands
+from vaylix_client._connection.retry import backoff_seconds, election_pause_seconds, is_repeated
 
 if TYPE_CHECKING:
     from vaylix_client import Call

@@ -19,10 +19,10 @@ from vaylix_client import (
     Item,
     OutcomeUnknownError,
     Sum,
-    _lock_clock,
     connect,
     errors,
 )
+from vaylix_client._locks import lock_clock
 from vaylix_client.contexts import reads_only
 from vaylix_client.testing import Fault, ToyServer
 from vaylix_protocol import (
@@ -327,7 +327,7 @@ async def test_a_call_with_a_once_key_outlasts_a_restart(kind):
 async def test_retries_stop_at_half_of_the_lifetime_of_the_once_key(kind, monkeypatch):
     async with ToyServer() as server, opened(kind, server.url) as client:
         # The machine is suspended for 1000 s in each attempt.
-        monkeypatch.setattr(_lock_clock, "now", lambda: 1000.0 * len(sent(server)))
+        monkeypatch.setattr(lock_clock, "now", lambda: 1000.0 * len(sent(server)))
         server.faults[Atomic] = Fault.SWALLOW
         with pytest.raises(OutcomeUnknownError):
             await call(client.add, "n", once="o")
@@ -472,7 +472,7 @@ async def test_an_update_that_always_conflicts_ends_at_the_call_timeout(kind, mo
 
     async with ToyServer() as server, opened(kind, server.url) as client:
         clock = SimpleNamespace(monotonic=lambda: 10.0 * len(sent(server)))
-        monkeypatch.setattr("vaylix_client._operations.time", clock)
+        monkeypatch.setattr("vaylix_client._aio.operations.time", clock)
         monkeypatch.setattr("vaylix_client.blocking._operations.time", clock)
         with pytest.raises(errors.ConflictError) as caught:
             await call(client.update, "k", change)
@@ -528,7 +528,7 @@ async def test_an_update_whose_lost_answer_took_all_its_time_is_finished(kind, m
         await call(client.set, "k", "0")
         # Only the first attempt is slow, and deadlines stay ahead of the real clock.
         clock = SimpleNamespace(monotonic=lambda: time.monotonic() + 100 * bool(sent(server)))
-        monkeypatch.setattr("vaylix_client._operations.time", clock)
+        monkeypatch.setattr("vaylix_client._aio.operations.time", clock)
         monkeypatch.setattr("vaylix_client.blocking._operations.time", clock)
         server.faults = Faults(server, Fault.DROP)
         assert (await call(client.update, "k", increment)).value == b"1"
@@ -581,7 +581,7 @@ async def test_a_prefix_is_read_again_until_its_pages_are_one_state(kind, monkey
         assert items[0].value == items[-1].value == b"1"
         changes = itertools.repeat(True)
         clock = SimpleNamespace(monotonic=itertools.count(0, 20).__next__)
-        monkeypatch.setattr("vaylix_client._operations.time", clock)
+        monkeypatch.setattr("vaylix_client._aio.operations.time", clock)
         monkeypatch.setattr("vaylix_client.blocking._operations.time", clock)
         with pytest.raises(errors.CallTimeoutError, match="kept changing"):
             await call(client.read_prefix, "p/")

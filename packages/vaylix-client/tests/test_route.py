@@ -2,8 +2,8 @@ from __future__ import annotations
 
 import pytest
 
-from vaylix_client._route import NodeStatus, Route
-from vaylix_client._settings import resolve
+from vaylix_client._base.settings import resolve
+from vaylix_client._connection.route import NodeStatus, Route
 from vaylix_client.errors import ConfigurationError, NotLeaderError
 from vaylix_client.url import parse_url
 from vaylix_protocol import Entries, ErrorReply

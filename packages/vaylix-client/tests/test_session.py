@@ -7,10 +7,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from vaylix_client._ids import RequestIds
-from vaylix_client._session import Cause, Session, Ticket, TicketState
-from vaylix_client._settings import Settings
-from vaylix_client._wire import new_connection
+from vaylix_client._base.ids import RequestIds
+from vaylix_client._base.settings import Settings
+from vaylix_client._connection.session import Cause, Session, Ticket, TicketState
+from vaylix_client._connection.wire import new_connection
 from vaylix_client.errors import InvalidCallError, NotSentError, OutcomeUnknownError
 from vaylix_protocol import (
     Capabilities,
@@ -31,7 +31,7 @@ from vaylix_protocol import (
 )
 
 if TYPE_CHECKING:
-    from vaylix_client._session import Outcome
+    from vaylix_client._call import Outcome
     from vaylix_protocol import Command, LocalCommand
 
 SERVER_ID = bytes(16)

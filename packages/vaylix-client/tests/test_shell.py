@@ -26,8 +26,8 @@ from vaylix_protocol import Auth, Get
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-    from vaylix_client._session import Outcome
-    from vaylix_client._settings import Settings
+    from vaylix_client._base.settings import Settings
+    from vaylix_client._call import Outcome
 
 
 @pytest.fixture
@@ -291,7 +291,7 @@ def test_an_interrupt_behind_the_answer_ends_the_session_as_one_before_it(
 def test_a_server_that_never_answers_the_hello_is_given_up(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("vaylix_client._settings.Settings.connect_timeout_seconds", 0.05)
+    monkeypatch.setattr("vaylix_client._base.settings.Settings.connect_timeout_seconds", 0.05)
     with socket.create_server(("127.0.0.1", 0)) as listener:
         port = listener.getsockname()[1]
         result = CliRunner().invoke(main, ["--port", str(port)], input="")

@@ -4,8 +4,8 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from vaylix_client._session import Cause
-from vaylix_client._transaction import TransactionPlan
+from vaylix_client._commands.transaction import TransactionPlan
+from vaylix_client._connection.session import Cause
 from vaylix_client.errors import (
     ClientError,
     InvalidCallError,
@@ -38,7 +38,7 @@ from vaylix_protocol import (
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from vaylix_client._session import Outcome
+    from vaylix_client._call import Outcome
 
 COMMANDS: tuple[Command, ...] = (Set(b"k", b"v"), Get(b"k"))
 QUEUED = (Queued(), Queued())

@@ -5,7 +5,7 @@ from traceback import format_exception
 import pytest
 
 from vaylix_client import blocking
-from vaylix_client._settings import ConnectOptions, resolve
+from vaylix_client._base.settings import ConnectOptions, resolve
 from vaylix_client.errors import ConfigurationError
 from vaylix_client.url import parse_url
 

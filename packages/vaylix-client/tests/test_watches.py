@@ -11,14 +11,9 @@ from datetime import timedelta
 import pytest
 
 from support.client_kinds import call, following, kinds, opened
-from vaylix_client import (
-    ConnectError,
-    InvalidCallError,
-    NotSentError,
-    _leader_watch,
-    _watches,
-    connect,
-)
+from vaylix_client import ConnectError, InvalidCallError, NotSentError, connect
+from vaylix_client._commands import watches as watch_steps
+from vaylix_client._connection import leader_watch
 from vaylix_client.errors import PermissionDeniedError, QuotaExceededError, WatchTimeoutError
 from vaylix_client.testing import Fault, ToyServer, _ToySession
 from vaylix_protocol import (
@@ -37,7 +32,7 @@ from vaylix_protocol import (
 @pytest.fixture(autouse=True)
 def _long_polls(monkeypatch):
     # So that a test cannot pass by the next poll.
-    monkeypatch.setattr(_watches, "_POLL_SECONDS", 600)
+    monkeypatch.setattr(watch_steps, "_POLL_SECONDS", 600)
 
 
 async def waiting(server, count=1):
@@ -137,8 +132,8 @@ async def test_a_wait_outlasts_the_call_timeout(kind):
 async def test_a_watch_leaves_a_connection_that_hangs_even_without_a_call_timeout(
     kind, monkeypatch
 ):
-    monkeypatch.setattr(_watches, "_POLL_SECONDS", 0.01)
-    monkeypatch.setattr(_watches, "GRACE_SECONDS", 0.1)
+    monkeypatch.setattr(watch_steps, "_POLL_SECONDS", 0.01)
+    monkeypatch.setattr(watch_steps, "GRACE_SECONDS", 0.1)
     monkeypatch.setattr("vaylix_client.aio._WATCH_LATE_SECONDS", 0.01)
     async with ToyServer() as server, opened(kind, server.url, call_timeout_seconds=None) as client:
         # On a loaded machine the first login can take longer than those times.
@@ -165,9 +160,9 @@ async def test_a_watch_moves_from_a_leader_that_hangs_to_the_next_one(kind, monk
             }
             node.replies[Health] = Entries(tuple(fields.items()))
 
-    assert _watches._POLL_SECONDS_IN_CLUSTER < _leader_watch.UNANSWERED_SECONDS
-    monkeypatch.setattr(_leader_watch, "UNANSWERED_SECONDS", 0.05)
-    monkeypatch.setattr(_watches, "GRACE_SECONDS", 600)
+    assert watch_steps._POLL_SECONDS_IN_CLUSTER < leader_watch.UNANSWERED_SECONDS
+    monkeypatch.setattr(leader_watch, "UNANSWERED_SECONDS", 0.05)
+    monkeypatch.setattr(watch_steps, "GRACE_SECONDS", 600)
     async with ToyServer() as old, ToyServer() as new:
         elect(old, b"1")
         async with opened(kind, f"vaylix://127.0.0.1:{old.port},127.0.0.1:{new.port}") as client:
@@ -380,8 +375,8 @@ async def test_a_watch_is_not_connected_while_its_server_is_down_or_cannot_serve
 
 
 async def test_watches_of_one_connection_back_off_together(monkeypatch):
-    monkeypatch.setattr("vaylix_client._steps.backoff_seconds", lambda *_: 0)
-    monkeypatch.setattr("vaylix_client._watch_connections.backoff_seconds", lambda *_: 600)
+    monkeypatch.setattr("vaylix_client._connection.steps.backoff_seconds", lambda *_: 0)
+    monkeypatch.setattr("vaylix_client._aio.watch_connections.backoff_seconds", lambda *_: 600)
     async with ToyServer() as server:
         async with await connect(server.url) as client:
             watches = [client.watch(f"k{n}") for n in range(20)]

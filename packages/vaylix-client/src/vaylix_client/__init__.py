@@ -15,12 +15,12 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from vaylix_client import blocking
+    from vaylix_client._aio.lock import Lock
+    from vaylix_client._aio.watch import Watch
+    from vaylix_client._base.settings import ConnectOptions
     from vaylix_client._call import MISSING, Call, Missing, Page
+    from vaylix_client._connection.pending import Pending
     from vaylix_client._item import Item, ItemPage, Sum
-    from vaylix_client._lock import Lock
-    from vaylix_client._pending import Pending
-    from vaylix_client._settings import ConnectOptions
-    from vaylix_client._watch import Watch
     from vaylix_client.aio import Client, Pipeline, Transaction, connect
     from vaylix_client.errors import (
         ClientError,
@@ -70,10 +70,10 @@ __all__ = [
 _MODULES = {
     "vaylix_client._call": ("MISSING", "Call", "Missing", "Page"),
     "vaylix_client._item": ("Item", "ItemPage", "Sum"),
-    "vaylix_client._lock": ("Lock",),
-    "vaylix_client._pending": ("Pending",),
-    "vaylix_client._settings": ("ConnectOptions",),
-    "vaylix_client._watch": ("Watch",),
+    "vaylix_client._aio.lock": ("Lock",),
+    "vaylix_client._connection.pending": ("Pending",),
+    "vaylix_client._base.settings": ("ConnectOptions",),
+    "vaylix_client._aio.watch": ("Watch",),
     "vaylix_client.aio": ("Client", "Pipeline", "Transaction", "connect"),
     "vaylix_client.errors": (
         "ClientError",

@@ -2,13 +2,15 @@
 
 Calls are pure values. Building one sends nothing; a client (asyncio, blocking), a pool, a pipeline
 or a transaction executes it, and all of them give back the type that the call names.
+
+This module and `_item` cannot move: pickles of their public classes contain the module's name.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import Enum
-from typing import TYPE_CHECKING, Final, Generic, TypeVar
+from typing import TYPE_CHECKING, Final, Generic, TypeAlias, TypeVar
 
 import vaylix_protocol as vtp
 from vaylix_client._item import Item, ItemPage, Sum
@@ -26,6 +28,7 @@ from vaylix_protocol import (
     Multi,
     NotFound,
     Ok,
+    Reply,
     ScanPage,
     Strings,
     Value,
@@ -34,12 +37,12 @@ from vaylix_protocol import (
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from vaylix_client._session import Outcome
-    from vaylix_protocol import Command, Reply
+    from vaylix_protocol import Command
 
-__all__ = ["MISSING", "Call", "Missing", "Page", "call_of"]
+__all__ = ["MISSING", "Call", "Missing", "Outcome", "Page", "call_of"]
 
 T_co = TypeVar("T_co", covariant=True)
+Outcome: TypeAlias = Reply | ClientError
 
 _TRANSACTION_CONTROL: Final = (Multi, Exec, Discard)
 

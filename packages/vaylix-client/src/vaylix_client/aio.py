@@ -10,24 +10,24 @@ from math import inf
 from typing import TYPE_CHECKING, Self, TypeVar
 from weakref import WeakMethod
 
-from vaylix_client import _watches, _writes
-from vaylix_client._admin_commands import AdminCommands
-from vaylix_client._atomic import ONCE_SECONDS, OnceCall, OnceKey, once_of
-from vaylix_client._batch import Batch, PipelineCommands, TransactionCommands
-from vaylix_client._client_state import ClientState
-from vaylix_client._data_commands import DataCommands
-from vaylix_client._dial import dial_leader
-from vaylix_client._forks import check_fork, random_fraction, watch_forks
-from vaylix_client._leader_watch import REPLACED
-from vaylix_client._link import Link
-from vaylix_client._lock_keeper import LockKeeper
-from vaylix_client._operations import AsyncOperations
-from vaylix_client._read_commands import ReadCommands
-from vaylix_client._retry import backoff_seconds, election_pause_seconds, is_repeated
-from vaylix_client._session import Cause, time_limit
-from vaylix_client._settings import ConnectOptions, Settings, resolve
-from vaylix_client._watch_connections import WatchConnections
-from vaylix_client._wire import check_login, is_login_decided
+from vaylix_client._aio.dial import dial_leader
+from vaylix_client._aio.link import Link
+from vaylix_client._aio.lock_keeper import LockKeeper
+from vaylix_client._aio.operations import AsyncOperations
+from vaylix_client._aio.watch_connections import WatchConnections
+from vaylix_client._base.forks import check_fork, random_fraction, watch_forks
+from vaylix_client._base.settings import ConnectOptions, Settings, resolve
+from vaylix_client._commands import watches, writes
+from vaylix_client._commands.admin_commands import AdminCommands
+from vaylix_client._commands.atomic import ONCE_SECONDS, OnceCall, OnceKey, once_of
+from vaylix_client._commands.batch import Batch, PipelineCommands, TransactionCommands
+from vaylix_client._commands.data_commands import DataCommands
+from vaylix_client._commands.read_commands import ReadCommands
+from vaylix_client._connection.client_state import ClientState
+from vaylix_client._connection.leader_watch import REPLACED
+from vaylix_client._connection.retry import backoff_seconds, election_pause_seconds, is_repeated
+from vaylix_client._connection.session import Cause, time_limit
+from vaylix_client._connection.wire import check_login, is_login_decided
 from vaylix_client.errors import ClientError, NotLeaderError
 from vaylix_protocol import Auth
 
@@ -36,9 +36,9 @@ if TYPE_CHECKING:
     from types import TracebackType
     from typing import Unpack
 
-    from vaylix_client._arguments import Key, Lifetime
+    from vaylix_client._base.arguments import Key, Lifetime
     from vaylix_client._call import Call
-    from vaylix_client._route import Route
+    from vaylix_client._connection.route import Route
 
 __all__ = ["AsyncCommands", "Client", "Pipeline", "Transaction", "connect"]
 
@@ -160,7 +160,7 @@ class AsyncCommands(AsyncOperations, DataCommands, ReadCommands, AdminCommands):
         raise NotImplementedError
 
     def _new_watch_connections(self) -> WatchConnections:
-        settings = _watches.watch_settings(self._settings, _WATCH_LATE_SECONDS)
+        settings = watches.watch_settings(self._settings, _WATCH_LATE_SECONDS)
         # Weak, so that a client which is dropped is freed, and its socket closed, at once.
         extra_client = WeakMethod(self._extra_client)
 
@@ -169,7 +169,7 @@ class AsyncCommands(AsyncOperations, DataCommands, ReadCommands, AdminCommands):
             assert make is not None, "a watch refers to its client"
             return make(settings)
 
-        return WatchConnections(connect_for_watches, _watches.poll_seconds(settings))
+        return WatchConnections(connect_for_watches, watches.poll_seconds(settings))
 
     async def _commit(self, transaction: Transaction) -> None:
         if transaction.is_atomic:
@@ -297,7 +297,7 @@ class Client(ClientState[Link], AsyncCommands):
         `ConnectError` when the connection had to be replaced and could not.
         """
         if isinstance(call, OnceCall):
-            return await self._run(_writes.exactly_once(self._runtime(), call))
+            return await self._run(writes.exactly_once(self._runtime(), call))
         return await self._execute_until(call, inf)
 
     async def _execute_until(self, call: Call[T], deadline: float) -> T:

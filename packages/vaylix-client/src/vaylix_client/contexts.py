@@ -22,7 +22,7 @@ from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from vaylix_client._os_errors import describe_os_error
+from vaylix_client._base.os_errors import describe_os_error
 from vaylix_client.errors import configuration_error, invalid_file, unusable_file
 from vaylix_client.url import parse_url
 from vaylix_protocol.text_files import TextFileError, decode_text

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Unpack
 
-from vaylix_client._dial import dial_leader
-from vaylix_client._route import Route
-from vaylix_client._settings import resolve
+from vaylix_client._aio.dial import dial_leader
+from vaylix_client._base.settings import resolve
+from vaylix_client._connection.route import Route
 from vaylix_client.url import split_address
 
 if TYPE_CHECKING:
-    from vaylix_client._settings import ConnectOptions
+    from vaylix_client._base.settings import ConnectOptions
 
 __all__ = ["find_leader"]
 

@@ -9,13 +9,13 @@ from contextlib import asynccontextmanager
 from math import inf
 from typing import TYPE_CHECKING, Self, TypeVar
 
-from vaylix_client._atomic import OnceCall
-from vaylix_client._forks import check_fork, watch_forks
-from vaylix_client._lock_keeper import LockKeeper
-from vaylix_client._route import Route
-from vaylix_client._session import Cause, time_limit
-from vaylix_client._settings import ConnectOptions, resolve
-from vaylix_client._writes import exactly_once
+from vaylix_client._aio.lock_keeper import LockKeeper
+from vaylix_client._base.forks import check_fork, watch_forks
+from vaylix_client._base.settings import ConnectOptions, resolve
+from vaylix_client._commands.atomic import OnceCall
+from vaylix_client._commands.writes import exactly_once
+from vaylix_client._connection.route import Route
+from vaylix_client._connection.session import Cause, time_limit
 from vaylix_client.aio import AsyncCommands, Client, Pipeline, Transaction
 from vaylix_client.errors import ClientError, configuration_error
 
@@ -25,8 +25,8 @@ if TYPE_CHECKING:
     from types import TracebackType
     from typing import Unpack
 
+    from vaylix_client._base.settings import Settings
     from vaylix_client._call import Call
-    from vaylix_client._settings import Settings
 
 __all__ = ["Pool"]
 

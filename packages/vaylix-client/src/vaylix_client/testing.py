@@ -15,9 +15,9 @@ from contextlib import contextmanager
 from enum import Enum
 from typing import TYPE_CHECKING, Self, cast
 
-from vaylix_client._request_limit import COORDINATION
-from vaylix_client._toy_items import ITEM_COMMANDS, answer_items, changed
-from vaylix_client._toy_store import DATA_COMMANDS, ToyStore
+from vaylix_client._base.request_limit import COORDINATION
+from vaylix_client._toy.items import ITEM_COMMANDS, answer_items, changed
+from vaylix_client._toy.store import DATA_COMMANDS, ToyStore
 from vaylix_protocol import (
     Auth,
     ClientHello,

@@ -17,7 +17,7 @@ from itertools import count, islice
 from pathlib import Path
 from typing import TYPE_CHECKING, BinaryIO, Final
 
-from vaylix_client._os_errors import describe_os_error
+from vaylix_client._base.os_errors import describe_os_error
 from vaylix_client._transfer import formats
 from vaylix_client._transfer.entries import Entry, Source, largest_of
 from vaylix_client.errors import invalid_file, unusable_file

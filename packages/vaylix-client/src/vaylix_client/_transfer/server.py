@@ -12,10 +12,10 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final, TypeVar
 
 import vaylix_protocol as vtp
+from vaylix_client._base.forks import random_fraction
 from vaylix_client._call import call_of, unexpected
-from vaylix_client._forks import random_fraction
-from vaylix_client._retry import backoff_seconds
-from vaylix_client._steps import is_transient
+from vaylix_client._connection.retry import backoff_seconds
+from vaylix_client._connection.steps import is_transient
 from vaylix_client._transfer.entries import shown_key
 from vaylix_client.errors import (
     ClientError,

@@ -8,18 +8,18 @@ from math import inf
 from typing import TYPE_CHECKING, Self, TypeVar
 from weakref import WeakMethod
 
-from vaylix_client import _watches, _writes
-from vaylix_client._admin_commands import AdminCommands
-from vaylix_client._atomic import ONCE_SECONDS, OnceCall, OnceKey, once_of
-from vaylix_client._batch import Batch, PipelineCommands, TransactionCommands
-from vaylix_client._client_state import ClientState
-from vaylix_client._data_commands import DataCommands
-from vaylix_client._forks import check_fork, random_fraction, watch_forks
-from vaylix_client._read_commands import ReadCommands
-from vaylix_client._retry import backoff_seconds, election_pause_seconds, is_repeated
-from vaylix_client._session import Cause, time_limit
-from vaylix_client._settings import ConnectOptions, Settings, resolve
-from vaylix_client._wire import check_login, is_login_decided
+from vaylix_client._base.forks import check_fork, random_fraction, watch_forks
+from vaylix_client._base.settings import ConnectOptions, Settings, resolve
+from vaylix_client._commands import watches, writes
+from vaylix_client._commands.admin_commands import AdminCommands
+from vaylix_client._commands.atomic import ONCE_SECONDS, OnceCall, OnceKey, once_of
+from vaylix_client._commands.batch import Batch, PipelineCommands, TransactionCommands
+from vaylix_client._commands.data_commands import DataCommands
+from vaylix_client._commands.read_commands import ReadCommands
+from vaylix_client._connection.client_state import ClientState
+from vaylix_client._connection.retry import backoff_seconds, election_pause_seconds, is_repeated
+from vaylix_client._connection.session import Cause, time_limit
+from vaylix_client._connection.wire import check_login, is_login_decided
 from vaylix_client.blocking._dial import dial_leader
 from vaylix_client.blocking._link import RawCommand, SocketLink
 from vaylix_client.blocking._lock_keeper import LockKeeper
@@ -34,10 +34,9 @@ if TYPE_CHECKING:
     from types import TracebackType
     from typing import Unpack
 
-    from vaylix_client._arguments import Key, Lifetime
-    from vaylix_client._call import Call
-    from vaylix_client._route import Route
-    from vaylix_client._session import Outcome
+    from vaylix_client._base.arguments import Key, Lifetime
+    from vaylix_client._call import Call, Outcome
+    from vaylix_client._connection.route import Route
 
 __all__ = ["BlockingCommands", "Client", "Pipeline", "Transaction", "connect"]
 
@@ -152,7 +151,7 @@ class BlockingCommands(BlockingOperations, DataCommands, ReadCommands, AdminComm
         raise NotImplementedError
 
     def _new_watch_connections(self) -> WatchConnections:
-        settings = _watches.watch_settings(self._settings, _WATCH_LATE_SECONDS)
+        settings = watches.watch_settings(self._settings, _WATCH_LATE_SECONDS)
         # Weak, so that a client which is dropped is freed, and its socket closed, at once.
         extra_client = WeakMethod(self._extra_client)
 
@@ -161,7 +160,7 @@ class BlockingCommands(BlockingOperations, DataCommands, ReadCommands, AdminComm
             assert make is not None, "a watch refers to its client"
             return make(settings)
 
-        return WatchConnections(connect_for_watches, _watches.poll_seconds(settings))
+        return WatchConnections(connect_for_watches, watches.poll_seconds(settings))
 
     def _commit(self, transaction: Transaction) -> None:
         if transaction.is_atomic:
@@ -252,7 +251,7 @@ class Client(ClientState[SocketLink], BlockingCommands):
         `ConnectError` when the connection had to be replaced and could not.
         """
         if isinstance(call, OnceCall):
-            result: T = self._run(_writes.exactly_once(self._runtime(), call))
+            result: T = self._run(writes.exactly_once(self._runtime(), call))
             return result
         return self._execute_until(call, inf)
 

@@ -8,14 +8,14 @@ import time
 from math import inf
 from typing import TYPE_CHECKING, Final
 
-from vaylix_client._forks import random_fraction
-from vaylix_client._leader_watch import LeaderWatch
-from vaylix_client._logins import IS_BACKGROUND
-from vaylix_client._os_errors import is_from_system
-from vaylix_client._route import NodeStatus, Route
-from vaylix_client._search import Attempt, Search
-from vaylix_client._session import Cause
-from vaylix_client._wire import (
+from vaylix_client._base.forks import random_fraction
+from vaylix_client._base.logins import IS_BACKGROUND
+from vaylix_client._base.os_errors import is_from_system
+from vaylix_client._connection.leader_watch import LeaderWatch
+from vaylix_client._connection.route import NodeStatus, Route
+from vaylix_client._connection.search import Attempt, Search
+from vaylix_client._connection.session import Cause
+from vaylix_client._connection.wire import (
     add_login_hint,
     check_login,
     dial_error,
@@ -32,9 +32,9 @@ from vaylix_protocol import Auth, Health
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from vaylix_client._logins import Login
-    from vaylix_client._session import Outcome
-    from vaylix_client._settings import Settings
+    from vaylix_client._base.logins import Login
+    from vaylix_client._base.settings import Settings
+    from vaylix_client._call import Outcome
     from vaylix_protocol import Reply
 
 __all__ = ["dial", "dial_for_health", "dial_leader"]

@@ -5,13 +5,13 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, TypeVar
 
-from vaylix_client._steps import Operation, Pause
+from vaylix_client._connection.steps import Operation, Pause
 from vaylix_client.errors import ClientError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from vaylix_client._steps import Poll, Send, Steps
+    from vaylix_client._connection.steps import Poll, Send, Steps
 
 __all__ = ["run_steps"]
 

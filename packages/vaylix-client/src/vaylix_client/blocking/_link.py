@@ -18,21 +18,21 @@ from dataclasses import dataclass, replace
 from math import inf
 from typing import TYPE_CHECKING, Final, cast
 
-from vaylix_client._leader_watch import REPLACED
-from vaylix_client._os_errors import describe_os_error, is_from_system
-from vaylix_client._request_limit import depends_on_server
-from vaylix_client._session import Cause, Session, time_limit
-from vaylix_client._wire import new_connection, new_request_ids
+from vaylix_client._base.os_errors import describe_os_error, is_from_system
+from vaylix_client._base.request_limit import depends_on_server
+from vaylix_client._connection.leader_watch import REPLACED
+from vaylix_client._connection.session import Cause, Session, time_limit
+from vaylix_client._connection.wire import new_connection, new_request_ids
 from vaylix_protocol import Health, Info
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from vaylix_client._call import Call
-    from vaylix_client._leader_watch import LeaderWatch
-    from vaylix_client._session import Outcome, Ticket
-    from vaylix_client._settings import Settings
-    from vaylix_client._transaction import TransactionPlan
+    from vaylix_client._base.settings import Settings
+    from vaylix_client._call import Call, Outcome
+    from vaylix_client._commands.transaction import TransactionPlan
+    from vaylix_client._connection.leader_watch import LeaderWatch
+    from vaylix_client._connection.session import Ticket
     from vaylix_client.errors import ClientError
     from vaylix_protocol import Command, Reply
 

@@ -7,10 +7,10 @@ import time
 from math import inf
 from typing import TYPE_CHECKING, Final, Self
 
-from vaylix_client import _lock_clock as clock
-from vaylix_client._arguments import to_bytes
-from vaylix_client._lock_base import LockBase
-from vaylix_client._lock_steps import Acquisition, abandon, change_value, release, renew
+from vaylix_client._base.arguments import to_bytes
+from vaylix_client._locks import lock_clock as clock
+from vaylix_client._locks.lock_base import LockBase
+from vaylix_client._locks.lock_steps import Acquisition, abandon, change_value, release, renew
 from vaylix_client.blocking._lock_keeper import current_caller
 from vaylix_client.blocking._semaphore import Waiter
 
@@ -18,9 +18,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from types import TracebackType
 
-    from vaylix_client._arguments import Key, Lifetime, Value
-    from vaylix_client._lease import Lease
-    from vaylix_client._steps import Runtime, Steps
+    from vaylix_client._base.arguments import Key, Lifetime, Value
+    from vaylix_client._connection.steps import Runtime, Steps
+    from vaylix_client._locks.lease import Lease
     from vaylix_client.blocking._lock_keeper import LockKeeper
 
 __all__ = ["Lock"]

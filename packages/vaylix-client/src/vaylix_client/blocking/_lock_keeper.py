@@ -16,12 +16,12 @@ from contextvars import ContextVar
 from math import inf
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from vaylix_client import _lock_clock as clock
-from vaylix_client._forks import check_fork, random_fraction, watch_forks
-from vaylix_client._lease import CLOSED, dial_seconds, reply_seconds
-from vaylix_client._lock_queue import LockQueue, LockQueues
-from vaylix_client._logins import IS_BACKGROUND
-from vaylix_client._session import Cause
+from vaylix_client._base.forks import check_fork, random_fraction, watch_forks
+from vaylix_client._base.logins import IS_BACKGROUND
+from vaylix_client._connection.session import Cause
+from vaylix_client._locks import lock_clock as clock
+from vaylix_client._locks.lease import CLOSED, dial_seconds, reply_seconds
+from vaylix_client._locks.lock_queue import LockQueue, LockQueues
 from vaylix_client.blocking._dial import dial_leader
 from vaylix_client.blocking._semaphore import FairSemaphore
 from vaylix_client.errors import CallTimeoutError, ClientError
@@ -29,8 +29,8 @@ from vaylix_client.errors import CallTimeoutError, ClientError
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from vaylix_client._lease import Lease
-    from vaylix_client._route import Route
+    from vaylix_client._connection.route import Route
+    from vaylix_client._locks.lease import Lease
     from vaylix_client.blocking._link import SocketLink
 
 __all__ = ["LockKeeper", "current_caller"]

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from vaylix_client._wire import Address
+    from vaylix_client._connection.wire import Address
 
 __all__ = ["look_up"]
 

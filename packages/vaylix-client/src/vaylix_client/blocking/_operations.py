@@ -5,14 +5,14 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING, TypeVar
 
-from vaylix_client import _lock_clock as clock
-from vaylix_client import _watches, _writes
-from vaylix_client._atomic import ONCE_SECONDS, once_of
-from vaylix_client._command import BlockingExecutor
-from vaylix_client._forks import random_fraction
-from vaylix_client._lock_base import DEFAULT_TTL_SECONDS
-from vaylix_client._prefix_state import prefix_state
-from vaylix_client._steps import Poll, Runtime, Send
+from vaylix_client._base.forks import random_fraction
+from vaylix_client._commands import watches, writes
+from vaylix_client._commands.atomic import ONCE_SECONDS, once_of
+from vaylix_client._commands.command import BlockingExecutor
+from vaylix_client._commands.prefix_state import prefix_state
+from vaylix_client._connection.steps import Poll, Runtime, Send
+from vaylix_client._locks import lock_clock as clock
+from vaylix_client._locks.lock_base import DEFAULT_TTL_SECONDS
 from vaylix_client.blocking._driver import run_steps
 from vaylix_client.blocking._lock import Lock
 from vaylix_client.blocking._watch import Watch
@@ -21,11 +21,11 @@ from vaylix_client.blocking._watch_connections import Subscription
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-    from vaylix_client._arguments import Key, Lifetime, Value
+    from vaylix_client._base.arguments import Key, Lifetime, Value
+    from vaylix_client._base.settings import Settings
     from vaylix_client._call import Call, Missing
+    from vaylix_client._connection.steps import Steps
     from vaylix_client._item import Item
-    from vaylix_client._settings import Settings
-    from vaylix_client._steps import Steps
     from vaylix_client.blocking._lock_keeper import LockKeeper
     from vaylix_client.blocking._watch_connections import WatchConnections
 
@@ -64,7 +64,7 @@ class BlockingOperations(BlockingExecutor):
         by then, or was absent, that ends with `OutcomeUnknownError`, unless `once` is given as for
         `add`.
         """
-        steps = _writes.update(
+        steps = writes.update(
             self._runtime(), key, change, ex, once_of(once, once_ttl, once_timeout)
         )
         return self._run(steps)
@@ -102,11 +102,11 @@ class BlockingOperations(BlockingExecutor):
         the next state. It ends by raising: at a refusal, or when this is closed. Each watch
         has an extra connection.
         """
-        return Watch(_watches.follow_key(self._runtime(), key), self._watch_connections)
+        return Watch(watches.follow_key(self._runtime(), key), self._watch_connections)
 
     def watch_prefix(self, prefix: Key) -> Watch[list[Item]]:
         """Like `watch`, for what `read_prefix` returns. Only changes are fetched again."""
-        return Watch(_watches.follow_prefix(self._runtime(), prefix), self._watch_connections)
+        return Watch(watches.follow_prefix(self._runtime(), prefix), self._watch_connections)
 
     def _runtime(self) -> Runtime:
         seconds = self._settings.call_timeout_seconds

@@ -19,7 +19,7 @@ import queue
 import time
 from contextlib import suppress
 
-from vaylix_client._forks import check_fork, watch_forks
+from vaylix_client._base.forks import check_fork, watch_forks
 
 __all__ = ["FairSemaphore", "Waiter"]
 

@@ -10,15 +10,15 @@ import threading
 from collections.abc import Generator
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
-from vaylix_client._forks import watch_forks
-from vaylix_client._watches import WatchClosedError
+from vaylix_client._base.forks import watch_forks
+from vaylix_client._commands.watches import WatchClosedError
 from vaylix_client.blocking._driver import run_steps
 from vaylix_client.blocking._semaphore import FairSemaphore, Waiter
 from vaylix_client.blocking._watch_connections import Subscription
 
 if TYPE_CHECKING:
-    from vaylix_client._arguments import Lifetime
-    from vaylix_client._watches import Follower
+    from vaylix_client._base.arguments import Lifetime
+    from vaylix_client._commands.watches import Follower
     from vaylix_client.blocking._watch_connections import WatchConnections
     from vaylix_protocol import Tag
 

@@ -7,15 +7,15 @@ from collections import deque
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, Protocol, Self, TypeVar
 
-from vaylix_client import _watches
-from vaylix_client._steps import Send
+from vaylix_client._commands import watches
+from vaylix_client._connection.steps import Send
 from vaylix_client.errors import ClientError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from vaylix_client._call import Call
-    from vaylix_client._steps import Poll
+    from vaylix_client._connection.steps import Poll
 
 __all__ = ["Subscription", "WatchConnections"]
 
@@ -137,5 +137,5 @@ class Subscription:
         # After a failure the WAIT is answered at once, which shows that the server is back.
         seconds = 0 if self._has_failed else min(step.seconds, self._connections.poll_seconds)
         deadline = time.monotonic() + step.seconds + _LATE_SECONDS
-        call = _watches.wait_call([step.selector], seconds)
+        call = watches.wait_call([step.selector], seconds)
         return bool(client._execute_until(call, deadline))  # noqa: SLF001 - the same family

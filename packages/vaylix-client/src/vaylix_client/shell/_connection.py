@@ -8,11 +8,11 @@ from dataclasses import replace
 from math import inf
 from typing import TYPE_CHECKING, Final
 
-from vaylix_client._forks import random_fraction
-from vaylix_client._retry import election_pause_seconds
-from vaylix_client._route import NodeStatus, Route, concerns_one_node
-from vaylix_client._session import Cause
-from vaylix_client._settings import Settings
+from vaylix_client._base.forks import random_fraction
+from vaylix_client._base.settings import Settings
+from vaylix_client._connection.retry import election_pause_seconds
+from vaylix_client._connection.route import NodeStatus, Route, concerns_one_node
+from vaylix_client._connection.session import Cause
 from vaylix_client.blocking import Client
 from vaylix_client.blocking._dial import dial, dial_for_health
 from vaylix_client.blocking._link import RawCommand

@@ -15,7 +15,7 @@ from prompt_toolkit.layout.processors import AfterInput
 from prompt_toolkit.lexers import Lexer
 from prompt_toolkit.styles import Style
 
-from vaylix_client._os_errors import describe_os_error
+from vaylix_client._base.os_errors import describe_os_error
 from vaylix_client.errors import ConfigurationError
 from vaylix_client.shell._history import (
     decode_history,

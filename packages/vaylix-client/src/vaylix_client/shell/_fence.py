@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final, get_args
 
 import click
 
-from vaylix_client._atomic import atomic_call, invalid_atomic
+from vaylix_client._commands.atomic import atomic_call, invalid_atomic
 from vaylix_client.errors import LockLostError
 from vaylix_protocol import AtomicPart, ErrorCode, ErrorReply, RevisionGuard
 

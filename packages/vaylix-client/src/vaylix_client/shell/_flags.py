@@ -10,8 +10,8 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from vaylix_client._os_errors import describe_os_error
-from vaylix_client._settings import ConnectOptions, Settings, merge
+from vaylix_client._base.os_errors import describe_os_error
+from vaylix_client._base.settings import ConnectOptions, Settings, merge
 from vaylix_client.errors import configuration_error, unusable_file
 from vaylix_client.url import DEFAULT_HOST, DEFAULT_PORT, ConnectionUrl, parse_url
 from vaylix_protocol.grammar import OutputMode

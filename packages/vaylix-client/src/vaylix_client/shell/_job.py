@@ -11,7 +11,7 @@ import sys
 from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING, Final
 
-from vaylix_client._lock_clock import CLOCK_ID
+from vaylix_client._locks.lock_clock import CLOCK_ID
 from vaylix_client.shell import _supervisor
 from vaylix_client.shell._supervisor import FORWARDED, MESSAGE
 

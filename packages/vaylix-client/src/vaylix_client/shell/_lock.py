@@ -7,7 +7,7 @@ from contextlib import ExitStack
 from math import inf
 from typing import TYPE_CHECKING
 
-from vaylix_client import _lock_clock as clock
+from vaylix_client._locks import lock_clock as clock
 from vaylix_client.shell._connection import ShellConnection
 from vaylix_client.shell._exit_codes import DENIED
 from vaylix_client.shell._fence import NAME_VARIABLE, TOKEN_VARIABLE

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from vaylix_client._os_errors import describe_os_error
+from vaylix_client._base.os_errors import describe_os_error
 from vaylix_client.contexts import read_contexts
 from vaylix_client.errors import ClientError, unusable_file
 from vaylix_client.flags import tls_flags

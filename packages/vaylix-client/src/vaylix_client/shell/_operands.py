@@ -9,7 +9,7 @@ from typing import Final
 
 import click
 
-from vaylix_client._os_errors import describe_os_error
+from vaylix_client._base.os_errors import describe_os_error
 from vaylix_client.errors import unusable_file
 from vaylix_client.shell._input import LINE_BYTES_MAX
 from vaylix_protocol.text_files import TextFileError, decode_text

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 import click
 from click.shell_completion import CompletionItem, get_completion_class
 
-from vaylix_client._lock_base import DEFAULT_TTL_SECONDS, TTL_SECONDS_MAX, TTL_SECONDS_MIN
+from vaylix_client._locks.lock_base import DEFAULT_TTL_SECONDS, TTL_SECONDS_MAX, TTL_SECONDS_MIN
 from vaylix_client.shell._words import refuse_flag
 from vaylix_protocol.grammar import OutputMode, completions
 

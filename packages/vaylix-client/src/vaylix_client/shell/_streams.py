@@ -9,7 +9,7 @@ import sys
 from contextlib import suppress
 from typing import TextIO
 
-from vaylix_client._os_errors import describe_os_error
+from vaylix_client._base.os_errors import describe_os_error
 from vaylix_client.errors import ClientError
 from vaylix_protocol import ErrorCode
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
-from vaylix_client._os_errors import describe_os_error
+from vaylix_client._base.os_errors import describe_os_error
 from vaylix_client._transfer.exporter import export, replacing
 from vaylix_client._transfer.files import open_file
 from vaylix_client._transfer.importer import Importer

@@ -1,0 +1,192 @@
+"""Open one asyncio connection: TCP, TLS, hello, login, all within one timeout."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import ssl
+import time
+from functools import partial
+from math import inf
+from typing import TYPE_CHECKING, Final
+
+from vaylix_client._aio.link import Link
+from vaylix_client._base.forks import random_fraction
+from vaylix_client._base.logins import IS_BACKGROUND
+from vaylix_client._connection.leader_watch import LeaderWatch
+from vaylix_client._connection.route import NodeStatus, Route
+from vaylix_client._connection.search import Attempt, Search
+from vaylix_client._connection.session import Cause
+from vaylix_client._connection.wire import (
+    add_login_hint,
+    check_login,
+    dial_error,
+    hello_error,
+    login_failure,
+    new_connection,
+    new_request_ids,
+    rotated,
+    tls_context,
+)
+from vaylix_client.errors import ClientError
+from vaylix_protocol import Auth, Health
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from vaylix_client._base.logins import Login
+    from vaylix_client._base.settings import Settings
+    from vaylix_client._call import Outcome
+    from vaylix_protocol import Reply
+
+__all__ = ["dial", "dial_leader"]
+
+_GIVEN_UP: Final = Cause.io_error("given up while connecting")
+
+
+async def dial(
+    settings: Settings, login: Login, hello_seconds: float = inf, number: int = 0
+) -> Link:
+    """Return a connection that is ready for calls. `Attempt` explains the last two arguments.
+
+    Raise `ConnectError`, a `ServerError` when the login is refused, `InvalidCallError` when it
+    cannot be put on the wire, and `ConfigurationError` for unusable names and files.
+    """
+    context = None if settings.tls is None else tls_context(settings.tls)
+    seconds = settings.connect_timeout_seconds
+    deadline = asyncio.get_running_loop().time() + seconds
+    link = Link(settings, new_connection(settings), new_request_ids())
+    try:
+        try:
+            async with asyncio.timeout(min(hello_seconds, seconds)):
+                await _connect(link, settings, context, number)
+                await link.close_with_loop()
+                _check(await link.ready, settings)
+            if login is not None:
+                async with asyncio.timeout_at(deadline):
+                    await _log_in(link, login)
+        except BaseException:
+            link.abort(_GIVEN_UP)
+            raise
+    except ClientError as error:
+        add_login_hint(error, settings, login)
+        raise
+    except (OSError, ValueError) as error:
+        raise dial_error(error, settings) from error
+    return link
+
+
+async def dial_leader(
+    route: Route,
+    login: Login,
+    left_address: str | None,
+    node_seconds: Callable[[], float] = lambda: inf,
+    deadline: float = inf,
+) -> Link:
+    """Return a connection to the one server of a route, or to the node that leads the cluster.
+
+    `left_address` is that of the connection that it replaces. `node_seconds` says how long the
+    caller can wait for one attempt, and `deadline` is a monotonic time that ends all of them.
+    A background task sets `IS_BACKGROUND` first. Raise the same as `dial`.
+    """
+    search = Search(
+        route, login, node_seconds, deadline, now=time.monotonic, random=random_fraction
+    )
+    for step in search.steps(left_address, is_background=IS_BACKGROUND.get()):
+        if not isinstance(step, Attempt):
+            await asyncio.sleep(step.seconds)
+            continue
+        try:
+            link = await _try(route, step, login)
+        except ClientError as error:
+            search.on_failure(error)
+            continue
+        if link is not None:
+            search.on_success()
+            return link
+    raise search.failure
+
+
+async def _try(route: Route, attempt: Attempt, login: Login) -> Link | None:
+    """Return the connection of an attempt, or `None` if its node does not lead."""
+    if route.is_single:
+        return await dial(attempt.limited, login, attempt.hello_seconds, attempt.number)
+    link, health = await _dial_for_health(attempt.limited, login, attempt.number)
+    status = NodeStatus.of(health)
+    if not route.accepts(attempt.node, status):
+        await link.close()
+        return None
+    link.watch_leader(LeaderWatch(route, attempt.node, status, login), _health_of)
+    return link
+
+
+async def _dial_for_health(settings: Settings, login: Login, number: int = 0) -> tuple[Link, Reply]:
+    """Return a connection and its answer to HEALTH, within one timeout. Raise `ClientError`."""
+    deadline = asyncio.get_running_loop().time() + settings.connect_timeout_seconds
+    link = await dial(settings, login, number=number)
+    try:
+        async with asyncio.timeout_at(deadline):
+            health = await link.exchange(Health(), reads_only=True)
+    except TimeoutError as error:
+        health = dial_error(error, settings)
+    except BaseException:
+        link.abort(_GIVEN_UP)
+        raise
+    if isinstance(health, ClientError):
+        link.abort(_GIVEN_UP)
+        raise health
+    return link, health
+
+
+async def _health_of(node: Settings, login: Login) -> Outcome:
+    try:
+        link, health = await _dial_for_health(node, login)
+    except ClientError as error:
+        return error
+    await link.close()
+    return health
+
+
+async def _connect(
+    link: Link, settings: Settings, context: ssl.SSLContext | None, number: int
+) -> None:
+    loop = asyncio.get_running_loop()
+    if settings.socket_path is not None:
+        await loop.create_unix_connection(lambda: link, settings.socket_path)
+        return
+    name = None if context is None else settings.tls_name
+    connect = partial(loop.create_connection, lambda: link, ssl=context, server_hostname=name)
+    *others, last = await _addresses(settings, number)
+    for address in others:
+        try:
+            await connect(*address)
+        except (ssl.SSLError, ConnectionResetError, ConnectionAbortedError):
+            # The node was reached, and the handshake has failed.
+            raise
+        except OSError:
+            continue
+        return
+    await connect(*last)
+
+
+async def _addresses(settings: Settings, number: int) -> list[tuple[str, int]]:
+    """Return the hosts and ports to try. The loop would always begin at the first of a name."""
+    if number > 0:
+        loop = asyncio.get_running_loop()
+        found = await loop.getaddrinfo(settings.host, settings.port, type=socket.SOCK_STREAM)
+        if len(found) > 1:
+            return [(str(each[0]), int(each[1])) for *_, each in rotated(found, number)]
+    return [(settings.host, settings.port)]
+
+
+def _check(failure: Cause | None, settings: Settings) -> None:
+    if failure is not None:
+        raise hello_error(failure, settings)
+
+
+async def _log_in(link: Link, login: tuple[str, str]) -> None:
+    outcome = await link.exchange(Auth(*login), reads_only=False)
+    failure = login_failure(outcome)
+    if failure is not None:
+        raise failure
+    check_login(outcome)

@@ -1,0 +1,155 @@
+"""The lock of the asyncio client."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import TYPE_CHECKING, Self
+
+from vaylix_client._base.arguments import to_bytes
+from vaylix_client._locks import lock_clock as clock
+from vaylix_client._locks.lock_base import LockBase
+from vaylix_client._locks.lock_steps import Acquisition, abandon, change_value, release, renew
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine
+    from types import TracebackType
+
+    from vaylix_client._aio.lock_keeper import LockKeeper
+    from vaylix_client._base.arguments import Key, Lifetime, Value
+    from vaylix_client._connection.steps import Runtime, Steps
+    from vaylix_client._locks.lease import Lease
+
+__all__ = ["Lock"]
+
+
+class _LostEvent(asyncio.Event):
+    """Reads the clock itself, so it is right also after the event loop was blocked."""
+
+    def __init__(self, lease: Lease) -> None:
+        super().__init__()
+        self._lease = lease
+
+    def is_set(self) -> bool:
+        if not self._lease.is_ended and self._lease.is_lost(clock.now()):
+            self.set()
+        return super().is_set()
+
+
+class Lock(LockBase):
+    """A lock that renews itself: `async with client.lock(name) as lock:`.
+
+    Entering is `acquire`, and leaving is `release`; an exception that leaves the block gets a
+    `LockLostError` as a note. The block is never interrupted: watch `lost`, and guard writes with
+    `token` or `tx.check(lock)`. A blocked event loop renews nothing.
+    """
+
+    def __init__(
+        self,
+        run: Callable[[Steps[None]], Coroutine[None, None, None]],
+        runtime: Runtime,
+        keeper: LockKeeper,
+        *,
+        name: Key,
+        ttl: Lifetime,
+        wait: Lifetime | None,
+        value: Value,
+    ) -> None:
+        super().__init__(name, ttl, wait, value)
+        self._run = run
+        self._runtime = runtime
+        self._keeper = keeper
+        self._lost: _LostEvent
+
+    @property
+    def lost(self) -> asyncio.Event:
+        """Set when a renewal finds the lock gone, or none was confirmed for 0.9 of `ttl`."""
+        self._acquired()
+        return self._lost
+
+    async def acquire(self) -> Self:
+        """Wait for the lock, and hold it until `release`. A cancellation leaves no lock behind.
+
+        Raise `NotALockError`, the errors of any call, and `LockTimeoutError`: after `wait`, or at
+        once if this task holds the lock already.
+        """
+        lease = self._new_lease(asyncio.current_task())
+        has_turn, queue = False, self._keeper.join(lease)
+        try:
+            acquisition = Acquisition(self._runtime, lease, queue, self._wait_seconds)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(acquisition.queue_seconds):
+                    has_turn = await queue.turn.acquire()
+            await self._run_or_abandon(lease, acquisition.steps())
+        except BaseException:
+            self._end(lease)
+            raise
+        finally:
+            if has_turn:
+                queue.turn.release()
+        self._lease, self._lost = lease, _LostEvent(lease)
+        self._keeper.add(
+            lease, self._lost.set, lambda deadline: self._run(renew(self._runtime, lease, deadline))
+        )
+        return self
+
+    async def release(self) -> None:
+        """Release the lock, from any task. A cancellation does not stop that.
+
+        Raise `LockLostError` if it was lost, and `RuntimeError` if it is not held.
+        """
+        self._held()
+        await self.__aexit__(None, None, None)
+
+    async def set_value(self, value: Value) -> None:
+        """Change what others see as `lock_value`, until the release. The token stays.
+
+        A transaction that has called `check(lock)` before, and runs after, gets `ConflictError`.
+        Raise `LockLostError`, and the errors of any call.
+        """
+        await self._run(change_value(self._runtime, self._held_here(), to_bytes(value)))
+
+    async def __aenter__(self) -> Self:
+        return await self.acquire()
+
+    async def __aexit__(
+        self,
+        exc_type: type[BaseException] | None,
+        exc: BaseException | None,
+        traceback: TracebackType | None,
+    ) -> None:
+        lease = self._acquired()
+        was_released, lease.is_ended = lease.is_ended, True
+        if was_released or self._is_inherited:
+            return
+        self._keeper.remove(lease)
+        try:
+            await self._run_or_abandon(lease, release(self._runtime, lease))
+        finally:
+            self._end(lease)
+            if lease.loss() is not None:
+                self._lost.set()
+        self._report_loss(exc)
+
+    def _end(self, lease: Lease) -> None:
+        self._is_in_use = False
+        self._keeper.leave(lease)
+
+    async def _run_or_abandon(self, lease: Lease, steps: Steps[None]) -> None:
+        # In a task, so that a request outlives a cancellation of the caller. Without its answer,
+        # the delete could overtake it on another connection.
+        task = asyncio.create_task(self._run(steps))
+        try:
+            await asyncio.wait({task})
+            task.result()
+        except (Exception, asyncio.CancelledError):
+            lease.is_ended = True
+            if not lease.may_be_stored:
+                task.cancel()
+            if lease.may_be_stored or not task.done():
+                await self._keeper.clean_up(self._abandon_after(task, lease))
+            raise
+
+    async def _abandon_after(self, task: asyncio.Task[None], lease: Lease) -> None:
+        await asyncio.gather(task, return_exceptions=True)
+        await self._run(abandon(self._runtime, lease))

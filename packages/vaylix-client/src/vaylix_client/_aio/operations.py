@@ -1,0 +1,128 @@
+"""The methods of the asyncio client and pool that take several calls."""
+
+from __future__ import annotations
+
+import time
+from typing import TYPE_CHECKING, TypeVar
+
+from vaylix_client._aio.driver import run_steps
+from vaylix_client._aio.lock import Lock
+from vaylix_client._aio.watch import Watch
+from vaylix_client._aio.watch_connections import Subscription
+from vaylix_client._base.forks import random_fraction
+from vaylix_client._commands import watches, writes
+from vaylix_client._commands.atomic import ONCE_SECONDS, once_of
+from vaylix_client._commands.command import AsyncExecutor
+from vaylix_client._commands.prefix_state import prefix_state
+from vaylix_client._connection.steps import Poll, Runtime, Send
+from vaylix_client._locks import lock_clock as clock
+from vaylix_client._locks.lock_base import DEFAULT_TTL_SECONDS
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from vaylix_client._aio.lock_keeper import LockKeeper
+    from vaylix_client._aio.watch_connections import WatchConnections
+    from vaylix_client._base.arguments import Key, Lifetime, Value
+    from vaylix_client._base.settings import Settings
+    from vaylix_client._call import Call, Missing
+    from vaylix_client._connection.steps import Steps
+    from vaylix_client._item import Item
+
+__all__ = ["AsyncOperations"]
+
+T = TypeVar("T")
+
+
+class AsyncOperations(AsyncExecutor):
+    """Runs the steps of writes, watches and locks, which both kinds of client share."""
+
+    __slots__ = ()
+
+    _settings: Settings
+    _is_closed: bool
+    _watch_connections: WatchConnections
+    _lock_keeper: LockKeeper
+
+    async def update(
+        self,
+        key: Key,
+        change: Callable[[bytes | None], Value | Missing],
+        *,
+        ex: Lifetime | None = None,
+        once: Key | None = None,
+        once_ttl: Lifetime = ONCE_SECONDS,
+        once_timeout: Lifetime | None = None,
+    ) -> Item:
+        """Write `change(old value or None)`, and return the new item.
+
+        If `change` returns `MISSING`, the key is deleted. It keeps its expiry, unless `ex` gives it
+        a new lifetime in seconds.
+
+        After a conflict `change` is called again, until the call timeout ends with `ConflictError`.
+        It is applied at most once, and sent again after a lost answer. If the key has been written
+        by then, or was absent, that ends with `OutcomeUnknownError`, unless `once` is given as for
+        `add`.
+        """
+        steps = writes.update(
+            self._runtime(), key, change, ex, once_of(once, once_ttl, once_timeout)
+        )
+        return await self._run(steps)
+
+    def lock(
+        self,
+        name: Key,
+        *,
+        ttl: Lifetime = DEFAULT_TTL_SECONDS,
+        wait: Lifetime | None = None,
+        value: Value = b"",
+    ) -> Lock:
+        """Return the lock with the key `name`: `async with client.lock(name) as lock:`.
+
+        It expires `ttl` seconds after its last renewal, and is renewed every third of that, on an
+        extra connection. `wait` limits the wait for another owner: 0 tries once, `None` waits for
+        ever. Others see `value` as `lock_value` of the key's item. It is not reentrant.
+        Waiters that share this client or pool get it in the order of their arrival.
+        """
+        runtime, keeper = self._runtime(), self._lock_keeper
+        return Lock(self._run, runtime, keeper, name=name, ttl=ttl, wait=wait, value=value)
+
+    async def read_prefix(self, prefix: Key) -> list[Item]:
+        """Return the sorted items below a literal prefix, all of one state.
+
+        Raise `QuotaExceededError` for more than 10 000 keys; `read_prefix_page` reads any number.
+        """
+        items, _ = await self._run(prefix_state(self._runtime(), prefix))
+        return items
+
+    def watch(self, key: Key) -> Watch[Item]:
+        """Iterate over the states of a key: the present one, then one after each change.
+
+        Changes that follow each other quickly may come as one. A failover or a restart only delays
+        the next state. It ends by raising: at a refusal, or when this is closed. Up to 256
+        watches share an extra connection.
+        """
+        return Watch(watches.follow_key(self._runtime(), key), self._watch_connections)
+
+    def watch_prefix(self, prefix: Key) -> Watch[list[Item]]:
+        """Like `watch`, for what `read_prefix` returns. Only changes are fetched again."""
+        return Watch(watches.follow_prefix(self._runtime(), prefix), self._watch_connections)
+
+    def _runtime(self) -> Runtime:
+        seconds = self._settings.call_timeout_seconds
+        return Runtime(time.monotonic, clock.now, random_fraction, lambda: self._is_closed, seconds)
+
+    async def _run(self, steps: Steps[T]) -> T:
+        return await run_steps(steps, self._perform)
+
+    async def _perform(self, step: Send | Poll) -> object:
+        if isinstance(step, Poll):
+            with Subscription(self._watch_connections, keeps=True) as subscription:
+                return await subscription.perform(step)
+        if step.deadline is None:
+            return await self.execute(step.call)
+        return await self._execute_until(step.call, step.deadline)
+
+    async def _execute_until(self, call: Call[T], deadline: float) -> T:
+        # Not abstract, so that subclasses without once keys keep working.
+        raise NotImplementedError

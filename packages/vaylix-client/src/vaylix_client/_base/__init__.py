@@ -1,0 +1,1 @@
+"""Settings, arguments and small helpers that all other folders may use."""

@@ -1,0 +1,171 @@
+"""Pipelines and transactions: calls collected first, executed together."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from vaylix_client._base.arguments import to_bytes
+from vaylix_client._commands.admin_commands import AdminCommands
+from vaylix_client._commands.atomic import OnceCall, OnceKey, atomic_call, invalid_atomic, part_of
+from vaylix_client._commands.command import BatchExecutor
+from vaylix_client._commands.data_commands import DataCommands
+from vaylix_client._commands.read_commands import ReadCommands
+from vaylix_client._commands.transaction import TransactionPlan
+from vaylix_client._commands.writes import checked
+from vaylix_client._connection.pending import Pending
+from vaylix_client._item import Item
+from vaylix_client.errors import ClientError, InvalidCallError
+from vaylix_protocol import GUARDS_MAX, ErrorCode, RevisionGuard, ValueGuard
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from vaylix_client._base.arguments import Key, Value
+    from vaylix_client._call import Call, Outcome
+    from vaylix_client._connection.steps import Steps
+    from vaylix_client._item import Guarded
+    from vaylix_protocol import AtomicResult, Guard, Reply
+
+__all__ = ["BATCH_CALLS_MAX", "Batch", "PipelineCommands", "TransactionCommands"]
+
+T = TypeVar("T")
+
+# Far more than a server queues in a transaction by default (127). Together with the calls of others
+# it stays below the number of unanswered requests that the codec allows (65 536).
+BATCH_CALLS_MAX: Final = 16_384
+
+
+class Batch(BatchExecutor):
+    """Collects calls. Methods of commands give back a `Pending` result each."""
+
+    __slots__ = ("_calls", "_is_closed")
+
+    def __init__(self) -> None:
+        self._calls: list[Pending[object]] = []
+        self._is_closed = False
+
+    def execute(self, call: Call[T]) -> Pending[T]:
+        """Queue a call. Raise `InvalidCallError` for one more than `BATCH_CALLS_MAX`."""
+        self._check_open()
+        if len(self._calls) >= BATCH_CALLS_MAX:
+            why = f"more than {BATCH_CALLS_MAX} calls in one batch"
+            raise InvalidCallError.of(ErrorCode.QUOTA_EXCEEDED, why)
+        pending = Pending(call)
+        self._calls.append(pending)
+        return pending
+
+    @property
+    def results(self) -> list[object]:
+        """All results in order. Raise the error of the first call that has none."""
+        return [pending.result() for pending in self._calls]
+
+    def close(self) -> tuple[Call[object], ...]:
+        """End the block: accept no more calls, and return the queued ones."""
+        self._is_closed = True
+        return tuple(pending.call for pending in self._calls)
+
+    def settle(self, outcomes: Sequence[Outcome]) -> None:
+        """Give each call its outcome."""
+        for pending, outcome in zip(self._calls, outcomes, strict=True):
+            pending.settle(outcome)
+
+    def settle_rest(self, error: ClientError) -> None:
+        """Give each call without an outcome the error that stopped the batch."""
+        for pending in self._calls:
+            if not pending.is_settled:
+                pending.settle(error)
+
+    def raise_first_error(self) -> None:
+        """Raise the error of the first call that has one."""
+        for pending in self._calls:
+            pending.result()
+
+    def _check_open(self) -> None:
+        if self._is_closed:
+            raise RuntimeError("the block of this batch has ended")
+
+
+class PipelineCommands(Batch, DataCommands, ReadCommands, AdminCommands):
+    """A batch of independent calls: any command."""
+
+    __slots__ = ()
+
+
+class TransactionCommands(Batch, DataCommands):
+    """A batch that runs as one: data commands only, others cannot be queued (SRV-016).
+
+    With a check or a once key it is sent as one ATOMIC, otherwise between MULTI and EXEC.
+    """
+
+    # Without slots: the classes that combine this one with a block have those of the block.
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._once: OnceKey | None = None
+        self._guards: list[Guard] = []
+        self._result: AtomicResult | None = None
+
+    def execute(self, call: Call[T]) -> Pending[T]:
+        """Queue a call. Raise `InvalidCallError` for one that has a once key of its own."""
+        if isinstance(call, OnceCall):
+            raise invalid_atomic("give the once key to transaction(), not to a call in it")
+        return super().execute(call)
+
+    def check(self, what: Guarded, *, expiry: bool = False) -> None:
+        """Run only if an item is unchanged, or a lock still held; else raise `ConflictError`.
+
+        A change of expiry keeps the revision. With `expiry`, that of an item must be unchanged too.
+        """
+        guard = getattr(what, "guard", None)
+        if not isinstance(guard, RevisionGuard | ValueGuard):
+            raise TypeError(f"expected an item of read(), or a lock, got {type(what).__name__}")
+        if expiry:
+            if not isinstance(what, Item):
+                raise TypeError(f"only an item has an expiry to check, got {type(what).__name__}")
+            guard = RevisionGuard(guard.key, what.revision, what.expires_at_ms)
+        self._add_guard(guard)
+
+    def check_value(self, key: Key, value: Value | None) -> None:
+        """Run only if `key` has this value, or with `None` is absent; else as `check`."""
+        name = to_bytes(key)
+        self._add_guard(
+            RevisionGuard(name, 0) if value is None else ValueGuard(name, to_bytes(value))
+        )
+
+    @property
+    def revision(self) -> int | None:
+        """The revision of its writes, or 0; `None` unless it has run with a check or a once key."""
+        return None if self._result is None else self._result.revision
+
+    @property
+    def is_repeat(self) -> bool:
+        """Whether the results are those that the once key had recorded, and nothing ran again."""
+        return self._result is not None and self._result.is_repeat
+
+    @property
+    def is_atomic(self) -> bool:
+        """Whether it runs by `atomic_steps`, and not by `plan`."""
+        return bool(self._guards) or self._once is not None
+
+    def atomic_steps(self) -> Steps[None]:
+        """End the block, and run its checks and calls as one request."""
+        parts = [part_of(call) for call in self.close()]
+        self._result = yield from checked(atomic_call(self._guards, parts, self._once))
+        self.settle(self._result.results)
+
+    def _add_guard(self, guard: Guard) -> None:
+        self._check_open()
+        if len(self._guards) >= GUARDS_MAX:
+            raise invalid_atomic(f"more than {GUARDS_MAX} checks; check fewer keys")
+        self._guards.append(guard)
+
+    def plan(self) -> TransactionPlan | None:
+        """End the block, and return how to run its calls; `None` when there are none."""
+        calls = self.close()
+        return TransactionPlan(tuple(call.command for call in calls)) if calls else None
+
+    def take(self, outcome: tuple[Reply, ...] | ClientError) -> None:
+        """Give each call its reply, or raise the error that prevented the replies."""
+        if isinstance(outcome, ClientError):
+            raise outcome
+        self.settle(outcome)

@@ -1,0 +1,180 @@
+"""Waiting for the next state of a key or a prefix. Pure.
+
+A watch keeps nothing on the server but a WAIT with the tag that it has seen. A tag means the same
+on every node, so after any interruption the watch only has to ask again.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from math import inf
+from typing import TYPE_CHECKING, Final, Generic, TypeVar
+
+from vaylix_client._base.arguments import lifetime_ms, to_bytes
+from vaylix_client._call import call_of, positions
+from vaylix_client._commands.prefix_state import PrefixCopy
+from vaylix_client._commands.read_commands import ReadCommands
+from vaylix_client._connection.client_state import CLOSED
+from vaylix_client._connection.steps import Pause, Poll, is_transient, send
+from vaylix_client.errors import (
+    ClientError,
+    ConnectError,
+    InvalidCallError,
+    NotSentError,
+    QuotaExceededError,
+    WatchTimeoutError,
+)
+from vaylix_protocol import ErrorCode, Selector, Wait
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from vaylix_client._base.arguments import Key, Lifetime
+    from vaylix_client._base.settings import Settings
+    from vaylix_client._call import Call
+    from vaylix_client._connection.steps import Runtime, Steps
+    from vaylix_client._item import Item
+    from vaylix_protocol import Tag
+
+__all__ = [
+    "Follower",
+    "WatchClosedError",
+    "follow_key",
+    "follow_prefix",
+    "poll_seconds",
+    "wait_call",
+    "watch_settings",
+]
+
+T = TypeVar("T")
+
+# A WAIT is short, so that a node that hangs is noticed. With several hosts it ends before the
+# missing answer makes the client ask the other nodes (`UNANSWERED_SECONDS`).
+_POLL_SECONDS_IN_CLUSTER: Final = 1.5
+_POLL_SECONDS: Final = 5.0
+# How much later than that an answer may come, before the connection is given up.
+GRACE_SECONDS = 5.0
+# A longer timeout is none: `threading` refuses one of centuries.
+_WAIT_SECONDS_MAX: Final = 2**31
+
+
+class WatchClosedError(NotSentError):
+    """Ends an iteration, unlike the error of a client that is closed."""
+
+
+def poll_seconds(settings: Settings) -> float:
+    """Return how long one WAIT lasts at most."""
+    return _POLL_SECONDS_IN_CLUSTER if settings.other_hosts else _POLL_SECONDS
+
+
+def watch_settings(settings: Settings, late_reply_seconds: float) -> Settings:
+    """Return the settings of a connection for watches, whose timeouts are not the caller's."""
+    return replace(
+        settings,
+        call_timeout_seconds=poll_seconds(settings) + GRACE_SECONDS,
+        late_reply_seconds=late_reply_seconds,
+        in_flight_max=1024,
+        retry_reads=0,
+    )
+
+
+def wait_call(selectors: Sequence[Selector], seconds: float) -> Call[tuple[int, ...]]:
+    """Return the WAIT that gives the positions of the selectors whose tags differ."""
+    return call_of(Wait(round(seconds * 1000), tuple(selectors)), positions)
+
+
+@dataclass(slots=True)
+class Follower(Generic[T]):
+    """The rules of a watch, for both clients. `seen` is the tag of the last delivered state.
+
+    A *step* finds the next state. It runs in the background, so it outlasts a caller who stops
+    waiting, and the next caller gets its outcome. Only `deliver` moves the watch on.
+    """
+
+    runtime: Runtime
+    name: bytes
+    is_prefix: bool
+    read: Callable[[], Steps[tuple[T, Tag]]]
+    seen: Tag | None = None
+    is_closed: bool = False
+
+    def step(self) -> Steps[tuple[T, Tag]]:
+        """Return the state now the first time, and then the next one that differs."""
+        seen = self.seen
+        # Until the first state has come, a wrong address or an old server must end in an error.
+        deadline = self.runtime.deadline() if seen is None else inf
+        failures = 0
+        while True:
+            self.check_open()
+            if self.runtime.is_closed():
+                raise CLOSED.not_sent()
+            try:
+                if seen is None or (yield from self._poll(seen)):
+                    state, tag = yield from self.read()
+                    if tag != seen:
+                        return state, tag
+                failures = 0
+            except ClientError as error:
+                is_unusable = seen is None and isinstance(error, ConnectError | InvalidCallError)
+                if is_unusable or not is_transient(error) or self.runtime.now() >= deadline:
+                    raise
+                failures += 1
+                if not self.runtime.is_closed():
+                    yield Pause(self.runtime.backoff(failures))
+
+    def deliver(self, outcome: tuple[T, Tag] | BaseException) -> T:
+        """Return the state of a step, or raise its error, which closes the watch.
+
+        A timeout does not: the caller cannot tell it from that of its own wait, and goes on.
+        """
+        if isinstance(outcome, BaseException):
+            self.is_closed |= not isinstance(outcome, TimeoutError)
+            raise outcome
+        state, self.seen = outcome
+        return state
+
+    def check_open(self) -> None:
+        """Raise `NotSentError` if the watch is closed."""
+        if self.is_closed:
+            raise WatchClosedError.of(ErrorCode.TRANSPORT_IO_FAILED, "this watch is closed")
+
+    def deadline(self, timeout: Lifetime | None) -> float:
+        """Return when a wait for the next state ends."""
+        return (
+            inf if timeout is None else self.runtime.now() + lifetime_ms(timeout, "timeout") / 1000
+        )
+
+    def seconds_until(self, deadline: float) -> float | None:
+        """Return the timeout for a wait of asyncio or threading."""
+        left = deadline - self.runtime.now()
+        return None if left > _WAIT_SECONDS_MAX else max(0.0, left)
+
+    def timeout_error(self) -> WatchTimeoutError:
+        """Return the error of a wait that has reached its deadline."""
+        name = self.name.decode(errors="replace")
+        message = f"the watch of {name!r} had no new state within the timeout; it stays open"
+        return WatchTimeoutError.of(ErrorCode.TRANSPORT_IO_FAILED, message, retryable=True)
+
+    def _poll(self, seen: Tag) -> Steps[bool]:
+        try:
+            return bool((yield Poll(Selector(self.name, seen, self.is_prefix), inf)))
+        except QuotaExceededError:
+            # If the prefix has grown too large, the read says so and names the remedy.
+            yield from self.read()
+            raise
+
+
+def follow_key(runtime: Runtime, key: Key) -> Follower[Item]:
+    """Return the follower of a key."""
+
+    def read() -> Steps[tuple[Item, Tag]]:
+        item = yield from send(ReadCommands.read(key))
+        return item, item.tag
+
+    return Follower(runtime, to_bytes(key), is_prefix=False, read=read)
+
+
+def follow_prefix(runtime: Runtime, prefix: Key) -> Follower[list[Item]]:
+    """Return the follower of a literal prefix."""
+    name = to_bytes(prefix)
+    return Follower(runtime, name, is_prefix=True, read=PrefixCopy(runtime, name).read)

@@ -1,0 +1,1 @@
+"""The protocol of a connection, for both clients: requests, the choice of a node, retries."""

@@ -1,0 +1,165 @@
+"""Which node of a cluster to connect to, when a URL names several. Pure.
+
+Only the leader accepts writes, and its reads are never stale. So a connection is kept if its node
+leads or is standalone. A node that does not lead any more refuses writes with SRV-037, and reads as
+well, since the hello asks for that. Such a call has certainly not happened; it is repeated at the
+leader, which the refusal names if it is known.
+
+A leader that the URL does not name is tried after all nodes that it does name: it may be one of
+them, under an address that only the cluster can reach.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Final
+
+from vaylix_client._base.logins import RefusedLogins
+from vaylix_client.errors import ConnectError, NotLeaderError, NotSentError, OutcomeUnknownError
+from vaylix_client.url import split_address
+from vaylix_protocol import Entries, ErrorCode
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+    from vaylix_client._base.settings import Settings
+    from vaylix_client.errors import ClientError
+    from vaylix_protocol import Reply
+
+__all__ = ["NodeStatus", "Route", "concerns_one_node"]
+
+_LEADER: Final = re.compile(r"the leader is .+ at (\S+:\d+)")
+# From a follower that would forward the request, and cannot.
+_CUT_OFF: Final = re.compile(r"the request was not executed: .*use another node")
+
+
+@dataclass(frozen=True, slots=True)
+class NodeStatus:
+    """What HEALTH says about leadership. Older servers name neither term nor leader."""
+
+    role: str
+    term: int | None
+    leader_address: str | None
+
+    @classmethod
+    def of(cls, health: Reply) -> NodeStatus:
+        """Read a reply to HEALTH; a server that names no role counts as standalone."""
+        fields = dict(health.pairs) if isinstance(health, Entries) else {}
+        term = fields.get(b"current_term", b"")
+        address = fields.get(b"leader_advertise_addr", b"none").decode(errors="replace")
+        return cls(
+            role=fields.get(b"role", b"standalone").decode(errors="replace"),
+            term=int(term) if term.isdigit() else None,
+            leader_address=None if address == "none" else address,
+        )
+
+    @property
+    def accepts_writes(self) -> bool:
+        """Whether the node leads or is standalone."""
+        return self.role in {"leader", "standalone"}
+
+
+class Route:
+    """The nodes of a cluster, and which of them leads as far as is known.
+
+    The clients of a pool share one, also across threads: a lost update costs an attempt at most.
+    """
+
+    def __init__(self, settings: Settings) -> None:
+        self.only = settings
+        self.connect_seconds = settings.connect_timeout_seconds
+        addresses = ((settings.host, settings.port), *settings.other_hosts)
+        self.nodes = [_node_at(settings, host, port) for host, port in addresses]
+        # How often an unresponsive leader was found replaced, and the address of the latest.
+        self.replaced = (0, "")
+        # The monotonic time at which a search first found no leader, until one finds it.
+        self.leaderless_since: float | None = None
+        self.logins = RefusedLogins()
+        self._leader: Settings | None = None
+
+    @property
+    def is_single(self) -> bool:
+        """Whether the URL names one server, whose role is then not checked."""
+        return len(self.nodes) == 1
+
+    def branch(self, settings: Settings) -> Route:
+        """Return a route for connections with other timeouts, which begins at the same leader."""
+        route = Route(settings)
+        route.logins = self.logins
+        leader = self._leader
+        route.note_leader(None if leader is None else leader.address)
+        return route
+
+    def candidates(self, left_address: str | None = None) -> Iterator[Settings]:
+        """Yield each node once. The leader comes next, as soon as it is known.
+
+        The node whose connection is being replaced comes last, unless another one names it.
+        """
+        untried = sorted(self.nodes, key=lambda node: node.address == left_address)
+        if self._leader is not None and self._leader.address == left_address:
+            self._leader = None
+        while untried:
+            leader = self._leader
+            yield untried.pop(untried.index(leader) if leader and leader in untried else 0)
+        leader = self._leader
+        if leader is not None and leader not in self.nodes:
+            yield leader
+
+    def note_leader(self, address: str | None) -> None:
+        """Record where a node says that the leader is, if it says so."""
+        self._leader = _node_of(address, self.only) or self._leader
+
+    def accepts(self, node: Settings, status: NodeStatus) -> bool:
+        """Return whether a connection to this node is kept, and record who leads."""
+        # An advertised address can belong to an unrelated server in the network of the client.
+        is_kept = status.accepts_writes if node in self.nodes else status.role == "leader"
+        if is_kept:
+            self._leader = node
+        else:
+            self.note_leader(status.leader_address)
+        return is_kept
+
+    def redirects(self, error: NotLeaderError, waited_seconds: float) -> bool:
+        """Return whether a refused call is repeated at the leader, and record where that is."""
+        if self.is_single or waited_seconds >= self.connect_seconds:
+            return False
+        self.note_refusal(error)
+        return True
+
+    def is_cut_off(self, error: NotLeaderError) -> bool:
+        """Return whether the only address should be dialed again: it may lead to other nodes."""
+        return self.is_single and _CUT_OFF.search(error.message) is not None
+
+    def note_refusal(self, error: ClientError) -> None:
+        """Record the leader that an error names, if it names one."""
+        self._leader = _named_leader(error.message, self.only) or self._leader
+
+    def no_leader(self) -> ConnectError:
+        """Return the error for a cluster in which no node leads."""
+        code = ErrorCode.NOT_LEADER
+        names = ", ".join(node.address for node in self.nodes)
+        return ConnectError.of(code, f"none of {names} leads the cluster", retryable=True)
+
+
+def _named_leader(message: str, settings: Settings) -> Settings | None:
+    """Return the settings, TLS included, for the node that a refusal calls the leader, if any."""
+    named = _LEADER.search(message)
+    return None if named is None else _node_of(named[1], settings)
+
+
+def concerns_one_node(error: ClientError) -> bool:
+    """Whether the next node is worth a try; a refused password would only be refused again."""
+    is_lost = isinstance(error, ConnectError | NotSentError | OutcomeUnknownError)
+    return is_lost or error.code == ErrorCode.CONNECTION_SLOTS_CLOSED.code
+
+
+def _node_of(address: str | None, settings: Settings) -> Settings | None:
+    try:
+        return None if address is None else _node_at(settings, *split_address(address))
+    except ValueError:
+        return None
+
+
+def _node_at(settings: Settings, host: str, port: int) -> Settings:
+    return replace(settings, host=host, port=port, other_hosts=())

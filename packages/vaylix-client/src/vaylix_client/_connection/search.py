@@ -1,0 +1,149 @@
+"""The attempts to get one connection: to which node, for how long, after which pause. Pure.
+
+No attempt gets all of the time, so a node that hangs cannot keep a client from the others.
+
+- With several hosts, each node gets its share in turn, round after round, until one leads.
+- One host may be a load balancer. It is dialed again if no hello comes in time, and each attempt
+  waits twice as long as the one before, so a slow server is reached, too. After the hello the login
+  may take the rest of the time: repeating it would add to the load that makes it slow.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Final
+
+from vaylix_client._connection.retry import election_pause_seconds
+from vaylix_client._connection.route import concerns_one_node
+from vaylix_client._connection.steps import Pause
+from vaylix_client._connection.wire import dial_error, is_dial_timeout
+from vaylix_client.errors import AuthenticationError
+from vaylix_protocol import ErrorCode
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from vaylix_client._base.logins import Login
+    from vaylix_client._base.settings import Settings
+    from vaylix_client._connection.route import Route
+    from vaylix_client.errors import ClientError
+
+__all__ = ["Attempt", "Search"]
+
+_SHARE_SECONDS_MIN: Final = 0.5
+# Leaves more than half of the time to the third attempt.
+_FIRST_HELLO_SHARE: Final = 1 / 8
+
+
+@dataclass(frozen=True, slots=True)
+class Attempt:
+    """One dial of `node`; `limited` are its settings with the connect timeout of this attempt.
+
+    The hello must come within `hello_seconds`. `number` counts the earlier attempts at this node:
+    each begins at another address of its name.
+    """
+
+    node: Settings
+    limited: Settings
+    hello_seconds: float
+    number: int
+
+
+class Search:
+    """Gives a driver its steps, until it has a connection. Times are those of the clock `now`.
+
+    `node_seconds` says how long the caller can wait for one attempt. The search ends after the
+    connect timeout, or at `deadline` if that is earlier.
+    """
+
+    def __init__(
+        self,
+        route: Route,
+        login: Login,
+        node_seconds: Callable[[], float],
+        deadline: float,
+        *,
+        now: Callable[[], float],
+        random: Callable[[], float],
+    ) -> None:
+        self._route = route
+        self._login = login
+        self._node_seconds = node_seconds
+        self._now = now
+        self._random = random
+        self._seconds = max(0.001, min(route.connect_seconds, deadline - now()))
+        self._deadline = now() + self._seconds
+        self._is_time_enough = True
+        self._is_refused_for_load = False
+        # What the caller raises when no step is left.
+        self.failure: ClientError = route.no_leader()
+
+    def steps(self, left_address: str | None, *, is_background: bool) -> Iterator[Attempt | Pause]:
+        """Yield the steps. Raise `AuthenticationError` for a login that must not be repeated."""
+        is_single = self._route.is_single
+        for step in self._at_one_host() if is_single else self._in_cluster(left_address):
+            # At each step, since another connection may have been refused meanwhile.
+            self._route.logins.check(self._login, self._now(), is_background=is_background)
+            if is_background and isinstance(step, Pause) and self._is_refused_for_load:
+                # The task may have another connection to fall back on.
+                return
+            yield step
+
+    def on_failure(self, error: ClientError) -> None:
+        """Record why an attempt has failed. Raise the error if no other attempt can help."""
+        if isinstance(error, AuthenticationError):
+            self._route.logins.on_refusal(self._login, error, self._now())
+        if self._route.is_single:
+            if not is_dial_timeout(error):
+                raise error
+        elif not concerns_one_node(error):
+            raise error
+        elif error.code == ErrorCode.CONNECTION_SLOTS_CLOSED.code:
+            self.failure, self._is_refused_for_load = error, True
+        elif self._is_time_enough and not self._is_refused_for_load:
+            self.failure = error
+
+    def on_success(self) -> None:
+        """Record that the latest attempt has given the connection."""
+        self._route.logins.on_success(self._login)
+        self._route.leaderless_since = None
+
+    def _at_one_host(self) -> Iterator[Attempt]:
+        node, number = self._route.only, 0
+        whole = replace(node, connect_timeout_seconds=self._seconds)
+        self.failure = dial_error(TimeoutError(), whole)
+        # A local socket leads to one server.
+        share = self._seconds * (_FIRST_HELLO_SHARE if node.socket_path is None else 1)
+        while (left := self._deadline - self._now()) > 0:
+            seconds = _limit(self._node_seconds(), left)
+            hello_seconds = _limit(share, seconds)
+            if 3 * hello_seconds > left:
+                # The next attempt would get less than twice as much.
+                hello_seconds = seconds
+            limited = replace(node, connect_timeout_seconds=seconds)
+            yield Attempt(node, limited, hello_seconds, number)
+            if hello_seconds >= left:
+                # Not left to the clock: a timer can fire a millisecond early.
+                return
+            share, number = 2 * hello_seconds, number + 1
+
+    def _in_cluster(self, left_address: str | None) -> Iterator[Attempt | Pause]:
+        route, number = self._route, 0
+        while self._now() < self._deadline:
+            for node in route.candidates(left_address):
+                if (left := self._deadline - self._now()) <= 0:
+                    return
+                # Otherwise a failure says only that the time was over.
+                self._is_time_enough = left >= min(_SHARE_SECONDS_MIN, self._seconds / 2)
+                seconds = _limit(min(self._seconds / len(route.nodes), self._node_seconds()), left)
+                limited = replace(node, connect_timeout_seconds=seconds, reads_at_leader=True)
+                yield Attempt(node, limited, seconds, number)
+            now, number = self._now(), number + 1
+            # Kept in the route, so that the next search does not begin with short pauses again.
+            since = route.leaderless_since = route.leaderless_since or now
+            pause = election_pause_seconds(now - since, self._random())
+            yield Pause(max(0.0, min(pause, self._node_seconds() / 2, self._deadline - now)))
+
+
+def _limit(share: float, seconds_max: float) -> float:
+    return max(0.001, min(seconds_max, max(_SHARE_SECONDS_MIN, share)))

@@ -1,0 +1,133 @@
+"""Operations of several calls, written once for both clients. Pure.
+
+An operation is a generator that yields steps. A client performs each step, and resumes the
+generator with the result or throws the `ClientError` into it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from dataclasses import dataclass
+from math import inf
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeAlias, TypeVar
+
+from vaylix_client._connection.retry import backoff_seconds
+from vaylix_client.errors import (
+    AuthenticationError,
+    ClientError,
+    OutcomeUnknownError,
+)
+from vaylix_protocol import ErrorCode
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from vaylix_client._call import Call
+    from vaylix_protocol import Selector
+
+__all__ = [
+    "Operation",
+    "Pause",
+    "Poll",
+    "Runtime",
+    "Send",
+    "Step",
+    "Steps",
+    "is_transient",
+    "send",
+]
+
+T = TypeVar("T")
+
+# A node that has just started lists the extensions only once it has applied their activation.
+_PASSING: Final = frozenset(
+    {ErrorCode.CONNECTION_SLOTS_CLOSED.code, ErrorCode.UNSUPPORTED_BY_TRANSPORT.code}
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Send:
+    """Execute a call. After `deadline` it is neither sent nor waited for."""
+
+    call: Call[object]
+    deadline: float | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Pause:
+    """Let time pass."""
+
+    seconds: float
+
+
+@dataclass(frozen=True, slots=True)
+class Poll:
+    """Wait for at most `seconds`; the result is true if the tag of the selector differs."""
+
+    selector: Selector
+    seconds: float
+
+
+Step: TypeAlias = Send | Pause | Poll
+# `Any`, since each step has a result of its own type.
+Steps: TypeAlias = Generator[Step, Any, T]
+
+
+@dataclass(frozen=True, slots=True)
+class Runtime:
+    """What an operation needs of its client.
+
+    `now` is the monotonic clock of deadlines. `boot_time` runs on during a suspend, as what expires
+    on the server does. `random` is from 0 to 1.
+    """
+
+    now: Callable[[], float]
+    boot_time: Callable[[], float]
+    random: Callable[[], float]
+    is_closed: Callable[[], bool]
+    timeout_seconds: float | None
+
+    def deadline(self) -> float:
+        """Return when the timeout of an operation that begins now ends."""
+        return inf if self.timeout_seconds is None else self.now() + self.timeout_seconds
+
+    def backoff(self, attempts: int) -> float:
+        """Return the seconds to pause after that many failed attempts."""
+        return backoff_seconds(attempts, self.random())
+
+
+class Operation(Generic[T]):
+    """Runs steps for a client: perform `step` and report its outcome, until it is `None`."""
+
+    result: T
+
+    def __init__(self, steps: Steps[T]) -> None:
+        self._steps = steps
+        self.step: Step | None = None
+        self.resume(None)
+
+    def resume(self, outcome: object) -> None:
+        """Report the result or the `ClientError` of the step. Raise what the operation raises."""
+        try:
+            if isinstance(outcome, ClientError):
+                self.step = self._steps.throw(outcome)
+            else:
+                self.step = self._steps.send(outcome)
+        except StopIteration as end:
+            self.step, self.result = None, end.value
+
+
+def send(call: Call[T], deadline: float | None = None) -> Steps[T]:
+    """Execute a call within an operation, which uses `yield from`."""
+    result: T = yield Send(call, None if deadline == inf else deadline)
+    return result
+
+
+def is_transient(error: ClientError) -> bool:
+    """Whether a failover, a restart or time can end this error of a request that has worked."""
+    if isinstance(error, AuthenticationError):
+        # More attempts would prolong a lockout.
+        return False
+    if isinstance(error, OutcomeUnknownError):
+        return True
+    return error.retryable or error.code in _PASSING

@@ -1,0 +1,253 @@
+"""Functions that both drivers need to open a connection: codec, ids, login, TLS."""
+
+from __future__ import annotations
+
+import os
+import secrets
+import socket
+import ssl
+import time
+from functools import cache
+from importlib.metadata import version
+from typing import TYPE_CHECKING, TypeAlias
+
+from vaylix_client._base.ids import RequestIds
+from vaylix_client._base.os_errors import describe_os_error
+from vaylix_client._call import nothing
+from vaylix_client.errors import (
+    ClientError,
+    ConnectError,
+    InvalidCallError,
+    NotSentError,
+    OutcomeUnknownError,
+    ServerError,
+    connect_error,
+    transport_error,
+    unusable_file,
+    url_error,
+)
+from vaylix_client.hints import TLS_HINT, login_hint
+from vaylix_protocol import (
+    Capabilities,
+    Compression,
+    Connection,
+    ConnectionSettings,
+    ErrorCode,
+    Role,
+)
+from vaylix_protocol.text_files import marked_encoding
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+    from os import PathLike
+
+    from vaylix_client._base.settings import Settings, TlsSettings
+    from vaylix_client._call import Outcome
+    from vaylix_client._connection.session import Cause
+
+__all__ = [
+    "Address",
+    "add_login_hint",
+    "check_login",
+    "dial_error",
+    "hello_error",
+    "is_dial_timeout",
+    "is_login_decided",
+    "login_failure",
+    "new_connection",
+    "new_request_ids",
+    "rotated",
+    "tls_context",
+]
+
+# Family, kind and protocol for `socket.socket`, the canonical name (unused), and the address.
+Address: TypeAlias = tuple[
+    socket.AddressFamily,
+    socket.SocketKind,
+    int,
+    str,
+    tuple[str, int] | tuple[str, int, int, int] | tuple[int, bytes],
+]
+
+_CLIENT_NAME = "vaylix-client"
+# A TLS server closes or resets the connection at a hello in plaintext, or answers with an alert
+# or a refusal.
+_AT_TLS_SERVER = frozenset(
+    code.code
+    for code in (
+        ErrorCode.UNEXPECTED_END_OF_FRAME,
+        ErrorCode.TRANSPORT_IO_FAILED,
+        ErrorCode.INVALID_FRAME,
+        ErrorCode.TLS_HANDSHAKE_FAILED,
+    )
+)
+# What versions of OpenSSL say about an answer in plaintext.
+_AT_PLAIN_SERVER = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
+
+# What OpenSSL finds only under X509_V_FLAG_X509_STRICT, which Python sets from 3.13 on: from
+# X509_V_ERR_PATHLEN_INVALID_FOR_NON_CA to X509_V_ERR_EXTENSIONS_REQUIRE_VERSION_3.
+_STRICT_CODES = range(80, 94)
+_STRICT_REMEDY = (
+    "; Python 3.13 and newer demand what RFC 5280 does: issue the certificates of this authority "
+    "anew with that extension, or pass an SSLContext without ssl.VERIFY_X509_STRICT"
+)
+
+
+@cache
+def _client_version() -> str:
+    # Searches the installed distributions, which takes longer than connecting does.
+    return version("vaylix-client")
+
+
+def new_connection(settings: Settings) -> Connection:
+    """Return the client's end of a fresh connection."""
+    capabilities = Capabilities.ALL
+    if settings.reads_at_leader:
+        capabilities |= Capabilities.LEADER_READS
+    return Connection(
+        Role.CLIENT,
+        ConnectionSettings(
+            client_name=_CLIENT_NAME,
+            client_version=_client_version(),
+            auth_intent=settings.authenticate,
+            capabilities=capabilities,
+            compression=Compression.ZSTD if settings.compression else Compression.NONE,
+        ),
+    )
+
+
+def new_request_ids() -> RequestIds:
+    """Return ids from the wall clock and the system's randomness."""
+    return RequestIds(lambda: time.time_ns() // 1_000_000, secrets.randbits(73))
+
+
+def rotated(addresses: Sequence[Address], attempts: int) -> list[Address]:
+    """Return the addresses of a name in the order for the dial that follows so many attempts."""
+    first = attempts % (len(addresses) or 1)
+    return [*addresses[first:], *addresses[:first]]
+
+
+def check_login(outcome: Outcome) -> None:
+    """Raise the error that the outcome of an AUTH is or stands for, if it does."""
+    if isinstance(outcome, ClientError):
+        raise outcome
+    nothing(outcome)
+
+
+def add_login_hint(error: ClientError, settings: Settings, login: tuple[str, str] | None) -> None:
+    """Say so if the login that was refused had a password that nobody gave."""
+    is_default = settings.is_default_password and login == (settings.user, settings.password)
+    error.hint = error.hint or login_hint(error.code, is_default=is_default)
+
+
+def hello_error(cause: Cause, settings: Settings) -> ConnectError:
+    """Return the error for a connection that ended before the server's hello."""
+    error = cause.not_connected()
+    if settings.tls is None and settings.socket_path is None and cause.code in _AT_TLS_SERVER:
+        error.hint = f"{TLS_HINT}: use --ssl, or ssl=true in the URL"
+    return error
+
+
+def is_login_decided(failure: BaseException) -> bool:
+    """Whether a login that ended in `failure` has certainly left the identity as it was."""
+    refused_or_not_sent = isinstance(failure, ServerError | NotSentError | InvalidCallError)
+    return refused_or_not_sent and not isinstance(failure, OutcomeUnknownError)
+
+
+def login_failure(outcome: Outcome) -> ClientError | None:
+    """Return why the login of a new connection did not come to an end, if it did not."""
+    if isinstance(outcome, ClientError) and not isinstance(outcome, InvalidCallError):
+        return ConnectError(outcome.code, outcome.name, outcome.message, retryable=True)
+    return outcome if isinstance(outcome, ClientError) else None
+
+
+def dial_error(error: OSError | ValueError, settings: Settings) -> ClientError:
+    """Return what a failure to connect means.
+
+    CLI-003 when the system gave no connection, or never will for this name; TRN-013 when the TLS
+    handshake or the time for everything together failed.
+    """
+    if isinstance(error, ssl.SSLCertVerificationError):
+        # It will be the same certificate the next time.
+        why = f"{describe_os_error(error)}: {error.verify_message.removesuffix('.')}"
+        remedy = _STRICT_REMEDY if error.verify_code in _STRICT_CODES else ""
+        return transport_error(f"{why}{remedy}", retryable=False)
+    if isinstance(error, ssl.SSLError):
+        failure = transport_error(describe_os_error(error))
+        if error.reason in _AT_PLAIN_SERVER:
+            failure.hint = "this port has no TLS: check the port, or leave out --ssl and ssl=true"
+        return failure
+    if isinstance(error, TimeoutError) and error.errno is None:
+        seconds = round(settings.connect_timeout_seconds, 3)
+        return transport_error(f"not connected within {seconds:g} s")
+    if isinstance(error, ConnectionResetError | ConnectionAbortedError):
+        return transport_error(describe_os_error(error))
+    if isinstance(error, OSError):
+        remedy = "check the address and that the server runs"
+        if isinstance(error, PermissionError) and settings.socket_path is not None:
+            remedy = "only root and the user of the server may use its local socket"
+        return connect_error(settings.address, describe_os_error(error), remedy)
+    return url_error("invalid host name" if settings.tls is None else "invalid TLS server name")
+
+
+def is_dial_timeout(error: ClientError) -> bool:
+    """Whether a dial has failed because its time was over."""
+    return isinstance(error.__cause__, TimeoutError) and error.__cause__.errno is None
+
+
+def tls_context(tls: TlsSettings) -> ssl.SSLContext:
+    """Build the context: TLS 1.2 or 1.3, the server verified. Reads the certificate files.
+
+    Raise `ConfigurationError` (CLI-003) for a file that is missing or unusable.
+    """
+    if tls.context is not None:
+        return tls.context
+    if tls.ca_cert is not None:
+        _check_pem_file("CA certificate file", tls.ca_cert)
+    try:
+        context = ssl.create_default_context(cafile=tls.ca_cert)
+    except ssl.SSLError as error:
+        what = f"CA certificate file {os.fspath(tls.ca_cert or '')}: {_reason(error)}"
+        raise unusable_file(what, "it must be a PEM file of certificates") from error
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    if tls.client_cert is not None and tls.client_key is not None:
+        _load_identity(context, tls.client_cert, tls.client_key)
+    return context
+
+
+def _load_identity(
+    context: ssl.SSLContext, certificate: str | PathLike[str], key: str | PathLike[str]
+) -> None:
+    if not _check_pem_file("client certificate file", certificate):
+        raise unusable_file("client certificate file is empty")
+    _check_pem_file("client key file", key)
+    try:
+        # An encrypted key is an error; without a password OpenSSL would ask at the terminal.
+        context.load_cert_chain(certificate, key, password="")
+    except ssl.SSLError as error:
+        what = f"client certificate and key {os.fspath(certificate)}, {os.fspath(key)}"
+        remedy = "they must be PEM files, the key unencrypted and that of the certificate"
+        raise unusable_file(f"{what}: {_reason(error)}", remedy) from error
+
+
+def _check_pem_file(what: str, path: str | PathLike[str]) -> bool:
+    """Return whether the file has content. OpenSSL would not say which file it could not read.
+
+    Behind a byte order mark it does not see the first certificate, and all of them in UTF-16.
+    """
+    try:
+        with open(path, "rb") as file:  # noqa: PTH123 - a str or a path
+            start = file.read(32)
+    except OSError as error:
+        cause = f"{what} {os.fspath(path)}: {describe_os_error(error)}"
+        raise unusable_file(cause, "give the path of a file that can be read") from error
+    encoding, mark_bytes = marked_encoding(start)
+    if encoding != "utf-8" or (mark_bytes and start[mark_bytes:].startswith(b"-----BEGIN")):
+        cause = f"{what} {os.fspath(path)} begins with a byte order mark"
+        raise unusable_file(cause, "save it as UTF-8 without one")
+    return bool(start)
+
+
+def _reason(error: ssl.SSLError) -> str:
+    # Where OpenSSL has no reason, its text ends with a location in the source of the interpreter.
+    return error.reason or "not usable"

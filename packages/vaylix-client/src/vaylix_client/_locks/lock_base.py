@@ -1,0 +1,108 @@
+"""What the locks of the asyncio and the blocking client have in common."""
+
+from __future__ import annotations
+
+import os
+from datetime import timedelta
+from math import inf
+from typing import TYPE_CHECKING, Final
+
+from vaylix_client._base.arguments import lifetime_ms, to_bytes
+from vaylix_client._locks.lease import Lease
+from vaylix_client._locks.lock_steps import nested_error
+from vaylix_client.errors import InvalidCallError
+from vaylix_protocol import ErrorCode, RevisionGuard
+
+if TYPE_CHECKING:
+    from vaylix_client._base.arguments import Key, Lifetime, Value
+
+__all__ = ["DEFAULT_TTL_SECONDS", "TTL_SECONDS_MAX", "TTL_SECONDS_MIN", "LockBase"]
+
+DEFAULT_TTL_SECONDS: Final = 15
+TTL_SECONDS_MIN: Final = 0.1
+TTL_SECONDS_MAX: Final = 1_000_000
+
+
+class LockBase:
+    """The arguments of a lock, and its latest lease. One holder at a time may use it."""
+
+    def __init__(self, name: Key, ttl: Lifetime, wait: Lifetime | None, value: Value) -> None:
+        self._key = to_bytes(name)
+        self._value = to_bytes(value)
+        ttl_seconds = _seconds(ttl)
+        # Written the other way round, the comparisons would let NaN pass.
+        if not TTL_SECONDS_MIN <= ttl_seconds <= TTL_SECONDS_MAX:
+            raise _invalid("ttl", ttl, f"from {TTL_SECONDS_MIN} to {TTL_SECONDS_MAX} seconds")
+        self._ttl_ms = lifetime_ms(ttl)
+        self._wait_seconds = inf if wait is None else _seconds(wait)
+        if not self._wait_seconds >= 0:
+            raise _invalid("wait", wait, "0 or more seconds, or None to wait without a limit")
+        self._lease: Lease | None = None
+        self._is_in_use = False
+        self._pid = 0
+
+    @property
+    def name(self) -> str:
+        """The key of the lock."""
+        return self._key.decode(errors="backslashreplace")
+
+    @property
+    def token(self) -> int:
+        """The fencing token: above that of every earlier holder, and constant until the release."""
+        return self._acquired().token
+
+    @property
+    def guard(self) -> RevisionGuard:
+        """The condition that the server still has this lock, for `check` of a transaction."""
+        return RevisionGuard(self._key, self._acquired().stored.revision)
+
+    def _acquired(self) -> Lease:
+        if self._lease is None:
+            raise RuntimeError(f"the lock '{self.name}' was not acquired; use with, or acquire()")
+        return self._lease
+
+    def _held(self) -> Lease:
+        lease = self._acquired()
+        if lease.is_ended:
+            raise RuntimeError(f"the lock '{self.name}' was released")
+        return lease
+
+    def _held_here(self) -> Lease:
+        if self._lease is not None and self._is_inherited:
+            raise RuntimeError(f"the lock '{self.name}' belongs to the process that acquired it")
+        return self._held()
+
+    def _new_lease(self, caller: object) -> Lease:
+        if self._is_in_use:
+            if self._lease is not None and self._lease.caller is caller:
+                raise nested_error(self._lease)
+            raise RuntimeError(f"the lock '{self.name}' is in use; call lock() for each holder")
+        self._is_in_use, self._lease, self._pid = True, None, os.getpid()
+        return Lease(self._key, os.urandom(16).hex(), self._value, self._ttl_ms, caller)
+
+    @property
+    def _is_inherited(self) -> bool:
+        """Whether this process was forked within the block; the lock stays its parent's."""
+        return self._pid != os.getpid()
+
+    def _report_loss(self, leaving: BaseException | None) -> None:
+        """Raise the error of a lost lock, or note it on the exception that leaves the block."""
+        loss = self._acquired().loss()
+        if loss is None:
+            return
+        if leaving is None:
+            raise loss
+        leaving.add_note(str(loss))
+
+
+def _seconds(duration: Lifetime) -> float:
+    if isinstance(duration, timedelta):
+        return duration.total_seconds()
+    if isinstance(duration, bool) or not isinstance(duration, int | float):
+        raise TypeError(f"expected seconds or a timedelta, got {type(duration).__name__}")
+    return duration
+
+
+def _invalid(argument: str, given: object, allowed: str) -> InvalidCallError:
+    message = f"invalid {argument} of a lock: {given}; give {allowed}"
+    return InvalidCallError.of(ErrorCode.INVALID_OPTION, message)
