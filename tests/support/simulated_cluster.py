@@ -38,6 +38,7 @@ from vaylix_server.state.sections import StateSnapshot
 from vaylix_server.telemetry.metrics import Metrics
 from vaylix_server.telemetry.problems import Problems
 from vaylix_server.write import run as run_module
+from vaylix_server.write.pacer import Pacer
 from vaylix_server.write.run import FutureOwner, Run
 from vaylix_server.write.write_path import WritePath
 from vaylix_storage import BatchKind, Engine, EngineOptions, RetentionPolicy
@@ -215,6 +216,7 @@ class Node(Observer):
             machine=self.machine,
             clock=clock,
             persister=self._persister,
+            pacer=Pacer(),
             ack_mode=AckMode(name="majority", acknowledged=lambda progress: progress.commit),
             metrics=Metrics(),
             on_failure=self._on_failure,

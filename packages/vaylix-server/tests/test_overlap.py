@@ -7,7 +7,6 @@ import itertools
 import threading
 import time
 from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
 
@@ -25,12 +24,14 @@ from vaylix_server.state.keyspace_payload import encode_items, join_payload
 from vaylix_server.state.machine import StateMachine
 from vaylix_server.telemetry.metrics import Metrics
 from vaylix_server.testing import serve_in_memory
-from vaylix_server.write.persist import OVERLAP_COMMANDS, LocalPersister
+from vaylix_server.write.pacer import OVERLAP_COMMANDS, Pacer
+from vaylix_server.write.persist import LocalPersister
 from vaylix_server.write.run import Run
 from vaylix_server.write.write_path import WritePath
 from vaylix_storage import Answer, Batch, BatchKind, Keyspace, Result
 from vaylix_storage import commands as log
 from vaylix_storage.backend import LogPort, Storage, memory_storage
+from vaylix_storage.errors import LogPoisonedError
 
 # Nothing that a busy machine holds up here takes half as long as the slow one.
 SLOW, QUICK = 1_000.0, 0.0001
@@ -140,12 +141,14 @@ class Lab:
         clock = TimeKeeper(wall_ms=lambda: self.wall_ms, elapsed_ms=lambda: self.wall_ms)
         self.gate = SyncGate() if gate is None else gate
         self.gate.average_seconds = sync_seconds
+        self.persister = LocalPersister(
+            replace(storage, log=self.log), term=0, clock=clock, gate=self.gate
+        )
         self.path = WritePath(
             machine=self.machine,
             clock=clock,
-            persister=LocalPersister(
-                replace(storage, log=self.log), term=0, clock=clock, gate=self.gate
-            ),
+            persister=self.persister,
+            pacer=Pacer(self.gate),
             ack_mode=mode,
             metrics=Metrics(),
             on_failure=lambda _: None,
@@ -356,6 +359,63 @@ async def test_a_failure_meets_the_batch_that_was_under_way_and_what_came_later(
     lab.path.close()
 
 
+@pytest.mark.parametrize("what", ["sync", "append on the loop", "append in the thread", "task"])
+async def test_a_task_that_is_queued_behind_a_failure_does_not_run(what: str) -> None:
+    lab = Lab(0.001)
+    owner, error = Owner(lab.path), LogPoisonedError("as the test wants it")
+    ran, is_queued = [], threading.Event()
+
+    def fail() -> None:
+        assert is_queued.wait(30)
+        raise error
+
+    if what == "task":
+        first = lab.path.between_batches(fail)
+    else:
+        lab.log.may_append = what != "append in the thread"
+        lab.log.error = error
+        lab.log.append_error = None if what == "sync" else error
+        # The batch begins early, so the loop has no turn until the task has ended.
+        owner.submit(*MANY)
+        let_pass(0.001)
+        owner.submit(*MANY)
+        assert lab.path.in_flight_count == 1
+    queued = lab.path.between_batches(lambda: ran.append(True))
+    has_ended = threading.Event()
+    lab.persister._log_thread.submit(has_ended.set, lambda _: None)
+    is_queued.set()
+    lab.log.proceed.release()
+    assert has_ended.wait(30)
+    assert (ran, lab.path.failure) == ([], None)
+
+    with pytest.raises(LogPoisonedError, match=r"the log has failed: .*as the test wants it"):
+        await queued
+    if what == "task":
+        assert first.exception() is error
+    assert lab.path.failure == str(error)
+    await lab.path.drain()
+    lab.path.close()
+
+
+async def test_a_task_that_no_thread_can_be_started_for_fails_and_writes_continue(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def refuse(*_: object) -> None:
+        raise RuntimeError("can't start new thread")
+
+    lab = Lab(SLOW)
+    with monkeypatch.context() as patch:
+        patch.setattr(threading.Thread, "start", refuse)
+        with pytest.raises(RuntimeError, match="new thread"):
+            await lab.path.between_batches(lambda: None)
+    owner = Owner(lab.path)
+    owner.submit(*MANY)
+    lab.log.proceed.release()
+    await lab.path.drain()
+    assert owner.outcomes == [OKS]
+    lab.path.close()
+
+
 async def test_a_drain_waits_for_the_batch_that_started_beside_the_answers() -> None:
     lab = Lab(SLOW)
     owner = Owner(lab.path)
@@ -429,7 +489,7 @@ async def test_the_loop_does_not_sync_while_others_could_be_served(
     writer = owners["writer"]
     lab.log.proceed.release(2)
     for name in readers:
-        lab.path.note_reader(owners[name])
+        lab.path.pacer.note_reader(owners[name])
     writer.submit(log.Set(b"k", b"1"))
     await writer.wait_for(1)
     # Only who was served since the last batch counts.
@@ -534,7 +594,7 @@ async def test_a_batch_that_cannot_even_begin_fails_like_any_other(
         def submit(*_: object) -> None:
             raise RuntimeError("can't start new thread")
 
-        monkeypatch.setattr(ThreadPoolExecutor, "submit", submit)
+        monkeypatch.setattr(threading.Thread, "start", submit)
     owner.submit(log.Set(b"a", b"1"))
     assert await owner.wait_for(1) == ["ENG-002"]
     owner.submit(log.Set(b"b", b"2"))

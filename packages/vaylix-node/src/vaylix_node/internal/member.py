@@ -38,8 +38,8 @@ from vaylix_node.internal.network.wire import (
 )
 from vaylix_node.internal.raft.clock import ClusterClock
 from vaylix_node.internal.raft.driver import Driver
-from vaylix_node.internal.raft.log_thread import LogThread
 from vaylix_node.internal.raft.observer import Observer
+from vaylix_node.internal.system.log_thread import LogThread
 from vaylix_node.internal.system.system_time import boot_ms, wall_ms
 from vaylix_replication.messages import Append, Heartbeat, InstallSnapshot, PreVote, Vote
 from vaylix_storage import RealVfs

@@ -44,6 +44,7 @@ from vaylix_server.waits.keyspace_tags import KeyspaceTags
 from vaylix_server.waits.prefix_reads import PrefixReadQueue
 from vaylix_server.waits.registry import WaitRegistry
 from vaylix_server.write.engine import Engine, open_store
+from vaylix_server.write.pacer import Pacer
 from vaylix_server.write.persist import LocalPersister
 from vaylix_server.write.serve_path import LeaderPath
 from vaylix_server.write.write_path import WritePath
@@ -168,6 +169,7 @@ class Foundation:
             is_password_current = bootstrap(settings, storage, machine, clock)
         except (StorageError, OSError) as error:
             raise refusal(error) from error
+        gate = SyncGate()
         write_path = WritePath(
             machine=machine,
             clock=clock,
@@ -175,9 +177,10 @@ class Foundation:
                 storage,
                 term=machine.last_term,
                 clock=clock,
-                gate=SyncGate(),
+                gate=gate,
                 histograms=self.metrics.histograms,
             ),
+            pacer=Pacer(gate),
             ack_mode=self.ack_mode,
             metrics=self.metrics,
             on_failure=self.on_failure,

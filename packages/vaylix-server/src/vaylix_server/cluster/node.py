@@ -38,6 +38,7 @@ from vaylix_server.cluster.persister import ClusterPersister
 from vaylix_server.cluster.promotion import Promotion
 from vaylix_server.cluster.serving import Serving
 from vaylix_server.state.machine import SEMANTICS_VERSION
+from vaylix_server.write.pacer import Pacer
 from vaylix_server.write.write_path import WritePath
 from vaylix_storage import RealVfs
 
@@ -125,6 +126,7 @@ class ClusterNode(Application):
             machine=machine,
             clock=driver.clock,
             persister=self._persister,
+            pacer=Pacer(),
             ack_mode=host.ack_mode,
             metrics=host.metrics,
             on_failure=host.on_failure,

@@ -76,11 +76,6 @@ class ClusterPersister:
         index, term, time_ms = self._driver.position()
         return Position(index, term, time_ms)
 
-    def is_worth_starting(self, gathered_seconds: float) -> bool:
-        """Return False: the backlog of the driver decides when a batch begins."""
-        del gathered_seconds
-        return False
-
     def begin(self, batch: Batch, *, may_hold_loop: bool, may_call_back: bool) -> None:
         """Propose a batch."""
         del may_hold_loop, may_call_back
@@ -98,11 +93,6 @@ class ClusterPersister:
     def between_batches(self, work: Callable[[], _T]) -> asyncio.Future[_T]:
         """Do `work` on the log thread while nothing else uses the log."""
         return self._driver.between_batches(work)
-
-    def begin_task(self, failure: str | None) -> bool:
-        """Return False: `between_batches` starts its tasks immediately, so none waits."""
-        del failure
-        return False
 
     def close(self) -> None:
         """Stop the driver, and return when the log thread has ended."""

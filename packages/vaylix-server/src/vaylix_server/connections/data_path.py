@@ -81,6 +81,7 @@ class DataPath:
         self._keyspace = services.keyspace
         self._metrics = services.metrics
         self._write_path = services.run_path
+        self._pacer = services.write_path.pacer
         self._was_large = False
         # The last run of the queue, until the session submits it.
         self.run: Run | None = None
@@ -243,7 +244,7 @@ class DataPath:
 
     def _note_reader(self) -> None:
         assert self._owner is not None
-        self._write_path.note_reader(self._owner)
+        self._pacer.note_reader(self._owner)
 
     def _must_wait(self) -> bool:
         """Return whether a read waits: for an earlier write, or for proof that this node leads."""

@@ -146,9 +146,6 @@ class EnginePath(RunPath):
         lane = self._writes
         return lane.refusal if self._loop.time() < lane.retry_at else None
 
-    def note_reader(self, owner: RunOwner) -> None:
-        """Do nothing: nobody is answered from memory."""
-
     def submit(self, run: Run) -> None:
         """Accept a run; it is carried out after all earlier ones of its session."""
         run.spell_out()

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
     from vaylix_protocol import ErrorReply
     from vaylix_server.write.read_barrier import Confirmation
-    from vaylix_server.write.run import Run, RunOwner
+    from vaylix_server.write.run import Run
 
 __all__ = ["RunPath"]
 
@@ -78,10 +78,6 @@ class RunPath:
 
     def refusal(self) -> ErrorReply | None:
         """Return why this node takes no writes, None if it does."""
-        raise NotImplementedError
-
-    def note_reader(self, owner: RunOwner) -> None:
-        """Record a client that was answered from memory."""
         raise NotImplementedError
 
     def read_time_in(self, turn: float) -> int:

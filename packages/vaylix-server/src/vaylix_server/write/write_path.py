@@ -6,8 +6,7 @@ Theory of operation
 Sessions submit *runs*: the commands that one connection wants applied in order, made from what
 arrived in one read. All runs of a loop turn become one batch, which is encoded, sealed, written
 and synced once. While that lasts the next runs gather; so group commit needs no timer, and the
-batches are as large as the disk is slow. A small batch waits for further turns while each brings
-more of the recent writers, who would otherwise settle into two groups with a sync for each.
+batches are as large as the disk is slow. The `Pacer` may begin a batch a little earlier or later.
 
     gather            persist                   apply
     submitted runs -> batches in flight     ->  state, results, answers
@@ -51,7 +50,7 @@ from vaylix_node.internal.system.read_barrier import ReadBarrier
 from vaylix_protocol import ErrorCode, ErrorReply, error_reply
 from vaylix_server.write.apply import UNANSWERED_BATCHES_MAX, Applier
 from vaylix_server.write.gather import Gatherer, Proposal
-from vaylix_server.write.persist import OVERLAP_COMMANDS
+from vaylix_server.write.pacer import OVERLAP_COMMANDS
 from vaylix_server.write.read_barrier import UNCONFIRMED
 from vaylix_server.write.reservations import Reservations
 from vaylix_server.write.run_path import RunPath
@@ -64,6 +63,7 @@ if TYPE_CHECKING:
     from vaylix_server.interfaces import AckMode
     from vaylix_server.state.machine import StateMachine
     from vaylix_server.telemetry.metrics import Metrics
+    from vaylix_server.write.pacer import Pacer
     from vaylix_server.write.persist import Persister
     from vaylix_server.write.read_barrier import Confirmation
     from vaylix_server.write.run import Run, RunOwner
@@ -72,8 +72,6 @@ if TYPE_CHECKING:
 __all__ = ["WritePath"]
 
 _T = TypeVar("_T")
-# Turns of the loop that a batch may wait for further writers, each only if the last brought some.
-POLLS_MAX: Final = 8
 _OUT_OF_MEMORY: Final = ErrorReply(
     ErrorCode.ENGINE_UNAVAILABLE.code,
     ErrorCode.ENGINE_UNAVAILABLE.title,
@@ -98,12 +96,13 @@ class WritePath(RunPath):
     `read_index` is that of the cluster, and `read_timeout_seconds` the timeout of `read_barrier`.
     """
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - one for each collaborator
         self,
         *,
         machine: StateMachine,
         clock: Clock,
         persister: Persister,
+        pacer: Pacer,
         ack_mode: AckMode,
         metrics: Metrics,
         on_failure: Callable[[str], None],
@@ -117,6 +116,7 @@ class WritePath(RunPath):
         self._machine = machine
         self._clock = clock
         self._persister = persister
+        self.pacer = pacer
         self._gatherer = Gatherer(machine, metrics)
         self._reservations = Reservations(self._gather_admitted)
         self.ack_mode = ack_mode
@@ -124,17 +124,8 @@ class WritePath(RunPath):
         self._on_failure = on_failure
         self._turn_scheduled = False
         self._asked_at = -1.0
-        # The runs of the last batch, and of the last two: about as many writers are active.
-        self._last_run_count = self._recent_run_count = 0
-        # How often the next batch has waited a turn, and how many runs it had then.
-        self._poll_count = self._polled_run_count = 0
         # Oldest first; each is applied once all before it are.
         self._in_flight: deque[Proposal] = deque()
-        # The session that was answered without a batch since one was last begun in its turn.
-        self._reader: RunOwner | None = None
-        self._are_several_readers = False
-        # The session that had the last batch, or the last confirmation of reads, to itself.
-        self._only_owner: RunOwner | None = None
         self._is_standalone = persister.is_standalone
         self._submitted_count = 0
         self._finished_count = 0
@@ -213,12 +204,6 @@ class WritePath(RunPath):
         self.data_refusal = reply
         self._applier.holds_changes_back = reply is None
 
-    def note_reader(self, owner: RunOwner) -> None:
-        """Record a client that was answered and need not wait for a batch."""
-        if owner is not self._reader:
-            self._are_several_readers = self._reader is not None
-            self._reader = owner
-
     def when_capacity(self, callback: Callable[[], None]) -> None:
         """Call back when the backpressure has ended."""
         self._capacity_waiters.append(callback)
@@ -236,7 +221,7 @@ class WritePath(RunPath):
         self.is_full = self.is_full or self._has_too_much()
         if not self._turn_scheduled:
             self._schedule_gathered()
-        elif gatherer.command_count >= OVERLAP_COMMANDS and self._is_worth_starting(
+        elif gatherer.command_count >= OVERLAP_COMMANDS and self._begins_early(
             time.perf_counter() - gatherer.since
         ):
             # No session is called back before this returns, since one is submitting.
@@ -244,8 +229,8 @@ class WritePath(RunPath):
 
     def submit_single(self, run: Run) -> None:
         """Begin the run of the only client now: nothing would join it in this turn."""
-        is_alone = run.owner is self._only_owner and not (self._gatherer.runs or self._in_flight)
-        if self._turn_scheduled or not is_alone or self._reservations.is_active:
+        has_others = self._turn_scheduled or bool(self._gatherer.runs) or bool(self._in_flight)
+        if run.owner is not self.pacer.only_owner or has_others or self._reservations.is_active:
             self.submit(run)
             return
         self._gatherer.add(run)
@@ -285,9 +270,7 @@ class WritePath(RunPath):
 
         After a failure of the log it is not done: LogPoisonedError.
         """
-        done = self._persister.between_batches(work)
-        self._schedule_turn()
-        return done
+        return self._persister.between_batches(work)
 
     async def drain(self) -> None:
         """Return when everything submitted has been answered.
@@ -324,7 +307,7 @@ class WritePath(RunPath):
             self._release_reads()
             self._after_batch()
             return
-        if self._gatherer.command_count >= OVERLAP_COMMANDS and self._is_worth_starting(inf):
+        if self._gatherer.command_count >= OVERLAP_COMMANDS and self._begins_early(inf):
             self._begin(may_hold_loop=False, may_call_back=False)
         self._apply(proposal)
         if self._in_flight:
@@ -415,7 +398,7 @@ class WritePath(RunPath):
     def _turn(self) -> None:
         self._turn_scheduled, self._asked_at = False, -1.0
         persister = self._persister
-        if persister.is_busy or persister.begin_task(self.failure) or not self._gatherer.runs:
+        if persister.is_busy or not self._gatherer.runs:
             return
         if self.failure is not None:
             self._refuse(self._gatherer.pop_all())
@@ -429,24 +412,10 @@ class WritePath(RunPath):
                 self._in_flight.append(refused)
             self.drop_reads()
             return
-        if not self._polls_again():
+        if not self.pacer.polls_again(len(self._gatherer.runs), self._gatherer.command_count):
             self._begin(may_hold_loop=True, may_call_back=True)
         if self._gatherer.runs:
             self._schedule_turn()
-
-    def _polls_again(self) -> bool:
-        """Return whether a small batch waits a turn, since writers of the last one are arriving."""
-        gatherer = self._gatherer
-        count = len(gatherer.runs)
-        if (
-            self._polled_run_count < count < self._recent_run_count
-            and self._poll_count < POLLS_MAX
-            and gatherer.command_count < OVERLAP_COMMANDS
-        ):
-            self._polled_run_count = count
-            self._poll_count += 1
-            return True
-        return False
 
     def _with_replies(
         self, runs: list[Run], refusal: ErrorReply
@@ -456,12 +425,13 @@ class WritePath(RunPath):
         groups = groupby(runs, lambda run: refusal if run.logged_count or run.change else of_reads)
         return [(reply, list(group)) for reply, group in groups]
 
-    def _is_worth_starting(self, gathered_seconds: float) -> bool:
-        """Return whether a batch should start before its turn; mere reads make no batch."""
+    def _begins_early(self, gathered_seconds: float) -> bool:
+        """Return whether a batch should and can begin before its turn; mere reads make no batch."""
         return (
-            self.failure is None
+            self.pacer.begins_early(gathered_seconds)
+            and self.failure is None
             and self._gatherer.runs[0].logged_count > 0
-            and self._persister.is_worth_starting(gathered_seconds)
+            and not self._persister.is_busy
         )
 
     def _begin(self, *, may_hold_loop: bool, may_call_back: bool) -> None:
@@ -469,19 +439,15 @@ class WritePath(RunPath):
         proposal = self._gatherer.propose(self._persister.position())
         if self.is_full:
             self._release_backpressure()
-        self._polled_run_count = self._poll_count = 0
         runs, batch = proposal.runs, proposal.batch
-        only_owner = runs[0].owner if len(runs) == 1 else None
-        is_same = only_owner is not None and only_owner is self._only_owner
-        self._recent_run_count = 1 if is_same else len(runs) + self._last_run_count
-        self._last_run_count, self._only_owner = len(runs), only_owner
+        self.pacer.note_batch(runs)
         if batch is None:
             self._begin_reads(proposal)
             return
         self._in_flight.append(proposal)
         self._persister.begin(
             batch,
-            may_hold_loop=may_hold_loop and self._delays_no_reader(runs),
+            may_hold_loop=may_hold_loop and self.pacer.delays_no_reader(runs),
             may_call_back=may_call_back,
         )
 
@@ -540,14 +506,6 @@ class WritePath(RunPath):
             self._apply(in_flight.popleft())
         in_flight.popleft()
         return own if own.runs else None
-
-    def _delays_no_reader(self, runs: list[Run]) -> bool:
-        """Return whether only clients that wait for these runs were served since the last batch."""
-        reader, are_several = self._reader, self._are_several_readers
-        self._reader, self._are_several_readers = None, False
-        if reader is None:
-            return True
-        return not are_several and any(run.owner is reader for run in runs)
 
     def _has_too_much(self) -> bool:
         return (
@@ -656,7 +614,7 @@ class WritePath(RunPath):
         )
 
     def _after_batch(self) -> None:
-        if self._gatherer.runs or self._persister.has_tasks:
+        if self._gatherer.runs:
             self._schedule_turn()
         elif self._drain_waiters and not self._has_work():
             waiters, self._drain_waiters = self._drain_waiters, []

@@ -9,7 +9,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from vaylix_node.internal.raft.transfers import Transfers
-    from vaylix_node.internal.raft.writes import Disk
+    from vaylix_node.internal.system.log_thread import Disk
     from vaylix_replication import SnapshotChunk, SnapshotMeta
     from vaylix_replication.messages import InstallSnapshot
 

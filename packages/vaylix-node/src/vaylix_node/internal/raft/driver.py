@@ -28,6 +28,7 @@ from vaylix_node.internal.raft.log import ReplicationLog, to_replication, to_sto
 from vaylix_node.internal.raft.read_index import ReadIndexRequests
 from vaylix_node.internal.raft.transfers import CHUNK_BYTES, Failure, Transfers
 from vaylix_node.internal.raft.writes import WriteQueue
+from vaylix_node.internal.system.log_tasks import LogTasks
 from vaylix_replication import BatchKind, RaftNode, Restored, Role, Settings, SnapshotMeta
 from vaylix_replication.errors import CorruptionError, DivergedPeerError
 from vaylix_replication.messages import (
@@ -37,7 +38,7 @@ from vaylix_replication.messages import (
     ReadIndex,
     ReadIndexReply,
 )
-from vaylix_storage.errors import LogPoisonedError, StorageError
+from vaylix_storage.errors import StorageError
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -45,7 +46,8 @@ if TYPE_CHECKING:
     from vaylix_node.internal.options import Options
     from vaylix_node.internal.raft.clock import ClusterClock
     from vaylix_node.internal.raft.observer import Machine, Observer
-    from vaylix_node.internal.raft.writes import Disk, Outgoing
+    from vaylix_node.internal.raft.writes import Outgoing
+    from vaylix_node.internal.system.log_thread import Disk
     from vaylix_replication import (
         AckProgress,
         Configuration,
@@ -182,7 +184,7 @@ class Driver:
             forget=lambda index: self.compact_before(index + 1),
         )
         self._chunks = ChunkQueue(transfers, disk, end=self._snapshot_ended, receive=self.receive)
-        self._task_count = 0
+        self._tasks = LogTasks(disk, on_poisoned=self._fail, on_end=observer.on_capacity)
         self._read_requests = ReadIndexRequests()
 
     # Lifecycle
@@ -265,7 +267,7 @@ class Driver:
     @property
     def has_tasks(self) -> bool:
         """Whether work for `between_batches` is under way."""
-        return self._task_count > 0
+        return self._tasks.count > 0
 
     def position(self) -> tuple[int, int, int]:
         """Return index, term and time of the next batch; on a follower, as of which to read."""
@@ -287,22 +289,7 @@ class Driver:
 
     def between_batches(self, work: Callable[[], _T]) -> asyncio.Future[_T]:
         """Do `work` on the log thread while nothing else uses the log."""
-        future: asyncio.Future[_T] = self._loop.create_future()
-
-        def done(outcome: _T | Exception) -> None:
-            self._task_count -= 1
-            if isinstance(outcome, LogPoisonedError):
-                self._fail(outcome)
-            if not future.done():
-                if isinstance(outcome, Exception):
-                    future.set_exception(outcome)
-                else:
-                    future.set_result(outcome)
-            self._observer.on_capacity()
-
-        self._task_count += 1
-        self._disk.submit(lambda: self._log.exclude(work), done)
-        return future
+        return self._tasks.run(lambda: self._log.exclude(work))
 
     def close(self) -> None:
         """Stop, and return when the log thread has ended."""

@@ -8,7 +8,7 @@ never syncs: it could neither hand over nor answer HEALTH if the disk hung.
 from __future__ import annotations
 
 from collections import deque
-from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final
 
 from vaylix_node.internal.raft.log import HistoryInTheWayError
 
@@ -16,34 +16,14 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from vaylix_node.internal.raft.log import ReplicationLog
+    from vaylix_node.internal.system.log_thread import Disk
     from vaylix_replication import Message, Write
 
-__all__ = ["HELD_MESSAGES_MAX", "Disk", "Outgoing", "WriteQueue"]
+__all__ = ["HELD_MESSAGES_MAX", "Outgoing", "WriteQueue"]
 
-_T = TypeVar("_T")
 Outgoing = list[tuple[str, "Message"]]
 # Replies to heartbeats go on while a disk hangs. The oldest are dropped, as a network may do.
 HELD_MESSAGES_MAX: Final = 1024
-
-
-class Disk(Protocol):
-    """The log thread: runs tasks in order, off the event loop."""
-
-    def submit(self, work: Callable[[], _T], done: Callable[[_T | Exception], None]) -> None:
-        """Do `work`, then call `done` on the loop's thread with its result or exception."""
-
-    def write(
-        self,
-        work: Callable[[], None],
-        done: Callable[[Exception | None], None],
-        size_bytes: int,
-        *,
-        may_hold_loop: bool,
-    ) -> None:
-        """Do the same for a write to the log; with `may_hold_loop` perhaps before this returns."""
-
-    def close(self) -> None:
-        """Accept no more work; return when all is done."""
 
 
 class WriteQueue:

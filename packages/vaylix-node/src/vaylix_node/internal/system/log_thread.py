@@ -1,4 +1,4 @@
-"""The `Disk` of a real node."""
+"""The thread that writes the log, in a cluster and on a standalone server."""
 
 from __future__ import annotations
 
@@ -7,15 +7,35 @@ from collections.abc import Callable
 from queue import SimpleQueue
 from threading import Thread
 from time import perf_counter
-from typing import Any, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from vaylix_node.internal.system.sync_gate import INLINE_BYTES_MAX, SyncGate
 
-__all__ = ["LogThread"]
+__all__ = ["Disk", "LogThread"]
 
 _T = TypeVar("_T")
 # The work, its callback, and whether it is a write to the log.
 _Task = tuple[Callable[[], object], Callable[[Any], None], bool]
+
+
+class Disk(Protocol):
+    """Runs tasks in order, off the event loop: `LogThread`, or a simulation of it."""
+
+    def submit(self, work: Callable[[], _T], done: Callable[[_T | Exception], None]) -> None:
+        """Do `work`, then call `done` on the loop's thread with its result or exception."""
+
+    def write(
+        self,
+        work: Callable[[], None],
+        done: Callable[[Exception | None], None],
+        size_bytes: int,
+        *,
+        may_hold_loop: bool,
+    ) -> None:
+        """Do the same for a write to the log; with `may_hold_loop` perhaps before this returns."""
+
+    def close(self) -> None:
+        """Accept no more work; return when all is done."""
 
 
 class LogThread:
