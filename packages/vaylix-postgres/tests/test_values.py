@@ -12,7 +12,7 @@ from vaylix_postgres import PostgresStore
 from vaylix_server.interfaces import EngineKeys, ValuesTooLargeError
 from vaylix_server.settings import Settings
 from vaylix_server.testing import serve_in_memory
-from vaylix_server.write import engine_path
+from vaylix_server.write.engine import path as engine_path
 from vaylix_storage import Entry
 
 if TYPE_CHECKING:

@@ -30,7 +30,7 @@ from vaylix_server.testing import (
     serve_in_memory,
 )
 from vaylix_server.testing._engine_kit import EngineCheck
-from vaylix_server.write import engine_path
+from vaylix_server.write.engine import path as engine_path
 
 WITH_ENGINE = Settings(data_engine="in-memory", data_engine_url="anywhere")
 
@@ -364,7 +364,7 @@ async def test_sessions_stop_submitting_when_too_much_waits(
             await asyncio.sleep(0)
         for client in clients[1:4]:
             client.send(vtp.Incr(b"n"))
-        path = server.server.services.run_path
+        path = server.server.services.direct_path
         while not path.is_full:
             await asyncio.sleep(0)
         begin.set()
@@ -455,7 +455,7 @@ async def test_the_time_limit_holds_for_an_engine_that_is_slow_to_give_up(tmp_pa
 async def test_health_names_failing_writes_although_tending_succeeds(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("vaylix_server.write.engine.RETRY_SECONDS", 60.0)
+    monkeypatch.setattr("vaylix_server.write.engine.lifecycle.RETRY_SECONDS", 60.0)
     engine = Gate()
     engine.stops["commit"] = EngineUnavailableError("no space left")
     async with serve_in_memory(tmp_path, WITH_ENGINE, extra_plugins=[engine]) as server:

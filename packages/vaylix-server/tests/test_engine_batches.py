@@ -13,8 +13,8 @@ import vaylix_protocol as vtp
 from vaylix_server.interfaces import Change, EngineKeys, EngineView, TrackedChange
 from vaylix_server.settings import Settings
 from vaylix_server.testing import MemoryEngine, WireClient, serve_in_memory
-from vaylix_server.write.engine_batch import BATCH_BYTES_MAX
-from vaylix_server.write.engine_clock import REPORT_INTERVAL_MS, SKEW_MS_MAX, EngineClock
+from vaylix_server.write.engine.batch import BATCH_BYTES_MAX
+from vaylix_server.write.engine.clock import REPORT_INTERVAL_MS, SKEW_MS_MAX, EngineClock
 from vaylix_storage import Entry
 
 WITH_ENGINE = Settings(data_engine="in-memory", data_engine_url="anywhere", disable_auth=True)

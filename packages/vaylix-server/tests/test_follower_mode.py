@@ -188,7 +188,7 @@ async def test_the_mode_belongs_to_the_connection_and_both_kinds_of_client_work(
         await cluster.roles()
         assert code(await redirecting.ask(Set(b"k", b"1"))) == "SRV-037"
         session = min(redirecting.server.registry._admitted, key=lambda each: each.number)
-        session._caller.run_path = redirecting.server.services.serve_path
+        session._caller.path = redirecting.server.services.serve_path
         assert await redirecting.ask(Set(b"k", b"1")) == Ok()
 
         capabilities = vtp.ConnectionSettings().capabilities | vtp.Capabilities.LEADER_READS
@@ -311,7 +311,7 @@ async def test_the_configured_password_of_a_new_node_writes_only_if_it_is_that_o
                 password=password,
             )
             assert replica.server.services.access.is_empty
-        await until(lambda: asyncio.sleep(0, replica.server.services.run_path.read_gate.is_open))
+        await until(lambda: asyncio.sleep(0, replica.server.services.direct_path.read_gate.is_open))
         reply = await replica.ask(Set(b"k", b"2"))
         assert code(reply) == (None if password == PASSWORD else vtp.ErrorCode.AUTH_REQUIRED.code)
 

@@ -133,7 +133,7 @@ async def test_it_begins_though_earlier_writes_are_not_settled(
         client, operator = await server.login(), await server.login()
         is_settled = asyncio.Event()
         with monkeypatch.context() as patch:
-            patch.setattr(server.server.services.run_path, "wait_applied", is_settled.wait)
+            patch.setattr(server.server.services.direct_path, "wait_applied", is_settled.wait)
             operator.send(vtp.MaintenanceOn())
             while not server.server.services.maintenance.is_on:
                 await asyncio.sleep(0)

@@ -43,7 +43,7 @@ from vaylix_server.waits.index_builder import IndexBuilder
 from vaylix_server.waits.keyspace_tags import KeyspaceTags
 from vaylix_server.waits.prefix_reads import PrefixReadQueue
 from vaylix_server.waits.registry import WaitRegistry
-from vaylix_server.write.engine import Engine, open_store
+from vaylix_server.write.engine.lifecycle import Engine, open_store
 from vaylix_server.write.pacer import Pacer
 from vaylix_server.write.persist import LocalPersister
 from vaylix_server.write.serve_path import LeaderPath
@@ -68,7 +68,7 @@ if TYPE_CHECKING:
     from vaylix_server.telemetry.event_log import EventLog
     from vaylix_server.telemetry.metrics import Metrics
     from vaylix_server.telemetry.problems import Problems
-    from vaylix_server.write.run_path import RunPath
+    from vaylix_server.write.paths import DirectPath
     from vaylix_storage.backend import Storage
 
 __all__ = ["ENGINE_IN_CLUSTER", "Composition", "Foundation"]
@@ -262,12 +262,12 @@ class Foundation:
     ) -> Services:
         settings, loop = self.settings, asyncio.get_running_loop()
         storage, machine, memory = base.storage, base.machine, base.memory
-        run_path = write_path if engine is None else engine.path
+        direct_path = write_path if engine is None else engine.path
         authenticator = self._wire_authenticator(machine)
         snapshotter, backups = self._wire_snapshots(
-            storage, machine, write_path, run_path, memory, cluster
+            storage, machine, write_path, direct_path, memory, cluster
         )
-        serve_path = run_path if cluster is None else cluster.forwarding.forwarder.path
+        serve_path = direct_path if cluster is None else cluster.forwarding.forwarder.path
         index = IndexBuilder(machine.keyspace, memory, write_path.sweep_time_ms)
         tags = KeyspaceTags(machine, write_path, index) if engine is None else EngineTags(engine)
         return Services(
@@ -279,9 +279,9 @@ class Foundation:
             access=machine.access,
             principal_of=machine.principal_of,
             write_path=write_path,
-            run_path=run_path,
+            direct_path=direct_path,
             serve_path=serve_path,
-            leader_path=run_path if cluster is None else LeaderPath(write_path),
+            leader_path=direct_path if cluster is None else LeaderPath(write_path),
             engine=engine,
             authenticator=authenticator,
             diagnostics=Diagnostics(
@@ -352,7 +352,7 @@ class Foundation:
         storage: Storage,
         machine: StateMachine,
         write_path: WritePath,
-        run_path: RunPath,
+        direct_path: DirectPath,
         memory: MemoryLimit,
         cluster: ClusterNode | None,
     ) -> tuple[Snapshotter, Backups]:
@@ -371,7 +371,7 @@ class Foundation:
         backups = Backups(
             machine=machine,
             write_path=write_path,
-            run_path=run_path,
+            direct_path=direct_path,
             directory=BackupDirectory(self.settings.backup_directory, vfs=RealVfs()),
             iteration_lock=iteration_lock,
             memory=memory,

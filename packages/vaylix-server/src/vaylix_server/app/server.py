@@ -31,7 +31,7 @@ from vaylix_server.telemetry.event_log import EventLog
 from vaylix_server.telemetry.histograms import Histograms
 from vaylix_server.telemetry.metrics import Metrics
 from vaylix_server.telemetry.problems import Problems
-from vaylix_server.write.engine import open_store
+from vaylix_server.write.engine.lifecycle import open_store
 from vaylix_storage.errors import StorageError
 
 if TYPE_CHECKING:
@@ -239,11 +239,11 @@ class Server:
         services.snapshotter.begin_stop()
         if services.cluster is not None:
             services.cluster.forwarding.receiver.begin_stop()
-        await services.run_path.drain()
+        await services.direct_path.drain()
         await self.registry.wait_until_empty(timeout_seconds=seconds_left(CLIENTS_SHARE))
         await self._wire.stop(seconds_left(WORK_SHARE))
         await services.tasks.close(timeout_seconds=seconds_left(WORK_SHARE))
-        await services.run_path.drain()
+        await services.direct_path.drain()
         if services.engine is not None:
             await services.engine.close()
         if self._composition.cluster is not None:

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
     from vaylix_server.interfaces import Listener, StorageBackend
     from vaylix_server.settings import Settings
     from vaylix_server.telemetry.event_log import EventLog
-    from vaylix_server.write.engine import Engine
+    from vaylix_server.write.engine.lifecycle import Engine
 
 __all__ = ["announce"]
 

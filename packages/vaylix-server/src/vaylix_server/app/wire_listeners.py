@@ -122,7 +122,7 @@ class WireListeners:
         caller = Caller(services, Limits.of(self._settings[protocol.name]))
         caller.speaks_vtp2 = False
         # Its clients know nothing of leaders.
-        caller.run_path = services.serve_path
+        caller.path = services.serve_path
         client = CodecClient(caller, protocol.name)
         try:
             codec = protocol.new_codec(client, self._running.get(protocol.name))

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from vaylix_server.commands.services import Services
     from vaylix_server.commands.transaction import Transaction
     from vaylix_server.limits.quotas import Limits
-    from vaylix_server.write.run_path import RunPath
+    from vaylix_server.write.paths import ConnectionPath
 
 __all__ = ["Caller"]
 
@@ -59,7 +59,7 @@ class Caller:
         self.speaks_vtp2 = True
         # Where its runs go; the port of a plugin or the hello may choose another.
         serves = services.settings.follower_mode == "serve"
-        self.run_path: RunPath = services.serve_path if serves else services.run_path
+        self.path: ConnectionPath = services.serve_path if serves else services.direct_path
         # Whether its writes are refused, since an earlier one is missing.
         self.is_behind_gap = False
         # How often requests have arrived.

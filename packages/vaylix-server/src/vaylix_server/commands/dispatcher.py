@@ -170,7 +170,7 @@ class Dispatcher:
         rights = caller.rights
         if rights is not None and not rights.is_admin and not may_apply(granted, rights):
             return _refuse_rights(command)
-        refusal = services.run_path.data_refusal
+        refusal = services.direct_path.data_refusal
         return refusal if refusal is not None and is_write(command) else None
 
     def _decide_server(

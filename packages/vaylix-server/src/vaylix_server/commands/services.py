@@ -30,8 +30,8 @@ if TYPE_CHECKING:
     from vaylix_server.waits.index_builder import IndexBuilder
     from vaylix_server.waits.prefix_reads import PrefixReadQueue
     from vaylix_server.waits.registry import WaitRegistry
-    from vaylix_server.write.engine import Engine
-    from vaylix_server.write.run_path import RunPath
+    from vaylix_server.write.engine.lifecycle import Engine
+    from vaylix_server.write.paths import ConnectionPath, DirectPath
     from vaylix_server.write.write_path import WritePath
     from vaylix_storage import Keyspace
 
@@ -52,11 +52,11 @@ class Services:
     # For changes of users and roles, and for all data that is in memory.
     write_path: WritePath
     # For the commands of sessions: the write path, or that of the data engine.
-    run_path: RunPath
+    direct_path: DirectPath
     # For connections that any node serves, and for those that ask for leader reads. Without a
-    # cluster both are `run_path`.
-    serve_path: RunPath
-    leader_path: RunPath
+    # cluster both are `direct_path`.
+    serve_path: ConnectionPath
+    leader_path: ConnectionPath
     authenticator: Authenticator
     diagnostics: Diagnostics
     snapshotter: Snapshotter
@@ -78,5 +78,5 @@ class Services:
     audit: AuditTrail | None
     # What this server is to the other nodes of a cluster; None if it is standalone.
     cluster: ClusterNode | None = None
-    # Whose path `run_path` is, where another database keeps the keys.
+    # Whose path `direct_path` is, where another database keeps the keys.
     engine: Engine | None = None

@@ -75,8 +75,8 @@ class Submission:
 
     def start(self) -> None:
         """Submit the command, as soon as there is no backpressure."""
-        if self._caller.run_path.is_full:
-            self._caller.run_path.when_capacity(self._submit)
+        if self._caller.path.is_full:
+            self._caller.path.when_capacity(self._submit)
         else:
             self._submit()
 
@@ -85,7 +85,7 @@ class Submission:
         return self._caller.rights is self._rights
 
     def _submit(self) -> None:
-        caller, request, path = self._caller, self._request, self._caller.run_path
+        caller, request, path = self._caller, self._request, self._caller.path
         action = self._dispatcher.decide_internal(request, reads_freely=self._has_same_rights())
         if not isinstance(action, (Read, Submit)):
             assert isinstance(action, ErrorReply)
@@ -94,8 +94,8 @@ class Submission:
         self._command = command = _partial(action.command, self._terms)
         self._attempts += 1
         if isinstance(action, Read) and path.read_gate.is_open:
-            keyspace = caller.services.keyspace
-            self._answer(keyspace.apply((command,), path.read_time_ms(), want_results=True)[0])
+            keyspace, now_ms = caller.services.keyspace, caller.services.direct_path.read_time_ms()
+            self._answer(keyspace.apply((command,), now_ms, want_results=True)[0])
             return
         run = Run(self, caller.principal)
         run.username, run.readable = caller.username, caller.readable
@@ -126,7 +126,7 @@ class Submission:
     def _answer(self, outcome: Outcome) -> None:
         assert self._command is not None
         if self._terms.bytes_max is not None and _is_large_conflict(self._command, outcome):
-            now_ms = self._caller.run_path.read_time_ms()
+            now_ms = self._caller.services.direct_path.read_time_ms()
             self._finish(vtp.AtomicResult(now_ms, False, 0, (), (), False))  # noqa: FBT003
         elif not isinstance(outcome, ErrorReply):
             self._finish(reply_of(self._command, outcome))

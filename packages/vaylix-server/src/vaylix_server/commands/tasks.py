@@ -15,7 +15,7 @@ from vaylix_storage.errors import BackupError, StorageError
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
 
-    from vaylix_server.write.run_path import RunPath
+    from vaylix_server.write.paths import ConnectionPath
 
 __all__ = ["TaskRunner"]
 
@@ -23,8 +23,8 @@ __all__ = ["TaskRunner"]
 class TaskRunner:
     """The running commands of all sessions. All methods run on the loop's thread."""
 
-    def __init__(self, run_path: RunPath) -> None:
-        self._run_path = run_path
+    def __init__(self, path: ConnectionPath) -> None:
+        self._path = path
         self._tasks: set[asyncio.Task[None]] = set()
         # Those of them that change the state.
         self._writers: set[asyncio.Task[None]] = set()
@@ -46,7 +46,7 @@ class TaskRunner:
         """Return when every write that was begun before, by a task or not, has its outcome."""
         if self._writers:
             await asyncio.wait(tuple(self._writers))
-        await self._run_path.wait_applied()
+        await self._path.wait_applied()
 
     async def close(self, *, timeout_seconds: float) -> None:
         """Return when all tasks have ended; cancel those that take longer."""

@@ -47,7 +47,7 @@ class NativeAdmission:
         self._services = services = caller.services
         self._maintenance = services.maintenance
         self._memory = services.memory
-        self._run_path = services.run_path
+        self._direct_path = services.direct_path
         self._audit = audit
         self._reply_bytes_max = 0
         # Their audit events say more than a run knows, and a data engine has checks of its own.
@@ -95,21 +95,21 @@ class NativeAdmission:
         return caller.has_native_path
 
     def _refused_kinds(self) -> int:
-        refused, path = self._never, self._run_path
+        refused, path = self._never, self._direct_path
         if self._maintenance.is_on or self._memory.is_full or path.data_refusal is not None:
             refused |= _WRITES | _TRANSACTIONS
         if not self._has_revisions:
             version = self._services.write_path.state_machine_version
             self._has_revisions = version >= _REVISIONS_SINCE
             refused |= 0 if self._has_revisions else _NEEDS_REVISIONS
-        if self._caller.run_path.has_stale_reads:
+        if self._caller.path.has_stale_reads:
             # See `commands.freshness`.
             refused |= _LINEARIZABLE_READS
         return refused
 
     def _refuses_exec(self) -> bool:
         """Return whether an EXEC might be refused, which leaves its transaction open."""
-        path = self._caller.run_path
+        path = self._caller.path
         return (path.refusal() or path.read_refusal()) is not None
 
     def _adopt(self, rights: Rights | None) -> None:

@@ -168,7 +168,7 @@ class CodecClient:
                 self._caller.confirm_login()
             done(None if isinstance(confirmation, int) else confirmation)
 
-        self._caller.run_path.read_barrier(confirmed, is_brief=True)
+        self._caller.path.read_barrier(confirmed, is_brief=True)
 
     # For the adapter.
 
@@ -184,7 +184,7 @@ class CodecClient:
         may_refuse = rights is not None and (
             not rights.is_admin or self._services.maintenance.is_on
         )
-        if (may_refuse and caller.run_path.has_stale_refusals) or (
+        if (may_refuse and caller.path.has_stale_refusals) or (
             rights is not None and caller.has_unconfirmed_login
         ):
             self._confirm(confirmed)

@@ -80,7 +80,7 @@ class DataPath:
         self._admission = NativeAdmission(caller, self.audit)
         self._keyspace = services.keyspace
         self._metrics = services.metrics
-        self._write_path = services.run_path
+        self._direct_path = services.direct_path
         self._pacer = services.write_path.pacer
         self._was_large = False
         # The last run of the queue, until the session submits it.
@@ -150,7 +150,7 @@ class DataPath:
             return False
         if self.audit is not None or self._was_large or self._must_wait():
             return False
-        started, now_ms = _monotonic(), self._write_path.read_time_in(turn)
+        started, now_ms = _monotonic(), self._direct_path.read_time_in(turn)
         self._caller.refresh_rights()
         try:
             answer = self._admission.execute_single_read(requests, self._keyspace, now_ms)
@@ -228,7 +228,7 @@ class DataPath:
         """Return the weight of a command of the open run, and count its large values."""
         weight, value_bytes = command_weight(command), 0
         if VALUE_WEIGHT <= weight < SESSION_WEIGHT_MAX:
-            now_ms = self._write_path.read_time_ms()
+            now_ms = self._direct_path.read_time_ms()
             for key in keys_of(command):
                 value_bytes += len(self._keyspace.get(key, now_ms) or b"")
                 # The native table copies each value.
@@ -248,7 +248,7 @@ class DataPath:
 
     def _must_wait(self) -> bool:
         """Return whether a read waits: for an earlier write, or for proof that this node leads."""
-        return bool(self._replies.waiting) or not self._caller.run_path.read_gate.is_open
+        return bool(self._replies.waiting) or not self._caller.path.read_gate.is_open
 
     def _open_run(self, started: float = 0.0) -> Run:
         run = self.run

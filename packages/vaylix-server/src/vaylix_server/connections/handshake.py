@@ -58,7 +58,7 @@ class Handshake:
         if codec.is_rejected:
             return answer, "refused: unsupported protocol version"
         if hello.capabilities & vtp.Capabilities.LEADER_READS:
-            caller.run_path = services.leader_path
+            caller.path = services.leader_path
         if caller.is_authenticated and not is_peer:
             self._lift_limits(member)
         return answer, ""

@@ -42,7 +42,7 @@ class LiveStatus(ServerStatus):
         services = self._services
         if services.engine is not None:
             return None
-        return services.keyspace.table.key_counts(database, services.run_path.read_time_ms())
+        return services.keyspace.table.key_counts(database, services.direct_path.read_time_ms())
 
     def permits(self, client: Client, permission: str, prefix: bytes = b"") -> bool:
         """See `ServerStatus`."""

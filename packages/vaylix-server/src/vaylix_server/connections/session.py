@@ -95,7 +95,7 @@ class Session:
     ) -> None:
         self._services = services = caller.services
         # Used for each request, so without another lookup.
-        self._write_path = services.run_path
+        self._direct_path = services.direct_path
         self._loop = services.loop
         self._outbox = registry.outbox
         self._loop_time = services.loop.time
@@ -336,7 +336,7 @@ class Session:
         try:
             event = self._next_event() if event is None else event
             while event is not None:
-                self._process(event, self._write_path.read_time_in(turn))
+                self._process(event, self._direct_path.read_time_in(turn))
                 event = self._next_event() if self._was_released else None
         finally:
             self._is_working = False
@@ -536,7 +536,7 @@ class Session:
 
     def _read(self, request: Request, action: Read, now_ms: int) -> None:
         # In a run with writes it would be forwarded, and need the index of the leader.
-        is_apart = self._caller.run_path.is_served and isinstance(action.command, ReadPrefix)
+        is_apart = self._caller.path.is_served and isinstance(action.command, ReadPrefix)
         if is_apart:
             self._close_run()
         self._data_path.read(request.request_id, action, now_ms)
@@ -561,7 +561,7 @@ class Session:
         reply = self._caller.report(outcome) if isinstance(outcome, Exception) else outcome
         self._reply(request_id, reply)
         is_in_doubt = isinstance(reply, ErrorReply) and reply.code == _IN_DOUBT
-        if is_in_doubt and self._caller.run_path.is_served:
+        if is_in_doubt and self._caller.path.is_served:
             self._caller.set_behind_gap(is_behind=True)
         self._end_gap_if_drained(in_barrier=True)
         self.write_out()
@@ -636,14 +636,14 @@ class Session:
         if self.replies.weight >= SESSION_WEIGHT_MAX:
             self._hold(Hold.IN_FLIGHT)
         self._latency.deferred_count += run.count
-        write_path = self._caller.run_path
+        path = self._caller.path
         if is_last and run.count == 1 and len(self.replies.waiting) == 1:
-            write_path.submit_single(run)
+            path.submit_single(run)
         else:
-            write_path.submit(run)
-        if write_path.is_full and not self._holds & Hold.BACKPRESSURE:
+            path.submit(run)
+        if path.is_full and not self._holds & Hold.BACKPRESSURE:
             self._hold(Hold.BACKPRESSURE)
-            write_path.when_capacity(partial(self._release, Hold.BACKPRESSURE))
+            path.when_capacity(partial(self._release, Hold.BACKPRESSURE))
 
     def write_out(self) -> None:
         """Send the replies that are ready."""
@@ -685,7 +685,7 @@ class Session:
         if run.is_served and run.logged_count:
             self._caller.set_behind_gap(is_behind=True)
             self.replies.note_gap()
-        now_ms = self._write_path.read_time_ms()
+        now_ms = self._direct_path.read_time_ms()
         self.settle(run, self.replies.outcomes_of_failure(run, reply, now_ms))
 
     def flush(self) -> None:

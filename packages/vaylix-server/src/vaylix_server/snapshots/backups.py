@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from vaylix_server.snapshots.iteration_lock import IterationLock
     from vaylix_server.state.machine import Outcome, StateMachine
     from vaylix_server.telemetry.event_log import EventLog
-    from vaylix_server.write.run_path import RunPath
+    from vaylix_server.write.paths import DirectPath
     from vaylix_server.write.write_path import WritePath
     from vaylix_storage.commands import Command
     from vaylix_storage.logical_backup import BackupDirectory, BackupDocument
@@ -67,7 +67,7 @@ class Backups:
         *,
         machine: StateMachine,
         write_path: WritePath,
-        run_path: RunPath,
+        direct_path: DirectPath,
         directory: BackupDirectory,
         iteration_lock: IterationLock,
         memory: MemoryLimit,
@@ -78,7 +78,7 @@ class Backups:
         self._loop = asyncio.get_running_loop()
         self._machine = machine
         self._write_path = write_path
-        self._run_path = run_path
+        self._direct_path = direct_path
         self._directory = directory
         self._iteration_lock = iteration_lock
         self._memory = memory
@@ -111,7 +111,7 @@ class Backups:
             self._write_path.read_barrier(answer.put_nowait)
             if isinstance(await answer.get(), ErrorReply):
                 return gate.refusal or error_reply(ErrorCode.NOT_LEADER)
-        await self._run_path.wait_applied()
+        await self._direct_path.wait_applied()
         return gate.refusal
 
     # Backups

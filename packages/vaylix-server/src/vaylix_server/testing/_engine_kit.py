@@ -27,7 +27,7 @@ from vaylix_server.interfaces import EngineKeys, ValuesTooLargeError
 from vaylix_server.settings import Settings
 from vaylix_server.testing import _engine_revisions as revisions
 from vaylix_server.testing._memory import serve_in_memory
-from vaylix_server.write.engine_path import declares
+from vaylix_server.write.engine.path import declares
 from vaylix_storage import Entry, Excerpt, Keyspace, keys_of, position_of
 from vaylix_storage.testing import random_command
 

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
     from collections.abc import Collection, Iterable, Mapping
 
     from vaylix_server.waits.registry import Wait
-    from vaylix_server.write.engine import Engine
+    from vaylix_server.write.engine.lifecycle import Engine
 
 __all__ = ["EngineTags"]
 

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from vaylix_server.waits.registry import Wait
     from vaylix_server.waits.watches import Watch
     from vaylix_server.write.read_barrier import Confirmation
-    from vaylix_server.write.run_path import RunPath
+    from vaylix_server.write.write_path import WritePath
 
 __all__ = ["KeyspaceTags"]
 
@@ -56,7 +56,7 @@ class _Progress:
 class KeyspaceTags:
     """A `TagSource`. For the loop's thread only."""
 
-    def __init__(self, machine: StateMachine, path: RunPath, index: IndexBuilder) -> None:
+    def __init__(self, machine: StateMachine, path: WritePath, index: IndexBuilder) -> None:
         self._loop = asyncio.get_running_loop()
         self._machine = machine
         self._path = path

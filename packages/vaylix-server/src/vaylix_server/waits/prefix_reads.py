@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from vaylix_server.write.read_barrier import Confirmation
-    from vaylix_server.write.run_path import RunPath
+    from vaylix_server.write.write_path import WritePath
     from vaylix_storage import Keyspace
 
 __all__ = ["ROUND_KEYS", "PrefixReadQueue"]
@@ -33,7 +33,7 @@ class PrefixReadQueue:
     A round ends with a confirmation: in a cluster its reads wait for one, and are answered by then.
     """
 
-    def __init__(self, keyspace: Keyspace, path: RunPath) -> None:
+    def __init__(self, keyspace: Keyspace, path: WritePath) -> None:
         self._loop = asyncio.get_running_loop()
         self._keyspace = keyspace
         self._path = path

@@ -10,7 +10,7 @@ from vaylix_server.write.run import FutureOwner, Run
 if TYPE_CHECKING:
     from vaylix_server.access import UserCommand
     from vaylix_server.state.maintenance import SetMaintenance
-    from vaylix_server.write.run_path import RunPath
+    from vaylix_server.write.paths import ConnectionPath
 
 __all__ = ["submit_change"]
 
@@ -19,7 +19,7 @@ _CHANGE_BYTES: Final = 256
 
 
 async def submit_change(
-    path: RunPath, change: UserCommand | SetMaintenance, payload_bytes: int
+    path: ConnectionPath, change: UserCommand | SetMaintenance, payload_bytes: int
 ) -> ErrorReply | None:
     """Log and apply what a request of that size asks for; return the error, if it has one."""
     owner = FutureOwner()

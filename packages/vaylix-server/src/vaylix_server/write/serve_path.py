@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Protocol
 
-from vaylix_server.write.run_path import RunPath
+from vaylix_server.write.paths import ConnectionPath
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -36,7 +36,7 @@ class Relay(Protocol):
         """Accept a run; return False if it belongs in the write path of this node."""
 
     def read_barrier(self, done: Callable[[Confirmation], None], *, is_brief: bool) -> None:
-        """See `RunPath`."""
+        """See `ConnectionPath`."""
 
     def when_capacity(self, callback: Callable[[], None]) -> None:
         """Call back when the backpressure has ended."""
@@ -45,15 +45,11 @@ class Relay(Protocol):
         """Call back, at once or later, when the runs that were accepted so far are answered."""
 
 
-class _ConfirmingPath(RunPath):
+class _ConfirmingPath(ConnectionPath):
     def __init__(self, write_path: WritePath) -> None:
         super().__init__()
         self._write_path = write_path
         self.read_gate.close()
-
-    def read_time_ms(self) -> int:
-        """Return the time of the write path."""
-        return self._write_path.read_time_ms()
 
     def read_refusal(self) -> ErrorReply | None:
         """Return why this node serves no data, None if it does."""
@@ -71,6 +67,10 @@ class LeaderPath(_ConfirmingPath):
         """Return the same."""
         return self._write_path.refusal()
 
+    def read_barrier(self, done: Callable[[Confirmation], None], *, is_brief: bool = False) -> None:
+        """Call `done` after one read index request."""
+        self._write_path.read_barrier(done, is_brief=is_brief)
+
     def submit(self, run: Run) -> None:
         """Accept a run that was admitted in this turn of the loop."""
         self._write_path.submit(run)
@@ -84,6 +84,10 @@ class LeaderPath(_ConfirmingPath):
     def when_capacity(self, callback: Callable[[], None]) -> None:
         """Call back when the backpressure has ended."""
         self._write_path.when_capacity(callback)
+
+    def when_applied(self, callback: Callable[[], None]) -> None:
+        """Call back, later, once all that was submitted so far is applied or has failed."""
+        self._write_path.when_applied(callback)
 
 
 class ServePath(_ConfirmingPath):
@@ -139,8 +143,3 @@ class ServePath(_ConfirmingPath):
     def when_applied(self, callback: Callable[[], None]) -> None:
         """Call back, later, once all that either path has accepted so far has its outcome."""
         self._relay.when_answered(lambda: self._write_path.when_applied(callback))
-
-    async def drain(self) -> None:
-        """Return when everything submitted has been answered."""
-        await self.wait_applied()
-        await self._write_path.drain()

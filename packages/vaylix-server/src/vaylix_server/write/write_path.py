@@ -51,9 +51,9 @@ from vaylix_protocol import ErrorCode, ErrorReply, error_reply
 from vaylix_server.write.apply import UNANSWERED_BATCHES_MAX, Applier
 from vaylix_server.write.gather import Gatherer, Proposal
 from vaylix_server.write.pacer import OVERLAP_COMMANDS
+from vaylix_server.write.paths import DirectPath
 from vaylix_server.write.read_barrier import UNCONFIRMED
 from vaylix_server.write.reservations import Reservations
-from vaylix_server.write.run_path import RunPath
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -90,7 +90,7 @@ def _errno_of(error: BaseException | None) -> int | None:
     return number if isinstance(number, int) else None
 
 
-class WritePath(RunPath):
+class WritePath(DirectPath):
     """Turns runs into durable, applied, answered batches. All methods run on the loop's thread.
 
     `read_index` is that of the cluster, and `read_timeout_seconds` the timeout of `read_barrier`.

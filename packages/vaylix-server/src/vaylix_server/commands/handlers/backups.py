@@ -55,7 +55,7 @@ def _at_leader(work: _Work) -> Handler:
     handle = _as_task(work)
 
     def handle_at_leader(caller: Caller, request: Request) -> Action:
-        return caller.run_path.role_refusal() or handle(caller, request)
+        return caller.path.role_refusal() or handle(caller, request)
 
     return handle_at_leader
 
@@ -64,7 +64,7 @@ def _save(caller: Caller, _request: Request) -> Action:
     services = caller.services
 
     async def save() -> Reply:
-        await services.run_path.wait_applied()
+        await services.direct_path.wait_applied()
         await services.snapshotter.take()
         return vtp.Ok()
 

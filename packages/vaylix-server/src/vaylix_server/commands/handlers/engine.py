@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
     from vaylix_server.commands.caller import Caller
     from vaylix_server.interfaces import DataEngine
-    from vaylix_server.write.engine import Engine
+    from vaylix_server.write.engine.lifecycle import Engine
 
 __all__ = [
     "REFUSED_NAMES",

@@ -46,9 +46,9 @@ def _exec(caller: Caller, _request: Request) -> Action:
     transaction = caller.transaction
     if transaction is None:
         return error_reply(ErrorCode.NO_TRANSACTION)
-    path = caller.services.run_path
+    path = caller.services.direct_path
     refusal = (
-        (caller.run_path.refusal() or path.data_refusal)
+        (caller.path.refusal() or path.data_refusal)
         if transaction.has_writes
         else path.read_refusal()
     )

@@ -52,7 +52,7 @@ def _change(
             if isinstance(prepared, ErrorReply):
                 return prepared
             assert type(prepared) is logged_as
-            path = caller.run_path if services.engine is None else services.write_path
+            path = caller.path if services.engine is None else services.write_path
             problem = await submit_change(path, prepared, request.payload_bytes)
             return vtp.Ok() if problem is None else problem
 

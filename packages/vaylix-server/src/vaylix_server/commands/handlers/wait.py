@@ -22,7 +22,7 @@ def _wait(caller: Caller, request: vtp.Request) -> Action:
     assert isinstance(command, vtp.Wait)
     find_refusal = partial(_refuse_rights, caller, command.selectors)
     refusal = _refuse_size(command, services.limits.key_bytes_max) or find_refusal()
-    refusal = refusal or caller.run_path.role_refusal()
+    refusal = refusal or caller.path.role_refusal()
     if refusal is None and any(selector.is_prefix for selector in command.selectors):
         has_engine = services.engine is not None
         refusal = engine.refuse_prefix(caller) if has_engine else services.index.refusal()

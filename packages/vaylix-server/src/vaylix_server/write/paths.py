@@ -1,18 +1,21 @@
-"""The interface through which sessions submit commands and get their results.
+"""The interfaces through which sessions submit commands and get their results.
 
-A connection gets one of these at its hello:
+A connection gets one of these paths at its hello:
 
-| path | for | reads |
-| --- | --- | --- |
-| `WritePath` | a standalone server; followers that redirect | at once, but on a leader |
-| `LeaderPath` | clients that ask for leader reads | confirmed by the leader; others refuse |
-| `ServePath` | followers that serve | confirmed on any node |
-| `EnginePath` | data in a data engine | from the engine |
+| path | kind | for | reads |
+| --- | --- | --- | --- |
+| `WritePath` | direct | a standalone server; followers that redirect | at once, but on a leader |
+| `EnginePath` | direct | data in a data engine | from the engine |
+| `LeaderPath` | | clients that ask for leader reads | confirmed by the leader; others refuse |
+| `ServePath` | | followers that serve | confirmed on any node |
+
+Classes and no protocols: compiled sessions call the methods of classes several times quicker.
 """
 
 from __future__ import annotations
 
 import asyncio
+from abc import ABC, abstractmethod
 from typing import TYPE_CHECKING
 
 from vaylix_server.write.read_gate import ReadGate
@@ -24,22 +27,15 @@ if TYPE_CHECKING:
     from vaylix_server.write.read_barrier import Confirmation
     from vaylix_server.write.run import Run
 
-__all__ = ["RunPath"]
 
-
-class RunPath:
-    """What sessions know of it. All methods run on the loop's thread.
-
-    A class and no protocol: compiled sessions call the methods of classes several times quicker.
-    """
+class ConnectionPath(ABC):
+    """Accepts or refuses the runs of a connection. All methods run on the loop's thread."""
 
     def __init__(self) -> None:
         # Closed where no read can be answered from memory.
         self.read_gate = ReadGate()
         # Backpressure: sessions must not submit. They bound what they hold already.
         self.is_full = False
-        # Set while no write could be acknowledged: sessions answer writes to keys with it.
-        self.data_refusal: ErrorReply | None = None
         # Whether any node answers like the leader; see `commands.freshness`.
         self.is_served = False
 
@@ -53,16 +49,9 @@ class RunPath:
         """Whether requests are served although users or maintenance may be outdated here."""
         return False
 
-    def read_barrier(self, done: Callable[[Confirmation], None], *, is_brief: bool = False) -> None:
-        """Call `done`, later, when this node is current, or within the timeout of this path.
-
-        With `is_brief` it does not wait for an election.
-        """
-        raise NotImplementedError
-
-    def confirmed_time_ms(self, confirmed_ms: int) -> int:
-        """Return the time of reads after a barrier: it advances only with the log."""
-        raise NotImplementedError
+    @abstractmethod
+    def refusal(self) -> ErrorReply | None:
+        """Return why this node takes no writes, None if it does."""
 
     def read_refusal(self) -> ErrorReply | None:
         """Return why this node serves no data, None if it does."""
@@ -72,34 +61,28 @@ class RunPath:
         """Return why this node must not answer a WAIT or BACKUP of this path, None if it may."""
         return None
 
-    def read_time_ms(self) -> int:
-        """Return the time that reads see in this turn of the loop."""
-        raise NotImplementedError
+    @abstractmethod
+    def read_barrier(self, done: Callable[[Confirmation], None], *, is_brief: bool = False) -> None:
+        """Call `done`, later, when this node is current, or within the timeout of this path.
 
-    def refusal(self) -> ErrorReply | None:
-        """Return why this node takes no writes, None if it does."""
-        raise NotImplementedError
+        With `is_brief` it does not wait for an election.
+        """
 
-    def read_time_in(self, turn: float) -> int:
-        """Return `read_time_ms`, for a caller that has the time of the loop at hand."""
-        del turn
-        return self.read_time_ms()
-
+    @abstractmethod
     def submit(self, run: Run) -> None:
         """Accept a run of at least one command; its owner is called back with the outcome."""
-        raise NotImplementedError
 
     def submit_single(self, run: Run) -> None:
         """Do the same for an owner that may be called back before this returns."""
         self.submit(run)
 
+    @abstractmethod
     def when_capacity(self, callback: Callable[[], None]) -> None:
         """Call back when the backpressure has ended."""
-        raise NotImplementedError
 
+    @abstractmethod
     def when_applied(self, callback: Callable[[], None]) -> None:
         """Call back, later, once all that was submitted so far is applied or has failed."""
-        raise NotImplementedError
 
     async def wait_applied(self) -> None:
         """Return when all that was submitted so far is applied or has failed."""
@@ -107,6 +90,24 @@ class RunPath:
         self.when_applied(applied.set)
         await applied.wait()
 
+
+class DirectPath(ConnectionPath):
+    """The one path of a server that executes runs itself. The other paths lead to it."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        # Set while no write could be acknowledged: sessions answer writes to keys with it.
+        self.data_refusal: ErrorReply | None = None
+
+    @abstractmethod
+    def read_time_ms(self) -> int:
+        """Return the time that reads see in this turn of the loop."""
+
+    def read_time_in(self, turn: float) -> int:
+        """Return `read_time_ms`, for a caller that has the time of the loop at hand."""
+        del turn
+        return self.read_time_ms()
+
+    @abstractmethod
     async def drain(self) -> None:
         """Return when everything submitted has been answered."""
-        raise NotImplementedError

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
     from vaylix_server.access import AccessState
     from vaylix_server.state.machine import Outcome
-    from vaylix_server.write.engine_batch import Batch
+    from vaylix_server.write.engine.batch import Batch
     from vaylix_storage.commands import Command
 
 __all__ = ["BatchExecutor"]

@@ -19,8 +19,8 @@ from vaylix_server.interfaces import (
 )
 from vaylix_server.system.plugin_objects import check_members
 from vaylix_server.telemetry.event_log import trace_of
-from vaylix_server.write.engine_clock import EngineClock
-from vaylix_server.write.engine_path import EnginePath, reason_of
+from vaylix_server.write.engine.clock import EngineClock
+from vaylix_server.write.engine.path import EnginePath, reason_of
 from vaylix_storage import Excerpt, fetch_count, scan_position
 
 if TYPE_CHECKING:

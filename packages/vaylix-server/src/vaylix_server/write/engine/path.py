@@ -29,11 +29,11 @@ from vaylix_server.interfaces import (
     TrackedChange,
     ValuesTooLargeError,
 )
-from vaylix_server.write.engine_batch import Batch, Submitted
-from vaylix_server.write.engine_executor import BatchExecutor
+from vaylix_server.write.engine.batch import Batch, Submitted
+from vaylix_server.write.engine.executor import BatchExecutor
 from vaylix_server.write.gather import GATHERED_BYTES_MAX
+from vaylix_server.write.paths import DirectPath
 from vaylix_server.write.reservations import Reservations
-from vaylix_server.write.run_path import RunPath
 from vaylix_storage.operations import is_write
 
 if TYPE_CHECKING:
@@ -43,7 +43,8 @@ if TYPE_CHECKING:
     from vaylix_server.interfaces import EngineStore
     from vaylix_server.state.machine import Outcome
     from vaylix_server.telemetry.metrics import Metrics
-    from vaylix_server.write.engine_clock import EngineClock
+    from vaylix_server.write.engine.clock import EngineClock
+    from vaylix_server.write.read_barrier import Confirmation
     from vaylix_server.write.run import Run, RunOwner
     from vaylix_storage import Entry
 
@@ -83,7 +84,7 @@ class _Lane:
         return self.halves if self.batch is None else [*self.halves, self.batch]
 
 
-class EnginePath(RunPath):
+class EnginePath(DirectPath):
     """Turns runs into transactions of a data engine. All methods run on the loop's thread."""
 
     def __init__(
@@ -145,6 +146,11 @@ class EnginePath(RunPath):
         """Return why writes are refused at the moment, None if they are not."""
         lane = self._writes
         return lane.refusal if self._loop.time() < lane.retry_at else None
+
+    def read_barrier(self, done: Callable[[Confirmation], None], *, is_brief: bool = False) -> None:
+        """Call `done` in the next turn: each read asks the engine, so none is outdated."""
+        del is_brief
+        self._loop.call_soon(done, self.read_time_ms())
 
     def submit(self, run: Run) -> None:
         """Accept a run; it is carried out after all earlier ones of its session."""
