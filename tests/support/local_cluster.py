@@ -38,7 +38,7 @@ async def stop_all(nodes) -> None:
     """Stop nodes together; their leader does not wait for a successor."""
     for node in nodes:
         if node.is_running and (cluster := node.server.services.cluster) is not None:
-            cluster.member._leadership._election_seconds = 0
+            cluster._member._leadership._election_seconds = 0
     await asyncio.gather(*(node.stop() for node in nodes))
 
 
@@ -48,7 +48,7 @@ def lose_messages(monkeypatch, node, is_lost) -> list:
 
     def filtered(member, hello, messages) -> None:
         for message in messages:
-            if member is node.server.services.cluster.member and is_lost(message):
+            if member is node.server.services.cluster._member and is_lost(message):
                 lost.append(message)
             else:
                 receive(member, hello, [message])

@@ -87,7 +87,7 @@ class Clocks:
     async def _ask_leader(self, command):
         """Return the results of a leader, None if none answers."""
         nodes = self._world.nodes.values()
-        leaders = [node for node in nodes if node.driver and node.driver.is_active_leader]
+        leaders = [node for node in nodes if node.driver and node.driver.status.is_active_leader]
         if not leaders:
             return None
         try:

@@ -202,7 +202,6 @@ class Node(Observer):
             storage=self.storage,
             start=Start(self.machine.last_applied, self.machine.restored_entry),
             machine=self,
-            observer=self,
             send=lambda messages: world.send(self, driver, messages),
             disk=self.disk,
             clock=clock,
@@ -226,6 +225,7 @@ class Node(Observer):
         self.problems = Problems(self.journal, Metrics())
         events = Events(self.journal, None, self.problems)
         self._disks = DiskWatch(driver, events, TERMS, self._replace_snapshot)
+        driver.add_observers(self, self._persister)
         driver.join(world.state(self.name))
         self.machine.describe_entry = driver.describe_entry
         world.on_start(self)
@@ -244,31 +244,21 @@ class Node(Observer):
         if self.election_log is not None:
             self.election_log.tick()
         if self.forwarding is not None:
-            self.forwarding.tick()
-        self._persister.on_tick()
+            self.forwarding.on_tick()
 
     def on_progress(self) -> None:
         if self.forwarding is not None:
-            self.forwarding.forwarder.observe()
-        self._persister.on_progress()
-
-    def on_capacity(self) -> None:
-        self.path.resume()
-
-    def on_lead(self) -> None:
-        self._persister.on_lead()
+            self.forwarding.on_progress()
 
     def on_step_down(self) -> None:
         if self.forwarding is not None:
-            self.forwarding.forwarder.on_step_down()
-        self._persister.on_step_down()
+            self.forwarding.on_step_down()
 
     def on_diverged_peer(self, node_id) -> None:
         self._disks.note_diverged(node_id)
 
-    def on_stopped(self, failure) -> None:
+    def on_stopped(self, _failure) -> None:
         self._disks.end()
-        self._persister.on_stopped(failure)
 
     def ask(self, command) -> asyncio.Future:
         """Submit a command as a session does."""
@@ -284,7 +274,7 @@ class Node(Observer):
 
     def _on_failure(self, reason: str) -> None:
         """Restart a node whose disk has failed, as an operator does; nothing else may fail."""
-        if self.driver.has_diverged and self._world.expects_damage:
+        if self.driver.status.has_diverged and self._world.expects_damage:
             return
         is_full = self.vfs.capacity_bytes is not None and "no space left" in reason
         is_injected = any(f"call {call} failed" in reason for call in self._failing_calls)
@@ -383,7 +373,7 @@ class World:
         """Return the highest index that a leader has seen on every member."""
         for node in self.nodes.values():
             if node.driver is not None:
-                self.min_match_index = max(self.min_match_index, node.driver.min_match_index)
+                self.min_match_index = max(self.min_match_index, node.driver.status.min_match_index)
         return self.min_match_index
 
     def note(self, batch) -> None:
@@ -429,7 +419,7 @@ class World:
         message = decode_message(data)
         if driver is not None and not self.drops(name, message):
             self.clocks.deliver(driver, message)
-            status = driver.status
+            status = driver.status.raft
             if status.role.name == "LEADER":
                 assert self.led.setdefault(status.term, name) == name, "two leaders in a term"
 
@@ -455,7 +445,7 @@ class World:
                 outcome = None
             if isinstance(outcome, ErrorReply):
                 assert outcome.code in {"SRV-035", "SRV-037", *BROKEN_DISK}, outcome
-                leader = node.driver.leader if node.driver else None
+                leader = node.driver.status.leader if node.driver else None
                 target = leader[0] if leader else chance.choice(self.names)
             if outcome is None:
                 target = chance.choice(self.names)
@@ -537,8 +527,8 @@ class World:
             await node.take_snapshot()
 
     async def hand_over(self, node) -> None:
-        leader = node.driver.leader
-        if leader and leader[0] == node.name and node.driver.is_active_leader:
+        leader = node.driver.status.leader
+        if leader and leader[0] == node.name and node.driver.status.is_active_leader:
             others = [name for name in self.names if name != node.name]
             # Not every node has a vote.
             with suppress(RefusedError):
@@ -560,7 +550,7 @@ class World:
     async def change(self, change) -> None:
         for _ in range(50):
             for node in self.nodes.values():
-                if node.driver is not None and node.driver.is_active_leader:
+                if node.driver is not None and node.driver.status.is_active_leader:
                     with suppress(RefusedError):
                         node.driver.change_members(change)
                         self.changes += 1
@@ -569,7 +559,9 @@ class World:
 
     def find_members(self) -> list[str]:
         """Return the voters that the newest leader knows."""
-        statuses = [node.driver.status for node in self.nodes.values() if node.driver is not None]
+        statuses = [
+            node.driver.status.raft for node in self.nodes.values() if node.driver is not None
+        ]
         leading = [status for status in statuses if status.role.name == "LEADER"]
         if not leading:
             return []
@@ -590,9 +582,9 @@ class World:
                 await asyncio.sleep(0.2)
                 members = [self.nodes[name] for name in self.find_members()]
                 applied = {node.machine.last_applied for node in members}
-                ends = {node.driver.status.last_index for node in members}
+                ends = {node.driver.status.raft.last_index for node in members}
                 if len(applied | ends) == 1 and any(
-                    node.driver.is_active_leader for node in members
+                    node.driver.status.is_active_leader for node in members
                 ):
                     self.members = members
                     return

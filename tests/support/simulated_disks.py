@@ -65,7 +65,7 @@ class DiskFaults:
         while not world.is_over:
             await asyncio.sleep(chance.uniform(0.5, 4))
             running = [node for node in world.nodes.values() if node.driver is not None]
-            leaders = [node for node in running if node.driver.is_active_leader]
+            leaders = [node for node in running if node.driver.status.is_active_leader]
             fault = chance.choice((self._hang, self._roll_back, self._fill))
             if running and not world.is_over:
                 hits_leader = leaders and fault != self._roll_back and chance.random() < 0.5
@@ -95,7 +95,7 @@ class DiskFaults:
 
     async def _roll_back(self, node) -> None:
         """Lose only what Raft can lose: no vote, no membership, and no entry that others lack."""
-        then, status = node.storage.group_log.hard_state, node.driver.status
+        then, status = node.storage.group_log.hard_state, node.driver.status.raft
         if status.configuration_index > then.commit:
             return
         image = copy_disk(node)
@@ -109,11 +109,11 @@ class DiskFaults:
                 return
 
     def _may_lose(self, node, then, configuration_index: int) -> bool:
-        own = node.driver and node.driver.status
+        own = node.driver and node.driver.status.raft
         leader = own and self._world.nodes[own.leader_id or node.name].driver
-        if not leader or leader is node.driver or not leader.is_active_leader:
+        if not leader or leader is node.driver or not leader.status.is_active_leader:
             return False
-        status = leader.status
+        status = leader.status.raft
         others = [peer.match for peer in status.peers if peer.node_id != node.name]
         return (
             (then.term, then.vote.decode() or None) == (own.term, own.vote)

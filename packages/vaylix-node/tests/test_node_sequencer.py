@@ -12,9 +12,8 @@ class Leader:
     def __init__(self) -> None:
         self.batches, self.replies = [], []
         self.driver = SimpleNamespace(
-            node_id="leader",
+            status=SimpleNamespace(node_id="leader", leads_in=lambda term: term == 7),
             is_busy=False,
-            leads_in=lambda term: term == 7,
             position=lambda: (1, 7, 0),
             propose=self.batches.append,
         )

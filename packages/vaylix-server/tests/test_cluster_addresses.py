@@ -95,7 +95,7 @@ async def test_outdated_flags_do_not_undo_an_address_of_cluster_join(tmp_path) -
         leader, follower, _ = await cluster.roles()
         alias = f"127.0.0.1:0{follower.settings.port}"
         assert await leader.ask(vtp.ClusterJoin(follower.name, alias)) == vtp.Ok()
-        peers = leader.server.services.cluster.peers
+        peers = leader.server.services.cluster._peers
         dial, refusals = peers.dial, [ConnectionRefusedError(), ConnectionRefusedError()]
 
         async def dial_too_early(address, make_protocol):
@@ -222,7 +222,7 @@ async def test_the_node_started_as_leader_wins_the_first_term(tmp_path, preferre
         leader, *_ = await cluster.roles()
         term = (await leader.fields(vtp.ShowCluster()))["current_term"]
         # Otherwise it tries to hand over to nodes that are stopping, for an election timeout.
-        leader.server.services.cluster.driver.stop()
+        leader.server.services.cluster._driver.stop()
     assert (leader, term) == (node, "1")
     assert "can join the cluster and read all data" in node.output.getvalue()
 

@@ -23,7 +23,7 @@ HUNG = float("inf")
 async def settle(world):
     """End all faults; return the nodes, the leader first."""
     await world.heal()
-    return sorted(world.nodes.values(), key=lambda node: not node.driver.is_active_leader)
+    return sorted(world.nodes.values(), key=lambda node: not node.driver.status.is_active_leader)
 
 
 async def until(condition, seconds: float = 30) -> None:
@@ -69,8 +69,8 @@ def test_a_leader_whose_disk_hangs_hands_over_and_is_degraded_until_it_answers()
         old, *others = await settle(world)
         old.sync_seconds = HUNG
         old.ask(log.Incr(b"k"))
-        await until(lambda: any(node.driver.is_active_leader for node in others), 2.5)
-        new = next(node for node in others if node.driver.is_active_leader)
+        await until(lambda: any(node.driver.status.is_active_leader for node in others), 2.5)
+        new = next(node for node in others if node.driver.status.is_active_leader)
         assert await new.ask(log.Incr(b"k")) == [2]
         await asyncio.sleep(20)
         assert (reason(old), old.problems.is_serving) == ("disk_stalled", False)
@@ -91,7 +91,7 @@ def test_a_node_whose_disk_hangs_starts_no_election_until_it_answers() -> None:
         leader.crash()
         other.crash()
         await asyncio.sleep(10)
-        assert hung.driver.status.role.name == "FOLLOWER"
+        assert hung.driver.status.raft.role.name == "FOLLOWER"
         other.start()
         messages = watch_messages(world)
         world.cut = {(other.name, hung.name)}
@@ -105,7 +105,7 @@ def test_a_node_whose_disk_hangs_starts_no_election_until_it_answers() -> None:
 def test_a_leader_whose_disk_hangs_stays_if_the_others_are_no_majority(count, stopped) -> None:
     async def scenario(world):
         leader, *others = await settle(world)
-        term = leader.driver.status.term
+        term = leader.driver.status.raft.term
         for node in others[:stopped]:
             node.crash()
         leader.sync_seconds = HUNG
@@ -114,7 +114,7 @@ def test_a_leader_whose_disk_hangs_stays_if_the_others_are_no_majority(count, st
         assert (reason(leader), leader.problems.is_serving) == ("disk_stalled", True)
         leader.sync_seconds = 0
         assert await pending == [1]
-        assert leader.driver.status.term == term
+        assert leader.driver.status.raft.term == term
 
     simulate(scenario, count=count, ack_timeout_seconds=60)
 
@@ -123,11 +123,11 @@ def test_a_leader_whose_disk_hangs_stays_if_the_others_are_no_majority(count, st
 def test_a_leader_stays_while_all_disks_are_slow(own, others) -> None:
     async def scenario(world):
         leader, *_ = nodes = await settle(world)
-        term = leader.driver.status.term
+        term = leader.driver.status.raft.term
         for node in nodes:
             node.sync_seconds = own if node is leader else others
         await write(leader, 5)
-        assert [node.driver.status.term for node in nodes] == [term] * 3
+        assert [node.driver.status.raft.term for node in nodes] == [term] * 3
 
     simulate(scenario, ack_timeout_seconds=60)
 
@@ -139,10 +139,10 @@ def test_a_leader_whose_disk_still_hangs_hands_over_once_the_others_recover() ->
             node.sync_seconds = HUNG
         leader.ask(log.Incr(b"k"))
         await asyncio.sleep(60)
-        assert leader.driver.is_active_leader
+        assert leader.driver.status.is_active_leader
         for node in others:
             node.sync_seconds = 0
-        await until(lambda: any(node.driver.is_active_leader for node in others), 2)
+        await until(lambda: any(node.driver.status.is_active_leader for node in others), 2)
 
     simulate(scenario)
 
@@ -150,17 +150,17 @@ def test_a_leader_whose_disk_still_hangs_hands_over_once_the_others_recover() ->
 def test_what_waits_for_a_hung_disk_is_bounded() -> None:
     async def scenario(world):
         leader, *others = await settle(world)
-        last_index = leader.driver.status.last_index
+        last_index = leader.driver.status.raft.last_index
         leader.sync_seconds = HUNG
         for node in others:
             node.sync_seconds = 1
         leader.ask(log.Incr(b"k"))
         await asyncio.sleep(200)
-        assert leader.driver.status.last_index - last_index < 15, "probes pile up"
+        assert leader.driver.status.raft.last_index - last_index < 15, "probes pile up"
         for node in others:
             node.sync_seconds = 0
         leader.driver.transfer_to(others[0].name)
-        await until(lambda: others[0].driver.is_active_leader)
+        await until(lambda: others[0].driver.status.is_active_leader)
         for _ in range(HELD_MESSAGES_MAX + 200):
             await others[0].ask(log.Get(b"k"))
         messages = watch_messages(world)
@@ -216,7 +216,7 @@ def test_an_append_to_a_full_disk_removes_the_log_that_is_kept_for_an_absent_mem
 def test_a_follower_that_was_rolled_back_is_reported_and_repaired(is_idle, needs_snapshot) -> None:
     async def scenario(world):
         leader, restored, other = await settle(world)
-        term, image = leader.driver.status.term, copy_disk(restored)
+        term, image = leader.driver.status.raft.term, copy_disk(restored)
         await write(leader, 30)
         await settle(world)
         if needs_snapshot:
@@ -231,7 +231,7 @@ def test_a_follower_that_was_rolled_back_is_reported_and_repaired(is_idle, needs
         await write(leader, 3)
         await asyncio.sleep(1)
         assert leader.journal.count(f"{restored.name} has less than it had acknowledged") == 1
-        assert (leader.driver.status.term, reason(restored)) == (term, "")
+        assert (leader.driver.status.raft.term, reason(restored)) == (term, "")
         assert world.installed_snapshots == needs_snapshot
 
     simulate(scenario)
@@ -271,10 +271,12 @@ def test_the_node_whose_history_has_diverged_stops_and_the_others_go_on(is_compa
         restore_disk(restored, image)
         restored.start()
         late.start()
-        await until(lambda: restored.driver.is_active_leader or late.driver.is_active_leader)
-        new = restored if restored.driver.is_active_leader else late
+        await until(
+            lambda: restored.driver.status.is_active_leader or late.driver.status.is_active_leader
+        )
+        new = restored if restored.driver.status.is_active_leader else late
         old.start()
-        await until(lambda: old.driver.has_diverged)
+        await until(lambda: old.driver.status.has_diverged)
         await write(new, 1)
         assert old.storage.log.last_index == applied
         assert new.journal.count(f"keep the data directory of {old.name}") == is_compacted
@@ -354,11 +356,11 @@ def test_old_entries_are_read_once_for_a_silent_member_and_may_be_damaged() -> N
 
         # It falls silent again while it catches up.
         behind.start()
-        limit = behind.driver.status.last_index + 3
+        limit = behind.driver.status.raft.last_index + 3
         world.drops = lambda _, message: (
-            message.sender == behind.name and behind.driver.status.durable_index > limit
+            message.sender == behind.name and behind.driver.status.raft.durable_index > limit
         )
-        await until(lambda: behind.driver.status.durable_index > limit)
+        await until(lambda: behind.driver.status.raft.durable_index > limit)
         flip_old_entries()
         await until(lambda: leader.journal.count("log_damaged: old entries"))
         await write(leader, 1)
@@ -395,7 +397,7 @@ def test_a_follower_refuses_a_snapshot_that_does_not_fit_until_there_is_a_smalle
         assert sum(sizes) <= 30 * 256 * 1024
         assert (behind.journal.count("cannot take"), behind.problems.is_serving) == (1, False)
         assert behind.vfs.list_directory(DATA / "snapshots") == []
-        assert behind.driver.leader[0] == leader.name
+        assert behind.driver.status.leader[0] == leader.name
         await write(leader, 60, keys=60, size=10)
         await leader.take_snapshot()
         await settle(world)

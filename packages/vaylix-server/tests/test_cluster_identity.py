@@ -249,7 +249,7 @@ async def test_a_recovery_drill_on_a_copy_dials_and_stops_no_member(tmp_path) ->
             await node.start()
         leader, source, other = await cluster.roles()
         await write(leader, b"2", source, other)
-        assert drill.server.services.cluster.peers.addresses == {}
+        assert drill.server.services.cluster._peers.addresses == {}
 
 
 @pytest.mark.long

@@ -147,7 +147,7 @@ async def settle(world):
     """End all faults; return the nodes, the leader first."""
     world.drops = lambda _name, _message: False
     await world.heal()
-    return sorted(world.nodes.values(), key=lambda node: not node.driver.is_active_leader)
+    return sorted(world.nodes.values(), key=lambda node: not node.driver.status.is_active_leader)
 
 
 def switch(node, *, enabled: bool, principal: str = ""):

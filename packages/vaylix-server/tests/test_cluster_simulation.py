@@ -49,7 +49,7 @@ async def settle(world):
     """End all faults; return the nodes, the leader first."""
     world.drops = lambda _name, _message: False
     await world.heal()
-    return sorted(world.nodes.values(), key=lambda node: not node.driver.is_active_leader)
+    return sorted(world.nodes.values(), key=lambda node: not node.driver.status.is_active_leader)
 
 
 async def until(condition) -> None:
@@ -81,12 +81,12 @@ def test_a_write_that_outlives_its_leader_gets_its_real_result() -> None:
 def test_a_leader_that_is_elected_again_refuses_only_the_writes_that_were_replaced() -> None:
     async def scenario(world):
         first, *_ = await settle(world)
-        term = first.driver.status.term
+        term = first.driver.status.raft.term
         world.drops = lambda _, message: (
             message.sender == first.name or isinstance(message, AppendReply)
         )
         old = first.ask(log.Incr(b"old"))
-        await until(lambda: first.driver.status.term > term and first.driver.leader)
+        await until(lambda: first.driver.status.raft.term > term and first.driver.status.leader)
         # The second leader commits nothing, and only the first can follow it.
         world.drops = lambda _, message: (
             isinstance(message, AppendReply)

@@ -24,7 +24,7 @@ async def begin(world):
         node.crash()
         set_clock(world, node, 0)
     await world.heal()
-    return sorted(world.nodes.values(), key=lambda node: not node.driver.is_active_leader)
+    return sorted(world.nodes.values(), key=lambda node: not node.driver.status.is_active_leader)
 
 
 def set_clock(world, node, offset_ms: int) -> None:
@@ -34,7 +34,7 @@ def set_clock(world, node, offset_ms: int) -> None:
 async def elect(world, node) -> None:
     """Let no other node win the next election."""
     world.drops = lambda _, message: isinstance(message, PreVote) and message.sender != node.name
-    while not node.driver.is_active_leader:
+    while not node.driver.status.is_active_leader:
         await asyncio.sleep(0.01)
 
 
@@ -137,7 +137,7 @@ def test_a_node_without_a_leader_hides_expired_keys_and_removes_none(who: str) -
             reader.start()
         await asyncio.sleep(9.5)
         assert read_at(reader, log.Ttl(b"lock")) in {9, 10}
-        (leader,) = (node for node in nodes if node.driver.is_active_leader)
+        (leader,) = (node for node in nodes if node.driver.status.is_active_leader)
         assert await leader.ask(log.Persist(b"lock")) == [True]
         await asyncio.sleep(11)
         assert read_at(reader, IS_HELD) is False

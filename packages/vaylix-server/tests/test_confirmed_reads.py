@@ -128,7 +128,7 @@ async def test_a_follower_checks_rights_against_the_confirmed_state(tmp_path, mo
 
 async def begin(world):
     await world.heal()
-    return sorted(world.nodes.values(), key=lambda node: not node.driver.is_active_leader)
+    return sorted(world.nodes.values(), key=lambda node: not node.driver.status.is_active_leader)
 
 
 def confirm(node) -> asyncio.Future:

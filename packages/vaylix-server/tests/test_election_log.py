@@ -16,9 +16,9 @@ async def watch(world):
     for node in world.nodes.values():
         node.lines = []
         events = SimpleNamespace(inform=node.lines.append, warn=node.lines.append)
-        node.election_log = ElectionLog(OPTIONS, node.driver, events)
+        node.election_log = ElectionLog(OPTIONS, node.driver.status, events)
     await asyncio.sleep(1)
-    return sorted(world.nodes.values(), key=lambda node: not node.driver.is_active_leader)
+    return sorted(world.nodes.values(), key=lambda node: not node.driver.status.is_active_leader)
 
 
 def assert_lines(node, *patterns) -> None:
@@ -43,7 +43,7 @@ def test_a_long_outage_takes_a_few_lines_on_each_node() -> None:
         await world.heal()
         await asyncio.sleep(1)
         for node in world.nodes.values():
-            name, _ = node.driver.leader
+            name, _ = node.driver.status.leader
             leads = [] if name == node.name else [f"{name} leads in term"]
             assert_lines(node, r"a majority is back, after 1\d\d s", *leads)
 

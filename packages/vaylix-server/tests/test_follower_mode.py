@@ -301,7 +301,7 @@ async def test_the_configured_password_of_a_new_node_writes_only_if_it_is_that_o
         assert await leader.ask(Set(b"k", b"1")) == Ok()
         with monkeypatch.context() as patch:
             receive = Member.receive
-            leading = leader.server.services.cluster.member
+            leading = leader.server.services.cluster._member
             patch.setattr(Member, "receive", lambda to, *rest: to is leading and receive(to, *rest))
             replica = await cluster.add(
                 "replica",
@@ -372,7 +372,7 @@ async def test_a_wait_that_arrives_without_a_leader_waits_for_the_next_one(tmp_p
         leader, follower = await cluster.roles()
         services = follower.server.services
         await stop_all([leader])
-        await until(lambda: asyncio.sleep(0, services.cluster.driver.leader_id is None))
+        await until(lambda: asyncio.sleep(0, services.cluster._driver.status.leader_id is None))
         follower.client.send(vtp.Wait(0, (vtp.Selector(b"k", vtp.Tag(0, 0)),)))
         await (await follower.connect()).ask(vtp.Ping())
         await leader.start()
@@ -519,7 +519,7 @@ async def test_the_node_that_was_asked_audits_a_request_once(tmp_path) -> None:
 async def test_a_full_queue_holds_clients_back_and_loses_nothing(tmp_path, monkeypatch) -> None:
     async with serving(tmp_path, 2, replication_ack_timeout_ms=60_000) as cluster:
         _, follower = await cluster.roles()
-        own = follower.server.services.cluster.forwarding.forwarder
+        own = follower.server.services.cluster._forwarding.forwarder
         for bound in ("WAITING_COMMANDS_MAX", "WAITING_BYTES_MAX"):
             with monkeypatch.context() as patch:
                 patch.setattr(forwarder, bound, 1)

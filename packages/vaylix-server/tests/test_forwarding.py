@@ -57,7 +57,9 @@ def served(scenario, **options) -> None:
     async def begin(world):
         serving = Serving(world)
         await world.heal()
-        nodes = sorted(world.nodes.values(), key=lambda node: not node.driver.is_active_leader)
+        nodes = sorted(
+            world.nodes.values(), key=lambda node: not node.driver.status.is_active_leader
+        )
         await scenario(world, serving, *nodes)
 
     simulate(begin, **options)
@@ -184,7 +186,7 @@ def test_a_batch_is_refused_in_another_term_of_the_same_leader() -> None:
         for old, new in ((leader, third), (third, leader)):
             old.driver.transfer_to(new.name)
             await asyncio.sleep(1)
-        assert leader.driver.is_active_leader
+        assert leader.driver.status.is_active_leader
         assert codes(await write) == ["SRV-035"]
         (batch,) = batches(serving)
         serving.deliver(follower.name, leader.name, batch)

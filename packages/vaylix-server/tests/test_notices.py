@@ -47,7 +47,7 @@ async def call(node, answer) -> None:
         while not connection.receive_data(await reader.read(4096)):
             pass
     hello = msgspec.structs.replace(
-        cluster_of(node).member.hello(), node_id="b", directory_id="dir-b", cluster_id="another"
+        cluster_of(node)._member.hello(), node_id="b", directory_id="dir-b", cluster_id="another"
     )
     stream = PeerStream(hello, lambda _: b"", dials=True)
     writer.write(stream.to_send)
@@ -63,7 +63,7 @@ async def test_a_caller_stops_a_single_node_only_with_a_fresh_proof_of_the_crede
     async with LocalCluster(tmp_path, count=1, auth_failure_limit=4) as cluster:
         (node,) = await cluster.roles()
         key = cluster_of(node)._credentials.configured_key()
-        earlier = cluster_of(node).member.hello()
+        earlier = cluster_of(node)._member.hello()
 
         def refusal(kind, keys, hello):
             return Refusal("stop", make_notice(kind, "b", keys, hello))
@@ -82,7 +82,7 @@ async def test_a_caller_stops_a_single_node_only_with_a_fresh_proof_of_the_crede
         await call(node, lambda hello: refusal(Kind.NAME_TAKEN, [b"another guess"], hello))
         await call(node, lambda hello: refusal(Kind.NAME_TAKEN, [key], hello))
         await assert_serves(node)
-        assert cluster_of(node).admission.unlock(PEER_NAME) == 1
+        assert cluster_of(node)._admission.unlock(PEER_NAME) == 1
         await call(node, lambda hello: refusal(Kind.NAME_TAKEN, [key], hello))
         assert (await node.health())["reason"].startswith("second_cluster: ")
 
@@ -92,7 +92,7 @@ async def test_a_member_obeys_only_the_node_that_it_has_dialed_and_only_with_pro
     async with LocalCluster(tmp_path, count=2) as cluster:
         leader, other = await cluster.roles()
         node = cluster_of(leader)
-        state, hello, name = node._store.state, node.member.hello(), other.name
+        state, hello, name = node._store.state, node._member.hello(), other.name
         keys = derive_keys(state, kind, state.directory_id)
         valid = make_notice(kind, name, keys, hello)
         # What a removed node may have kept proves nothing about another directory.
@@ -101,23 +101,23 @@ async def test_a_member_obeys_only_the_node_that_it_has_dialed_and_only_with_pro
         for notice, dialed in (
             (make_notice(kind, name, [], hello), name),
             (make_notice(kind, name, [b"", *of_another], hello), name),
-            (make_notice(kind, name, keys, node.member.hello()), name),
+            (make_notice(kind, name, keys, node._member.hello()), name),
             (msgspec.structs.replace(valid, kind=other_kind), name),
             (valid, "elsewhere"),
         ):
-            node.member.on_notice(notice, hello, dialed=dialed)
-        node.member.on_caller_notice(valid, hello, cluster_of(other).member.hello(), "127.0.0.1")
+            node._member.on_notice(notice, hello, dialed=dialed)
+        node._member.on_caller_notice(valid, hello, cluster_of(other)._member.hello(), "127.0.0.1")
         await assert_serves(leader)
 
         await other.stop()
-        commit = node.driver.status.last_index
+        commit = node._driver.status.raft.last_index
         waiting = asyncio.ensure_future(leader.ask(vtp.Set(b"k", b"2")))
 
         async def is_logged():
-            return node.driver.status.last_index > commit or waiting.done()
+            return node._driver.status.raft.last_index > commit or waiting.done()
 
         await until(is_logged)
-        node.member.on_notice(valid, hello, dialed=name)
+        node._member.on_notice(valid, hello, dialed=name)
         assert (await waiting).code in {"SRV-035", "SRV-037"}
         assert (await leader.ask(vtp.Get(b"k"))).code == "SRV-037"
 
@@ -126,13 +126,13 @@ async def test_a_node_is_not_stopped_by_its_own_answer_to_its_own_hello(tmp_path
     async with LocalCluster(tmp_path, count=1) as cluster:
         (leader,) = await cluster.roles()
         node = cluster_of(leader)
-        hello = node.member.hello()
+        hello = node._member.hello()
         with pytest.raises(StreamError) as refused:
-            node.member.authorize(hello, dialed=None, sent=node.member.hello())
+            node._member.authorize(hello, dialed=None, sent=node._member.hello())
         assert refused.value.notice.kind == Kind.COPIED
         for dialed in ("n1", "n2"):
-            node.member.on_notice(refused.value.notice, hello, dialed=dialed)
-        node.member.on_caller_notice(refused.value.notice, hello, hello, "127.0.0.1")
+            node._member.on_notice(refused.value.notice, hello, dialed=dialed)
+        node._member.on_caller_notice(refused.value.notice, hello, hello, "127.0.0.1")
         await assert_serves(leader)
 
 

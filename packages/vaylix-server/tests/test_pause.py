@@ -59,7 +59,7 @@ def test_a_snapshot_that_arrives_during_a_pause_is_stored_and_loaded_afterwards(
 
         await world.heal()
         leader, paused, third = sorted(
-            world.nodes.values(), key=lambda node: not node.driver.is_active_leader
+            world.nodes.values(), key=lambda node: not node.driver.status.is_active_leader
         )
         await write(b"old")
         await world.heal()
@@ -85,7 +85,7 @@ def test_a_snapshot_that_arrives_during_a_pause_is_stored_and_loaded_afterwards(
             paused.driver.pause(ignores_messages=False)
             paused.driver.resume()
         await asyncio.sleep(1)
-        assert paused.driver.is_active_leader == (end == "election")
+        assert paused.driver.status.is_active_leader == (end == "election")
         leader = paused if end == "election" else leader
         await write(b"newest")
         await asyncio.sleep(1)

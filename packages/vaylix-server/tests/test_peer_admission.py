@@ -114,9 +114,9 @@ async def test_only_one_proof_of_the_present_password_stops_a_single_node(tmp_pa
         caller = msgspec.structs.replace(NEW_NODE, cluster_id="another")
 
         async def serves_after(*keys: bytes) -> bool:
-            hello = peer.member.hello()
+            hello = peer._member.hello()
             notice = make_notice(Kind.NAME_TAKEN, caller.node_id, keys, hello)
-            peer.member.on_caller_notice(notice, hello, caller, "127.0.0.1")
+            peer._member.on_caller_notice(notice, hello, caller, "127.0.0.1")
             return await node.ask(Get(b"k")) == Value(b"v")
 
         # Many guesses would count as one failure.
@@ -223,7 +223,7 @@ async def test_nodes_trust_the_peer_authority_and_clients_need_no_certificate(tm
     )
 
     async def has_leader() -> bool:
-        return first.services.cluster.driver.leader is not None
+        return first.services.cluster._driver.status.leader is not None
 
     async with first, second:
         await until(has_leader)

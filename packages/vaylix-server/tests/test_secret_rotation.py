@@ -54,7 +54,7 @@ async def one_secret(nodes, *, but: bytes = b"") -> bytes:
     """Wait until the nodes accept one secret only, the same, and need no other."""
 
     async def found():
-        known = {tuple(node.server.services.cluster.member.hello().secret_ids) for node in nodes}
+        known = {tuple(node.server.services.cluster._member.hello().secret_ids) for node in nodes}
         phases = {(await node.fields(vtp.ShowCluster()))["cluster_secret"] for node in nodes}
         secret = applied(nodes[0]).current
         is_one = known == {(secret_id(secret),)} and phases == {"current"}
@@ -78,7 +78,7 @@ async def test_a_removed_node_never_gets_the_new_secret_and_the_old_one_ends(tmp
         leader, other, removed = await cluster.roles()
         old = await one_secret(cluster.nodes)
         # With the secret, a removed node can call itself by the name of a member.
-        hello = other.server.services.cluster.member.hello()
+        hello = other.server.services.cluster._member.hello()
         stream = await dial_as(hello, old, leader.settings.port)
         assert await leader.ask(vtp.ClusterRemove(removed.name)) == Ok()
         assert (await leader.fields(vtp.ShowCluster()))["cluster_secret"] != "current"
@@ -87,7 +87,7 @@ async def test_a_removed_node_never_gets_the_new_secret_and_the_old_one_ends(tmp
         await asyncio.wait_for(stream.closed.wait(), 60)
         with pytest.raises(StreamError, match="share no valid cluster secret"):
             await dial_as(hello, old, leader.settings.port)
-        for secret_ids in ((), leader.server.services.cluster.member.hello().secret_ids):
+        for secret_ids in ((), leader.server.services.cluster._member.hello().secret_ids):
             claim = msgspec.structs.replace(hello, secret_ids=secret_ids)
             with pytest.raises(StreamError, match="does not know the secret"):
                 await dial_as(claim, old, leader.settings.port)
@@ -121,7 +121,7 @@ async def test_a_member_that_misses_several_removals_comes_back_by_itself(
             monkeypatch.setattr(
                 member_module.Member,
                 "_broadcast_min_match_index",
-                lambda member: member._release_log_before(member.driver.status.commit),
+                lambda member: member._release_log_before(member.driver.status.raft.commit),
             )
             for node in (leader, other):
                 for number in range(20):
@@ -144,7 +144,7 @@ async def test_a_node_joins_during_a_rotation_and_an_absent_one_learns_of_its_re
         old = await one_secret(cluster.nodes)
         await removed.stop()
         # It has all entries, but does not report the new secret.
-        down.server.services.cluster.secret.reconcile = lambda **_: None
+        down.server.services.cluster._secret.reconcile = lambda **_: None
         assert await leader.ask(vtp.ClusterRemove(removed.name)) == Ok()
         await wait_for_status(leader, "rotating", down.name)
         await down.stop()
@@ -178,7 +178,7 @@ async def test_all_nodes_may_stop_right_after_the_removal_or_the_rotation(tmp_pa
         leader, other, removed = await cluster.roles()
         old = await one_secret(cluster.nodes)
         for node in cluster.nodes:
-            node.server.services.cluster.secret.reconcile = lambda **_: None
+            node.server.services.cluster._secret.reconcile = lambda **_: None
         assert await leader.ask(vtp.ClusterRemove(removed.name)) == Ok()
         await wait_for_status(other, "rotation_pending")
         await stop_all(cluster.nodes)

@@ -39,7 +39,7 @@ async def test_a_node_that_is_out_of_service_refuses_data_in_every_role(tmp_path
         for node in (follower, leader):
             # The first one prepares the native path for single requests.
             await node.ask(Get(b"k"))
-            serving = node.server.services.cluster.serving
+            serving = node.server.services.cluster._serving
             serving.stop("wrong_data", "keep the directory")
             await assert_refuses_reads(node, "wrong_data: keep the directory")
             assert (await node.ask(Set(b"k", b"w"))).code == "SRV-037"

@@ -102,12 +102,12 @@ class Node(Generic[_Result]):
     @property
     def leader(self) -> str | None:
         """The id of the leader as far as this node knows, or None. It is a hint, not a lock."""
-        return None if self._runtime is None else self._runtime.driver.leader_id
+        return None if self._runtime is None else self._runtime.driver.status.leader_id
 
     @property
     def members(self) -> dict[str, str]:
         """The address of each member as far as this node knows; empty until it has joined."""
-        status = None if self._runtime is None else self._runtime.driver.status
+        status = None if self._runtime is None else self._runtime.driver.status.raft
         members = () if status is None else status.configuration.members
         return {member.node_id: member.address for member in members}
 

@@ -146,16 +146,18 @@ class Runtime(Application):
 
     def find_leader(self) -> tuple[str, int] | None:
         """Return name and term of the leader, if this node has a link to it."""
-        driver, name = self.driver, self.driver.leader_id
-        if name is None or not (driver.is_leader or self.member.peers.accepts_forwards(name)):
+        driver, name = self.driver, self.driver.status.leader_id
+        if name is None or not (
+            driver.status.is_leader or self.member.peers.accepts_forwards(name)
+        ):
             return None
-        return name, driver.term
+        return name, driver.status.term
 
     def explain(self) -> str:
         """Return why a call may have timed out."""
         own = self.store.own
-        if self.driver.leader_id is not None:
-            what = f"the leader {self.driver.leader_id} is slow, or cannot reach a majority"
+        if self.driver.status.leader_id is not None:
+            what = f"the leader {self.driver.status.leader_id} is slow, or cannot reach a majority"
         elif not isinstance(own, NewNode):
             what = "there is no leader; a majority of the members must run and reach each other"
         elif own.initial_members:
@@ -180,7 +182,7 @@ class Runtime(Application):
         """Warn of what is still wrong."""
         peers, node_id = self.member.peers, self.store.node_id
         self._events.is_starting = False
-        if self.driver.leader_id is None:
+        if self.driver.status.leader_id is None:
             LOGGER.warning("%s: %s", node_id, self.explain())
             return
         for name, address in peers.addresses.items():

@@ -41,7 +41,7 @@ class Sequencer:
 
     def receive(self, sender: str, submit: Submit) -> None:
         """Accept the commands of a run that are next."""
-        if not self._driver.leads_in(submit.term):
+        if not self._driver.status.leads_in(submit.term):
             return
         run, origins = submit.run, self._expected.setdefault(sender, {})
         expected = max(origins.get(run.origin, 0), submit.floor)
@@ -78,7 +78,7 @@ class Sequencer:
                 timestamp_ms=time_ms,
                 payload=msgspec.msgpack.encode(runs),
             )
-            self._logged.append((batch.last_index, senders - {driver.node_id}))
+            self._logged.append((batch.last_index, senders - {driver.status.node_id}))
             driver.propose(batch)
 
     def on_committed(self, batch: Batch) -> None:

@@ -10,8 +10,9 @@ from math import inf
 from typing import TYPE_CHECKING, Final
 
 from vaylix_node._errors import NodeError
-from vaylix_node.internal.options import NODE_ID_BYTES_MAX, Options, Terms
+from vaylix_node.internal.options import Options, Terms
 from vaylix_node.internal.system.addresses import is_wildcard, split_address
+from vaylix_node.internal.system.constants import NODE_ID_BYTES_MAX
 
 if TYPE_CHECKING:
     import os

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final
 from vaylix_node._logging import LOGGER
 from vaylix_node._snapshot_format import STATE, encode_state
 from vaylix_node.internal.raft.driver import TURN_SECONDS
-from vaylix_node.internal.raft.transfers import ENTRY
+from vaylix_node.internal.system.constants import ENTRY
 from vaylix_node.internal.system.system_time import wall_ms
 
 if TYPE_CHECKING:
@@ -65,7 +65,9 @@ class Snapshotter:
         try:
             self._iteration.close()
         except Exception:  # noqa: BLE001 - it is logged, and the state is unchanged.
-            LOGGER.exception("%s: the iterator of `snapshot` fails to close", self._driver.node_id)
+            LOGGER.exception(
+                "%s: the iterator of `snapshot` fails to close", self._driver.status.node_id
+            )
 
     async def close(self) -> None:
         """Return when no snapshot is being written. The driver has stopped."""
@@ -74,12 +76,15 @@ class Snapshotter:
             await asyncio.wait([self._task])
 
     async def _run(self) -> None:
-        driver, status = self._driver, self._driver.status
+        driver, status = self._driver, self._driver.status.raft
         assert status is not None
         index, self._is_interrupted = self._replica.index, False
         try:
             # The log begins after the state while a snapshot of the leader is being installed.
-            if driver.is_running and driver.transfers.current_index < index >= status.first_index:
+            if (
+                driver.status.is_running
+                and driver.transfers.current_index < index >= status.first_index
+            ):
                 await self._take()
         except Exception:  # noqa: BLE001 - as above.
             if not self._is_interrupted and driver.transfers.current_index <= index:
@@ -87,7 +92,7 @@ class Snapshotter:
                 LOGGER.exception(
                     "%s: a snapshot has failed, and is tried again; until one succeeds, the log "
                     "grows, and nothing is lost",
-                    driver.node_id,
+                    driver.status.node_id,
                 )
         finally:
             self.interrupt()
@@ -119,7 +124,7 @@ class Snapshotter:
         assert self._storage.group_snapshots is not None
         driver.compact_before(self._storage.group_snapshots.removes_before)
         await driver.between_batches(snapshots.prune)
-        LOGGER.debug("%s: took a snapshot of %d bytes", driver.node_id, state_bytes)
+        LOGGER.debug("%s: took a snapshot of %d bytes", driver.status.node_id, state_bytes)
 
     async def _write(self, sink: SnapshotSink, parts: Iterator[bytes]) -> int:
         """Return the size of the state. The loop runs after each block, or `TURN_SECONDS`."""

@@ -106,17 +106,17 @@ class Member(Observer):
             storage=storage,
             start=start,
             machine=machine,
-            observer=self,
             send=peers.send,
             disk=LogThread(),
             clock=ClusterClock(wall_ms=wall_ms, elapsed_ms=boot_ms),
             draw=random.SystemRandom().randint,
         )
+        driver.add_observers(self, application)
         self.membership = Membership(
             options, store=store, driver=driver, peers=peers, events=events
         )
         self.joins = Joins(
-            store.node_id, options, membership=self.membership, driver=driver, peers=peers
+            store.node_id, options, membership=self.membership, driver=driver.status, peers=peers
         )
         self._handshake = Handshake(options, store, driver, credentials)
         self._clocks = ClockExchange(store, driver.clock, peers)
@@ -136,14 +136,14 @@ class Member(Observer):
         self.identity = IdentityGuard(
             store=store,
             file=FenceFile(store.directory, RealVfs()),
-            driver=driver,
+            driver=driver.status,
             peers=peers,
             credentials=credentials,
             events=events,
             on_fenced=self._on_fenced,
         )
         self._disks = DiskWatch(driver, events, options.terms, take_snapshot)
-        self._election_log = ElectionLog(options, driver, events)
+        self._election_log = ElectionLog(options, driver.status, events)
         self._min_match_index = 0
 
     # Called by the application
@@ -239,7 +239,7 @@ class Member(Observer):
             return False
         if state.has(hello):
             return True
-        if hello.log_end <= self.driver.log_end:
+        if hello.log_end <= self.driver.status.log_end:
             raise StreamError(f"{hello.node_id} is no longer a member of the cluster")
         return False
 
@@ -268,39 +268,20 @@ class Member(Observer):
     def _on_down(self, name: str) -> None:
         self.driver.report_down(name)
 
-    # Called by the driver
+    # Called by the driver, before the application
 
     def on_tick(self) -> None:
         """Look for faults of the disk, and log elections."""
         self._disks.tick()
         self._election_log.tick()
-        self._application.on_tick()
-
-    def on_progress(self) -> None:
-        """Notify the application."""
-        self._application.on_progress()
-
-    def on_capacity(self) -> None:
-        """Notify the application."""
-        self._application.on_capacity()
-
-    def on_lead(self) -> None:
-        """Notify the application."""
-        self._application.on_lead()
 
     def on_elected(self) -> None:
         """Record the election."""
         self._leadership.on_elected()
-        self._application.on_elected()
-
-    def on_step_down(self) -> None:
-        """Notify the application."""
-        self._application.on_step_down()
 
     def on_configuration(self, configuration: Configuration, *, is_committed: bool) -> None:
         """Store and dial the members that the log names."""
         self.membership.on_configuration(configuration, is_committed=is_committed)
-        self._application.on_configuration(configuration, is_committed=is_committed)
 
     def on_diverged_peer(self, node_id: str) -> None:
         """Log the member."""
@@ -308,8 +289,8 @@ class Member(Observer):
 
     def on_stopped(self, failure: Exception | None) -> None:
         """End the reports that promise a recovery."""
+        del failure
         self._disks.end()
-        self._application.on_stopped(failure)
 
     # Joining and leaving
 
@@ -338,7 +319,7 @@ class Member(Observer):
             self.peers.reconnect()
 
     def _broadcast_min_match_index(self) -> None:
-        index, state = self.driver.min_match_index, self._store.state
+        index, state = self.driver.status.min_match_index, self._store.state
         if state is not None and index > self._min_match_index:
             self._release_log_before(index)
             for member in state.members:

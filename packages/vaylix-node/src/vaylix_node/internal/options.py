@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-__all__ = ["NODE_ID_BYTES_MAX", "Options", "Terms"]
-
-NODE_ID_BYTES_MAX: Final = 255
+__all__ = ["Options", "Terms"]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -224,7 +224,7 @@ class Foundation:
             take_snapshot=lambda: services.snapshotter.request(),  # noqa: PLW0108 - made below.
         )
         cluster = ClusterNode(host, own, restored_entry)
-        services: Services = self._wire(base, cluster.driver.clock, cluster.write_path, cluster)
+        services: Services = self._wire(base, cluster.clock, cluster.write_path, cluster)
         services.backups.stale_reason = services.diagnostics.cluster_reason
         return Composition(
             storage=storage, services=services, is_password_current=True, cluster=services.cluster
@@ -267,7 +267,7 @@ class Foundation:
         snapshotter, backups = self._wire_snapshots(
             storage, machine, write_path, direct_path, memory, cluster
         )
-        serve_path = direct_path if cluster is None else cluster.forwarding.forwarder.path
+        serve_path = direct_path if cluster is None else cluster.serve_path
         index = IndexBuilder(machine.keyspace, memory, write_path.sweep_time_ms)
         tags = KeyspaceTags(machine, write_path, index) if engine is None else EngineTags(engine)
         return Services(
@@ -298,7 +298,7 @@ class Foundation:
                 start=base.start,
                 usage=Usage(self.metrics, base.limit_bytes, loop.time),
                 maintenance_scope=lambda: base.maintenance.scope,
-                cluster=cluster,
+                cluster=None if cluster is None else cluster.status,
             ),
             snapshotter=snapshotter,
             backups=backups,

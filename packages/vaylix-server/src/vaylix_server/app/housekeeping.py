@@ -69,7 +69,7 @@ class Housekeeping:
         self._next_cluster_tick_at = services.loop.time() + CLUSTER_TICK_SECONDS
         services.cluster.tick()
         keyspace, marked_ms = services.keyspace, services.write_path.sweep_time_ms()
-        services.cluster.driver.mark_time(
+        services.cluster.mark_time(
             lambda now_ms: (
                 keyspace.is_being_restored
                 or keyspace.key_count(now_ms) != keyspace.key_count(marked_ms)

@@ -238,7 +238,7 @@ class Server:
         self.registry.begin_stop()
         services.snapshotter.begin_stop()
         if services.cluster is not None:
-            services.cluster.forwarding.receiver.begin_stop()
+            services.cluster.begin_stop()
         await services.direct_path.drain()
         await self.registry.wait_until_empty(timeout_seconds=seconds_left(CLIENTS_SHARE))
         await self._wire.stop(seconds_left(WORK_SHARE))
@@ -348,7 +348,7 @@ class Server:
     def _report_failure(self, what: str) -> None:
         self._failed = True
         cluster = None if self._composition is None else self._composition.cluster
-        if cluster is not None and cluster.driver.has_diverged:
+        if cluster is not None and cluster.status.driver.has_diverged:
             self._problems.report(
                 "history_diverged",
                 f"{what}; this node has left the cluster, and may hold acknowledged writes that "

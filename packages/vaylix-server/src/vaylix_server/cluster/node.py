@@ -37,12 +37,14 @@ from vaylix_server.cluster.pause import Pause
 from vaylix_server.cluster.persister import ClusterPersister
 from vaylix_server.cluster.promotion import Promotion
 from vaylix_server.cluster.serving import Serving
+from vaylix_server.cluster.status import ClusterStatus
 from vaylix_server.state.machine import SEMANTICS_VERSION
 from vaylix_server.write.pacer import Pacer
 from vaylix_server.write.write_path import WritePath
 from vaylix_storage import RealVfs
 
 if TYPE_CHECKING:
+    import asyncio
     from collections.abc import Callable, Iterator
 
     from vaylix_node import NodeError
@@ -98,14 +100,14 @@ class ClusterNode(Application):
         options, access = _options_of(settings), machine.access
         self._host = host
         self._store = store = StateStore(own, settings.data_dir, RealVfs(), events.warn)
-        self.admission = Admission(
+        self._admission = Admission(
             settings, store=store, events=events, metrics=host.metrics, now_ms=boot_ms
         )
-        self._credentials = PasswordCredentials(settings, access, self.admission)
+        self._credentials = PasswordCredentials(settings, access, self._admission)
         dialer = Dialer(
             Resolver(), lambda: host.certificates.dialing_context, options.election_max_ms, TERMS
         )
-        self.member = member = Member(
+        self._member = member = Member(
             options,
             storage=host.storage,
             store=store,
@@ -118,7 +120,7 @@ class ClusterNode(Application):
             dial=dialer.dial,
             take_snapshot=host.take_snapshot,
         )
-        self.driver, self.peers = driver, peers = member.driver, member.peers
+        self._driver, self._peers = driver, peers = member.driver, member.peers
         self._persister = ClusterPersister(
             driver, host.storage, ack_timeout_seconds=settings.replication_ack_timeout_ms / 1000
         )
@@ -133,8 +135,8 @@ class ClusterNode(Application):
             read_index=driver.read_index,
             read_timeout_seconds=options.election_max_ms / 1000,
         )
-        self.serving = Serving(write_path.read_gate, host.problems)
-        self.secret = SecretKeeper(
+        self._serving = Serving(write_path.read_gate, host.problems)
+        self._secret = SecretKeeper(
             store=store, driver=driver, peers=peers, access=access, events=events
         )
         self._administrator: Administrator | None = None
@@ -142,26 +144,30 @@ class ClusterNode(Application):
             self._administrator = Administrator(
                 settings,
                 store=store,
-                driver=driver,
+                driver=driver.status,
                 peers=peers,
                 access=access,
                 write_path=write_path,
             )
             access.interim_admin = self._administrator.interim
-        self.catch_up = CatchUp(
-            settings=settings, store=store, driver=driver, write_path=write_path
+        self._catch_up = CatchUp(
+            settings=settings,
+            store=store,
+            driver=driver.status,
+            read_index=driver.read_index,
+            write_path=write_path,
         )
-        self.voters = VoterWatch(
+        self._voters = VoterWatch(
             store.node_id,
             settings=settings,
-            driver=driver,
+            driver=driver.status,
             write_path=write_path,
             problems=host.problems,
             events=events,
         )
-        self.pause = Pause(store.node_id, driver, events)
-        self.promotion = Promotion(settings, driver, peers, events)
-        self.forwarding = Forwarding(
+        self._pause = Pause(store.node_id, driver, events)
+        self._promotion = Promotion(settings, driver, peers, events)
+        self._forwarding = Forwarding(
             settings,
             driver=driver,
             machine=machine,
@@ -175,6 +181,19 @@ class ClusterNode(Application):
             ),
             links=peers,
             metrics=host.metrics,
+        )
+        # In this order: at a step-down, the write path refuses the runs that forwarding has left.
+        driver.add_observers(self._forwarding, self._persister)
+        self.clock = driver.clock
+        self.serve_path = self._forwarding.forwarder.path
+        self.status = ClusterStatus(
+            identity=self,
+            driver=driver.status,
+            membership=member.membership,
+            catch_up=self._catch_up,
+            voters=self._voters,
+            secret=self._secret,
+            peers=peers,
         )
         machine.describe_entry = driver.describe_entry
         # No other node can use the snapshot of a standalone server.
@@ -202,36 +221,64 @@ class ClusterNode(Application):
         """Take part in the cluster, or begin the bootstrap."""
         if self._administrator is not None:
             self._administrator.reconcile()
-        self.member.start()
+        self._member.start()
+
+    def begin_stop(self) -> None:
+        """Refuse the writes that other nodes forward from now on."""
+        self._forwarding.receiver.begin_stop()
 
     async def stop(self) -> None:
         """Hand leadership over, and close all connections to peers."""
         if self._administrator is not None:
             self._administrator.stop()
-        await self.member.stop()
+        await self._member.stop()
 
     def tick(self) -> None:
         """Do the periodic work; called about once a second."""
-        self.member.maintain()
+        self._member.maintain()
         self._log_upgrade()
-        self.secret.reconcile(may_log=self.driver.is_active_leader)
-        if self._must_replace_snapshot and self.driver.is_active_leader:
+        self._secret.reconcile(may_log=self._driver.status.is_active_leader)
+        if self._must_replace_snapshot and self._driver.status.is_active_leader:
             self._must_replace_snapshot = False
             self._host.take_snapshot()
+
+    def mark_time(self, is_due: Callable[[int], bool]) -> None:
+        """Log the time of an idle leader, if something is due by that time."""
+        self._driver.mark_time(is_due)
 
     def compact_log(self) -> None:
         """Release the segments that the storage is about to remove."""
         snapshots = self._host.storage.group_snapshots
         assert snapshots is not None
-        self.driver.compact_before(snapshots.removes_before)
+        self._driver.compact_before(snapshots.removes_before)
 
     def join(self, name: str, address: str, answer: Callable[[Reply], None]) -> None:
         """Add a node, or change its address; answer once the log says so."""
-        self.member.joins.join(name, address, lambda error: answer(self._reply_to_change(error)))
+        self._member.joins.join(name, address, lambda error: answer(self._reply_to_change(error)))
 
     def remove(self, name: str, answer: Callable[[Reply], None]) -> None:
         """Remove a node; answer once the log says so."""
-        self.member.membership.remove(name, lambda error: answer(self._reply_to_change(error)))
+        self._member.membership.remove(name, lambda error: answer(self._reply_to_change(error)))
+
+    def promote(self, answer: Callable[[Reply], None]) -> None:
+        """Make this node the leader; answer once it is, or has failed to become it."""
+        self._promotion.promote(answer)
+
+    def set_paused(self, *, is_paused: bool) -> Reply:
+        """Pause or resume the replication to this node."""
+        return self._pause.begin() if is_paused else self._pause.end()
+
+    def accept_peer(self, address: str) -> asyncio.Protocol:
+        """Return the protocol for the connection of a peer that has dialed from this address."""
+        return self._peers.accept(address)
+
+    def peer_locks(self) -> list[tuple[str, str, int]]:
+        """Return the lockouts of peers, as `Authenticator.locks` does for clients."""
+        return self._admission.locks()
+
+    def unlock_peers(self, username: str) -> int:
+        """End the lockouts that `peer_locks` lists under this name; return their number."""
+        return self._admission.unlock(username)
 
     def _reply_to_change(self, error: NodeError | None) -> Reply:
         if error is None:
@@ -243,7 +290,7 @@ class ClusterNode(Application):
 
     def _log_upgrade(self) -> None:
         """Log when a rolling upgrade has activated a new state machine version."""
-        status = self.driver.status
+        status = self._driver.status.raft
         if status is not None and status.semantics_version != self._semantics_version:
             if self._semantics_version:
                 active = status.semantics_version
@@ -267,48 +314,32 @@ class ClusterNode(Application):
     # Events of the driver
 
     def on_tick(self) -> None:
-        """Check this node and the voters, and answer the requests that have timed out."""
-        self.catch_up.observe()
-        self.voters.observe()
-        self.forwarding.tick()
-        self._persister.on_tick()
+        """Check this node and the voters."""
+        self._catch_up.observe()
+        self._voters.observe()
 
     def on_progress(self) -> None:
-        """Answer the requests that have waited for the log. This runs for each batch."""
-        # The end of a refusal does not wait for the next tick.
-        if self.driver.is_paused or not self.catch_up.is_current:
-            self.catch_up.observe()
+        """End a refusal without waiting for the next tick. This runs for each batch."""
+        if self._driver.status.is_paused or not self._catch_up.is_current:
+            self._catch_up.observe()
         if self.write_path.data_refusal is not None:
-            self.voters.observe()
-        self.forwarding.forwarder.observe()
-        self._persister.on_progress()
-
-    def on_capacity(self) -> None:
-        """Begin the next batch."""
-        self.write_path.resume()
+            self._voters.observe()
 
     def on_lead(self) -> None:
-        """Confirm reads from now on, and report the voters without waiting for a tick."""
-        self._persister.on_lead()
-        self.voters.observe()
+        """Report the voters without waiting for a tick."""
+        self._voters.observe()
 
     def on_elected(self) -> None:
         """Log the entries that only a leader can log."""
-        self.promotion.on_elected()
-        self.secret.reconcile(may_log=True)
-        self.pause.on_elected()
+        self._promotion.on_elected()
+        self._secret.reconcile(may_log=True)
+        self._pause.on_elected()
         if self._administrator is not None:
             self._administrator.reconcile()
 
     def on_step_down(self) -> None:
-        """Let the forwarder take the waiting runs before the write path refuses them."""
-        self.voters.observe()
-        self.forwarding.forwarder.on_step_down()
-        self._persister.on_step_down()
-
-    def on_stopped(self, failure: Exception | None) -> None:
-        """End the writes in flight as unknown."""
-        self._persister.on_stopped(failure)
+        """Forget the voters."""
+        self._voters.observe()
 
     # Events of peers
 
@@ -316,33 +347,33 @@ class ClusterNode(Application):
         """Handle a message of another server."""
         match message:
             case Forward():
-                self.forwarding.receiver.receive(sender, message)
+                self._forwarding.receiver.receive(sender, message)
             case ForwardReply():
-                self.forwarding.forwarder.receive(sender, message)
+                self._forwarding.forwarder.receive(sender, message)
             case WriteAdmin(username, password_hash) if self._administrator is not None:
                 self._administrator.write(ReconcileAdmin(username, password_hash))
             case HasSecret():
-                self.secret.on_report(sender, message)
+                self._secret.on_report(sender, message)
 
     def on_authenticated(self, hello: Hello, *, dialed: bool) -> None:
         """Audit a new node, and record what a member supports."""
         if dialed:
-            self.admission.on_authenticated(hello, self.peers.addresses.get(hello.node_id, ""))
+            self._admission.on_authenticated(hello, self._peers.addresses.get(hello.node_id, ""))
         if hello.cluster_id and self._store.state is not None:
-            self.secret.on_authenticated(hello)
+            self._secret.on_authenticated(hello)
 
     def on_fenced(self, fence: Fence) -> None:
         """Refuse reads, writes and backups."""
         name = fence.reason.value
-        self.serving.stop(name, fence.explain(TERMS), name_only=fence.reason is Reason.REMOVED)
+        self._serving.stop(name, fence.explain(TERMS), name_only=fence.reason is Reason.REMOVED)
         self._host.events.warn(
             "this node refuses reads, writes and backups, also after a restart; if the reason "
-            f"{name} does not hold, delete {self.member.identity.file.path} and restart it"
+            f"{name} does not hold, delete {self._member.identity.file.path} and restart it"
         )
 
     def on_unfenced(self, fence: Fence) -> None:
         """Serve again."""
-        self.serving.resume(fence.reason)
+        self._serving.resume(fence.reason)
 
     def complete_state(self, state: ClusterState) -> ClusterState:
         """Add the configured administrator."""
@@ -353,7 +384,7 @@ class ClusterNode(Application):
 
     def refuse_learner(self) -> str | None:
         """Admit no read replica while this node may have an outdated password."""
-        is_behind = self.driver.leader is not None and not self.catch_up.is_current
+        is_behind = self._driver.status.leader is not None and not self._catch_up.is_current
         if is_behind and not self._credentials.is_fixed:
             return f"{self.node_id} is paused or catching up, so it may not know the password"
         return None

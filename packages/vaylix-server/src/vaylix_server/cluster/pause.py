@@ -29,12 +29,12 @@ class Pause:
     def begin(self) -> Reply:
         """Pause, unless this node leads: a leader follows no other node."""
         driver = self._driver
-        status = driver.status
+        status = driver.status.raft
         if status is None:
             code = ErrorCode.INVALID_ARGUMENTS
             message = "nothing is paused: this node belongs to no cluster yet; let it join first"
             return ErrorReply(code.code, code.title, message)
-        if not driver.is_following.is_set():
+        if driver.status.is_leader:
             self._events.inform("replication is not paused: this node leads")
             return Ok()
         driver.pause(ignores_messages=self._node_id not in status.configuration.voters)
@@ -53,6 +53,6 @@ class Pause:
             self._record("replication continues, since this node was elected")
 
     def _record(self, line: str) -> None:
-        self._is_recorded = is_paused = self._driver.is_paused
+        self._is_recorded = is_paused = self._driver.status.is_paused
         self._events.inform(line)
         self._events.audit("replication_pause", {"paused": str(is_paused).lower()})

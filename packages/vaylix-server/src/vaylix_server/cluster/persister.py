@@ -10,6 +10,7 @@ from __future__ import annotations
 from math import inf
 from typing import TYPE_CHECKING, TypeVar, cast
 
+from vaylix_node.internal.raft.observer import Observer
 from vaylix_protocol import ErrorCode, ErrorReply, error_reply
 from vaylix_server.interfaces import Progress
 from vaylix_server.state.recovery import restore_beside
@@ -30,7 +31,7 @@ __all__ = ["ClusterPersister"]
 _T = TypeVar("_T")
 
 
-class ClusterPersister:
+class ClusterPersister(Observer):
     """The `Persister` of a member: a batch is committed when a majority has synced it."""
 
     is_standalone = False
@@ -60,10 +61,10 @@ class ClusterPersister:
     def refusal(self) -> ErrorReply | None:
         """Return why no batch can begin here, None on a leader."""
         driver = self._driver
-        if driver.is_leader:
+        if driver.status.is_leader:
             return None
-        reply, leader = error_reply(ErrorCode.NOT_LEADER), driver.leader
-        if driver.has_stopped:
+        reply, leader = error_reply(ErrorCode.NOT_LEADER), driver.status.leader
+        if driver.status.has_stopped:
             detail = "this one has left the cluster, and HEALTH says why"
         elif leader is None:
             detail = "there is no leader now"
@@ -83,7 +84,7 @@ class ClusterPersister:
 
     def progress(self) -> Progress:
         """Return the match index of each voter."""
-        progress, own_id = self._driver.ack_progress(), self._driver.node_id
+        progress, own_id = self._driver.status.ack_progress(), self._driver.status.node_id
         if progress is None:
             return Progress(own_id="", match={"": 0}, commit=0)
         match = {voter: progress.match.get(voter, 0) for voter in progress.voters}
@@ -110,12 +111,16 @@ class ClusterPersister:
 
     def on_tick(self) -> None:
         """Answer the requests that have waited for the ack timeout."""
-        self._path.time_out(self._driver.now() - self._ack_timeout_seconds)
+        self._path.time_out(self._driver.status.now() - self._ack_timeout_seconds)
 
     def on_progress(self) -> None:
         """Answer the writes that the ack mode has held back."""
-        if self._driver.is_leader:
+        if self._driver.status.is_leader:
             self._path.progressed()
+
+    def on_capacity(self) -> None:
+        """Begin the next batch."""
+        self._path.resume()
 
     def on_lead(self) -> None:
         """Confirm reads from now on."""

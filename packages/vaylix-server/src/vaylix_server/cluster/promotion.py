@@ -39,11 +39,11 @@ class Promotion:
 
     def promote(self, answer: Callable[[Reply], None]) -> None:
         """Make this node the leader: by a transfer, or without a leader by an election."""
-        status = self._driver.status
+        status = self._driver.status.raft
         if status is None or status.role is Role.LEADER or self._promotion is not None:
             answer(error_reply(ErrorCode.PROMOTION_DENIED, detail="only followers may be promoted"))
             return
-        own = status.configuration.find(self._driver.node_id)
+        own = status.configuration.find(self._driver.status.node_id)
         if own is not None and own.kind is MemberKind.LEARNER:
             detail = (
                 f"{own.node_id} is a read replica; CLUSTER JOIN {own.node_id} {own.address} at the "
@@ -74,6 +74,6 @@ class Promotion:
     def on_elected(self) -> None:
         """Answer the pending command."""
         if self._promotion is not None:
-            details = {"node_id": self._driver.node_id, "result": "ok"}
+            details = {"node_id": self._driver.status.node_id, "result": "ok"}
             self._events.audit("replication_promote", details)
             self._promotion(Ok())

@@ -1,7 +1,6 @@
 """What a node reports about its cluster: the fields of SHOW CLUSTER, SHOW REPLICATION and INFO.
 
-Everything is read at the moment of asking. A standalone server has the same fields. The reasons
-of HEALTH are in `health`.
+Everything is read at the moment of asking. A standalone server has the same fields.
 """
 
 from __future__ import annotations
@@ -12,7 +11,7 @@ from vaylix_replication import MemberKind, Role
 
 if TYPE_CHECKING:
     from vaylix_replication import Status
-    from vaylix_server.cluster.node import ClusterNode
+    from vaylix_server.cluster.status import ClusterStatus
     from vaylix_server.settings import Settings
 
 __all__ = ["ClusterReport"]
@@ -35,7 +34,7 @@ class ClusterReport:
 
     def __init__(
         self,
-        node: ClusterNode | None,
+        node: ClusterStatus | None,
         *,
         settings: Settings,
         directory_id: str,
@@ -48,17 +47,19 @@ class ClusterReport:
         self._applied = applied
         self._problem = problem
         self._is_serving = is_serving
-        self._status: Status | None = None if node is None else node.driver.status
+        self._status: Status | None = None if node is None else node.driver.raft
         self._leader = None if node is None else node.driver.leader
-        self.node_id = (settings.node_id or directory_id) if node is None else node.node_id
-        self._cluster_name = settings.replication_group_id if node is None else node.cluster_name
+        self.node_id = (settings.node_id or directory_id) if node is None else node.identity.node_id
+        self._cluster_name = (
+            settings.replication_group_id if node is None else node.identity.cluster_name
+        )
 
     @property
     def role(self) -> str:
         """The Raft role, or "standalone"."""
         if self._node is None:
             return "standalone"
-        if self._status is None or not self._node.member.membership.is_member:
+        if self._status is None or not self._node.membership.is_member:
             return "follower"
         return _ROLES[self._status.role]
 
@@ -100,7 +101,7 @@ class ClusterReport:
         """The Raft term; 0 before the bootstrap, and on a standalone server."""
         return 0 if self._status is None else self._status.term
 
-    def _unavailable_reason(self, node: ClusterNode) -> str | None:
+    def _unavailable_reason(self, node: ClusterStatus) -> str | None:
         """Return the first reason that follows from the state; events report to `Problems`."""
         if self._status is not None and self._status.semantics_barrier is not None:
             return "upgrade_needed"
@@ -222,7 +223,7 @@ class ClusterReport:
             "replication.client.reconnect.count": peers.reconnect_count if peers else 0,
             "replication.client.append.failure.count": peers.dropped_bulk if peers else 0,
             "replication.client.heartbeat.failure.count": peers.dropped_control if peers else 0,
-            "replication.client.append.latency.avg.ms": node.driver.backlog.latency_ms
+            "replication.client.append.latency.avg.ms": node.driver.commit_latency_ms
             if node
             else 0,
         }

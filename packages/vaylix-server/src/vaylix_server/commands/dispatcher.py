@@ -252,7 +252,7 @@ class Dispatcher:
         """Refuse a command that a node which has not been upgraded could not decode."""
         code, cluster = ErrorCode.UNSUPPORTED_COMMAND, self._services.cluster
         active = self._services.write_path.state_machine_version
-        if cluster is not None and (active == 0 or since <= cluster.driver.logged_version):
+        if cluster is not None and (active == 0 or since <= cluster.status.driver.logged_version):
             # The node is starting or catching up, which needs no operator.
             return VERSION_PENDING
         return ErrorReply(

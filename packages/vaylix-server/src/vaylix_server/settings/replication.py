@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from vaylix_node.internal.options import NODE_ID_BYTES_MAX
 from vaylix_node.internal.system.addresses import host_of, is_local, is_loopback, split_address
+from vaylix_node.internal.system.constants import NODE_ID_BYTES_MAX
 from vaylix_server.errors import SettingsError
 from vaylix_server.settings.kinds import (
     U32,

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from vaylix_node.internal.raft.transfers import ENTRY
+from vaylix_node.internal.system.constants import ENTRY
 from vaylix_server.access import decode_access_state, encode_access_state
 from vaylix_server.errors import StartupError
 from vaylix_storage import KeyspaceDump, KeyspaceLoader, SnapshotMeta, load_keyspace_chunk

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from vaylix_node.internal.system.clock import Clock
     from vaylix_server.access import Rights
     from vaylix_server.access.authenticator import Authenticator
-    from vaylix_server.cluster.node import ClusterNode
+    from vaylix_server.cluster.status import ClusterStatus
     from vaylix_server.settings import Settings
     from vaylix_server.snapshots.backups import Backups
     from vaylix_server.snapshots.snapshotter import Snapshotter
@@ -64,7 +64,7 @@ class Diagnostics:
         start: StartFacts,
         usage: Usage,
         maintenance_scope: Callable[[], str],
-        cluster: ClusterNode | None = None,
+        cluster: ClusterStatus | None = None,
     ) -> None:
         self.usage = usage
         # NAME=ADDRESS of each listener of `--listen`.

@@ -83,7 +83,7 @@ class Addresses:
         if name in self._configured:
             return (self._configured[name],)
         # A read replica does not know whose address its upstream is.
-        leader, upstream = self._driver.leader, self._upstream
+        leader, upstream = self._driver.status.leader, self._upstream
         is_wanted = not self._was_reached or (leader is not None and leader[0] == name)
         if upstream is None or any(member.advertise_addr == upstream for member in state.members):
             return ()
@@ -91,20 +91,20 @@ class Addresses:
 
     def tick(self) -> None:
         """Begin to correct one address, if any is outdated."""
-        status = self._driver.status
+        status = self._driver.status.raft
         if status is None or (self._task is not None and not self._task.done()):
             return
         self._was_reached |= status.leader_id is not None
         if not self._was_reached:
             self._announce_replica(status)
-        elif self._driver.is_active_leader and len(status.configuration.members) == 1:
+        elif self._driver.status.is_active_leader and len(status.configuration.members) == 1:
             self._check_self(status.configuration.members[0])
         else:
             self._check_links(status)
 
     def handle_moved(self, address: str) -> None:
         """Log the new address of this leader, at which a follower has found it."""
-        status, name = self._driver.status, self._store.node_id
+        status, name = self._driver.status.raft, self._store.node_id
         own = None if status is None else status.configuration.find(name)
         if own is not None and address == self._configured.get(name):
             self._record(own, address)
@@ -121,7 +121,7 @@ class Addresses:
     def _check_links(self, status: Status) -> None:
         for member in status.configuration.members:
             address = self._peers.connected_address(member.node_id)
-            is_concerned = self._driver.is_active_leader or (
+            is_concerned = self._driver.status.is_active_leader or (
                 member.node_id == status.leader_id and status.semantics_version >= _MOVED_SINCE
             )
             is_fallback = address in self.fallbacks(member.node_id)
@@ -136,7 +136,7 @@ class Addresses:
             self._peers.restart(name)
         elif self._peers.connected_address(name) != address:
             return
-        elif self._driver.is_active_leader:
+        elif self._driver.status.is_active_leader:
             self._record(member, address)
         else:
             self._peers.request(name, Moved(address))
@@ -171,7 +171,7 @@ class Addresses:
 
     def _record(self, member: Member, address: str) -> None:
         """Log an address, unless the member has changed meanwhile. The next tick tries again."""
-        status, name = self._driver.status, member.node_id
+        status, name = self._driver.status.raft, member.node_id
         if status is None or status.configuration.find(name) != member or address == member.address:
             return
         change = JoinAsLearner if member.kind is MemberKind.LEARNER else Join

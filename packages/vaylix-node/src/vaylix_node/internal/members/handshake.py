@@ -63,7 +63,7 @@ class Handshake:
             wall_ms=self._driver.clock.own_ms(),
             nonce=secrets.token_bytes(NONCE_BYTES),
             address="" if member is None else member.advertise_addr,
-            log_end=self._driver.log_end,
+            log_end=self._driver.status.log_end,
             logs_secret=True,
             secret_ids=tuple(map(secret_id, own.secrets)) if isinstance(own, ClusterState) else (),
             password_salt=self._credentials.salt if isinstance(own, ClusterState) else b"",
@@ -79,7 +79,7 @@ class Handshake:
         `invited` is the name of the node that an operator is adding, if any. `sent` is the hello
         of this node, by which the peer chooses the same key.
         """
-        own, is_ahead = self._store.own, hello.log_end > self._driver.log_end
+        own, is_ahead = self._store.own, hello.log_end > self._driver.status.log_end
         if invited is not None and dialed == invited:
             assert isinstance(own, ClusterState)
             authorize_invited(own, hello, invited, self._options.terms)

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from vaylix_node.internal.members.state import StateStore
     from vaylix_node.internal.network.peers import Peers
     from vaylix_node.internal.network.wire import Hello, Notice
-    from vaylix_node.internal.raft.driver import Driver
+    from vaylix_node.internal.raft.status import DriverStatus
 
 __all__ = ["IdentityGuard"]
 
@@ -56,7 +56,7 @@ class IdentityGuard:
         *,
         store: StateStore,
         file: FenceFile,
-        driver: Driver,
+        driver: DriverStatus,
         peers: Peers,
         credentials: Credentials,
         events: Events,

@@ -12,14 +12,14 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_node._errors import NotAppliedError
 from vaylix_node.internal.network.probe import ProbeError
-from vaylix_node.internal.options import NODE_ID_BYTES_MAX
 from vaylix_node.internal.system.addresses import is_local, split_address
+from vaylix_node.internal.system.constants import NODE_ID_BYTES_MAX
 
 if TYPE_CHECKING:
     from vaylix_node.internal.members.membership import Answer, Membership
     from vaylix_node.internal.network.peers import Peers
     from vaylix_node.internal.options import Options
-    from vaylix_node.internal.raft.driver import Driver
+    from vaylix_node.internal.raft.status import DriverStatus
     from vaylix_replication import Configuration, Member
 
 __all__ = ["Joins"]
@@ -38,7 +38,7 @@ class Joins:
         options: Options,
         *,
         membership: Membership,
-        driver: Driver,
+        driver: DriverStatus,
         peers: Peers,
     ) -> None:
         self._node_id = node_id
@@ -51,7 +51,7 @@ class Joins:
 
     def join(self, name: str, address: str, answer: Answer) -> None:
         """Add a node, or change its address; answer once the log says so."""
-        status = self._driver.status
+        status = self._driver.raft
         member = None if status is None else status.configuration.find(name)
         if (problem := _find_malformed(name, address)) is not None:
             answer(NotAppliedError(problem))

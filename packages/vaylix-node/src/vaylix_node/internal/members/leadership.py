@@ -26,8 +26,8 @@ _LINK_CHECK_SECONDS: Final = 0.05
 
 def transfer_to_best(driver: Driver, has_link: Callable[[str], object] = bool) -> str | None:
     """Transfer leadership to the most up-to-date voter; return its name if that has begun."""
-    status = driver.status
-    if status is None or not driver.is_active_leader:
+    status = driver.status.raft
+    if status is None or not driver.status.is_active_leader:
         return None
     voters = [peer for peer in status.peers if peer.node_id in status.configuration.voters]
     voters = [peer for peer in voters if has_link(peer.node_id)]
@@ -72,14 +72,14 @@ class Leadership:
         successor = transfer_to_best(driver, find_link)
         deadline = now() + self._election_seconds
         # When a whole cluster stops, the successor may end first.
-        while successor and find_link(successor) and driver.is_leader and now() < deadline:
+        while successor and find_link(successor) and driver.status.is_leader and now() < deadline:
             with suppress(TimeoutError):
                 async with asyncio.timeout(_LINK_CHECK_SECONDS):
                     await driver.is_following.wait()
 
     def tick(self) -> None:
         """Request the lead of a new cluster, if this node was too slow for the first election."""
-        leader = self._driver.leader
+        leader = self._driver.status.leader
         if self._wants_first_lead and leader is not None and leader[0] != self._node_id:
             self._peers.request(leader[0], TransferLeader())
 
@@ -91,7 +91,7 @@ class Leadership:
 
     def _campaign_for_first_term(self) -> None:
         """Ask for votes until there is a term; the others wait for their election timeout."""
-        status = self._driver.status
+        status = self._driver.status.raft
         if self._wants_first_lead and status is not None and not status.term:
             with suppress(RefusedError):
                 self._driver.campaign()
@@ -101,7 +101,7 @@ class Leadership:
 
     def on_elected(self) -> None:
         """Record the election."""
-        status, node_id = self._driver.status, self._node_id
+        status, node_id = self._driver.status.raft, self._node_id
         assert status is not None
         self._wants_first_lead = False
         self._events.inform(f"{node_id} leads in term {status.term}")

@@ -108,18 +108,20 @@ class Membership:
     def remove(self, name: str, answer: Answer) -> None:
         """Remove a node, unless too few would be left; answer once the log says so."""
         if self._begin(name, None, answer):
-            self._remove_when_safe(self._pending, self._driver.tick_count)
+            self._remove_when_safe(self._pending, self._driver.status.tick_count)
 
     def _remove_when_safe(self, pending: _Pending | None, asked_tick: int) -> None:
         """Wait for new answers of the other voters: one may have failed a moment ago."""
         if pending is None or pending is not self._pending:
             return
         driver, name = self._driver, pending.name
-        waited_ticks = driver.tick_count - asked_tick
+        waited_ticks = driver.status.tick_count - asked_tick
         danger = self._danger_without(name, waited_ticks)
-        if not driver.is_leader:
+        if not driver.status.is_leader:
             self._end(NotLeaderError("this node does not lead any more"))
-        elif danger is not None and waited_ticks * driver.tick_ms <= self._contact_timeout_ms:
+        elif (
+            danger is not None and waited_ticks * driver.status.tick_ms <= self._contact_timeout_ms
+        ):
             self._loop.call_later(RETRY_SECONDS, self._remove_when_safe, pending, asked_tick)
         elif danger is not None:
             self._end(NotAppliedError(danger))
@@ -132,7 +134,7 @@ class Membership:
     def _danger_without(self, name: str, waited_ticks: int) -> str | None:
         """Return why the cluster could not continue without a member, None if it could."""
         driver = self._driver
-        status = driver.status
+        status = driver.status.raft
         assert status is not None
         voters = [voter for voter in status.configuration.voters if voter != name]
         if len(voters) == len(status.configuration.voters):
@@ -151,7 +153,7 @@ class Membership:
         )
 
     def _begin(self, name: str, address: str | None, answer: Answer) -> bool:
-        if not self._driver.is_leader:
+        if not self._driver.status.is_leader:
             answer(NotLeaderError("this node does not lead"))
         elif self._pending is not None:
             answer(NotAppliedError(f"{self._pending.name} is being added or removed; try again"))
@@ -206,7 +208,7 @@ class Membership:
         """Ask the next leader to remove this node, until it has done so."""
         if self._pending is None or self._pending.name != self._store.node_id:
             return
-        leader = self._driver.leader
+        leader = self._driver.status.leader
         if leader is not None and leader[0] != self._store.node_id:
             self._peers.request(leader[0], Leave())
         self._loop.call_later(RETRY_SECONDS, self._ask_successor)
@@ -219,7 +221,7 @@ class Membership:
         """Register an authenticated peer; return the cluster state if it needs that."""
         name, pending = hello.node_id, self._pending
         if hello.cluster_id:
-            if hello.log_end > self._driver.log_end:
+            if hello.log_end > self._driver.status.log_end:
                 # Dial it back: this node may have missed its join, or its new address.
                 self._ahead[name] = hello
                 self.update_links(keep_former=True)
@@ -234,7 +236,7 @@ class Membership:
     def handle_leave(self, name: str) -> None:
         """Remove the former leader, at its request."""
         driver = self._driver
-        if driver.is_active_leader:
+        if driver.status.is_active_leader:
             try:
                 driver.change_members(RemoveMember(name))
             except RefusedError as error:
@@ -243,7 +245,7 @@ class Membership:
     def add_learner(self, request: AddLearner) -> str:
         """Add a read replica, or forward the request to the leader; return the outcome."""
         driver, name = self._driver, request.node_id
-        if driver.is_active_leader:
+        if driver.status.is_active_leader:
             known = self._find(name)
             if known is not None and known.identity != request.directory_id:
                 return self._remove_lost_replica(known)
@@ -252,7 +254,7 @@ class Membership:
             except RefusedError as error:
                 return f"{name} cannot be added: {error}"
             return f"{name} is being added; the leader will connect to it"
-        leader = driver.leader
+        leader = driver.status.leader
         if leader is None:
             return "there is no leader now"
         self._peers.request(leader[0], request)
@@ -264,13 +266,16 @@ class Membership:
         A replica has neither votes nor acknowledgements that the cluster relies on.
         """
         driver, name = self._driver, known.node_id
-        status = driver.status
+        status = driver.status.raft
         assert status is not None
         if known.kind is not MemberKind.LEARNER:
             return f"{name} is no read replica; remove it from the cluster first"
         idle_ticks = next((p.contact_ticks for p in status.peers if p.node_id == name), 0)
         # A paused replica is idle, too, but keeps its links.
-        if idle_ticks * driver.tick_ms <= self._contact_timeout_ms or not self._peers.failure(name):
+        if (
+            idle_ticks * driver.status.tick_ms <= self._contact_timeout_ms
+            or not self._peers.failure(name)
+        ):
             return (
                 f"a read replica {name} with another directory is still in contact; if that is "
                 f"not the former self of this node, choose another {self._terms.node_id}"
@@ -309,7 +314,7 @@ class Membership:
             for member in updated.members:
                 if state.find(member.node_id) is None:
                     self._peers.restart(member.node_id)
-        if is_committed and self._driver.is_active_leader:
+        if is_committed and self._driver.status.is_active_leader:
             for name in self._peers.addresses:
                 if configuration.find(name) is None and not self._is_being_added(name):
                     self._peers.request(name, Removed())
@@ -326,7 +331,7 @@ class Membership:
             return
         addresses = peers.addresses if keep_former else {}
         addresses |= {member.node_id: member.advertise_addr for member in state.members}
-        end = self._driver.log_end
+        end = self._driver.status.log_end
         self._ahead = {name: hello for name, hello in self._ahead.items() if hello.log_end > end}
         addresses |= {name: hello.address for name, hello in self._ahead.items()}
         pending = self._pending
@@ -340,12 +345,12 @@ class Membership:
         return pending is not None and pending.name == name and pending.address is not None
 
     def _find(self, name: str) -> Member | None:
-        status = self._driver.status
+        status = self._driver.status.raft
         return None if status is None else status.configuration.find(name)
 
     def _answer_if_committed(self) -> None:
         """Answer the operator once the requested change is committed."""
-        pending, status = self._pending, self._driver.status
+        pending, status = self._pending, self._driver.status.raft
         if pending is None or status is None or status.configuration_index > status.commit:
             return
         member = status.configuration.find(pending.name)

@@ -25,13 +25,13 @@ class DiskWatch:
         self, driver: Driver, events: Events, terms: Terms, take_snapshot: Callable[[], None]
     ) -> None:
         self._driver = driver
-        self._stalls = StallWatch(driver, events, timeout_ticks=driver.election_ticks_min)
+        self._stalls = StallWatch(driver, events, timeout_ticks=driver.status.election_ticks_min)
         self._rollbacks = RollbackWatch(events)
         self._snapshots = SnapshotWatch(driver, events, terms, take_snapshot)
 
     def tick(self) -> None:
         """Look for faults; called with each tick of the driver."""
-        status = self._driver.status
+        status = self._driver.status.raft
         assert status is not None
         self._stalls.tick()
         self._rollbacks.tick(status)

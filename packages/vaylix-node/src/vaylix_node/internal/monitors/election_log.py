@@ -12,7 +12,7 @@ from vaylix_replication import Role
 if TYPE_CHECKING:
     from vaylix_node.internal.events import Events
     from vaylix_node.internal.options import Options
-    from vaylix_node.internal.raft.driver import Driver
+    from vaylix_node.internal.raft.status import DriverStatus
     from vaylix_replication import Status
 
 __all__ = ["ElectionLog"]
@@ -21,7 +21,7 @@ __all__ = ["ElectionLog"]
 class ElectionLog:
     """Compares the status of the core from tick to tick. Used on the loop's thread only."""
 
-    def __init__(self, options: Options, driver: Driver, events: Events) -> None:
+    def __init__(self, options: Options, driver: DriverStatus, events: Events) -> None:
         self._driver = driver
         self._events = events
         self._timeout_min_ms = options.election_min_ms
@@ -37,7 +37,7 @@ class ElectionLog:
         """Log the changes since the last tick of the driver."""
         driver = self._driver
         self._tick = driver.tick_count
-        status = driver.status
+        status = driver.raft
         assert status is not None
         if driver.ignores_messages:
             self._leaderless_tick = self._tick

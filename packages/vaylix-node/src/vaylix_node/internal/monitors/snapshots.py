@@ -90,6 +90,8 @@ class SnapshotWatch:
 
     def _replace(self) -> None:
         driver = self._driver
-        if driver.tick_count >= self._retry_at_tick:
-            self._retry_at_tick = driver.tick_count + round(1000 * RETRY_SECONDS / driver.tick_ms)
+        if driver.status.tick_count >= self._retry_at_tick:
+            self._retry_at_tick = driver.status.tick_count + round(
+                1000 * RETRY_SECONDS / driver.status.tick_ms
+            )
             self._take_snapshot()

@@ -54,11 +54,12 @@ class StallWatch:
         self._ticks += 1
         if self._ticks < self._timeout_ticks:
             return
-        leads = driver.is_leader
+        leads = driver.status.is_leader
+        seconds = self._ticks * driver.status.tick_ms / 1000
         driver.abstain(abstains=True)
         self._events.report(
             _PROBLEM,
-            f"a write to the log has waited {self._ticks * driver.tick_ms / 1000:.1f} s for the "
+            f"a write to the log has waited {seconds:.1f} s for the "
             f"disk; until it answers, this node applies nothing and starts no election; check the "
             f"volume of the data directory",
             # A leader that stays is the only node to which clients can turn.
@@ -76,7 +77,7 @@ class StallWatch:
         self._ticks = 0
 
     def _seek_successor(self) -> None:
-        driver, status = self._driver, self._driver.status
+        driver, status = self._driver, self._driver.status.raft
         assert status is not None
         if self._probe is None:
             has_others = len(status.configuration.voters) > 1

@@ -20,12 +20,12 @@ import msgspec
 
 import vaylix_replication
 from vaylix_node._errors import NodeStoppedError, NotAppliedError
-from vaylix_node.internal.raft.backlog import Backlog
 from vaylix_node.internal.raft.chunks import INFLIGHT_CHUNKS_MAX, ChunkQueue
 from vaylix_node.internal.raft.clock import Times
 from vaylix_node.internal.raft.lead import Lead
 from vaylix_node.internal.raft.log import ReplicationLog, to_replication, to_storage
 from vaylix_node.internal.raft.read_index import ReadIndexRequests
+from vaylix_node.internal.raft.status import DriverState, DriverStatus
 from vaylix_node.internal.raft.transfers import CHUNK_BYTES, Failure, Transfers
 from vaylix_node.internal.raft.writes import WriteQueue
 from vaylix_node.internal.system.log_tasks import LogTasks
@@ -49,12 +49,10 @@ if TYPE_CHECKING:
     from vaylix_node.internal.raft.writes import Outgoing
     from vaylix_node.internal.system.log_thread import Disk
     from vaylix_replication import (
-        AckProgress,
         Configuration,
         MembershipChange,
         Message,
         Ready,
-        Status,
         Write,
     )
     from vaylix_storage import Batch
@@ -110,7 +108,8 @@ class NotLeaderError(NotAppliedError):
 class Driver:
     """One member of a Raft cluster. Used on the loop's thread only.
 
-    Until `join` there is no cluster: nothing is proposed, and no vote is given.
+    Until `join` there is no cluster: nothing is proposed, and no vote is given. `status`
+    answers the queries.
     """
 
     def __init__(  # noqa: PLR0913 - one for each collaborator
@@ -120,7 +119,6 @@ class Driver:
         storage: Storage,
         start: Start,
         machine: Machine,
-        observer: Observer,
         send: Callable[[Outgoing], None],
         disk: Disk,
         clock: ClusterClock,
@@ -138,7 +136,7 @@ class Driver:
         )
         self._start = start
         self._machine = machine
-        self._observer = observer
+        self._observers: tuple[Observer, ...] = ()
         self._send = send
         self._disk = disk
         self.clock = clock
@@ -154,26 +152,15 @@ class Driver:
         # As the observer was last told.
         self._configuration: Configuration | None = None
         self._is_settled = False
-        self._node: RaftNode | None = None
-        self.node_id = ""
+        self._state = DriverState()
+        self.status = DriverStatus(self._state, self._times, now)
         self._ticker: asyncio.TimerHandle | None = None
         # Whether `_run` is scheduled or under way.
         self._is_due = False
-        self.has_stopped = False
-        # Set when it has stopped because its log contradicts that of the leader.
-        self.has_diverged = False
         self._log_damage: Failure | None = None
-        # See `pause`.
-        self.is_paused = False
-        self.ignores_messages = False
-        # A snapshot was installed during a pause, and its state is not loaded yet.
-        self.is_state_outdated = False
         # Set while this node does not lead.
         self.is_following = asyncio.Event()
         self.is_following.set()
-        self._lead: Lead | None = None
-        self.backlog = Backlog()
-        self.tick_count = 0
         self._writes = WriteQueue(
             log,
             disk,
@@ -184,14 +171,25 @@ class Driver:
             forget=lambda index: self.compact_before(index + 1),
         )
         self._chunks = ChunkQueue(transfers, disk, end=self._snapshot_ended, receive=self.receive)
-        self._tasks = LogTasks(disk, on_poisoned=self._fail, on_end=observer.on_capacity)
+        self._tasks = LogTasks(disk, on_poisoned=self._fail, on_end=self._notify_capacity)
         self._read_requests = ReadIndexRequests()
+
+    @property
+    def _node(self) -> RaftNode:
+        """The core, for the methods that are called only after `join`."""
+        node = self._state.node
+        assert node is not None, "the node belongs to no cluster yet"
+        return node
 
     # Lifecycle
 
+    def add_observers(self, *observers: Observer) -> None:
+        """Notify these of each event, in this order, after those that were added before."""
+        self._observers += observers
+
     def join(self, identity: Identity) -> None:
         """Take part in a cluster; raises `ReplicationError` if the disk contradicts itself."""
-        assert self._node is None, "a node belongs to one cluster"
+        assert self._state.node is None, "a node belongs to one cluster"
         times = self._times
         settings = Settings(
             cluster_id=identity.cluster_id,
@@ -211,8 +209,8 @@ class Driver:
         if self._log.first_index > 1:
             base = self._log.find_base(restored_entry, identity.configuration)
         restored = Restored(hard_state=self._log.hard_state, snapshot=base, applied=applied)
-        self.node_id = identity.node_id
-        self._node = RaftNode(
+        self._state.node_id = identity.node_id
+        self._state.node = RaftNode(
             settings, restored, log=self._log, snapshots=self.transfers, draw=self._draw
         )
         self._ticker = self._loop.call_later(times.tick_seconds, self._tick)
@@ -220,12 +218,11 @@ class Driver:
 
     def describe_entry(self, index: int) -> bytes:
         """Return what a snapshot that ends with this entry stores about it."""
-        assert self._node is not None
         return msgspec.msgpack.encode(self._node.describe_snapshot(index, b"", 0))
 
     def stop(self) -> None:
         """Stop taking part; a write in progress still completes."""
-        self.has_stopped = True
+        self._state.has_stopped = True
         self._writes.stop()
         if self._ticker is not None:
             self._ticker.cancel()
@@ -236,32 +233,33 @@ class Driver:
 
     def _fail(self, error: Exception) -> None:
         """Stop for good: only the next start can find out what is on the disk."""
-        if not self.has_stopped:
-            self.has_diverged = isinstance(error, CorruptionError)
+        if not self._state.has_stopped:
+            self._state.has_diverged = isinstance(error, CorruptionError)
             self._withdraw(error)
 
     def _withdraw(self, failure: Exception | None) -> None:
         self.stop()
         self._read_requests.drop()
         self._step_down()
-        self._observer.on_stopped(failure)
-        self._observer.on_progress()
+        for observer in self._observers:
+            observer.on_stopped(failure)
+        for observer in self._observers:
+            observer.on_progress()
 
     # Proposals
 
     @property
-    def is_leader(self) -> bool:
-        """Whether this node leads; it accepts a batch unless it `is_busy`."""
-        return self._lead is not None
-
-    @property
     def is_busy(self) -> bool:
         """Whether a leader accepts no further batch now: its backpressure."""
-        node, lead = self._node, self._lead
+        node, lead = self._state.node, self._state.lead
         return (
             node is not None
             and lead is not None
-            and (not lead.has_begun or node.is_transferring or self.backlog.is_full(self._now()))
+            and (
+                not lead.has_begun
+                or node.is_transferring
+                or self._state.backlog.is_full(self._now())
+            )
         )
 
     @property
@@ -272,20 +270,14 @@ class Driver:
     def position(self) -> tuple[int, int, int]:
         """Return index, term and time of the next batch; on a follower, as of which to read."""
         node = self._node
-        assert node is not None
-        clock = self.clock if self._lead is None else self._lead.clock
+        clock = self.clock if self._state.lead is None else self._state.lead.clock
         return node.next_index, node.term, max(clock.now(), node.time_ms)
 
     def propose(self, batch: Batch) -> None:
         """Append a batch for the last `position`, and begin to send and write it."""
-        assert self._node is not None
         self._node.propose(to_replication(batch))
-        self.backlog.add(batch.last_index, len(batch.payload), self._now())
+        self._state.backlog.add(batch.last_index, len(batch.payload), self._now())
         self._run_now()
-
-    def ack_progress(self) -> AckProgress | None:
-        """Return how much of the log each voter has; None before `join`."""
-        return None if self._node is None else self._node.ack_progress()
 
     def between_batches(self, work: Callable[[], _T]) -> asyncio.Future[_T]:
         """Do `work` on the log thread while nothing else uses the log."""
@@ -296,67 +288,7 @@ class Driver:
         self.stop()
         self._disk.close()
 
-    # Status
-
-    @property
-    def status(self) -> Status | None:
-        """The status of the core, None before `join`.
-
-        A node that has stopped is reported as a follower without a leader.
-        """
-        if self._node is None:
-            return None
-        status = self._node.status()
-        if self.has_stopped:
-            status = msgspec.structs.replace(status, role=Role.FOLLOWER, leader_id=None, peers=())
-        return status
-
-    @property
-    def leader(self) -> tuple[str, str] | None:
-        """Name and address of the leader, as far as it is known."""
-        status = self.status
-        if status is None or status.leader_id is None:
-            return None
-        member = status.configuration.find(status.leader_id)
-        return None if member is None else (member.node_id, member.address)
-
-    @property
-    def leader_id(self) -> str | None:
-        """The name of the leader, as far as it is known; quicker than `leader`."""
-        return None if self._node is None or self.has_stopped else self._node.leader_id
-
-    @property
-    def term(self) -> int:
-        """The current term, 0 before `join`."""
-        return 0 if self._node is None else self._node.term
-
-    @property
-    def is_running(self) -> bool:
-        """Whether this node takes part in a cluster."""
-        return self._node is not None and not self.has_stopped
-
-    def now(self) -> float:
-        """Return the time, in seconds, by which the age of a run is measured."""
-        return self._now()
-
-    def leads_in(self, term: int) -> bool:
-        """Return whether this node leads, and does so in this term."""
-        return self._lead is not None and self._lead.term == term
-
-    @property
-    def is_active_leader(self) -> bool:
-        """Whether this node leads, and has committed an entry of its term: it may answer then."""
-        return self._lead is not None and self._lead.is_active
-
-    @property
-    def tick_ms(self) -> float:
-        """How long a tick lasts."""
-        return self._times.tick_seconds * 1000
-
-    @property
-    def election_ticks_min(self) -> int:
-        """The minimum election timeout."""
-        return self._times.election_ticks_min
+    # For the monitors of the disk
 
     @property
     def log_damage(self) -> Failure | None:
@@ -369,48 +301,26 @@ class Driver:
         """Identifies the write that the disk is busy with; None while there is none."""
         return self._writes.number
 
-    @property
-    def log_end(self) -> tuple[int, int]:
-        """Term and index of the last entry; the greater of two pairs is that of the newer log."""
-        if self._node is None:
-            return 0, 0
-        index = self._node.next_index - 1
-        return self._node.term_at(index) or 0, index
-
-    @property
-    def logged_version(self) -> int:
-        """The state machine version under which the next entry will be applied."""
-        return 0 if self._node is None else self._node.semantics_version
-
-    @property
-    def min_match_index(self) -> int:
-        """Leader: the last entry that every member has; 0 on others, and while one is unknown."""
-        status = self.status
-        if status is None or self._lead is None:
-            return 0
-        # A member that receives a snapshot continues after it.
-        return min(
-            (max(peer.match, peer.snapshot_index) for peer in status.peers), default=status.commit
-        )
+    # Operations
 
     def end_transfers(self) -> None:
         """Close the snapshots that no member receives any more."""
-        status = self.status
+        status = self.status.raft
         if status is not None:
-            ticks_max = _ABSENT_MS / self.tick_ms
+            ticks_max = _ABSENT_MS / self.status.tick_ms
             self.transfers.end(
                 {peer.snapshot_index for peer in status.peers if peer.contact_ticks < ticks_max}
             )
 
     def compact_before(self, index: int) -> None:
         """Release the log before an entry that begins a segment; the storage removes it next."""
-        node = self._node
+        node = self._state.node
         if node is not None and index > node.status().first_index:
             node.compact(index - 1)
 
     def mark_time(self, is_due: Callable[[int], bool]) -> None:
         """Log the time of an idle leader, if something is due by it: nodes use the log's time."""
-        if self.is_active_leader and not self.backlog and not self.is_busy:
+        if self.status.is_active_leader and not self._state.backlog and not self.is_busy:
             now_ms = self.position()[2]
             if is_due(now_ms):
                 self.log_noop(b"", now_ms)
@@ -418,7 +328,6 @@ class Driver:
     def log_noop(self, payload: bytes, time_ms: int = 0) -> None:
         """Log an entry for which no client waits; raises `RefusedError`."""
         node = self._node
-        assert node is not None
         batch = vaylix_replication.Batch.create(
             first_index=node.next_index,
             term=node.term,
@@ -434,27 +343,32 @@ class Driver:
 
         That may be before this returns. Return False, and never call it, without a leader to ask.
         """
-        node, time_ms = self._node, 0 if self._lead is None else self._lead.clock.now()
-        if node is None or self.has_stopped or not self._read_requests.submit(node, time_ms, done):
+        node, time_ms = (
+            self._state.node,
+            0 if self._state.lead is None else self._state.lead.clock.now(),
+        )
+        if (
+            node is None
+            or self._state.has_stopped
+            or not self._read_requests.submit(node, time_ms, done)
+        ):
             return False
         self._run_now()
         return True
 
     def pause(self, *, ignores_messages: bool) -> None:
         """Apply nothing until `resume`, or until this node is elected."""
-        assert self._node is not None
-        assert self._lead is None
-        self.is_paused, self.ignores_messages = True, ignores_messages
+        assert self._state.lead is None
+        self._state.is_paused, self._state.ignores_messages = True, ignores_messages
         self._node.pause_applying()
         self._wake()
 
     def resume(self) -> None:
         """End a pause, if there is one."""
-        if not self.is_paused:
+        if not self._state.is_paused:
             return
-        assert self._node is not None
-        self.is_paused = self.ignores_messages = False
-        if self.is_state_outdated:
+        self._state.is_paused = self._state.ignores_messages = False
+        if self._state.is_state_outdated:
             self._writes.restore_again()
         else:
             self._node.resume_applying()
@@ -462,7 +376,6 @@ class Driver:
 
     def hold_state(self, *, is_held: bool) -> None:
         """Apply nothing, whatever the role, or do so again. Not to be combined with `pause`."""
-        assert self._node is not None
         if is_held:
             self._node.pause_applying()
         else:
@@ -471,49 +384,53 @@ class Driver:
 
     def transfer_to(self, name: str) -> None:
         """Hand leadership to another voter; raises `RefusedError`."""
-        assert self._node is not None
         self._node.transfer_leadership(name)
         self._wake()
 
     def change_members(self, change: MembershipChange) -> None:
         """Log a change of the members; raises `RefusedError`."""
-        assert self._node is not None
         self._node.propose_membership(change)
         self._wake()
 
     def campaign(self) -> None:
         """Stand for election now; raises `RefusedError`."""
-        assert self._node is not None
         self._node.campaign()
         self._wake()
 
     def report_down(self, name: str) -> None:
         """Elect another leader soon, if this node, which has ended, was the leader."""
-        node = self._node
+        node = self._state.node
         # A read replica starts no election, and stays ready until its data counts as stale.
-        if node is not None and not self.has_stopped and self.node_id in node.configuration.voters:
+        if (
+            node is not None
+            and not self._state.has_stopped
+            and self._state.node_id in node.configuration.voters
+        ):
             node.report_down(name)
             self._wake()
 
     def report_committed(self, index: int, term: int) -> None:
         """Apply the log up to an entry that a leader has called committed."""
-        if self._node is not None and not self.has_stopped and not self.ignores_messages:
+        if (
+            self._state.node is not None
+            and not self._state.has_stopped
+            and not self._state.ignores_messages
+        ):
             self._node.report_committed(index, term)
             self._wake()
 
     def abstain(self, *, abstains: bool) -> None:
         """Start no election from now on, or do so again."""
-        assert self._node is not None
         self._node.abstain(abstains=abstains)
 
     # The loop around the core
 
     def receive(self, *messages: Message) -> None:
         """Handle messages of another node."""
-        node = self._node
+        node = self._state.node
         if node is not None:
             for message in messages:
-                if not self.has_stopped and not self.ignores_messages:
+                if not self._state.has_stopped and not self._state.ignores_messages:
                     self._step(node, message)
             self._run_now()
 
@@ -525,16 +442,17 @@ class Driver:
             if not self._chunks.admit(message):
                 return
             self.clock.hear(message.term, message.time_ms)
-        elif type(message) is ReadIndex and self._lead is not None:
+        elif type(message) is ReadIndex and self._state.lead is not None:
             # The follower reads as of the present, not as of the last tick.
-            node.advance_time(self._lead.clock.now())
+            node.advance_time(self._state.lead.clock.now())
         elif type(message) is ReadIndexReply and message.granted:
             # The read would wait for the next heartbeat otherwise. Its entry is of this term.
             node.report_committed(message.index, message.term)
         try:
             node.step(message)
         except DivergedPeerError as error:
-            self._observer.on_diverged_peer(error.node_id)
+            for observer in self._observers:
+                observer.on_diverged_peer(error.node_id)
         except StorageError as error:
             self._give_up_history(node, error)
         except CorruptionError as error:
@@ -554,22 +472,22 @@ class Driver:
     def _tick(self) -> None:
         """Advance by one tick, even after a pause in which many ticks were missed."""
         node = self._node
-        assert node is not None
-        if self.has_stopped:
+        if self._state.has_stopped:
             return
         self._ticker = self._loop.call_later(self._times.tick_seconds, self._tick)
-        self.tick_count += 1
+        self._state.tick_count += 1
         try:
-            node.tick(time_ms=0 if self._lead is None else self._lead.clock.now())
+            node.tick(time_ms=0 if self._state.lead is None else self._state.lead.clock.now())
         except StorageError as error:
             self._give_up_history(node, error)
             return
-        if self._lead is not None:
-            self._lead.begin()
+        if self._state.lead is not None:
+            self._begin_lead(self._state.lead)
         self._sync_role()
-        self._observer.on_tick()
+        for observer in self._observers:
+            observer.on_tick()
         # A transfer that has failed leaves no other trace.
-        self._observer.on_capacity()
+        self._notify_capacity()
         self._wake()
 
     def _wake(self) -> None:
@@ -585,10 +503,9 @@ class Driver:
     def _run(self) -> None:
         """Process the output of the core, yielding to the loop after `TURN_SECONDS`."""
         node = self._node
-        assert node is not None
         began = self._now()
         try:
-            while not self.has_stopped and node.has_ready:
+            while not self._state.has_stopped and node.has_ready:
                 self._handle(node, node.ready())
                 if self._now() - began >= TURN_SECONDS:
                     break
@@ -599,7 +516,7 @@ class Driver:
             # A failed assertion, or a batch that could not be applied. Nothing may follow it.
             self._fail(error)
             raise
-        if self.has_stopped:
+        if self._state.has_stopped:
             return
         try:
             self._notify(node)
@@ -613,12 +530,14 @@ class Driver:
         configuration, is_settled = node.configuration, node.is_settled
         if configuration is not self._configuration or is_settled != self._is_settled:
             self._configuration, self._is_settled = configuration, is_settled
-            self._observer.on_configuration(configuration, is_committed=is_settled)
+            for observer in self._observers:
+                observer.on_configuration(configuration, is_committed=is_settled)
         self.clock.time_ms = node.time_ms
-        self._observer.on_progress()
-        lead = self._lead
+        for observer in self._observers:
+            observer.on_progress()
+        lead = self._state.lead
         if lead is not None and not lead.has_begun:
-            lead.begin()
+            self._begin_lead(lead)
 
     def _handle(self, node: RaftNode, ready: Ready) -> None:
         if ready.messages:
@@ -629,21 +548,20 @@ class Driver:
             self._writes.add(ready.write, ready.messages_after_write)
         elif ready.messages_after_write and not self._writes.hold(ready.messages_after_write):
             self._send(ready.messages_after_write)
-        if ready.committed and not self.has_stopped:
+        if ready.committed and not self._state.has_stopped:
             self._apply(node, ready)
-        if (ready.reads or ready.reads_dropped) and not self.has_stopped:
+        if (ready.reads or ready.reads_dropped) and not self._state.has_stopped:
             self._read_requests.resolve(ready)
 
     def _apply(self, node: RaftNode, ready: Ready) -> None:
         last_index = ready.committed[-1].last_index
-        if self._lead is not None:
-            self.backlog.commit(last_index, self._now())
+        if self._state.lead is not None:
+            self._state.backlog.commit(last_index, self._now())
         for batch in ready.committed:
             self._machine.apply(to_storage(batch))
         node.applied(last_index)
 
     def _persisted(self, write: Write, messages: Outgoing) -> None:
-        assert self._node is not None
         self._node.persisted(write.index, write.term)
         if messages:
             self._send(messages)
@@ -655,21 +573,21 @@ class Driver:
     # Snapshots of a leader
 
     def _snapshot_ended(self, meta: SnapshotMeta, outcome: object) -> None:
-        if self._node is not None and not self.has_stopped:
+        if self._state.node is not None and not self._state.has_stopped:
             self._node.snapshot_received(meta, valid=outcome is True)
             self._wake()
 
     def _restore(self, done: Callable[[], None]) -> None:
         """Continue from the state of an installed snapshot; clients are served meanwhile."""
-        if self.is_paused:
-            self.is_state_outdated = True
+        if self._state.is_paused:
+            self._state.is_state_outdated = True
             done()
         else:
             self._continue_restore(self._machine.restore(), done)
 
     def _continue_restore(self, steps: Iterator[None], done: Callable[[], None]) -> None:
-        node, began = self._node, self._now()
-        if node is None or self.has_stopped:
+        node, began = self._state.node, self._now()
+        if node is None or self._state.has_stopped:
             return
         try:
             for _ in steps:
@@ -679,8 +597,8 @@ class Driver:
         except Exception as error:  # noqa: BLE001 - the state is unknown, so the node stops.
             self._fail(error)
             return
-        self.is_state_outdated = False
-        if not self.is_paused:
+        self._state.is_state_outdated = False
+        if not self._state.is_paused:
             node.resume_applying()
         done()
 
@@ -689,22 +607,33 @@ class Driver:
     def _sync_role(self) -> None:
         """Notify the observer as soon as the core has changed its role."""
         node = self._node
-        assert node is not None
-        leads = node.role is _LEADER and not self.has_stopped
-        if self._lead is not None and (not leads or node.term != self._lead.term):
+        leads = node.role is _LEADER and not self._state.has_stopped
+        if self._state.lead is not None and (not leads or node.term != self._state.lead.term):
             self._step_down()
-        if leads and self._lead is None:
+        if leads and self._state.lead is None:
             self.is_following.clear()
             self._writes.may_hold_loop = False
-            self._lead = Lead(node, self.clock, self._observer, self._semantics_version)
-            self._observer.on_lead()
+            self._state.lead = Lead(node, self.clock, self._semantics_version)
+            for observer in self._observers:
+                observer.on_lead()
             self.resume()
 
+    def _begin_lead(self, lead: Lead) -> None:
+        if lead.begin():
+            for observer in self._observers:
+                observer.on_elected()
+            self._notify_capacity()
+
+    def _notify_capacity(self) -> None:
+        for observer in self._observers:
+            observer.on_capacity()
+
     def _step_down(self) -> None:
-        lead, self._lead = self._lead, None
+        lead, self._state.lead = self._state.lead, None
         if lead is not None:
             self.is_following.set()
             self._writes.may_hold_loop = True
-            self.backlog.clear()
+            self._state.backlog.clear()
             self.clock.follow()
-            self._observer.on_step_down()
+            for observer in self._observers:
+                observer.on_step_down()

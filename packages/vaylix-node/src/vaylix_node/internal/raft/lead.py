@@ -8,7 +8,6 @@ from vaylix_replication.errors import RefusedError
 
 if TYPE_CHECKING:
     from vaylix_node.internal.raft.clock import ClusterClock
-    from vaylix_node.internal.raft.observer import Observer
     from vaylix_replication import RaftNode
 
 __all__ = ["Lead"]
@@ -17,11 +16,8 @@ __all__ = ["Lead"]
 class Lead:
     """One term as the leader. Used on the loop's thread only."""
 
-    def __init__(
-        self, node: RaftNode, clock: ClusterClock, observer: Observer, semantics_version: int
-    ) -> None:
+    def __init__(self, node: RaftNode, clock: ClusterClock, semantics_version: int) -> None:
         self._node = node
-        self._observer = observer
         self._semantics_version = semantics_version
         self.term = node.term
         # Whether it accepts writes.
@@ -36,18 +32,19 @@ class Lead:
         node = self._node
         return node.term_at(node.commit) == node.term
 
-    def begin(self) -> None:
-        """Log the state machine version, which a new log begins with and an upgrade raises."""
+    def begin(self) -> bool:
+        """Log the state machine version, which a new log begins with and an upgrade raises.
+
+        Return True once: when this leader begins to accept writes.
+        """
         node = self._node
         if self.has_begun and node.semantics_version == self._semantics_version:
-            return
+            return False
         try:
             node.propose_semantics(self._semantics_version)
         except RefusedError:
             # Not every member is known to support it, or nothing of this term is committed yet.
             if not node.semantics_version:
-                return
-        if not self.has_begun:
-            self.has_begun = True
-            self._observer.on_elected()
-            self._observer.on_capacity()
+                return False
+        had_begun, self.has_begun = self.has_begun, True
+        return not had_begun

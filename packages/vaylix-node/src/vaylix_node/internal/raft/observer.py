@@ -1,4 +1,4 @@
-"""What the driver needs of its owner: a state machine, and an observer."""
+"""What the driver needs of its owner: a state machine, and observers."""
 
 from __future__ import annotations
 

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final, Self
 import msgspec
 
 import vaylix_replication
+from vaylix_node.internal.system.constants import ENTRY
 from vaylix_storage.backend import MeasuredSnapshot
 from vaylix_storage.errors import StorageError
 
@@ -24,10 +25,8 @@ if TYPE_CHECKING:
     from vaylix_replication import SnapshotChunk, SnapshotMeta
     from vaylix_storage.backend import IncomingSnapshot, SnapshotTransfer, Storage
 
-__all__ = ["CHUNK_BYTES", "ENTRY", "Failure", "NoMemoryError", "Transfers"]
+__all__ = ["CHUNK_BYTES", "Failure", "NoMemoryError", "Transfers"]
 
-# The first section of a snapshot that a member has taken; it holds `Driver.describe_entry`.
-ENTRY: Final = "entry"
 # Small enough that clients do not notice how one is read and sent.
 CHUNK_BYTES = 256 * 1024
 _COMPLETE_MAX = 2

@@ -192,13 +192,13 @@ class Forwarder:
     def observe(self) -> None:
         """Follow the driver; called whenever it has worked, so the usual case is quick."""
         driver = self._driver
-        leader, term = driver.leader_id, driver.term
-        if leader != self._leader or term != self._term or driver.has_stopped:
-            self._leader, self._term, self._leads = leader, term, driver.leads_in(term)
+        leader, term = driver.status.leader_id, driver.status.term
+        if leader != self._leader or term != self._term or driver.status.has_stopped:
+            self._leader, self._term, self._leads = leader, term, driver.status.leads_in(term)
             self.path.is_direct = self._leads and not self._queues
             self._sender.end_backoff()
             self._barrier.retry_now()
-            if driver.has_stopped:
+            if driver.status.has_stopped:
                 self._sender.give_up_all("this node has left the cluster or stops")
             self._check_all()
         elif self._applying and self._applied != self._machine.last_applied:
@@ -218,7 +218,7 @@ class Forwarder:
         self._leader, self._leads, self.path.is_direct = None, False, False
         for run in self._write_path.unanswered_runs():
             if run.is_served and not isinstance(run.owner, ConnectionQueue):
-                pending = self._enqueue(run, waited_seconds=self._driver.now() - run.started)
+                pending = self._enqueue(run, waited_seconds=self._driver.status.now() - run.started)
                 pending.state, run.owner = State.SENT, pending.queue
 
     # One pass
@@ -345,7 +345,7 @@ class Forwarder:
             self._count(pending, -1)
             pending.run.owner = queue.owner
             # The write path measures its timeout from there.
-            pending.run.started = self._driver.now()
+            pending.run.started = self._driver.status.now()
             self._write_path.submit_admitted(pending.run)
             for callback in pending.callbacks:
                 self._write_path.when_applied(callback)
@@ -391,9 +391,9 @@ class Forwarder:
         driver = self._driver
         if (refusal := self._write_path.read_refusal()) is not None:
             return refusal
-        if not driver.is_running:
+        if not driver.status.is_running:
             return _STOPPED
-        return _PAUSED if driver.is_paused else None
+        return _PAUSED if driver.status.is_paused else None
 
     def _is_gone(self, stream: Stream) -> bool:
         """Return whether a former leader has had its time to answer; called once a tick."""
@@ -401,5 +401,5 @@ class Forwarder:
             return False
         stream.orphaned_ticks += 1
         is_linked = self._links.accepts_forwards(stream.leader) is not None
-        ticks_max = self._driver.election_ticks_min if is_linked else _CLOSED_LINK_TICKS
+        ticks_max = self._driver.status.election_ticks_min if is_linked else _CLOSED_LINK_TICKS
         return stream.orphaned_ticks >= ticks_max

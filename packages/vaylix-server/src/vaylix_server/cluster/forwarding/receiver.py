@@ -27,7 +27,7 @@ from vaylix_storage.operations import is_write
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-    from vaylix_node.internal.raft.driver import Driver
+    from vaylix_node.internal.raft.status import DriverStatus
     from vaylix_server.cluster.forwarding.admission import LeaderAdmission
     from vaylix_server.cluster.messages import Forward
     from vaylix_server.state.machine import Outcome, StateMachine
@@ -100,7 +100,7 @@ class Receiver:
     def __init__(
         self,
         *,
-        driver: Driver,
+        driver: DriverStatus,
         machine: StateMachine,
         write_path: WritePath,
         admission: LeaderAdmission,

@@ -5,6 +5,7 @@ from __future__ import annotations
 import secrets
 from typing import TYPE_CHECKING
 
+from vaylix_node.internal.raft.observer import Observer
 from vaylix_server.cluster.forwarding.forwarder import Forwarder
 from vaylix_server.cluster.forwarding.receiver import Receiver
 from vaylix_server.cluster.forwarding.sender import Sender
@@ -21,7 +22,7 @@ if TYPE_CHECKING:
 __all__ = ["Forwarding"]
 
 
-class Forwarding:
+class Forwarding(Observer):
     """Connects `forwarder` and `receiver` to a driver."""
 
     def __init__(
@@ -53,7 +54,7 @@ class Forwarding:
             timeout_seconds=timeout_seconds,
         )
         self.receiver = Receiver(
-            driver=driver,
+            driver=driver.status,
             machine=machine,
             write_path=write_path,
             admission=admission,
@@ -62,7 +63,15 @@ class Forwarding:
             timeout_seconds=timeout_seconds,
         )
 
-    def tick(self) -> None:
-        """Repeat and time out requests; called at each tick of the driver."""
+    def on_tick(self) -> None:
+        """Repeat and time out requests."""
         self.forwarder.tick()
         self.receiver.tick()
+
+    def on_progress(self) -> None:
+        """Continue the runs that have waited for a leader or an entry."""
+        self.forwarder.observe()
+
+    def on_step_down(self) -> None:
+        """Take the waiting runs over, before the write path refuses them."""
+        self.forwarder.on_step_down()

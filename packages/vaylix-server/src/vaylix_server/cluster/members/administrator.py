@@ -20,7 +20,7 @@ from vaylix_server.write.run import FutureOwner, Run
 if TYPE_CHECKING:
     from vaylix_node.internal.members.state import ClusterState, StateStore
     from vaylix_node.internal.network.peers import Peers
-    from vaylix_node.internal.raft.driver import Driver
+    from vaylix_node.internal.raft.status import DriverStatus
     from vaylix_server.access import AccessState
     from vaylix_server.settings import Settings
     from vaylix_server.write.write_path import WritePath
@@ -41,7 +41,7 @@ class Administrator:
         settings: Settings,
         *,
         store: StateStore,
-        driver: Driver,
+        driver: DriverStatus,
         peers: Peers,
         access: AccessState,
         write_path: WritePath,

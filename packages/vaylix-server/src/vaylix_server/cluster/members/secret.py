@@ -127,7 +127,7 @@ class SecretKeeper:
     @property
     def _may_be_exposed(self) -> bool:
         """Whether a node may have been removed before version 4, which records no removals."""
-        applied, status = self._applied(), self._driver.status
+        applied, status = self._applied(), self._driver.status.raft
         is_recorded = applied is not None and applied.serial > 0
         return not is_recorded and status is not None and status.configuration_index > 0
 
@@ -165,7 +165,7 @@ class SecretKeeper:
     def _next_entry(
         self, state: ClusterState, applied: ClusterSecret | None
     ) -> ClusterSecret | None:
-        status = self._driver.status
+        status = self._driver.status.raft
         assert status is not None
         members = tuple(member.identity for member in status.configuration.members)
         if applied is None or not applied.serial:
@@ -196,7 +196,7 @@ class SecretKeeper:
         if not all(name in self._hellos and self._hellos[name].logs_secret for name in others):
             return None
         entry = ClusterSecret(cluster_id=state.cluster_id, current=state.secret)
-        if self._driver.logged_version < _ROTATES_SINCE:
+        if self._driver.status.logged_version < _ROTATES_SINCE:
             return None if is_logged else entry
         is_exposed = self._may_be_exposed
         return msgspec.structs.replace(entry, serial=1, members=members, is_exposed=is_exposed)

@@ -20,7 +20,8 @@ import msgspec
 
 if TYPE_CHECKING:
     from vaylix_node.internal.members.state import StateStore
-    from vaylix_node.internal.raft.driver import Driver
+    from vaylix_node.internal.raft.status import DriverStatus
+    from vaylix_node.internal.system.read_barrier import ReadIndex
     from vaylix_replication import Status
     from vaylix_server.settings import Settings
     from vaylix_server.write.write_path import WritePath
@@ -38,10 +39,17 @@ class CatchUp:
     """Finds out when this node is current. Used on the loop's thread only."""
 
     def __init__(
-        self, *, settings: Settings, store: StateStore, driver: Driver, write_path: WritePath
+        self,
+        *,
+        settings: Settings,
+        store: StateStore,
+        driver: DriverStatus,
+        read_index: ReadIndex,
+        write_path: WritePath,
     ) -> None:
         self._store = store
         self._driver = driver
+        self._read_index = read_index
         self._gate = write_path.read_gate
         self._timeout_ms = settings.replication_election_timeout_max_ms
         self._stale_ms = max(1000 * settings.replication_stale_after_seconds, self._timeout_ms)
@@ -79,7 +87,7 @@ class CatchUp:
             self._ask(tick, repeat_ticks=driver.election_ticks_min // 2)
 
     def _has_fallen_behind(self, tick: int) -> bool:
-        status = self._driver.status
+        status = self._driver.raft
         assert status is not None
         if status.leader_id is None or status.receives_snapshot or self.is_stale(status):
             return True
@@ -92,7 +100,7 @@ class CatchUp:
         # Counted first: the driver runs within the call, which may lead to `observe` again.
         self._request_count += 1
         self._next_request_tick = tick + repeat_ticks
-        if not self._driver.read_index(partial(self._on_answer, tick)):
+        if not self._read_index(partial(self._on_answer, tick)):
             self._request_count -= 1
             self._next_request_tick = tick
 

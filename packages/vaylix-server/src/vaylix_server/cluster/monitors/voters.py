@@ -18,7 +18,7 @@ from vaylix_server.interfaces import Progress
 if TYPE_CHECKING:
     from collections.abc import Collection
 
-    from vaylix_node.internal.raft.driver import Driver
+    from vaylix_node.internal.raft.status import DriverStatus
     from vaylix_replication import PeerStatus, Status
     from vaylix_server.cluster.events import Events
     from vaylix_server.settings import Settings
@@ -47,7 +47,7 @@ class VoterWatch:
         node_id: str,
         *,
         settings: Settings,
-        driver: Driver,
+        driver: DriverStatus,
         write_path: WritePath,
         problems: Problems,
         events: Events,
@@ -77,7 +77,7 @@ class VoterWatch:
                 self._voters = {}
                 self._await(())
         else:
-            status = driver.status
+            status = driver.raft
             assert status is not None
             voters = status.configuration.voters
             self._voters = {

@@ -45,7 +45,7 @@ def _close_client(caller: Caller, request: Request) -> Action:
 def _show_locks(caller: Caller, _request: Request) -> Action:
     cluster, locks = caller.services.cluster, caller.services.authenticator.locks()
     if cluster is not None:
-        locks += cluster.admission.locks()
+        locks += cluster.peer_locks()
     return vtp.Entries(
         tuple(
             (f"{username} from {address or 'anywhere'}".encode(), b"seconds=%d" % seconds)
@@ -59,7 +59,7 @@ def _unlock_user(caller: Caller, request: Request) -> Action:
     assert isinstance(command, vtp.UnlockUser)
     count = services.authenticator.unlock(command.username)
     if services.cluster is not None:
-        count += services.cluster.admission.unlock(command.username)
+        count += services.cluster.unlock_peers(command.username)
     services.log.info("server.security", f"{caller.actor} unlocked {command.username}")
     return vtp.CountReply(count)
 

@@ -49,7 +49,7 @@ def _open_peer_stream(caller: Caller, _request: Request) -> Action:
     return (
         error_reply(ErrorCode.UNSUPPORTED_COMMAND)
         if cluster is None
-        else HandOver(partial(cluster.peers.accept, caller.address))
+        else HandOver(partial(cluster.accept_peer, caller.address))
     )
 
 
@@ -70,7 +70,7 @@ def _promote(caller: Caller, _request: Request) -> Action:
     cluster = caller.services.cluster
     if cluster is None:
         return error_reply(ErrorCode.PROMOTION_DENIED, detail="only followers may be promoted")
-    return _start(caller, cluster.promotion.promote)
+    return _start(caller, cluster.promote)
 
 
 def _change_members(caller: Caller, request: Request) -> Action:
@@ -95,8 +95,7 @@ def _pause(caller: Caller, request: Request) -> Action:
     cluster = caller.services.cluster
     if cluster is None:
         return vtp.Ok()
-    pause = cluster.pause
-    return pause.begin() if isinstance(request.command, vtp.PauseReplication) else pause.end()
+    return cluster.set_paused(is_paused=isinstance(request.command, vtp.PauseReplication))
 
 
 def _always(handle: Handler) -> ServerCommand:

@@ -1,0 +1,66 @@
+"""The read-only view of a `ClusterNode`, for reports, metrics and the admission of commands."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Protocol
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from vaylix_node.internal.raft.status import DriverStatus
+    from vaylix_replication import Status
+
+
+class _Membership(Protocol):
+    @property
+    def is_member(self) -> bool: ...
+
+
+class _CatchUp(Protocol):
+    @property
+    def is_current(self) -> bool: ...
+    def is_stale(self, status: Status) -> bool: ...
+
+
+class _Voters(Protocol):
+    @property
+    def missing(self) -> dict[str, bool]: ...
+
+
+class _Secret(Protocol):
+    @property
+    def phase(self) -> str | None: ...
+    @property
+    def awaited(self) -> Sequence[str]: ...
+
+
+class _Peers(Protocol):
+    @property
+    def opened_count(self) -> int: ...
+    @property
+    def reconnect_count(self) -> int: ...
+    @property
+    def dropped_bulk(self) -> int: ...
+    @property
+    def dropped_control(self) -> int: ...
+
+
+class _Identity(Protocol):
+    @property
+    def node_id(self) -> str: ...
+    @property
+    def cluster_name(self) -> str: ...
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ClusterStatus:
+    """The parts of a node, each narrowed to its queries. Used on the loop's thread only."""
+
+    identity: _Identity
+    driver: DriverStatus
+    membership: _Membership
+    catch_up: _CatchUp
+    voters: _Voters
+    secret: _Secret
+    peers: _Peers
