@@ -315,7 +315,7 @@ def test_a_leader_whose_disk_is_full_is_replaced(tmp_path: Path) -> None:
             work_through(cluster, ["fill", "fill"], {"fill": fill})
 
 
-def test_w15_members_come_and_go_while_nodes_fail_and_clients_work(tmp_path: Path) -> None:
+def test_members_come_and_go_while_nodes_fail_and_clients_work(tmp_path: Path) -> None:
     """Each leader is replaced by a new node: after its end, or while another one is suspended."""
 
     def join(leader: str) -> None:

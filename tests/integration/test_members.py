@@ -51,7 +51,7 @@ def members(client: SocketClient) -> dict[str, str]:
     return {key.split(".")[1]: found[key] for key in found if key.endswith(".voter")}
 
 
-def test_w15_w26_w27_a_server_with_data_grows_to_three_and_shrinks_to_one(tmp_path: Path) -> None:
+def test_a_server_with_data_grows_to_three_and_shrinks_to_one(tmp_path: Path) -> None:
     """Its log does not reach back to the first entry, so that the others need a snapshot.
 
     That is larger than any frame of the protocol.

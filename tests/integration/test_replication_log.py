@@ -128,7 +128,7 @@ def test_it_reads_like_the_log_in_memory_also_after_a_power_cut(data: st.DataObj
                 assert read_back(log, index, bytes_max) == read_back(model, index, bytes_max)
 
 
-def test_w10_w13_a_crash_at_any_call_leaves_the_log_before_the_cut_or_after_it_or_all() -> None:
+def test_a_crash_at_any_call_leaves_the_log_before_the_cut_or_after_it_or_all() -> None:
     first = tuple(make_batch(index, 1, bytes(300)) for index in range(1, 9))
     second = tuple(make_batch(index, 2, bytes(200)) for index in range(5, 8))
     old, new = HardState(term=1, vote="b"), HardState(term=2, vote="c", commit=3)
@@ -224,7 +224,7 @@ FILLED = Write(index=3, term=2, hard_state=HardState(term=2, vote="a"), batches=
 
 
 @pytest.mark.parametrize("meta", [SnapshotMeta(index=9, term=4), SnapshotMeta(index=2, term=1)])
-def test_w10_w13_a_snapshot_takes_the_place_of_the_log_whenever_the_crash_comes(
+def test_a_snapshot_takes_the_place_of_the_log_whenever_the_crash_comes(
     meta: SnapshotMeta,
 ) -> None:
     """The new log begins after the snapshot; until then the old one is whole."""
@@ -294,7 +294,7 @@ class Machine:
         return [batch.payload for batch in self.applied if batch.kind == KEYSPACE]
 
 
-def test_w10_w13_a_node_on_the_real_log_keeps_its_votes_and_commits_through_power_cuts() -> None:
+def test_a_node_on_the_real_log_keeps_its_votes_and_commits_through_power_cuts() -> None:
     vfs = data_vfs()
     expected: list[bytes] = []
     terms: list[int] = []

@@ -279,7 +279,7 @@ def test_without_its_only_snapshot_inspect_says_that_there_is_no_window(
         ("pitr restore", []),
     ],
 )
-def test_the_twelve_lines_come_first(
+def test_output_starts_with_the_storage_summary(
     tool: str, more: list[str], data: Path, tmp_path: Path, run: Run
 ) -> None:
     if tool == "storage migrate":

@@ -4,7 +4,7 @@ from types import SimpleNamespace
 
 import msgspec
 
-from vaylix_node._messages import Missing, Run, Submit
+from vaylix_node._messages import CommandSequence, Missing, Submit
 from vaylix_node._sequencer import ORIGINS_MAX, Sequencer
 
 
@@ -20,7 +20,7 @@ class Leader:
         self.sequencer = Sequencer(self.driver, lambda _name, reply: self.replies.append(reply))
 
     def submit(self, first, text, *, term=7, floor=0, origin=b"origin") -> None:
-        run = Run(origin, first, text.encode().split())
+        run = CommandSequence(origin, first, text.encode().split())
         self.sequencer.receive("follower", Submit(term, floor, 0, run))
 
     @property

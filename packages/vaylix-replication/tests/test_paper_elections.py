@@ -30,11 +30,13 @@ def granted(node: SoloNode, message: Vote | PreVote) -> bool:
 # -- 3.4 ------------------------------------------------------------------------------------------
 
 
-def test_3_4_servers_start_up_as_followers() -> None:
+# Section 3.4
+def test_servers_start_up_as_followers() -> None:
     assert SoloNode().role() is Role.FOLLOWER
 
 
-def test_3_4_a_server_remains_a_follower_while_it_hears_a_leader() -> None:
+# Section 3.4
+def test_a_server_remains_a_follower_while_it_hears_a_leader() -> None:
     node = SoloNode([1])
     for _ in range(20):
         node.tick(10)
@@ -42,7 +44,8 @@ def test_3_4_a_server_remains_a_follower_while_it_hears_a_leader() -> None:
     assert (node.role(), node.raft.term) == (Role.FOLLOWER, 1)
 
 
-def test_3_4_each_server_votes_for_at_most_one_candidate_in_a_term_also_after_a_restart() -> None:
+# Section 3.4
+def test_each_server_votes_for_at_most_one_candidate_in_a_term_also_after_a_restart() -> None:
     node = SoloNode([1])
     node.tick(11)
     assert granted(node, node.vote(sender="b", term=2, last=(1, 1)))
@@ -52,7 +55,8 @@ def test_3_4_each_server_votes_for_at_most_one_candidate_in_a_term_also_after_a_
     assert granted(again, again.vote(sender="b", term=2, last=(1, 1)))
 
 
-def test_3_4_a_candidate_ignores_a_leader_of_an_older_term() -> None:
+# Section 3.4
+def test_a_candidate_ignores_a_leader_of_an_older_term() -> None:
     node = SoloNode([3])
     node.time_out()
     node.grant_pre_votes("b")
@@ -60,7 +64,8 @@ def test_3_4_a_candidate_ignores_a_leader_of_an_older_term() -> None:
     assert (node.role(), node.raft.term) == (Role.CANDIDATE, 4)
 
 
-def test_3_4_election_timeouts_are_random_within_the_range() -> None:
+# Section 3.4
+def test_election_timeouts_are_random_within_the_range() -> None:
     """Timeouts are chosen randomly from a fixed interval, so split votes are rare."""
     waits = Counter[int]()
     for seed in range(200):
@@ -73,7 +78,8 @@ def test_3_4_election_timeouts_are_random_within_the_range() -> None:
     assert set(waits) == set(range(11, 21))
 
 
-def test_3_4_a_split_vote_is_followed_by_another_election() -> None:
+# Section 3.4
+def test_a_split_vote_is_followed_by_another_election() -> None:
     node = SoloNode([1], voters="abcd")
     node.time_out()
     node.grant_pre_votes("b", "c")
@@ -87,11 +93,12 @@ def test_3_4_a_split_vote_is_followed_by_another_election() -> None:
 # -- 3.6.1 ----------------------------------------------------------------------------------------
 
 
+# Section 3.6.1
 @pytest.mark.parametrize(
     ("last", "expected"),
     [((9, 1), False), ((2, 2), False), ((3, 2), True), ((4, 2), True), ((1, 3), True)],
 )
-def test_3_6_1_a_voter_refuses_a_log_that_is_less_up_to_date(
+def test_a_voter_refuses_a_log_that_is_less_up_to_date(
     last: tuple[int, int], expected: bool
 ) -> None:
     """The later last term wins; with equal last terms, the longer log."""
@@ -101,7 +108,8 @@ def test_3_6_1_a_voter_refuses_a_log_that_is_less_up_to_date(
     assert granted(node, node.vote(sender="b", term=4, last=last)) is expected
 
 
-def test_3_6_1_a_request_names_the_log_and_waits_until_that_is_durable() -> None:
+# Section 3.6.1
+def test_a_request_names_the_log_and_waits_until_that_is_durable() -> None:
     """Otherwise a vote for a longer log would count for a shorter one after a crash."""
     node = SoloNode([1])
     node.time_out()
@@ -112,7 +120,8 @@ def test_3_6_1_a_request_names_the_log_and_waits_until_that_is_durable() -> None
     assert {(m.last_index, m.last_term) for m in node.of_kind(Vote)} == {(1, 1)}
 
 
-def test_3_6_1_a_nodes_own_vote_counts_when_it_is_durable() -> None:
+# Section 3.6.1
+def test_a_nodes_own_vote_counts_when_it_is_durable() -> None:
     node = SoloNode(voters="a")
     node.disk_held = True
     node.time_out()
@@ -132,14 +141,16 @@ def leader_of_three() -> SoloNode:
     return node
 
 
-def test_3_10_the_prior_leader_stops_accepting_requests() -> None:
+# Section 3.10
+def test_the_prior_leader_stops_accepting_requests() -> None:
     node = leader_of_three()
     node.raft.transfer_leadership("b")
     with pytest.raises(TransferInProgressError):
         node.propose()
 
 
-def test_3_10_the_target_is_brought_up_to_date_first() -> None:
+# Section 3.10
+def test_the_target_is_brought_up_to_date_first() -> None:
     node = leader_of_three()
     node.propose()
     node.raft.transfer_leadership("b")
@@ -149,7 +160,8 @@ def test_3_10_the_target_is_brought_up_to_date_first() -> None:
     assert len(node.of_kind(TimeoutNow)) == 1
 
 
-def test_3_10_the_target_starts_an_election_immediately() -> None:
+# Section 3.10
+def test_the_target_starts_an_election_immediately() -> None:
     node = SoloNode([1])
     node.receive(node.heartbeat(term=1))
     node.receive(node.timeout_now())
@@ -157,14 +169,16 @@ def test_3_10_the_target_starts_an_election_immediately() -> None:
     assert all(request.forced for request in node.of_kind(Vote))
 
 
-def test_3_10_voters_that_hear_a_leader_elect_the_target_all_the_same() -> None:
+# Section 3.10
+def test_voters_that_hear_a_leader_elect_the_target_all_the_same() -> None:
     node = SoloNode([1])
     node.receive(node.heartbeat(term=1))
     assert not granted(node, node.vote(sender="c", term=2, last=(1, 1)))
     assert granted(node, node.vote(sender="c", term=2, last=(1, 1), forced=True))
 
 
-def test_3_10_a_transfer_that_takes_an_election_timeout_is_aborted() -> None:
+# Section 3.10
+def test_a_transfer_that_takes_an_election_timeout_is_aborted() -> None:
     node = leader_of_three()
     node.raft.transfer_leadership("b")
     for _ in range(20):
@@ -174,14 +188,16 @@ def test_3_10_a_transfer_that_takes_an_election_timeout_is_aborted() -> None:
     assert node.propose() in node.log.batches
 
 
-def test_3_10_a_transfer_moves_leadership_without_waiting_for_a_timeout() -> None:
+# Section 3.10
+def test_a_transfer_moves_leadership_without_waiting_for_a_timeout() -> None:
     group = LockstepGroup("abc")
     group.elect().raft.transfer_leadership("b")
     group.settle()
     assert group.leader is group.nodes["b"]
 
 
-def test_3_10_only_a_leader_transfers() -> None:
+# Section 3.10
+def test_only_a_leader_transfers() -> None:
     node = SoloNode([1])
     with pytest.raises(NotLeaderError):
         node.raft.transfer_leadership("b")
@@ -190,7 +206,8 @@ def test_3_10_only_a_leader_transfers() -> None:
 # -- 4.2.3: disruptive servers --------------------------------------------------------------------
 
 
-def test_4_2_3_a_server_that_hears_a_leader_neither_votes_nor_adopts_the_term() -> None:
+# Section 4.2.3
+def test_a_server_that_hears_a_leader_neither_votes_nor_adopts_the_term() -> None:
     """Within the minimum election timeout of hearing from a current leader."""
     node = SoloNode([1])
     node.receive(node.heartbeat(term=1))
@@ -199,7 +216,8 @@ def test_4_2_3_a_server_that_hears_a_leader_neither_votes_nor_adopts_the_term() 
     assert node.raft.term == 1
 
 
-def test_4_2_3_stickiness_holds_whatever_terms_were_seen_since() -> None:
+# Section 4.2.3
+def test_stickiness_holds_whatever_terms_were_seen_since() -> None:
     """A newer term learned elsewhere must not shorten what a lease rests on."""
     node = SoloNode([1])
     node.receive(node.heartbeat(term=1))
@@ -210,7 +228,8 @@ def test_4_2_3_stickiness_holds_whatever_terms_were_seen_since() -> None:
     assert not granted(node, node.vote(sender="c", term=5, last=(5, 4)))
 
 
-def test_4_2_3_a_restarted_server_votes_for_nobody_for_a_minimum() -> None:
+# Section 4.2.3
+def test_a_restarted_server_votes_for_nobody_for_a_minimum() -> None:
     """It may have answered a heartbeat just before, on which a lease rests."""
     node = SoloNode([1])
     node.tick(10)
@@ -219,13 +238,15 @@ def test_4_2_3_a_restarted_server_votes_for_nobody_for_a_minimum() -> None:
     assert granted(node, node.vote(sender="c", term=2, last=(1, 1)))
 
 
-def test_4_2_3_a_leader_ignores_candidates() -> None:
+# Section 4.2.3
+def test_a_leader_ignores_candidates() -> None:
     node = leader_of_three()
     assert not granted(node, node.vote(sender="c", term=9, last=(9, 9)))
     assert (node.role(), node.raft.term) == (Role.LEADER, 1)
 
 
-def test_6_2_a_leader_without_a_majority_steps_down() -> None:
+# Section 6.2
+def test_a_leader_without_a_majority_steps_down() -> None:
     """If an election timeout elapses without a round of heartbeats to a majority."""
     node = leader_of_three()
     node.tick(20)
@@ -237,7 +258,8 @@ def test_6_2_a_leader_without_a_majority_steps_down() -> None:
 # -- 9.6: pre-vote --------------------------------------------------------------------------------
 
 
-def test_9_6_a_candidate_increments_its_term_only_after_a_majority_would_vote() -> None:
+# Section 9.6
+def test_a_candidate_increments_its_term_only_after_a_majority_would_vote() -> None:
     node = SoloNode([1])
     node.time_out()
     assert (node.role(), node.raft.term) == (Role.PRE_CANDIDATE, 1)
@@ -247,20 +269,23 @@ def test_9_6_a_candidate_increments_its_term_only_after_a_majority_would_vote() 
     assert (node.role(), node.raft.term) == (Role.CANDIDATE, 2)
 
 
-def test_9_6_a_pre_vote_is_refused_while_a_leader_is_heard() -> None:
+# Section 9.6
+def test_a_pre_vote_is_refused_while_a_leader_is_heard() -> None:
     node = SoloNode([1])
     node.receive(node.heartbeat(term=1))
     assert not granted(node, node.pre_vote(sender="c", term=2, last=(5, 5)))
 
 
-def test_9_6_a_pre_vote_changes_nothing_at_the_voter() -> None:
+# Section 9.6
+def test_a_pre_vote_changes_nothing_at_the_voter() -> None:
     node = SoloNode([1])
     node.tick(11)
     assert granted(node, node.pre_vote(sender="b", term=5, last=(1, 1)))
     assert (node.raft.term, node.raft.status().vote) == (1, None)
 
 
-def test_9_6_a_partitioned_server_disturbs_nobody_when_it_returns() -> None:
+# Section 9.6
+def test_a_partitioned_server_disturbs_nobody_when_it_returns() -> None:
     group = LockstepGroup("abc")
     leader = group.elect()
     follower = next(n for n in group.nodes if n != leader.node_id)
@@ -273,7 +298,8 @@ def test_9_6_a_partitioned_server_disturbs_nobody_when_it_returns() -> None:
     assert {node.raft.term for node in group.nodes.values()} == {term}
 
 
-def test_9_6_a_reply_to_an_older_pre_vote_does_not_count() -> None:
+# Section 9.6
+def test_a_reply_to_an_older_pre_vote_does_not_count() -> None:
     node = SoloNode([1])
     node.time_out()
     node.receive(PreVoteReply(cluster_id=GROUP, sender="b", term=1, granted=True))

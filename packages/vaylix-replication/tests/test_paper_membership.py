@@ -68,14 +68,16 @@ def membership_batch(index: int, term: int, members: str) -> Batch:
 # -- 4.1 ------------------------------------------------------------------------------------------
 
 
-def test_4_1_a_change_is_an_entry_and_takes_effect_when_it_is_appended() -> None:
+# Section 4.1
+def test_a_change_is_an_entry_and_takes_effect_when_it_is_appended() -> None:
     node = leader()
     index = node.raft.propose_membership(Leave("c"))
     assert (index, voters(node)) == (2, "ab")
     assert node.raft.commit == 1
 
 
-def test_4_1_a_change_is_committed_by_a_majority_of_the_new_membership() -> None:
+# Section 4.1
+def test_a_change_is_committed_by_a_majority_of_the_new_membership() -> None:
     node = leader("abcde")
     node.raft.propose_membership(Leave("e"))
     node.run()
@@ -86,7 +88,8 @@ def test_4_1_a_change_is_committed_by_a_majority_of_the_new_membership() -> None
     assert node.raft.commit == 2
 
 
-def test_4_1_a_follower_uses_the_latest_membership_in_its_log_and_falls_back() -> None:
+# Section 4.1
+def test_a_follower_uses_the_latest_membership_in_its_log_and_falls_back() -> None:
     node = SoloNode([1], voters="abc")
     node.receive(node.append(membership_batch(2, 1, "abcd"), term=1, prev=(1, 1)))
     assert voters(node) == "abcd"
@@ -94,7 +97,8 @@ def test_4_1_a_follower_uses_the_latest_membership_in_its_log_and_falls_back() -
     assert voters(node) == "abc"
 
 
-def test_4_1_the_next_change_waits_until_the_one_before_is_committed() -> None:
+# Section 4.1
+def test_the_next_change_waits_until_the_one_before_is_committed() -> None:
     node = leader("abcde")
     node.raft.propose_membership(Leave("e"))
     node.run()
@@ -105,7 +109,8 @@ def test_4_1_the_next_change_waits_until_the_one_before_is_committed() -> None:
     assert node.raft.propose_membership(Leave("d")) == 3
 
 
-def test_4_1_a_leader_changes_nothing_before_it_has_committed_in_its_term() -> None:
+# Section 4.1
+def test_a_leader_changes_nothing_before_it_has_committed_in_its_term() -> None:
     """The correction of 2015: otherwise two memberships two voters apart can both be in use."""
     node = SoloNode([1])
     node.lead()
@@ -115,14 +120,16 @@ def test_4_1_a_leader_changes_nothing_before_it_has_committed_in_its_term() -> N
     node.raft.propose_membership(Leave("c"))
 
 
-def test_4_1_a_server_takes_entries_from_a_leader_outside_its_membership() -> None:
+# Section 4.1
+def test_a_server_takes_entries_from_a_leader_outside_its_membership() -> None:
     node = SoloNode([1])
     answers = node.receive(node.append(*make_batches([2], first_index=2), sender="z", term=2))
     assert [to for to, _ in answers] == ["z"]
     assert node.terms() == [1, 2]
 
 
-def test_4_1_a_server_votes_for_a_candidate_outside_its_membership_that_is_ahead() -> None:
+# Section 4.1
+def test_a_server_votes_for_a_candidate_outside_its_membership_that_is_ahead() -> None:
     """It may have become a member by an entry that this server lacks."""
     node = SoloNode([1])
     node.tick(11)
@@ -149,7 +156,8 @@ def test_a_candidate_outside_the_membership_that_is_not_ahead_changes_nothing(
 # -- 4.2.1: catching up ---------------------------------------------------------------------------
 
 
-def test_4_2_1_a_new_server_has_no_vote_until_it_has_caught_up() -> None:
+# Section 4.2.1
+def test_a_new_server_has_no_vote_until_it_has_caught_up() -> None:
     node = leader()
     node.raft.propose_membership(Join("d", "d:1"))
     node.run()
@@ -161,7 +169,8 @@ def test_4_2_1_a_new_server_has_no_vote_until_it_has_caught_up() -> None:
     assert voters(node) == "abcd"
 
 
-def test_4_2_1_a_new_server_becomes_a_voter_only_when_no_other_change_is_pending() -> None:
+# Section 4.2.1
+def test_a_new_server_becomes_a_voter_only_when_no_other_change_is_pending() -> None:
     node = leader()
     node.raft.propose_membership(Join("d", "d:1"))
     node.run()
@@ -175,7 +184,8 @@ def test_4_2_1_a_new_server_becomes_a_voter_only_when_no_other_change_is_pending
     assert voters(node) == "abd"
 
 
-def test_4_2_1_an_operator_gives_up_a_server_that_never_catches_up() -> None:
+# Section 4.2.1
+def test_an_operator_gives_up_a_server_that_never_catches_up() -> None:
     """It has no vote, so it delays nobody but the change that would follow its own."""
     node = leader()
     node.raft.propose_membership(Join("d", "d:1"))
@@ -196,7 +206,8 @@ def test_4_2_1_an_operator_gives_up_a_server_that_never_catches_up() -> None:
     assert voters(node) == "abc"
 
 
-def test_4_2_1_a_round_that_takes_longer_than_an_election_timeout_is_followed_by_another() -> None:
+# Section 4.2.1
+def test_a_round_that_takes_longer_than_an_election_timeout_is_followed_by_another() -> None:
     node = leader("a")
     node.raft.propose_membership(Join("d", "d:1"))
     node.run()
@@ -208,7 +219,8 @@ def test_4_2_1_a_round_that_takes_longer_than_an_election_timeout_is_followed_by
     assert voters(node) == "ad"
 
 
-def test_4_2_1_a_learner_stays_one() -> None:
+# Section 4.2.1
+def test_a_learner_stays_one() -> None:
     group = LockstepGroup("a")
     first = group.elect()
     group.add("b")
@@ -225,9 +237,8 @@ def test_4_2_1_a_learner_stays_one() -> None:
     assert first.raft.status().configuration.voters == ("a", "b")
 
 
-def test_4_1_an_unresponsive_member_is_probed_by_an_append_since_it_may_not_know_the_leader() -> (
-    None
-):
+# Section 4.1
+def test_an_unresponsive_member_is_probed_by_an_append_since_it_may_not_know_the_leader() -> None:
     """It ignores the heartbeats of a non-member, and the entry that names this one may be lost."""
     node = leader()
     node.propose()
@@ -238,7 +249,8 @@ def test_4_1_an_unresponsive_member_is_probed_by_an_append_since_it_may_not_know
     assert {peer for peer, message in node.sent if isinstance(message, Append)} == {"c"}
 
 
-def test_4_2_1_a_joining_server_is_promoted_only_once_it_supports_the_version() -> None:
+# Section 4.2.1
+def test_a_joining_server_is_promoted_only_once_it_supports_the_version() -> None:
     node = SoloNode(voters="a", semantics_version_max=2)
     node.lead()
     node.raft.propose_semantics(2)
@@ -255,7 +267,8 @@ def test_4_2_1_a_joining_server_is_promoted_only_once_it_supports_the_version() 
 # -- 4.2.2: removing the leader -------------------------------------------------------------------
 
 
-def test_4_2_2_a_leader_that_removes_itself_does_not_count_itself() -> None:
+# Section 4.2.2
+def test_a_leader_that_removes_itself_does_not_count_itself() -> None:
     node = leader()
     node.raft.propose_membership(Leave("a"))
     node.run()
@@ -263,7 +276,8 @@ def test_4_2_2_a_leader_that_removes_itself_does_not_count_itself() -> None:
     assert (node.raft.commit, node.role()) == (1, Role.LEADER)
 
 
-def test_4_2_2_it_steps_down_when_its_removal_is_committed() -> None:
+# Section 4.2.2
+def test_a_leader_steps_down_when_its_removal_is_committed() -> None:
     node = leader()
     node.raft.propose_membership(Leave("a"))
     node.run()
@@ -274,7 +288,8 @@ def test_4_2_2_it_steps_down_when_its_removal_is_committed() -> None:
     assert node.role() is Role.FOLLOWER
 
 
-def test_4_2_2_until_then_it_may_have_to_lead_again() -> None:
+# Section 4.2.2
+def test_a_leader_whose_removal_is_uncommitted_may_have_to_lead_again() -> None:
     """Of two voters only the one that leaves has the entry; the other cannot win without it."""
     group = LockstepGroup("ab")
     first = group.elect()
@@ -293,7 +308,8 @@ def test_4_2_2_until_then_it_may_have_to_lead_again() -> None:
 # -- 4.2.3 ----------------------------------------------------------------------------------------
 
 
-def test_4_2_3_a_removed_server_disturbs_nobody() -> None:
+# Section 4.2.3
+def test_a_removed_server_disturbs_nobody() -> None:
     group = LockstepGroup("abc")
     first = group.elect()
     removed = next(n for n in group.nodes if n != first.node_id)
@@ -307,7 +323,8 @@ def test_4_2_3_a_removed_server_disturbs_nobody() -> None:
     assert first.raft.term == group.nodes[removed].raft.term == 1
 
 
-def test_4_1_the_last_voter_cannot_leave() -> None:
+# Section 4.1
+def test_the_last_voter_cannot_leave() -> None:
     node = leader("a")
     with pytest.raises(MembershipRefusedError):
         node.raft.propose_membership(Leave("a"))

@@ -55,7 +55,8 @@ def contexts(node: SoloNode) -> list[int]:
     return [read.context for read in node.reads]
 
 
-def test_6_4_1_a_leader_reads_only_after_it_has_committed_in_its_term() -> None:
+# Section 6.4.1
+def test_a_leader_reads_only_after_it_has_committed_in_its_term() -> None:
     node = SoloNode([1])
     node.lead()
     node.raft.read_index(7)
@@ -67,7 +68,8 @@ def test_6_4_1_a_leader_reads_only_after_it_has_committed_in_its_term() -> None:
     assert node.reads == [ReadState(7, 2, 0)]
 
 
-def test_6_4_2_the_read_index_is_the_commit_index_of_the_moment() -> None:
+# Section 6.4.2
+def test_the_read_index_is_the_commit_index_of_the_moment() -> None:
     node = leader()
     node.raft.read_index(7)
     node.run()
@@ -77,7 +79,8 @@ def test_6_4_2_the_read_index_is_the_commit_index_of_the_moment() -> None:
     assert node.reads[0].index == 1
 
 
-def test_6_4_3_a_read_waits_for_a_majority_that_answers_a_round_begun_after_it() -> None:
+# Section 6.4.3
+def test_a_read_waits_for_a_majority_that_answers_a_round_begun_after_it() -> None:
     node = leader("abcde")
     node.tick(2)
     earlier = node.of_kind(Heartbeat)[-1].round
@@ -92,7 +95,8 @@ def test_6_4_3_a_read_waits_for_a_majority_that_answers_a_round_begun_after_it()
     assert contexts(node) == [7]
 
 
-def test_6_4_4_a_read_waits_until_its_index_is_applied() -> None:
+# Section 6.4.4
+def test_a_read_waits_until_its_index_is_applied() -> None:
     follower = SoloNode([1])
     follower.receive(follower.append(term=1))
     follower.raft.read_index(7)
@@ -103,7 +107,8 @@ def test_6_4_4_a_read_waits_until_its_index_is_applied() -> None:
     assert follower.reads == [ReadState(7, 1, 5)]
 
 
-def test_6_4_one_round_answers_all_reads_of_a_turn() -> None:
+# Section 6.4
+def test_one_round_answers_all_reads_of_a_turn() -> None:
     node = leader()
     sent = len(node.of_kind(Heartbeat))
     for context in range(1000):
@@ -114,7 +119,8 @@ def test_6_4_one_round_answers_all_reads_of_a_turn() -> None:
     assert contexts(node) == list(range(1000))
 
 
-def test_6_4_a_follower_asks_the_leader_for_its_read_index() -> None:
+# Section 6.4
+def test_a_follower_asks_the_leader_for_its_read_index() -> None:
     group = LockstepGroup("abc")
     first = group.elect()
     group.tick(3)
@@ -124,7 +130,8 @@ def test_6_4_a_follower_asks_the_leader_for_its_read_index() -> None:
     assert follower.reads == [9]
 
 
-def test_6_4_a_deposed_leader_answers_nothing() -> None:
+# Section 6.4
+def test_a_deposed_leader_answers_nothing() -> None:
     """An isolated leader does not know of its successor; its reads must not be answered."""
     node = leader()
     node.raft.read_index(7)
@@ -133,12 +140,14 @@ def test_6_4_a_deposed_leader_answers_nothing() -> None:
     assert (contexts(node), node.reads_dropped) == ([], [7])
 
 
-def test_6_4_without_a_leader_a_read_is_refused_immediately() -> None:
+# Section 6.4
+def test_without_a_leader_a_read_is_refused_immediately() -> None:
     with pytest.raises(NotLeaderError):
         SoloNode().raft.read_index(1)
 
 
-def test_6_4_a_single_voter_confirms_itself() -> None:
+# Section 6.4
+def test_a_single_voter_confirms_itself() -> None:
     node = leader("a")
     node.raft.read_index(3)
     node.run()

@@ -40,7 +40,8 @@ def alive(node: SoloNode, sender: str) -> None:
 # -- 3.5 ------------------------------------------------------------------------------------------
 
 
-def test_3_5_the_leader_retries_until_every_follower_has_everything() -> None:
+# Section 3.5
+def test_the_leader_retries_until_every_follower_has_everything() -> None:
     group = LockstepGroup("abc")
     leader = group.elect()
     slow = next(n for n in group.nodes if n != leader.node_id)
@@ -54,7 +55,8 @@ def test_3_5_the_leader_retries_until_every_follower_has_everything() -> None:
     assert group.nodes[slow].applied == leader.applied
 
 
-def test_3_5_equal_index_and_term_mean_equal_logs_up_to_there() -> None:
+# Section 3.5
+def test_equal_index_and_term_mean_equal_logs_up_to_there() -> None:
     """Log Matching, kept by the check of prev; another checksum is corruption, not repaired."""
     node = SoloNode([1, 1])
     other = Batch.create(first_index=2, term=1, kind=COMMAND, payload=b"other")
@@ -72,7 +74,8 @@ def test_3_5_equal_index_and_term_mean_equal_logs_up_to_there() -> None:
         node.raft.step(damaged)
 
 
-def test_3_5_a_rejection_skips_a_whole_term() -> None:
+# Section 3.5
+def test_a_rejection_skips_a_whole_term() -> None:
     """One round trip per conflicting term, not per entry (the optimisation at the end of 3.5)."""
     node = SoloNode([1, *[4] * 100])
     answers = node.receive(node.append(sender="b", term=6, prev=(101, 5)))
@@ -84,14 +87,16 @@ def test_3_5_a_rejection_skips_a_whole_term() -> None:
     assert leader.of_kind(Append)[-1].prev_index == 51
 
 
-def test_3_5_a_follower_with_a_shorter_log_is_found_in_one_step() -> None:
+# Section 3.5
+def test_a_follower_with_a_shorter_log_is_found_in_one_step() -> None:
     node = SoloNode([1] * 50)
     node.lead()
     node.receive(node.append_reply("b", 50, hint=(7, 1)))
     assert node.of_kind(Append)[-1].prev_index == 7
 
 
-def test_3_5_an_old_rejection_is_ignored() -> None:
+# Section 3.5
+def test_an_old_rejection_is_ignored() -> None:
     node = SoloNode([1] * 5)
     node.lead()
     node.acknowledge("b", 6)
@@ -101,7 +106,8 @@ def test_3_5_an_old_rejection_is_ignored() -> None:
     assert node.raft.status().peers[0].mode is ProgressMode.REPLICATE
 
 
-def test_3_5_a_rejection_of_an_earlier_probe_does_not_move_the_search() -> None:
+# Section 3.5
+def test_a_rejection_of_an_earlier_probe_does_not_move_the_search() -> None:
     """Duplicated by the network, it would restart the search while a reply is in flight."""
     node = SoloNode([1] * 50)
     node.lead()
@@ -114,7 +120,8 @@ def test_3_5_a_rejection_of_an_earlier_probe_does_not_move_the_search() -> None:
     assert node.of_kind(Append)[-1].prev_index == 3
 
 
-def test_3_5_a_divergent_log_is_replaced_by_the_leaders() -> None:
+# Section 3.5
+def test_a_divergent_log_is_replaced_by_the_leaders() -> None:
     """Figure 3.6: missing entries, extra uncommitted entries, or both, over several terms."""
     leader_terms = [1, 1, 1, 4, 4, 5, 5, 6, 6, 6]
     for follower_terms in (
@@ -143,7 +150,8 @@ def exchange(leader: SoloNode, follower: SoloNode) -> None:
                 leader.receive(answer)
 
 
-def test_3_5_batches_travel_whole_within_the_bound_of_a_message() -> None:
+# Section 3.5
+def test_batches_travel_whole_within_the_bound_of_a_message() -> None:
     node = SoloNode(append_bytes_max=300)
     node.lead()
     node.acknowledge("b", 1)
@@ -174,7 +182,8 @@ def test_3_5_batches_travel_whole_within_the_bound_of_a_message() -> None:
     assert sizes == [2, 2]
 
 
-def test_10_2_1_appends_are_pipelined_within_the_bound_of_bytes_in_flight() -> None:
+# Section 10.2.1
+def test_appends_are_pipelined_within_the_bound_of_bytes_in_flight() -> None:
     """Without waiting for replies, up to the inflight limit (dissertation 10.2.1)."""
     node = SoloNode(inflight_bytes_max=400)
     node.lead()
@@ -188,7 +197,8 @@ def test_10_2_1_appends_are_pipelined_within_the_bound_of_bytes_in_flight() -> N
     assert sent[-1].batches[-1].last_index == 9
 
 
-def test_10_2_1_a_probe_waits_for_its_answer() -> None:
+# Section 10.2.1
+def test_a_probe_waits_for_its_answer() -> None:
     node = SoloNode([1])
     node.lead()
     for _ in range(3):
@@ -196,7 +206,8 @@ def test_10_2_1_a_probe_waits_for_its_answer() -> None:
     assert [len(m.batches) for to, m in node.sent if to == "b" and isinstance(m, Append)] == [1]
 
 
-def test_3_5_lost_appends_are_detected_by_the_next_heartbeat_reply() -> None:
+# Section 3.5
+def test_lost_appends_are_detected_by_the_next_heartbeat_reply() -> None:
     node = SoloNode([1])
     node.lead()
     node.acknowledge("b", 2)
@@ -212,7 +223,8 @@ def test_3_5_lost_appends_are_detected_by_the_next_heartbeat_reply() -> None:
 # -- 3.6 ------------------------------------------------------------------------------------------
 
 
-def test_3_6_2_an_entry_of_an_older_term_is_not_committed_by_counting() -> None:
+# Section 3.6.2
+def test_an_entry_of_an_older_term_is_not_committed_by_counting() -> None:
     """Figure 3.7: term 2 sits on a majority and can still be overwritten by term 3."""
     node = SoloNode([1, 2], voters="abcde", append_bytes_max=1)
     node.lead()
@@ -225,7 +237,8 @@ def test_3_6_2_an_entry_of_an_older_term_is_not_committed_by_counting() -> None:
     assert node.raft.commit == 3
 
 
-def test_3_6_2_a_new_leader_appends_an_entry_of_its_own_term() -> None:
+# Section 3.6.2
+def test_a_new_leader_appends_an_entry_of_its_own_term() -> None:
     """6.4 and 3.6.2: the no-op makes everything before it committed."""
     node = SoloNode([1, 1])
     node.lead()
@@ -233,7 +246,8 @@ def test_3_6_2_a_new_leader_appends_an_entry_of_its_own_term() -> None:
     assert (noop.kind, noop.term, noop.count, noop.payload) == (BatchKind.NOOP, 2, 1, b"")
 
 
-def test_3_6_3_a_commit_index_is_never_taken_from_unverified_entries() -> None:
+# Section 3.6.3
+def test_a_commit_index_is_never_taken_from_unverified_entries() -> None:
     """A heartbeat may call committed only what it proves to be the same entry."""
     node = SoloNode([1, 1, 2])
     node.receive(node.heartbeat(term=5, commit=(3, 4)))
@@ -244,7 +258,8 @@ def test_3_6_3_a_commit_index_is_never_taken_from_unverified_entries() -> None:
     assert node.raft.commit == 2
 
 
-def test_3_8_only_what_is_on_the_local_disk_is_applied() -> None:
+# Section 3.8
+def test_only_what_is_on_the_local_disk_is_applied() -> None:
     node = SoloNode([1])
     node.disk_held = True
     node.receive(node.append(*make_batches([1], first_index=2), term=1, commit=2))
@@ -401,8 +416,9 @@ def test_settings_whose_messages_no_peer_could_read_are_refused() -> None:
 # -- 5.1: snapshots -------------------------------------------------------------------------------
 
 
+# Section 5.1
 @pytest.mark.parametrize("chunk_bytes_max", [1, 7, 1000])
-def test_5_1_a_follower_that_needs_what_is_compacted_receives_the_snapshot(
+def test_a_follower_that_needs_what_is_compacted_receives_the_snapshot(
     chunk_bytes_max: int,
 ) -> None:
     group = LockstepGroup("abc", chunk_bytes_max=chunk_bytes_max)
@@ -423,7 +439,8 @@ def test_5_1_a_follower_that_needs_what_is_compacted_receives_the_snapshot(
     assert group.nodes[slow].snapshots.data == leader.snapshots.data
 
 
-def test_5_1_a_rejection_of_what_is_compacted_meanwhile_leads_to_the_snapshot() -> None:
+# Section 5.1
+def test_a_rejection_of_what_is_compacted_meanwhile_leads_to_the_snapshot() -> None:
     """The compacted entries are no longer known, so this is no evidence of corruption."""
     node = SoloNode([1, 2])
     node.lead()
@@ -444,7 +461,8 @@ def test_a_rejection_of_entries_that_the_member_claims_to_have_is_reported() -> 
         node.receive(node.append_reply("b", 2, hint=(2, 2)))
 
 
-def test_5_1_a_new_empty_node_joins_after_the_log_was_compacted() -> None:
+# Section 5.1
+def test_a_new_empty_node_joins_after_the_log_was_compacted() -> None:
     group = LockstepGroup("a")
     leader = group.elect()
     for n in range(10):
@@ -458,7 +476,8 @@ def test_5_1_a_new_empty_node_joins_after_the_log_was_compacted() -> None:
     assert group.nodes["b"].raft.status().configuration.voters == ("a", "b")
 
 
-def test_5_1_terms_and_votes_hold_across_a_snapshot() -> None:
+# Section 5.1
+def test_terms_and_votes_hold_across_a_snapshot() -> None:
     """A node that has only a snapshot refuses a candidate with a shorter log."""
     group = LockstepGroup("abc")
     leader = group.elect()
@@ -504,14 +523,16 @@ def wants(node: SoloNode, received_bytes: int) -> None:
     )
 
 
-def test_5_1_a_transfer_begins_with_a_probe_and_resumes_where_it_stopped() -> None:
+# Section 5.1
+def test_a_transfer_begins_with_a_probe_and_resumes_where_it_stopped() -> None:
     node = compacted_leader()
     assert chunks(node) == [(0, b"")]
     wants(node, 7)
     assert chunks(node)[1:] == [(7, b"789")]
 
 
-def test_5_1_a_lost_chunk_is_asked_for_again_although_the_member_is_silent() -> None:
+# Section 5.1
+def test_a_lost_chunk_is_asked_for_again_although_the_member_is_silent() -> None:
     """A member whose membership is old does not know this leader and ignores its heartbeats."""
     node = compacted_leader()
     for _ in range(10):
@@ -520,7 +541,8 @@ def test_5_1_a_lost_chunk_is_asked_for_again_although_the_member_is_silent() -> 
     assert chunks(node) == [(0, b""), (0, b"")]
 
 
-def test_5_1_after_the_snapshot_appends_continue_from_its_index() -> None:
+# Section 5.1
+def test_after_the_snapshot_appends_continue_from_its_index() -> None:
     node = compacted_leader()
     wants(node, 0)
     node.acknowledge("c", 6)
@@ -528,7 +550,8 @@ def test_5_1_after_the_snapshot_appends_continue_from_its_index() -> None:
     assert node.of_kind(Append)[-1].prev_index == 6
 
 
-def test_5_1_a_snapshot_that_was_replaced_meanwhile_is_sent_anew() -> None:
+# Section 5.1
+def test_a_snapshot_that_was_replaced_meanwhile_is_sent_anew() -> None:
     node = compacted_leader()
     assert node.snapshots.meta is not None
     meta = msgspec.structs.replace(node.snapshots.meta, snapshot_id=b"newer")

@@ -30,7 +30,7 @@ def others(group: LockstepGroup) -> list[str]:
     return [n for n in group.nodes if n != leader.node_id]
 
 
-def test_w1_a_long_log_survives_a_leader_that_is_killed_right_after_it_won() -> None:
+def test_a_long_log_survives_a_leader_that_is_killed_right_after_it_won() -> None:
     """With 2000 entries, the leader is killed after its election, twice."""
     group = LockstepGroup("abcde", append_bytes_max=1000)
     group.elect()
@@ -55,7 +55,7 @@ def test_a_late_duplicate_of_an_older_append_truncates_nothing() -> None:
     assert len(node.terms()) == 10
 
 
-def test_w2_w24_a_write_that_nobody_acknowledges_stays_in_the_log() -> None:
+def test_a_write_that_nobody_acknowledges_stays_in_the_log() -> None:
     node = SoloNode([1, 1])
     node.lead()
     node.propose()
@@ -64,7 +64,7 @@ def test_w2_w24_a_write_that_nobody_acknowledges_stays_in_the_log() -> None:
     assert node.raft.commit == 0
 
 
-def test_w2_the_last_acknowledged_write_survives_a_failover_and_a_silent_follower() -> None:
+def test_the_last_acknowledged_write_survives_a_failover_and_a_silent_follower() -> None:
     group = LockstepGroup("abc")
     first = group.elect()
     write = group.propose(b"acknowledged")
@@ -84,7 +84,7 @@ def test_w2_the_last_acknowledged_write_survives_a_failover_and_a_silent_followe
     assert all(write in group.nodes[n].applied for n in others(group) if n != first.node_id)
 
 
-def test_w3_an_acknowledgement_counts_only_in_the_term_it_was_given() -> None:
+def test_an_acknowledgement_counts_only_in_the_term_it_was_given() -> None:
     node = SoloNode([1], voters="abcde")
     node.lead()
     old = node.append_reply("b", 2, term=1)
@@ -92,13 +92,13 @@ def test_w3_an_acknowledgement_counts_only_in_the_term_it_was_given() -> None:
     assert [peer.match for peer in node.raft.status().peers] == [0, 0, 0, 0]
 
 
-def test_w4_a_divergent_tail_is_not_committed_by_a_heartbeat() -> None:
+def test_a_divergent_tail_is_not_committed_by_a_heartbeat() -> None:
     node = SoloNode([1, 1, 2])
     node.receive(node.heartbeat(term=3, commit=(3, 3)))
     assert node.raft.commit == 0
 
 
-def test_w5_figure_8_with_more_inherited_entries_than_one_message() -> None:
+def test_figure_8_with_more_inherited_entries_than_one_message() -> None:
     node = SoloNode([1, *[2] * 20], voters="abcde", append_bytes_max=100)
     node.lead()
     for peer in "bc":
@@ -106,7 +106,7 @@ def test_w5_figure_8_with_more_inherited_entries_than_one_message() -> None:
     assert node.raft.commit == 0
 
 
-def test_w6_a_node_with_nothing_but_a_snapshot_refuses_shorter_logs() -> None:
+def test_a_node_with_nothing_but_a_snapshot_refuses_shorter_logs() -> None:
     """And it takes the next append after the snapshot."""
     node = SoloNode(hard_state=HardState(term=1))
     node.receive(snapshot_message(META, 0, b"0123456789"))
@@ -213,14 +213,14 @@ def test_an_incomplete_or_damaged_snapshot_changes_nothing() -> None:
     assert answer.received_bytes == 0
 
 
-def test_w8_nothing_is_appended_without_a_comparison_of_what_precedes_it() -> None:
+def test_nothing_is_appended_without_a_comparison_of_what_precedes_it() -> None:
     """An ex-leader with an entry of its own does not take the next one on top."""
     node = SoloNode([1, 1, 2])
     node.receive(node.append(*make_batches([3], first_index=4), term=3, prev=(3, 3)))
     assert node.terms() == [1, 1, 2]
 
 
-def test_w9_w18_w19_only_what_is_committed_is_ever_applied() -> None:
+def test_only_what_is_committed_is_ever_applied() -> None:
     node = SoloNode([1] * 5)
     assert node.applied == []
     node.receive(node.append(*make_batches([1] * 3, first_index=6), term=1, commit=4))
@@ -236,7 +236,7 @@ def test_a_requested_campaign_needs_votes() -> None:
     assert (node.role(), node.raft.term) == (Role.PRE_CANDIDATE, 1)
 
 
-def test_w16_an_isolated_leader_stops_leading_and_answers_no_read() -> None:
+def test_an_isolated_leader_stops_leading_and_answers_no_read() -> None:
     group = LockstepGroup("abc")
     leader = group.elect()
     group.cut = {leader.node_id}
@@ -246,7 +246,7 @@ def test_w16_an_isolated_leader_stops_leading_and_answers_no_read() -> None:
     assert (leader.reads, leader.reads_dropped) == ([], [1])
 
 
-def test_w17_w48_a_new_leader_answers_with_everything_its_predecessor_acknowledged() -> None:
+def test_a_new_leader_answers_with_everything_its_predecessor_acknowledged() -> None:
     group = LockstepGroup("abc")
     first = group.elect()
     write = group.propose(b"last write of the old leader")
@@ -262,7 +262,7 @@ def test_w17_w48_a_new_leader_answers_with_everything_its_predecessor_acknowledg
     assert write in second.applied
 
 
-def test_w20_a_leader_that_dies_after_a_heartbeat_and_before_an_append_blocks_nobody() -> None:
+def test_a_leader_that_dies_after_a_heartbeat_and_before_an_append_blocks_nobody() -> None:
     group = LockstepGroup("abc")
     first = group.elect()
     group.tick(2)
@@ -275,7 +275,7 @@ def test_w20_a_leader_that_dies_after_a_heartbeat_and_before_an_append_blocks_no
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_w21_w22_w49_a_silent_leader_is_replaced_within_two_election_timeouts(seed: int) -> None:
+def test_a_silent_leader_is_replaced_within_two_election_timeouts(seed: int) -> None:
     """A black hole, not a reset: nothing is refused, nothing answers. One more peer is silent."""
     group = LockstepGroup("abcde", seed=seed)
     first = group.elect()
@@ -295,7 +295,7 @@ def test_all_voters_are_asked_in_parallel() -> None:
     assert {to for to, m in node.sent if isinstance(m, Vote)} == set("bcde")
 
 
-def test_w23_w46_a_member_that_never_answers_holds_up_nobody() -> None:
+def test_a_member_that_never_answers_holds_up_nobody() -> None:
     group = LockstepGroup("abc")
     group.elect()
     group.cut = {others(group)[0]}

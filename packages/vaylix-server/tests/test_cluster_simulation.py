@@ -103,7 +103,7 @@ def test_a_leader_that_is_elected_again_refuses_only_the_writes_that_were_replac
     simulate(scenario, ack_timeout_seconds=60)
 
 
-def test_w11_w12_counters_agree_across_expiry_reads_snapshots_and_restarts() -> None:
+def test_counters_agree_across_expiry_reads_snapshots_and_restarts() -> None:
     """A follower that is behind sees a key expire whose life the next entries extend."""
 
     async def scenario(world):

@@ -14,7 +14,7 @@ import vaylix_client
 import vaylix_protocol as vtp
 from support.local_cluster import LocalCluster, lose_messages, stop_all, until
 from vaylix_node.internal.member import Member
-from vaylix_node.internal.members.handshake import Handshake
+from vaylix_node.internal.members.handshake import PeerHandshake
 from vaylix_protocol import Entries, ErrorReply, Get, Incr, Integer, NotFound, Ok, Set, Value
 from vaylix_replication.messages import Append, ReadIndexReply
 from vaylix_server.cluster.forwarding import codec, forwarder
@@ -471,9 +471,9 @@ async def test_a_connection_survives_failovers_and_gets_errors_without_a_majorit
 async def test_a_follower_redirects_to_a_leader_that_has_not_announced_forwarding(
     tmp_path, monkeypatch
 ) -> None:
-    hello = Handshake.hello
+    hello = PeerHandshake.hello
     monkeypatch.setattr(
-        Handshake,
+        PeerHandshake,
         "hello",
         lambda self: msgspec.structs.replace(hello(self), accepts_forwards=False),
     )

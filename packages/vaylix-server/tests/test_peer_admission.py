@@ -23,8 +23,8 @@ from vaylix_protocol import Get, Ok, Set, Value
 from vaylix_server.access import AccessState, ReconcileAdmin
 from vaylix_server.access.passwords import hash_password
 from vaylix_server.app.server import compose
-from vaylix_server.cluster.members.admission import REMEMBERED_NODES_MAX, Admission
 from vaylix_server.cluster.members.credentials import PasswordCredentials
+from vaylix_server.cluster.members.lockout import REMEMBERED_NODES_MAX, PeerLockout
 from vaylix_server.settings import Settings
 from vaylix_server.state.machine import SEMANTICS_VERSION
 from vaylix_server.telemetry.event_log import EventLog
@@ -185,7 +185,7 @@ async def test_failures_lock_admission_from_their_address_and_nothing_else(tmp_p
 
 def test_a_node_that_repeats_its_handshake_is_audited_once_while_it_is_remembered() -> None:
     names = []
-    admission = Admission(
+    admission = PeerLockout(
         Settings(),
         store=None,
         events=SimpleNamespace(audit=lambda _, details: names.append(details["node_id"])),

@@ -5,7 +5,7 @@ import socket
 
 import uvloop
 
-from vaylix_server.connections.sender import Sender
+from vaylix_server.connections.socket_writer import SocketWriter
 
 
 def test_what_a_socket_takes_only_in_part_arrives_whole_and_in_order():
@@ -16,7 +16,7 @@ def test_what_a_socket_takes_only_in_part_arrives_whole_and_in_order():
             transport.get_extra_info("socket").setsockopt(
                 socket.SOL_SOCKET, socket.SO_SNDBUF, 65536
             )
-            sender = Sender(transport)
+            sender = SocketWriter(transport)
             with listener.accept()[0] as reader:
                 reader.settimeout(0)
                 for number, chunk in enumerate(chunks):

@@ -1,4 +1,4 @@
-"""The session loop: the checks of a request, numbered in the order in which they are made."""
+"""The session loop: the checks of a request, in the order in which they are made."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ async def still_serves(server: MemoryServer) -> None:
 # Before: the handshake.
 
 
-async def test_0_another_version_is_rejected_and_disconnected(tmp_path: Path) -> None:
+async def test_another_version_is_rejected_and_disconnected(tmp_path: Path) -> None:
     # So long that it cannot be what ends the connection.
     settings = Settings(handshake_timeout_seconds=3600)
     async with serve_in_memory(tmp_path, settings) as server:
@@ -94,7 +94,7 @@ async def test_0_another_version_is_rejected_and_disconnected(tmp_path: Path) ->
         "empty body",
     ],
 )
-async def test_1_a_broken_frame_closes_without_a_reply(tmp_path: Path, garbage: bytes) -> None:
+async def test_a_broken_frame_closes_without_a_reply(tmp_path: Path, garbage: bytes) -> None:
     async with serve_in_memory(tmp_path) as server:
         client = await server.login()
         client.send_bytes(garbage)
@@ -102,7 +102,7 @@ async def test_1_a_broken_frame_closes_without_a_reply(tmp_path: Path, garbage: 
         await still_serves(server)
 
 
-async def test_1_requests_before_a_broken_frame_are_answered(tmp_path: Path) -> None:
+async def test_requests_before_a_broken_frame_are_answered(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path) as server:
         client = await server.login()
         client.send(vtp.Set(b"k", b"v"))
@@ -113,7 +113,7 @@ async def test_1_requests_before_a_broken_frame_are_answered(tmp_path: Path) -> 
         await client.closed.wait()
 
 
-async def test_1_idle_timeout_closes_without_a_reply(tmp_path: Path) -> None:
+async def test_idle_timeout_closes_without_a_reply(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path, Settings(idle_timeout_seconds=1)) as server:
         client = await server.login()
         await closed_without_a_byte(client)
@@ -121,20 +121,20 @@ async def test_1_idle_timeout_closes_without_a_reply(tmp_path: Path) -> None:
         assert metrics[b"vaylix.server.connection.idle.disconnect.count"] == b"1"
 
 
-async def test_1_half_a_request_does_not_count_as_activity(tmp_path: Path) -> None:
+async def test_half_a_request_does_not_count_as_activity(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path, Settings(idle_timeout_seconds=1)) as server:
         client = await server.login()
         client.send_bytes(request_frame(2, b"\0")[:20])
         await closed_without_a_byte(client)
 
 
-async def test_1_a_client_without_a_hello_is_dropped(tmp_path: Path) -> None:
+async def test_a_client_without_a_hello_is_dropped(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path, Settings(handshake_timeout_seconds=1)) as server:
         silent = server.connect()
         await closed_without_a_byte(silent)
 
 
-async def test_1_a_client_whose_user_was_dropped_has_as_long_for_a_new_login(
+async def test_a_client_whose_user_was_dropped_has_as_long_for_a_new_login(
     tmp_path: Path,
 ) -> None:
     async with serve_in_memory(tmp_path, Settings(handshake_timeout_seconds=3)) as server:
@@ -158,14 +158,14 @@ async def entries(client: WireClient, command: vtp.Command) -> tuple[tuple[bytes
 # Steps 2 to 5: before decoding.
 
 
-async def test_2_deadline_zero_is_refused_and_any_other_ignored(tmp_path: Path) -> None:
+async def test_deadline_zero_is_refused_and_any_other_ignored(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path) as server:
         client = await server.login()
         assert code(await client.ask(vtp.Ping(), DEADLINE_PASSED)) == "TRN-016"
         assert await client.ask(vtp.Ping(), Metadata(deadline_ms=1)) == Value(b"PONG")
 
 
-async def test_3_a_sequence_inside_a_transaction_is_refused(tmp_path: Path) -> None:
+async def test_a_sequence_inside_a_transaction_is_refused(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path) as server:
         client = await server.login()
         assert await client.ask(vtp.Multi(), SEQUENCE) == Ok()
@@ -180,7 +180,7 @@ async def test_3_a_sequence_inside_a_transaction_is_refused(tmp_path: Path) -> N
         assert await client.ask(vtp.Ping(), SEQUENCE) == Value(b"PONG")
 
 
-async def test_4_an_empty_bucket_refuses_and_steps_2_and_3_cost_no_token(tmp_path: Path) -> None:
+async def test_an_empty_bucket_refuses_and_earlier_refusals_cost_no_token(tmp_path: Path) -> None:
     settings = Settings(requests_per_second=1, request_burst=3)
     async with serve_in_memory(tmp_path, settings) as server:
         client = await server.login()
@@ -193,7 +193,7 @@ async def test_4_an_empty_bucket_refuses_and_steps_2_and_3_cost_no_token(tmp_pat
         assert [code(reply) for reply in replies[3:]] == ["SRV-012"] * 2
 
 
-async def test_5_a_payload_over_the_limit_closes_without_a_reply(tmp_path: Path) -> None:
+async def test_a_payload_over_the_limit_closes_without_a_reply(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path) as server:
         client = await server.login()
         fits = b"\x01" + (1_048_571).to_bytes(4, "big") + b"x" * 1_048_571
@@ -207,7 +207,7 @@ async def test_5_a_payload_over_the_limit_closes_without_a_reply(tmp_path: Path)
 # Step 6: internal replication opcodes.
 
 
-async def test_6_an_old_peer_gets_a_version_error(tmp_path: Path) -> None:
+async def test_an_old_peer_gets_a_version_error(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path) as server:
         anonymous = await server.handshake()
         assert code(await anonymous.ask(vtp.ReplicationStatus(b"{}"))) == "SRV-007"
@@ -232,7 +232,7 @@ async def test_6_an_old_peer_gets_a_version_error(tmp_path: Path) -> None:
         (0x06, b"\x00\x01k\x00\x00\x00\x01v" + bytes(5) + b"\x00", "TRN-008"),
     ],
 )
-async def test_7_a_payload_that_does_not_decode_is_answered_and_the_session_stays(
+async def test_a_payload_that_does_not_decode_is_answered_and_the_session_stays(
     tmp_path: Path, opcode: int, payload: bytes, expected: str
 ) -> None:
     async with serve_in_memory(tmp_path) as server:
@@ -253,7 +253,7 @@ def expect_error(client: WireClient) -> None:
     client.connection.send_request(bytes(16), vtp.Ping())
 
 
-async def test_7_set_may_end_before_its_version_flag(tmp_path: Path) -> None:
+async def test_set_may_end_before_its_version_flag(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path) as server:
         client = await server.login()
         client.connection.send_request(bytes(16), vtp.Set(b"k", b"v"))
@@ -268,7 +268,7 @@ async def test_7_set_may_end_before_its_version_flag(tmp_path: Path) -> None:
 # Step 9: command processing.
 
 
-async def test_9a_auth_runs_in_any_state(tmp_path: Path) -> None:
+async def test_auth_runs_in_any_state(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path) as server:
         client = await server.login()
         await client.ask(vtp.Multi())
@@ -277,14 +277,14 @@ async def test_9a_auth_runs_in_any_state(tmp_path: Path) -> None:
         assert await client.ask(vtp.Set(b"k", b"v")) == vtp.Queued()
 
 
-async def test_9a_a_failed_auth_leaves_the_identity_in_place(tmp_path: Path) -> None:
+async def test_a_failed_auth_leaves_the_identity_in_place(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path) as server:
         client = await server.login()
         assert code(await client.ask(vtp.Auth("nobody", "wrong"))) == "SRV-008"
         assert await client.ask(vtp.Set(b"k", b"v")) == Ok()
 
 
-async def test_9a_the_sixth_attempt_is_locked_out_and_a_new_connection_is_no_way_round(
+async def test_the_sixth_attempt_is_locked_out_and_a_new_connection_is_no_way_round(
     tmp_path: Path,
 ) -> None:
     async with serve_in_memory(tmp_path) as server:
@@ -298,7 +298,7 @@ async def test_9a_the_sixth_attempt_is_locked_out_and_a_new_connection_is_no_way
         assert refusal.code == "SRV-031"
 
 
-async def test_9a_with_authentication_disabled_auth_always_succeeds(tmp_path: Path) -> None:
+async def test_with_authentication_disabled_auth_always_succeeds(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path, Settings(disable_auth=True)) as server:
         client = await server.handshake()
         assert await client.ask(vtp.Set(b"k", b"v")) == Ok()
@@ -307,7 +307,7 @@ async def test_9a_with_authentication_disabled_auth_always_succeeds(tmp_path: Pa
         assert (b"username", b"anonymous") in await entries(client, vtp.WhoAmI())
 
 
-async def test_9a_requests_behind_auth_wait_for_its_answer(tmp_path: Path) -> None:
+async def test_requests_behind_auth_wait_for_its_answer(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path) as server:
         client = await server.handshake()
         replies = await client.ask_all(
@@ -317,7 +317,7 @@ async def test_9a_requests_behind_auth_wait_for_its_answer(tmp_path: Path) -> No
         assert replies[1:] == [Ok(), Ok(), Value(b"v")]
 
 
-async def test_9a_every_refusal_costs_one_hash_whether_the_user_is_known_or_not(
+async def test_every_refusal_costs_one_hash_whether_the_user_is_known_or_not(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     hashed: list[str] = []
@@ -340,7 +340,7 @@ async def test_9a_every_refusal_costs_one_hash_whether_the_user_is_known_or_not(
 # Checks b (a session), d (maintenance), and g (permission) are in tests/conformance/test_matrix.py.
 
 
-async def test_9c_an_old_transaction_is_dropped_by_the_next_request(tmp_path: Path) -> None:
+async def test_an_old_transaction_is_dropped_by_the_next_request(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path, Settings(transaction_max_seconds=1)) as server:
         client = await server.login()
         await client.ask(vtp.Multi())
@@ -358,7 +358,7 @@ async def test_9c_an_old_transaction_is_dropped_by_the_next_request(tmp_path: Pa
         assert await client.ask(vtp.Get(b"k")) == vtp.NotFound()
 
 
-async def test_9c_whatever_comes_too_late_is_refused_but_auth(
+async def test_whatever_comes_too_late_is_refused_but_auth(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     loop, passed_seconds = asyncio.get_running_loop(), 0
@@ -381,14 +381,14 @@ async def test_9c_whatever_comes_too_late_is_refused_but_auth(
             assert metrics[b"vaylix.server.transaction.timeout.count"] == b"%d" % number
 
 
-async def test_9e_a_standalone_node_takes_writes(tmp_path: Path) -> None:
+async def test_a_standalone_node_takes_writes(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path) as server:
         client = await server.login()
         assert await client.ask(vtp.Set(b"k", b"v")) == Ok()
         assert (b"role", b"standalone") in await entries(client, vtp.Health())
 
 
-async def test_9g_without_the_permission_a_command_is_refused(tmp_path: Path) -> None:
+async def test_without_the_permission_a_command_is_refused(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path) as server:
         add_reader(server, "ann", "app:*")
         client = await server.login("ann", PASSWORD)
@@ -421,7 +421,7 @@ async def test_9g_without_the_permission_a_command_is_refused(tmp_path: Path) ->
         assert await client.ask(vtp.Exec()) == vtp.ExecResults((vtp.NotFound(),))
 
 
-async def test_9g_role_changes_are_seen_at_once_and_a_dropped_user_is_nobody(
+async def test_role_changes_are_seen_at_once_and_a_dropped_user_is_nobody(
     tmp_path: Path,
 ) -> None:
     async with serve_in_memory(tmp_path) as server:
@@ -446,7 +446,7 @@ def add_reader(server: MemoryServer, name: str, pattern: str) -> None:
     access.revision += 1
 
 
-async def test_9h_exec_and_discard_need_a_transaction(tmp_path: Path) -> None:
+async def test_exec_and_discard_need_a_transaction(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path) as server:
         client = await server.login()
         assert code(await client.ask(vtp.Exec())) == "SRV-015"
@@ -456,7 +456,7 @@ async def test_9h_exec_and_discard_need_a_transaction(tmp_path: Path) -> None:
 # Step 10: sending.
 
 
-async def test_10_a_reply_over_the_negotiated_limit_is_refused(tmp_path: Path) -> None:
+async def test_a_reply_over_the_negotiated_limit_is_refused(tmp_path: Path) -> None:
     async with serve_in_memory(tmp_path) as server:
         writer = await server.login()
         await writer.ask(vtp.Set(b"fits", b"v" * (65_536 - 21)))
@@ -476,7 +476,7 @@ async def test_10_a_reply_over_the_negotiated_limit_is_refused(tmp_path: Path) -
         (False, vtp.Compression.ZSTD, False),
     ],
 )
-async def test_10_replies_of_1024_bytes_are_compressed_if_both_want_it(
+async def test_replies_of_1024_bytes_are_compressed_if_both_want_it(
     tmp_path: Path, server_wants: bool, client_wants: vtp.Compression, is_compressed: bool
 ) -> None:
     settings = Settings(disable_auth=True, disable_compression=not server_wants)

@@ -11,7 +11,7 @@ import msgspec
 
 from vaylix_node.internal.network.wire import Control, Dialect
 
-# The kind of a batch whose payload is the MessagePack of a list of `Run`.
+# The kind of a batch whose payload is the MessagePack of a list of `CommandSequence`.
 COMMANDS: Final = 64
 # Bounds count a command as its length plus this, so they limit the number of commands, too.
 OVERHEAD_BYTES: Final = 1024
@@ -19,7 +19,7 @@ OVERHEAD_BYTES: Final = 1024
 BATCH_BYTES: Final = 1024 * 1024
 
 
-class Run(msgspec.Struct, frozen=True, array_like=True, gc=False):
+class CommandSequence(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """Commands that are numbered from `first` on. `origin` is random for each start of a node."""
 
     origin: bytes
@@ -41,7 +41,7 @@ class Submit(Control, frozen=True, tag=64):
     term: int
     floor: int
     attempt: int
-    run: Run
+    run: CommandSequence
 
 
 class Missing(Control, frozen=True, tag=65):

@@ -21,7 +21,7 @@ from math import inf
 from typing import TYPE_CHECKING, Any, Final
 
 from vaylix_node._errors import NodeError, NotAppliedError, OutcomeUnknownError
-from vaylix_node._messages import BATCH_BYTES, OVERHEAD_BYTES, Missing, Run, Submit
+from vaylix_node._messages import BATCH_BYTES, OVERHEAD_BYTES, CommandSequence, Missing, Submit
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -134,7 +134,7 @@ class Proposer:
                 self._waiting.move_to_end(proposal, last=False)
                 self._waiting_bytes += proposal.size_bytes
 
-    def on_applied(self, run: Run, results: list[Any]) -> None:
+    def on_applied(self, run: CommandSequence, results: list[Any]) -> None:
         """Give the callers their results, if the run is of this node."""
         if run.origin == self._origin:
             assert run.first <= self._floor, "a leader skips only commands that were given up"
@@ -194,5 +194,5 @@ class Proposer:
             self._submit(first, commands)
 
     def _submit(self, first: int, commands: list[bytes]) -> None:
-        run = Run(self._origin, first, commands)
+        run = CommandSequence(self._origin, first, commands)
         self._send(self._leader, Submit(self._term, self._floor, self._attempt, run))

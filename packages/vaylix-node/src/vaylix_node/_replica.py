@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 import msgspec
 
 from vaylix_node._errors import NodeStoppedError
-from vaylix_node._messages import COMMANDS, Run
+from vaylix_node._messages import COMMANDS, CommandSequence
 from vaylix_node._snapshot_format import read_snapshot
 from vaylix_storage import SnapshotMeta
 from vaylix_storage.errors import StorageError
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from vaylix_storage.backend import SnapshotPort
 
 _Result_co = TypeVar("_Result_co", covariant=True)
-_decode_runs: Final = msgspec.msgpack.Decoder(list[Run]).decode
+_decode_runs: Final = msgspec.msgpack.Decoder(list[CommandSequence]).decode
 # To apply a command again takes about as long as to restore so many bytes.
 _REPLAY_BYTES: Final = 64
 
@@ -68,7 +68,7 @@ class Replica:
         """Return the header for a snapshot of the present state."""
         return SnapshotMeta(self.index, self.term, self._time_ms, now_ms)
 
-    def apply(self, batch: Batch, on_applied: Callable[[Run, list[Any]], None]) -> None:
+    def apply(self, batch: Batch, on_applied: Callable[[CommandSequence, list[Any]], None]) -> None:
         """Apply the next batch, and report the results of each run."""
         apply = self.machine.apply
         for run in _decode_runs(batch.payload) if batch.kind == COMMANDS else ():

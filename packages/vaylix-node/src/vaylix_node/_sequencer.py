@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from vaylix_node._messages import BATCH_BYTES, COMMANDS, Committed, Missing, Run
+from vaylix_node._messages import BATCH_BYTES, COMMANDS, CommandSequence, Committed, Missing
 from vaylix_storage import Batch
 
 if TYPE_CHECKING:
@@ -34,7 +34,7 @@ class Sequencer:
         self._send = send
         # The number of the next command, by member and origin.
         self._expected: dict[str, dict[bytes, int]] = {}
-        self._queue: deque[tuple[str, Run, int]] = deque()
+        self._queue: deque[tuple[str, CommandSequence, int]] = deque()
         self._queue_bytes = 0
         # The last index of each batch that is not applied yet, and the members that wait for it.
         self._logged: deque[tuple[int, set[str]]] = deque()
@@ -53,7 +53,7 @@ class Sequencer:
         origins[run.origin] = end
         if len(origins) > ORIGINS_MAX:
             del origins[next(iter(origins))]
-        run = Run(run.origin, expected, run.commands[expected - run.first :])
+        run = CommandSequence(run.origin, expected, run.commands[expected - run.first :])
         size_bytes = run.size_bytes
         self._queue.append((sender, run, size_bytes))
         self._queue_bytes += size_bytes

@@ -17,7 +17,7 @@ from vaylix_node.internal.members.addresses import Addresses
 from vaylix_node.internal.members.bootstrap import Bootstrap
 from vaylix_node.internal.members.clocks import ClockExchange
 from vaylix_node.internal.members.fence import FenceFile, Reason
-from vaylix_node.internal.members.handshake import Handshake
+from vaylix_node.internal.members.handshake import PeerHandshake
 from vaylix_node.internal.members.identity import IdentityGuard
 from vaylix_node.internal.members.joins import Joins
 from vaylix_node.internal.members.leadership import Leadership
@@ -118,7 +118,7 @@ class Member(Observer):
         self.joins = Joins(
             store.node_id, options, membership=self.membership, driver=driver.status, peers=peers
         )
-        self._handshake = Handshake(options, store, driver, credentials)
+        self._handshake = PeerHandshake(options, store, driver, credentials)
         self._clocks = ClockExchange(store, driver.clock, peers)
         self._leadership = Leadership(
             store.node_id, options, driver=driver, peers=peers, events=events

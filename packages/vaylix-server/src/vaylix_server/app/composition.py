@@ -71,7 +71,7 @@ if TYPE_CHECKING:
     from vaylix_server.write.paths import DirectPath
     from vaylix_storage.backend import Storage
 
-__all__ = ["ENGINE_IN_CLUSTER", "Composition", "Foundation"]
+__all__ = ["ENGINE_IN_CLUSTER", "Composition", "ServerBuilder"]
 
 ENGINE_IN_CLUSTER = (
     "--data-engine is for servers without a cluster: several of them may share one database; "
@@ -105,8 +105,8 @@ class _Base:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Foundation:
-    """What was chosen before anything is opened."""
+class ServerBuilder:
+    """Holds the settings and the chosen plugins."""
 
     settings: Settings
     backend: StorageBackend

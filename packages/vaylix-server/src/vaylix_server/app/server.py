@@ -11,7 +11,7 @@ import contextlib
 import errno
 from typing import TYPE_CHECKING, Self, cast
 
-from vaylix_server.app.composition import ENGINE_IN_CLUSTER, Composition, Foundation
+from vaylix_server.app.composition import ENGINE_IN_CLUSTER, Composition, ServerBuilder
 from vaylix_server.app.housekeeping import Housekeeping
 from vaylix_server.app.plugins import Plugins, load_plugins
 from vaylix_server.app.startup_log import announce
@@ -77,7 +77,7 @@ class Server:
         self._certificates = Certificates(
             settings, problems=self._problems, metrics=metrics, log=log
         )
-        self._foundation = Foundation(
+        self._builder = ServerBuilder(
             settings=settings,
             backend=self._backend,
             ack_mode=plugins.ack_mode(settings.write_ack_mode),
@@ -163,8 +163,8 @@ class Server:
             raise unfit_backend(self._settings)
         if self._backend.name == "wal":
             check_key_variable(self._settings)
-        if self._foundation.data_engine is not None:
-            await open_store(self._foundation.data_engine, self._settings).close()
+        if self._builder.data_engine is not None:
+            await open_store(self._builder.data_engine, self._settings).close()
 
     async def start(self) -> None:
         """Listen, recover, and accept clients. After a `StartupError` nothing is left open.
@@ -178,7 +178,7 @@ class Server:
             opened.push_async_callback(listener.wait_closed)
             opened.callback(listener.stop_accepting)
             await self._wire.bind(self._transport, listener, self._make_wire_session)
-            self._composition = self._foundation.open(opened)
+            self._composition = self._builder.open(opened)
             services = self._composition.services
             opened.push_async_callback(services.snapshotter.close)
             opened.callback(services.write_path.close)

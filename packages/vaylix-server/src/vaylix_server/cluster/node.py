@@ -27,8 +27,8 @@ from vaylix_server.cluster.dialect import DIALECT, TERMS
 from vaylix_server.cluster.forwarding.admission import LeaderAdmission
 from vaylix_server.cluster.forwarding.wiring import Forwarding
 from vaylix_server.cluster.members.administrator import Administrator
-from vaylix_server.cluster.members.admission import Admission
 from vaylix_server.cluster.members.credentials import PasswordCredentials
+from vaylix_server.cluster.members.lockout import PeerLockout
 from vaylix_server.cluster.members.secret import SecretKeeper
 from vaylix_server.cluster.messages import Forward, ForwardReply, HasSecret, WriteAdmin
 from vaylix_server.cluster.monitors.catch_up import CatchUp
@@ -100,10 +100,10 @@ class ClusterNode(Application):
         options, access = _options_of(settings), machine.access
         self._host = host
         self._store = store = StateStore(own, settings.data_dir, RealVfs(), events.warn)
-        self._admission = Admission(
+        self._lockout = PeerLockout(
             settings, store=store, events=events, metrics=host.metrics, now_ms=boot_ms
         )
-        self._credentials = PasswordCredentials(settings, access, self._admission)
+        self._credentials = PasswordCredentials(settings, access, self._lockout)
         dialer = Dialer(
             Resolver(), lambda: host.certificates.dialing_context, options.election_max_ms, TERMS
         )
@@ -274,11 +274,11 @@ class ClusterNode(Application):
 
     def peer_locks(self) -> list[tuple[str, str, int]]:
         """Return the lockouts of peers, as `Authenticator.locks` does for clients."""
-        return self._admission.locks()
+        return self._lockout.locks()
 
     def unlock_peers(self, username: str) -> int:
         """End the lockouts that `peer_locks` lists under this name; return their number."""
-        return self._admission.unlock(username)
+        return self._lockout.unlock(username)
 
     def _reply_to_change(self, error: NodeError | None) -> Reply:
         if error is None:
@@ -358,7 +358,7 @@ class ClusterNode(Application):
     def on_authenticated(self, hello: Hello, *, dialed: bool) -> None:
         """Audit a new node, and record what a member supports."""
         if dialed:
-            self._admission.on_authenticated(hello, self._peers.addresses.get(hello.node_id, ""))
+            self._lockout.on_authenticated(hello, self._peers.addresses.get(hello.node_id, ""))
         if hello.cluster_id and self._store.state is not None:
             self._secret.on_authenticated(hello)
 

@@ -20,13 +20,13 @@ if TYPE_CHECKING:
     from vaylix_server.commands.caller import Caller
     from vaylix_server.connections.codec import SessionCodec
     from vaylix_server.connections.idle_timer import IdleTimer
-    from vaylix_server.connections.registry import Member, SessionRegistry
+    from vaylix_server.connections.registry import RegisteredSession, SessionRegistry
 
 __all__ = ["Handshake"]
 
 
 class Handshake:
-    """Takes a session, which is the `member` of each call, from its start to its login."""
+    """Takes a session, which is the `session` of each call, from its start to its login."""
 
     def __init__(
         self, caller: Caller, codec: SessionCodec, timer: IdleTimer, registry: SessionRegistry
@@ -40,18 +40,18 @@ class Handshake:
         # The deadline has passed during a login, which is therefore the last attempt.
         self.is_overdue = False
 
-    def begin(self, member: Member) -> None:
+    def begin(self, session: RegisteredSession) -> None:
         """Start the deadline."""
         self._timer.start(self._settings.handshake_timeout_seconds, is_deadline=True)
         if not self._caller.is_authenticated:
-            self._limit(member)
+            self._limit(session)
 
-    def on_hello(self, member: Member, hello: vtp.ClientHello) -> tuple[bytes, str]:
+    def on_hello(self, session: RegisteredSession, hello: vtp.ClientHello) -> tuple[bytes, str]:
         """Return the answer, and why the connection must end; nothing if it is accepted."""
         caller, codec, services = self._caller, self._codec, self._caller.services
         # Another node takes no slot. It has to ask for its stream before the deadline.
         is_peer = services.cluster is not None and hello.client_name == PEER_NAME
-        if not (is_peer or caller.is_local or codec.is_rejected or self._registry.admit(member)):
+        if not (is_peer or caller.is_local or codec.is_rejected or self._registry.admit(session)):
             refusal = vtp.error_reply(vtp.ErrorCode.CONNECTION_SLOTS_CLOSED)
             return codec.reject(refusal), "refused: all connections are in use"
         answer = codec.accept(hello, services.new_server_id())
@@ -60,37 +60,37 @@ class Handshake:
         if hello.capabilities & vtp.Capabilities.LEADER_READS:
             caller.path = services.leader_path
         if caller.is_authenticated and not is_peer:
-            self._lift_limits(member)
+            self._lift_limits(session)
         return answer, ""
 
-    def after_login(self, member: Member) -> bool:
+    def after_login(self, session: RegisteredSession) -> bool:
         """Act on the outcome of a login; return whether the connection may stay."""
         if self._caller.is_authenticated:
-            self._lift_limits(member)
+            self._lift_limits(session)
             return True
         self.has_failed_login = True
         return not self.is_overdue
 
-    def after_ping(self, member: Member) -> None:
+    def after_ping(self, session: RegisteredSession) -> None:
         """Let a monitor stay, if the registry can evict it."""
-        if self._timer.is_deadline and self._registry.has_slot(member):
+        if self._timer.is_deadline and self._registry.has_slot(session):
             self._lift_deadline()
 
-    def note_logout(self, member: Member) -> None:
+    def note_logout(self, session: RegisteredSession) -> None:
         """Limit a client without a login again, if its user was dropped or it has logged out."""
         if not self._codec.one_at_a_time:
-            self._limit(member)
+            self._limit(session)
 
-    def _limit(self, member: Member) -> None:
+    def _limit(self, session: RegisteredSession) -> None:
         self._codec.one_at_a_time = True
         self._codec.limit_input(unauthenticated_frame_bytes(self._settings))
-        self._registry.note_unauthenticated(member)
+        self._registry.note_unauthenticated(session)
         self._timer.start(self._settings.handshake_timeout_seconds, is_deadline=True)
 
-    def _lift_limits(self, member: Member) -> None:
+    def _lift_limits(self, session: RegisteredSession) -> None:
         self._codec.one_at_a_time = False
         self._codec.limit_input(vtp.FRAME_BYTES_MAX)
-        self._registry.note_login(member)
+        self._registry.note_login(session)
         self.has_failed_login = self.is_overdue = False
         self._lift_deadline()
 

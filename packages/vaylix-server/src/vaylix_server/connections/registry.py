@@ -12,13 +12,13 @@ from vaylix_server.status.clients import OpenConnection
 if TYPE_CHECKING:
     from vaylix_server.telemetry.metrics import Metrics
 
-__all__ = ["Member", "SessionRegistry"]
+__all__ = ["RegisteredSession", "SessionRegistry"]
 
 # Connections beyond the slots that may wait for their hello or their refusal.
 BEYOND_SLOTS_MAX = 64
 
 
-class Member(OpenConnection, Protocol):
+class RegisteredSession(OpenConnection, Protocol):
     """The session, as the registry sees it."""
 
     number: int
@@ -36,7 +36,7 @@ class Member(OpenConnection, Protocol):
 class SessionRegistry:
     """Gives slots to connections. All methods run on the loop's thread.
 
-    A connection is a member from its start, gets a slot with its hello, and keeps it for certain
+    A connection is a session from its start, gets a slot with its hello, and keeps it for certain
     from its login on. Until then it can be evicted by a new client that needs its slot.
     """
 
@@ -46,31 +46,31 @@ class SessionRegistry:
         self.value_gate = ValueGate()
         self._metrics = metrics
         # By number, oldest first.
-        self.members: dict[int, Member] = {}
-        self._admitted: set[Member] = set()
+        self.members: dict[int, RegisteredSession] = {}
+        self._admitted: set[RegisteredSession] = set()
         # Members without a login, oldest first.
-        self._unauthenticated: dict[Member, None] = {}
+        self._unauthenticated: dict[RegisteredSession, None] = {}
         self._all_gone = asyncio.Event()
         self._all_gone.set()
         self._stopping = False
 
-    def add(self, member: Member) -> None:
+    def add(self, session: RegisteredSession) -> None:
         """Add a new connection; with too many of them, close the oldest unauthenticated one."""
         self._metrics.connections_accepted += 1
         self._metrics.connections_active += 1
-        member.number = self._metrics.connections_accepted
-        self.members[member.number] = member
-        self._unauthenticated[member] = None
+        session.number = self._metrics.connections_accepted
+        self.members[session.number] = session
+        self._unauthenticated[session] = None
         self._all_gone.clear()
         if self._stopping:
-            member.abort()
+            session.abort()
         elif len(self.members) > self._slots + BEYOND_SLOTS_MAX:
             # Thus idle connections, however many, keep no client out.
             oldest = next(iter(self._unauthenticated))
             del self._unauthenticated[oldest]
             oldest.abort()
 
-    def admit(self, member: Member) -> bool:
+    def admit(self, session: RegisteredSession) -> bool:
         """Give a slot to a connection that has sent its hello; return False if there is none.
 
         When all are in use, the oldest unauthenticated client is evicted, however active it is.
@@ -84,36 +84,36 @@ class SessionRegistry:
                 return False
             self._admitted.remove(oldest)
             oldest.end("evicted for another client: it had not logged in")
-        self._admitted.add(member)
+        self._admitted.add(session)
         return True
 
-    def has_slot(self, member: Member) -> bool:
+    def has_slot(self, session: RegisteredSession) -> bool:
         """Return whether a connection holds a slot; peers and local clients need none."""
-        return member in self._admitted
+        return session in self._admitted
 
-    def note_unauthenticated(self, member: Member) -> None:
+    def note_unauthenticated(self, session: RegisteredSession) -> None:
         """Record that a connection has no login, or none any more."""
-        self._unauthenticated[member] = None
+        self._unauthenticated[session] = None
 
-    def note_login(self, member: Member) -> None:
+    def note_login(self, session: RegisteredSession) -> None:
         """Let a connection keep its slot."""
-        self._unauthenticated.pop(member, None)
+        self._unauthenticated.pop(session, None)
 
-    def remove(self, member: Member) -> None:
+    def remove(self, session: RegisteredSession) -> None:
         """Forget a connection that has been lost."""
         self._metrics.connections_active -= 1
         self._metrics.connections_completed += 1
-        self.members.pop(member.number, None)
-        self._unauthenticated.pop(member, None)
-        self._admitted.discard(member)
+        self.members.pop(session.number, None)
+        self._unauthenticated.pop(session, None)
+        self._admitted.discard(session)
         if not self.members:
             self._all_gone.set()
 
     def begin_stop(self) -> None:
         """Ask all sessions to finish, and close new connections at once."""
         self._stopping = True
-        for member in list(self.members.values()):
-            member.stop()
+        for session in list(self.members.values()):
+            session.stop()
 
     async def wait_until_empty(self, *, timeout_seconds: float) -> None:
         """Return when all sessions have ended; abort those that take longer."""
@@ -121,6 +121,6 @@ class SessionRegistry:
             async with asyncio.timeout(timeout_seconds):
                 await self._all_gone.wait()
         except TimeoutError:
-            for member in list(self.members.values()):
-                member.abort()
+            for session in list(self.members.values()):
+                session.abort()
             await self._all_gone.wait()

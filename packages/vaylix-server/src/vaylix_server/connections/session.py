@@ -53,7 +53,7 @@ from vaylix_server.connections.idle_timer import IdleTimer
 from vaylix_server.connections.latency import Latency
 from vaylix_server.connections.prefix_turns import PrefixTurns
 from vaylix_server.connections.replies import ReplyQueue
-from vaylix_server.connections.sender import Sender
+from vaylix_server.connections.socket_writer import SocketWriter
 from vaylix_server.status.clients import ClientStatus
 from vaylix_server.system.wrong_port import wrong_port
 from vaylix_server.wire_protocols import Answer, Pause
@@ -108,7 +108,7 @@ class Session:
         self._codec = codec = vtp2_codec(services) if codec is None else codec
         self._decode = codec.receive_data
         self._transport: asyncio.Transport | None = None
-        self._sender: Sender | None = None
+        self._sender: SocketWriter | None = None
         self._caller = caller
         self._dispatcher = Dispatcher(caller)
         self._holds: int = Hold.NOTHING
@@ -143,7 +143,7 @@ class Session:
         caller.address, caller.peer = peer_of(transport)
         caller.presence = partial(presence_of, transport)
         tune(transport)
-        self._sender = Sender(transport)
+        self._sender = SocketWriter(transport)
         self._registry.add(self)
         caller.number = self.number
         self._handshake.begin(self)

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, cast
 from vaylix_protocol import ErrorCode
 from vaylix_server.connections.flow_control import tune
 from vaylix_server.connections.outbox import Outbox, TurnQueue
-from vaylix_server.connections.sender import Sender
+from vaylix_server.connections.socket_writer import SocketWriter
 from vaylix_server.system.wrong_port import wrong_port
 
 if TYPE_CHECKING:
@@ -75,7 +75,7 @@ class TlsStream:
         self._put_records, self._decrypt = self._incoming.write, self._tls.read
         self._encrypt, self._drain_records = self._tls.write, self._outgoing.read
         self._transport: asyncio.Transport | None = None
-        self._sender: Sender | None = None
+        self._sender: SocketWriter | None = None
         self._has_input = False
         self._is_established = False
         self._is_at_end = False
@@ -89,7 +89,7 @@ class TlsStream:
         # The transports of uvloop have the interface, but not the base class.
         self._transport = transport = cast("asyncio.Transport", transport)
         tune(transport)
-        self._sender = Sender(transport)
+        self._sender = SocketWriter(transport)
         self._protocol.connection_made(cast("asyncio.Transport", self))
 
     def data_received(self, data: bytes) -> None:

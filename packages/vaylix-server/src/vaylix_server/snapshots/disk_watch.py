@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from vaylix_storage import DiskSpace
     from vaylix_storage.backend import DiskPort, Storage
 
-__all__ = ["DiskWatch"]
+__all__ = ["DiskSpaceWatch"]
 
 INTERVAL_SECONDS = 1.0
 # On a small disk, a tenth is enough for the log until the next snapshot.
@@ -37,7 +37,7 @@ _LOG_PART = 10
 _RESTART_BYTES = 64 * 1024 * 1024
 
 
-class DiskWatch:
+class DiskSpaceWatch:
     """Polls the disk of a storage. All methods run on the loop's thread.
 
     `missing_bytes` is how much less free space there is than wanted; `on_poll` is called each time

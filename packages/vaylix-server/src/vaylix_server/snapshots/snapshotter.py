@@ -27,7 +27,7 @@ import asyncio
 from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, TypeVar
 
-from vaylix_server.snapshots.disk_watch import DiskWatch
+from vaylix_server.snapshots.disk_watch import DiskSpaceWatch
 from vaylix_server.snapshots.iteration_lock import StateReplacedError
 from vaylix_server.state.sections import StateSnapshot
 from vaylix_storage.errors import LogPoisonedError, StorageError
@@ -78,7 +78,9 @@ class Snapshotter:
         self._iteration_lock = iteration_lock
         self._metrics = metrics
         self._problems = problems
-        self._disk = DiskWatch(storage, write_path, settings, metrics, problems, self._check_space)
+        self._disk = DiskSpaceWatch(
+            storage, write_path, settings, metrics, problems, self._check_space
+        )
         self._wall_ms = wall_ms
         self._thread = ThreadPoolExecutor(1, thread_name_prefix="vaylix-snapshot")
         # The futures that wait for the next snapshot to begin and end.

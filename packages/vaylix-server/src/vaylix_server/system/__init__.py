@@ -1,1 +1,1 @@
-"""Operating system services: clocks, descriptors, ids, certificates, signals, systemd."""
+"""Operating system services: sockets, descriptors, ids, certificates, signals, systemd."""

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
     from vaylix_server.interfaces import AckMode
     from vaylix_server.state.machine import Outcome, StateMachine
-    from vaylix_server.write.gather import Proposal
+    from vaylix_server.write.gather import PendingBatch
     from vaylix_server.write.persist import Persister
     from vaylix_server.write.run import Run, RunOwner
     from vaylix_storage import Batch
@@ -65,7 +65,7 @@ class Applier:
         """Return the runs that the ack mode holds back, in order."""
         return [run for _, answered in self._unanswered for run, _ in answered]
 
-    def apply(self, proposal: Proposal) -> None:
+    def apply(self, proposal: PendingBatch) -> None:
         """Apply a batch and keep the results for those who wait for them."""
         machine, runs = self._machine, proposal.runs
         if proposal.batch is not None:

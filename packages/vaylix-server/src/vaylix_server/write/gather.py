@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from vaylix_server.telemetry.metrics import Metrics
     from vaylix_server.write.run import Run
 
-__all__ = ["GATHERED_BYTES_MAX", "Gatherer", "Position", "Proposal"]
+__all__ = ["GATHERED_BYTES_MAX", "Gatherer", "PendingBatch", "Position"]
 
 GATHERED_BYTES_MAX: Final = 8 * 1024 * 1024
 # Not Final: tests lower it.
@@ -35,7 +35,7 @@ class Position:
         self.timestamp_ms = timestamp_ms
 
 
-class Proposal:
+class PendingBatch:
     """A batch in flight, and the runs that wait for it. Mere reads make no batch.
 
     `access_revision` is the oldest state of users and roles under which one of the runs was
@@ -104,7 +104,7 @@ class Gatherer:
         self._admitted_bytes += run.payload_bytes
         self._admitted_count += run.count or 1
 
-    def propose(self, position: Position) -> Proposal:
+    def propose(self, position: Position) -> PendingBatch:
         """Return a batch of the oldest runs for `position`: what fits, at least one run."""
         runs = self._pop_runs()
         change = runs[0].change
@@ -131,7 +131,7 @@ class Gatherer:
                 timestamp_ms=position.timestamp_ms,
                 payload=payload,
             )
-        return Proposal(batch, runs, position.timestamp_ms, self._access_revision)
+        return PendingBatch(batch, runs, position.timestamp_ms, self._access_revision)
 
     def pop_all(self) -> list[Run]:
         """Return every run, for a log that takes none any more."""

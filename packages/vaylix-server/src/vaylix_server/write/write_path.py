@@ -49,7 +49,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from vaylix_node.internal.system.read_barrier import ReadBarrier
 from vaylix_protocol import ErrorCode, ErrorReply, error_reply
 from vaylix_server.write.apply import UNANSWERED_BATCHES_MAX, Applier
-from vaylix_server.write.gather import Gatherer, Proposal
+from vaylix_server.write.gather import Gatherer, PendingBatch
 from vaylix_server.write.pacer import OVERLAP_COMMANDS
 from vaylix_server.write.paths import DirectPath
 from vaylix_server.write.read_barrier import UNCONFIRMED
@@ -125,7 +125,7 @@ class WritePath(DirectPath):
         self._turn_scheduled = False
         self._asked_at = -1.0
         # Oldest first; each is applied once all before it are.
-        self._in_flight: deque[Proposal] = deque()
+        self._in_flight: deque[PendingBatch] = deque()
         self._is_standalone = persister.is_standalone
         self._submitted_count = 0
         self._finished_count = 0
@@ -407,7 +407,7 @@ class WritePath(DirectPath):
         if refusal is not None:
             # Batches of this node may still be in flight, and their clients wait for those.
             for reply, runs in self._with_replies(self._gatherer.pop_all(), refusal):
-                refused = Proposal(None, runs, 0, 0)
+                refused = PendingBatch(None, runs, 0, 0)
                 refused.refusal = reply
                 self._in_flight.append(refused)
             self.drop_reads()
@@ -451,7 +451,7 @@ class WritePath(DirectPath):
             may_call_back=may_call_back,
         )
 
-    def _begin_reads(self, proposal: Proposal) -> None:
+    def _begin_reads(self, proposal: PendingBatch) -> None:
         if self.read_gate.is_open and not self._in_flight:
             self._apply(proposal)
             return
@@ -463,7 +463,7 @@ class WritePath(DirectPath):
             done = partial(self._on_confirmed, proposal)
             self.barrier.wait(done, timeout_seconds=inf, inline=True)
 
-    def _on_confirmed(self, proposal: Proposal, confirmation: Confirmation) -> None:
+    def _on_confirmed(self, proposal: PendingBatch, confirmation: Confirmation) -> None:
         """Let reads keep their own time, since the batches behind them are stamped from there."""
         if isinstance(confirmation, int):
             proposal.is_confirmed = True
@@ -484,7 +484,7 @@ class WritePath(DirectPath):
             else:
                 return
 
-    def _pop_committed(self, batch: Batch) -> Proposal | None:
+    def _pop_committed(self, batch: Batch) -> PendingBatch | None:
         """Return the proposal that has become this batch, None if no client here waits for it."""
         in_flight = self._in_flight
         if in_flight and in_flight[0].batch is batch and in_flight[0].runs:
@@ -520,7 +520,7 @@ class WritePath(DirectPath):
             for waiter in waiters:
                 self._loop.call_soon(waiter)
 
-    def _apply(self, proposal: Proposal) -> None:
+    def _apply(self, proposal: PendingBatch) -> None:
         if not proposal.runs:
             return
         try:

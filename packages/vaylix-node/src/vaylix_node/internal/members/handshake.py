@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from vaylix_node.internal.options import Options, Terms
     from vaylix_node.internal.raft.driver import Driver
 
-__all__ = ["Handshake", "Key", "authorize", "authorize_invited", "secret_id", "shared_secret"]
+__all__ = ["Key", "PeerHandshake", "authorize", "authorize_invited", "secret_id", "shared_secret"]
 
 
 class Key(Enum):
@@ -37,7 +37,7 @@ class Key(Enum):
     CREDENTIALS = auto()
 
 
-class Handshake:
+class PeerHandshake:
     """This node's side of every handshake: its hello, and the keys."""
 
     def __init__(

@@ -13,7 +13,14 @@ if TYPE_CHECKING:
     from vaylix_node.internal.network.handler import PeerHandler
     from vaylix_node.internal.network.wire import Dialect, Hello, Opening
 
-__all__ = ["HANDSHAKE_TIMEOUT_SECONDS", "Dial", "Link", "LinkOwner", "Sender", "describe_failure"]
+__all__ = [
+    "HANDSHAKE_TIMEOUT_SECONDS",
+    "Dial",
+    "Link",
+    "LinkOwner",
+    "PeerWriter",
+    "describe_failure",
+]
 
 # What may wait on one link for the network. Above what the core has in flight to one follower.
 LINK_BYTES_MAX: Final = 64 * 1024 * 1024
@@ -62,7 +69,7 @@ class Link:
         self.address = address
         # Where the node has authenticated, while that connection lasts.
         self.connected_address: str | None = None
-        self._sender: Sender | None = None
+        self._sender: PeerWriter | None = None
         # Why the addresses of the last round have failed.
         self._reasons: dict[str, str] = {}
         self._was_open = False
@@ -125,7 +132,7 @@ class Link:
     async def _use(self, address: str) -> None:
         """Connect, and return when the authenticated connection has ended."""
         peers = self._peers
-        self._sender = sender = Sender(peers, self._name)
+        self._sender = sender = PeerWriter(peers, self._name)
         try:
             await sender.connect(address)
             self.connected_address = address
@@ -157,7 +164,7 @@ def describe_failure(error: Exception) -> str:
     return str(error) if isinstance(error, OSError) else f"{type(error).__name__}: {error}"
 
 
-class Sender:
+class PeerWriter:
     """The dialing end of a stream, with the interface of `asyncio.Protocol`."""
 
     def __init__(self, peers: LinkOwner, name: str) -> None:

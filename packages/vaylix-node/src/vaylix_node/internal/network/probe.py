@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from vaylix_node.internal.network.links import Sender, describe_failure
+from vaylix_node.internal.network.links import PeerWriter, describe_failure
 from vaylix_node.internal.network.wire import StreamError
 
 if TYPE_CHECKING:
@@ -27,7 +27,7 @@ class ProbeError(Exception):
         self.is_other_node = is_other_node
 
 
-class Probe(Sender):
+class Probe(PeerWriter):
     """One handshake with the node of a name and a data directory, which may be this node."""
 
     def __init__(self, peers: LinkOwner, name: str, directory_id: str) -> None:

@@ -30,7 +30,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from vaylix_node.internal.raft.driver import Driver
-    from vaylix_server.cluster.forwarding.sender import Sender, Stream
+    from vaylix_server.cluster.forwarding.sender import ForwardSender, Stream
     from vaylix_server.cluster.messages import Forward, ForwardReply
     from vaylix_server.state.machine import Outcome, StateMachine
     from vaylix_server.telemetry.metrics import Metrics
@@ -82,7 +82,7 @@ class Forwarder:
         write_path: WritePath,
         links: Links,
         metrics: Metrics,
-        sender: Sender,
+        sender: ForwardSender,
         timeout_seconds: float,
     ) -> None:
         self._loop = asyncio.get_running_loop()

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from vaylix_server.cluster.messages import ForwardReply, Quotas, RunResults
     from vaylix_server.telemetry.metrics import Metrics
 
-__all__ = ["Sender", "Stream"]
+__all__ = ["ForwardSender", "Stream"]
 
 # Not Final: tests lower these. What may be sent and unanswered; the last run may exceed it.
 WINDOW_BYTES = 8 * 1024 * 1024
@@ -60,7 +60,7 @@ class Stream:
         self.orphaned_ticks = 0
 
 
-class Sender:
+class ForwardSender:
     """The streams of this node. Used on the loop's thread only.
 
     `source` is random, and distinguishes them from those before a restart.

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from vaylix_node.internal.raft.observer import Observer
 from vaylix_server.cluster.forwarding.forwarder import Forwarder
 from vaylix_server.cluster.forwarding.receiver import Receiver
-from vaylix_server.cluster.forwarding.sender import Sender
+from vaylix_server.cluster.forwarding.sender import ForwardSender
 
 if TYPE_CHECKING:
     from vaylix_node.internal.raft.driver import Driver
@@ -37,7 +37,7 @@ class Forwarding(Observer):
         metrics: Metrics,
     ) -> None:
         timeout_seconds = settings.replication_ack_timeout_ms / 1000
-        sender = Sender(
+        sender = ForwardSender(
             source=secrets.randbits(63),
             quotas=admission.quotas,
             send=links.forward,

@@ -18,7 +18,7 @@ from vaylix_server.access.passwords import DUMMY_HASH, hash_password, verify_pas
 if TYPE_CHECKING:
     from vaylix_node.internal.network.wire import Hello
     from vaylix_server.access import AccessState
-    from vaylix_server.cluster.members.admission import Admission
+    from vaylix_server.cluster.members.lockout import PeerLockout
     from vaylix_server.settings import Settings
 
 __all__ = ["PasswordCredentials"]
@@ -30,10 +30,10 @@ _SALT_BYTES: Final = 16
 class PasswordCredentials(Credentials):
     """Derives the keys. Hashes are computed on the loop, 30 ms once for each salt."""
 
-    def __init__(self, settings: Settings, access: AccessState, admission: Admission) -> None:
+    def __init__(self, settings: Settings, access: AccessState, lockout: PeerLockout) -> None:
         self._user, self._password = settings.peer_credentials
         super().__init__(self._user, self._password.encode())
-        self._admission = admission
+        self._lockout = lockout
         self._explicit_user = settings.replication_user
         # Whether no change in the log affects the credentials.
         self.is_fixed = settings.replication_password is not None or settings.disable_auth
@@ -50,11 +50,11 @@ class PasswordCredentials(Credentials):
 
     def on_proof(self, hello: Hello, address: str, is_correct: bool) -> None:  # noqa: FBT001
         """Count the proof as a login; raises `StreamError` if the address is locked out."""
-        self._admission.on_proof(hello, address, is_correct)
+        self._lockout.on_proof(hello, address, is_correct)
 
     def accepts_configured_key(self, address: str) -> bool:
         """Return False after a change of the password, which may have leaked, and for a lockout."""
-        return not self._admission.is_locked(address) and self.is_configured_valid()
+        return not self._lockout.is_locked(address) and self.is_configured_valid()
 
     def is_configured_valid(self) -> bool:
         """Return False if the log has replaced the credentials of the flags."""

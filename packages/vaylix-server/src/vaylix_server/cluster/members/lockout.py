@@ -22,13 +22,13 @@ if TYPE_CHECKING:
     from vaylix_server.settings import Settings
     from vaylix_server.telemetry.metrics import Metrics
 
-__all__ = ["Admission"]
+__all__ = ["PeerLockout"]
 
 # A new node repeats its handshake until it is a member. So many are remembered, and audited once.
 REMEMBERED_NODES_MAX: Final = 256
 
 
-class Admission:
+class PeerLockout:
     """Sees the outcome of handshakes. Used on the loop's thread only."""
 
     def __init__(

@@ -13,10 +13,10 @@ from vaylix_server.vtp2 import send_nonblocking, send_parts_nonblocking
 if TYPE_CHECKING:
     import asyncio
 
-__all__ = ["Sender"]
+__all__ = ["SocketWriter"]
 
 
-class Sender:
+class SocketWriter:
     """Makes all writes of one transport. Drop it when the connection is lost."""
 
     def __init__(self, transport: asyncio.Transport) -> None:
