@@ -26,18 +26,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Container, Iterable, Iterator
     from pathlib import Path
 
-__all__ = [
-    "GENESIS",
-    "ChainHead",
-    "ChainProblem",
-    "ChainReport",
-    "Line",
-    "has_unwritten_sector",
-    "next_record",
-    "problem_error",
-    "split_lines",
-    "verify_chain",
-]
 
 # A disk writes sectors of this size whole or not at all.
 _SECTOR_BYTES: Final = 512

@@ -19,17 +19,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
     from pathlib import Path
 
-__all__ = [
-    "KEY_BYTES",
-    "SIGNATURE_BYTES_MAX",
-    "Checkpoint",
-    "CheckpointScan",
-    "HmacSigner",
-    "Signer",
-    "encode_checkpoint",
-    "scan_checkpoints",
-    "sign_checkpoint",
-]
 
 KEY_BYTES: Final = 32
 SIGNATURE_BYTES_MAX: Final = 1024

@@ -22,21 +22,6 @@ from vaylix_audit.errors import InvalidEventError, InvalidLineError
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-__all__ = [
-    "GENESIS_HASH",
-    "LINE_BYTES_MAX",
-    "NIL_REQUEST",
-    "NOT_TEXT",
-    "AuditEvent",
-    "AuditRecord",
-    "AuditStatus",
-    "chain_event",
-    "checked_parts",
-    "decode_record",
-    "encode_record",
-    "hash_record",
-    "usual_hash",
-]
 
 # Longest line, without its newline. It bounds the memory for reading any file. A payload of 1 MiB
 # fits, even if each of its bytes needs an escape of six.

@@ -17,7 +17,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-__all__ = ["File", "FileSystem", "RealFileSystem", "read_chunks", "write_whole"]
 
 _FILE_MODE: Final = 0o600
 _DIRECTORY_MODE: Final = 0o700

@@ -29,7 +29,6 @@ if TYPE_CHECKING:
     from vaylix_audit._event import AuditRecord
     from vaylix_audit._files import File, FileSystem
 
-__all__ = ["Inspection", "LogCheck", "check_log", "checkpoints_path", "inspect", "verify_file"]
 
 _NOTHING: Final = CheckpointScan(None, 0, 0, lacks_newline=False, is_torn=False)
 _REMEDY: Final = (

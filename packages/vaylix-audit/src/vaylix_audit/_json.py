@@ -12,8 +12,6 @@ import re
 from json.encoder import encode_basestring
 from typing import Final, TypeAlias
 
-__all__ = ["U64_MAX", "JsonError", "JsonObject", "JsonValue", "encode_json", "parse_json", "quote"]
-
 U64_MAX: Final = 2**64 - 1
 # Longer numbers are out of range, and `int` takes quadratic time for them.
 _DIGITS_MAX: Final = 20

@@ -43,7 +43,6 @@ if TYPE_CHECKING:
     from vaylix_audit._event import AuditEvent, AuditRecord
     from vaylix_audit._files import File, FileSystem
 
-__all__ = ["CHECKPOINT_EVERY", "AuditLog", "OpenReport"]
 
 # Records between two checkpoints, by default.
 CHECKPOINT_EVERY: Final = 1024

@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from vaylix_audit._event import AuditRecord
     from vaylix_audit._files import File
 
-__all__ = ["read_records"]
 
 # A range this small is read from its beginning.
 _NEAR_BYTES: Final = 64 * 1024

@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from vaylix_audit._files import File, FileSystem
     from vaylix_audit._inspection import LogCheck
 
-__all__ = ["repair_checkpoints", "repair_log"]
-
 
 def repair_log(file: File, check: LogCheck, *, path: Path, file_system: FileSystem) -> Path | None:
     """Cut off a torn end, or add the newline that is missing, and sync all records.

@@ -27,8 +27,6 @@ if TYPE_CHECKING:
     from vaylix_audit._checkpoints import Signer
     from vaylix_audit._files import FileSystem
 
-__all__ = ["finished_logs", "finished_path", "last_sequence", "replace_checkpoints"]
-
 
 def finished_path(path: Path, sequence: int) -> Path:
     """Return the rotated name of a log that ends with that record: `audit-000000000123.log`."""

@@ -14,7 +14,6 @@ if TYPE_CHECKING:
 
     from vaylix_audit._event import AuditEvent
 
-__all__ = ["EventTemplate", "Occurrence", "chain_occurrences"]
 
 _ID_BYTES: Final = 16
 

@@ -14,7 +14,6 @@ if TYPE_CHECKING:
 
     from vaylix_bench.wires import Wire
 
-__all__ = ["batches"]
 
 _SEED: Final = 0x5EED
 _GET_SHARE: Final = 0.7

@@ -30,7 +30,6 @@ from vaylix_client import ClientError
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-__all__ = ["main"]
 
 _EXIT_INTERRUPTED: Final = 130
 _EXIT_TERMINATED: Final = 143

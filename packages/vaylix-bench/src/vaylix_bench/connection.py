@@ -17,7 +17,6 @@ if TYPE_CHECKING:
     from vaylix_bench.tally import Tally
     from vaylix_bench.wires import Wire
 
-__all__ = ["LoadConnection"]
 
 _NOT_LEADER: Final = f"[{ErrorCode.NOT_LEADER.code}]"
 

@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from vaylix_bench.tally import Tally
     from vaylix_client import Client
 
-__all__ = ["run_flows"]
 
 _SEED: Final = 0x5EED
 _PASSWORD: Final = "password1234"  # noqa: S105 - of short-lived test users

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections import Counter
 from typing import Final, NamedTuple
 
-__all__ = ["Latencies", "Summary"]
-
 _DIGITS: Final = 1000
 
 

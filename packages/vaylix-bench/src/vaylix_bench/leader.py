@@ -13,7 +13,6 @@ from vaylix_client.leader import find_leader
 if TYPE_CHECKING:
     from vaylix_bench.plan import Target
 
-__all__ = ["Leader", "join_address"]
 
 _SEARCH_SECONDS: Final = 10.0
 

@@ -20,7 +20,6 @@ from vaylix_client import ClientError, ConnectError
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Sequence
 
-__all__ = ["run"]
 
 _CONNECT_SECONDS: Final = 10.0
 _PAUSE_SECONDS: Final = 0.1

@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-__all__ = ["ManagedServers", "serve"]
 
 _START_SECONDS: Final = 20.0
 _PAUSE_SECONDS: Final = 0.2

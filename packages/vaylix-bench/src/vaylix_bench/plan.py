@@ -9,8 +9,6 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     import ssl
 
-__all__ = ["DEPTHS", "Plan", "Target", "Workload"]
-
 
 class Workload(enum.StrEnum):
     """What one operation is."""

@@ -10,7 +10,6 @@ if TYPE_CHECKING:
     from vaylix_bench.latencies import Summary
     from vaylix_bench.plan import Plan
 
-__all__ = ["ERROR_SAMPLES_MAX", "Report"]
 
 ERROR_SAMPLES_MAX: Final = 8
 

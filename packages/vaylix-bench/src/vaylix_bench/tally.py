@@ -7,8 +7,6 @@ import time
 from vaylix_bench.latencies import Latencies
 from vaylix_bench.report import ERROR_SAMPLES_MAX
 
-__all__ = ["Tally"]
-
 
 class Tally:
     """What all connections of a run have counted."""

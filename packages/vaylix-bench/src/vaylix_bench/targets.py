@@ -16,7 +16,6 @@ from vaylix_client.url import parse_url
 if TYPE_CHECKING:
     from vaylix_client.url import ConnectionUrl
 
-__all__ = ["redis_target", "vaylix_target"]
 
 _REDIS_PORT: Final = 6379
 # User and password of the clients, where a URL has none.

@@ -31,7 +31,6 @@ if TYPE_CHECKING:
 
     from vaylix_protocol import Command
 
-__all__ = ["Answered", "Operation", "RespWire", "Vtp2Wire", "Wire"]
 
 _HEADER: Final = Struct(">6sII")
 _HEADER_BYTES: Final = _HEADER.size

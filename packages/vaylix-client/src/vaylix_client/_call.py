@@ -39,7 +39,6 @@ if TYPE_CHECKING:
 
     from vaylix_protocol import Command
 
-__all__ = ["MISSING", "Call", "Missing", "Outcome", "Page", "call_of"]
 
 T_co = TypeVar("T_co", covariant=True)
 Outcome: TypeAlias = Reply | ClientError

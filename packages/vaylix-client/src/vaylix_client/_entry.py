@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from types import FrameType
 
-__all__ = ["main"]
 
 # What shells make of a process that SIGINT has ended.
 _INTERRUPTED = 130

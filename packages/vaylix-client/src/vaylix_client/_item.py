@@ -8,8 +8,6 @@ from typing import Final, Protocol, Self
 
 import vaylix_protocol as vtp
 
-__all__ = ["Guarded", "Item", "ItemPage", "Sum"]
-
 _LOCK_OWNER: Final = re.compile(rb"[0-9a-f]{32}:")
 
 

@@ -2,15 +2,6 @@
 
 from __future__ import annotations
 
-__all__ = [
-    "DirectoryError",
-    "NodeError",
-    "NodeStoppedError",
-    "NotAppliedError",
-    "OutcomeUnknownError",
-    "ReadTimeoutError",
-]
-
 
 class NodeError(Exception):
     """Base of every exception that this package raises on purpose."""

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Collection
 
-__all__ = ["bigint", "bigint_array", "bigints_of", "bytea_array"]
 
 _BYTEA: Final = 17
 _BIGINT: Final = 20

@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from vaylix_server.interfaces import EngineView
     from vaylix_storage import Entry
 
-__all__ = ["Cockroach"]
 
 # Far above the clock offset at which a node ends itself, 0.5 s. Not Final: a test lowers it.
 GRACE_MS = 60_000

@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from psycopg.pq.abc import PGresult
     from psycopg.rows import TupleRow
 
-__all__ = ["Connection", "Statement", "StatementError", "text_of"]
 
 _CANCEL_SECONDS: Final = 2.0
 _SERIALIZATION_FAILURE: Final = "40001"

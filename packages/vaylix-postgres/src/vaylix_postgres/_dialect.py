@@ -17,7 +17,6 @@ if TYPE_CHECKING:
 
     from vaylix_postgres._connection import Connection
 
-__all__ = ["COMMIT", "Dialect", "Row", "number_of", "view_of"]
 
 COMMIT: Final = Statement(b"COMMIT")
 

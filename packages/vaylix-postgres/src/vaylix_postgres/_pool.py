@@ -11,7 +11,6 @@ from vaylix_postgres._postgres.dialect import Postgres
 if TYPE_CHECKING:
     from vaylix_postgres._dialect import Dialect
 
-__all__ = ["Pool"]
 
 _VERSION: Final = Statement(b"SELECT version()")
 

@@ -35,7 +35,6 @@ if TYPE_CHECKING:
 
     from vaylix_server.interfaces import Change, EngineView
 
-__all__ = ["PostgresStore"]
 
 _COMPLETION_UNKNOWN: Final = "40003"
 

@@ -8,8 +8,6 @@ import re
 import psycopg
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
-__all__ = ["conninfo_of"]
-
 
 def conninfo_of(url: str) -> str:
     """Return a URL or a libpq keyword string with the defaults; ValueError for anything else."""

@@ -21,8 +21,6 @@ import zstandard
 from vaylix_protocol._reply_cache import ReplyCache
 from vaylix_protocol.errors import ErrorCode, RemoteProtocolError
 
-__all__ = ["HEADERS_MAX", "PAUSE_BODIES_MAX", "WINDOW_BYTES_MAX", "Compressor", "Decompressor"]
-
 WINDOW_BYTES_MAX: Final = 2**27
 # Frames and blocks in one payload. Even a body of 8 MiB that was flushed every 128 bytes has no
 # more; without a bound, 8 MiB of empty blocks would keep a server busy for a second.

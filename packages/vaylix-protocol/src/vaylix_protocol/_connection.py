@@ -78,7 +78,6 @@ if TYPE_CHECKING:
     from vaylix_protocol._settings import ConnectionSettings
     from vaylix_protocol.commands import Command, LocalCommand
 
-__all__ = ["Connection"]
 
 # Flags, request id and opcode, before the metadata and the payload of a request.
 _OPCODE_AT: Final = 1 + REQUEST_ID_BYTES

@@ -5,27 +5,6 @@ from __future__ import annotations
 import enum
 from typing import Final
 
-__all__ = [
-    "EXTENSION_OPCODE_MIN",
-    "FRAME_BYTES_MAX",
-    "KEY_BYTES_MAX",
-    "PROTOCOL_VERSION",
-    "REQUEST_ID_BYTES",
-    "U16_MAX",
-    "U32_MAX",
-    "U64_MAX",
-    "VALUE_BYTES_MAX",
-    "VALUE_OVERHEAD_BYTES",
-    "Capabilities",
-    "Compression",
-    "Opcode",
-    "ReplyKind",
-    "Role",
-    "SetCondition",
-    "Status",
-    "TimeUnit",
-]
-
 PROTOCOL_VERSION: Final = 2
 # Payload bytes as sent. Negotiation can lower the limit, never raise it.
 FRAME_BYTES_MAX: Final = 8 * 1024 * 1024

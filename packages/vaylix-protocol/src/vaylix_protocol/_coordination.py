@@ -6,22 +6,6 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-__all__ = [
-    "GUARDS_MAX",
-    "PREFIX_KEYS_MAX",
-    "SELECTORS_MAX",
-    "WAIT_MS_MAX",
-    "ExpireMs",
-    "Guard",
-    "Item",
-    "ItemGroup",
-    "Once",
-    "RevisionGuard",
-    "Selector",
-    "Tag",
-    "ValueGuard",
-]
-
 # A prefix with more keys has no tag. It is also the largest page.
 PREFIX_KEYS_MAX: Final = 10_000
 SELECTORS_MAX: Final = 256

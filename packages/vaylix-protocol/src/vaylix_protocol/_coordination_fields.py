@@ -34,7 +34,6 @@ from vaylix_protocol._primitives import write_key16, write_u16
 if TYPE_CHECKING:
     from vaylix_protocol._primitives import Reader
 
-__all__ = ["DIGESTS", "EXPIRE_MS", "GROUPS", "GUARDS", "ITEMS", "ONCE", "SELECTORS", "TAG"]
 
 TAG: Final = record(Tag, U64, U32)
 _ITEM: Final = record(Item, KEY, optional(VALUE), U64, U64)

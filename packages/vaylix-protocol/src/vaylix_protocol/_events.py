@@ -11,21 +11,6 @@ from vaylix_protocol._replies import Reply
 from vaylix_protocol.commands import Command, Get, InvalidPayload, Set
 from vaylix_protocol.errors import RemoteProtocolError
 
-__all__ = [
-    "NO_METADATA",
-    "PLAIN_SET_BYTES",
-    "ClientHello",
-    "ConnectionBroken",
-    "ConnectionClosed",
-    "Event",
-    "GetRun",
-    "Metadata",
-    "Request",
-    "Response",
-    "ServerHello",
-    "SetRun",
-]
-
 # Payload overhead of a GET, and of a SET without options, in addition to key and value.
 _GET_BYTES: Final = 2
 PLAIN_SET_BYTES: Final = 11

@@ -6,8 +6,6 @@ import msgspec
 
 from vaylix_protocol._constants import TimeUnit
 
-__all__ = ["Expiration"]
-
 
 class Expiration(msgspec.Struct, frozen=True, gc=False):
     """A time to live of `amount` times `unit`; 0 means that the key is gone at once."""

@@ -21,7 +21,6 @@ if TYPE_CHECKING:
 
     from vaylix_protocol._events import Event
 
-__all__ = ["decode_runs"]
 
 # The header of the frame (mark, length, checksum), then of the request: flags, request id, opcode,
 # and the length of the key.

@@ -31,37 +31,6 @@ if TYPE_CHECKING:
 
     import msgspec
 
-__all__ = [
-    "ADDRESS",
-    "BOOL",
-    "CONDITION",
-    "CURSOR",
-    "EXPIRATION",
-    "I64",
-    "JSON",
-    "KEY",
-    "KEY32",
-    "KEYS",
-    "NAME",
-    "OPTIONAL_KEY",
-    "OPTIONAL_KEY32",
-    "OPTIONAL_NAME",
-    "OPTIONAL_U16",
-    "OPTIONAL_U64",
-    "PAIRS",
-    "TEXT",
-    "U16",
-    "U32",
-    "U64",
-    "VALUE",
-    "VERSION",
-    "Field",
-    "one_of",
-    "optional",
-    "record",
-    "repeated",
-    "repeated_within",
-]
 
 T = TypeVar("T")
 

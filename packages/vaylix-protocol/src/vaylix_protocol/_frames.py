@@ -23,13 +23,6 @@ from vaylix_protocol.errors import ErrorCode, LocalProtocolError, RemoteProtocol
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = [
-    "HEADER",
-    "HEADER_BYTES",
-    "UNCOMPRESSED_MARK",
-    "FrameReader",
-    "FrameWriter",
-]
 
 _MAGIC: Final = b"VTP2"
 _VERSION: Final = 2

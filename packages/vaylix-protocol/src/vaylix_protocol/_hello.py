@@ -28,17 +28,6 @@ if TYPE_CHECKING:
     from vaylix_protocol._replies import ErrorReply
     from vaylix_protocol._settings import ConnectionSettings
 
-__all__ = [
-    "Negotiation",
-    "accept_hello",
-    "client_hello",
-    "decode_client_hello",
-    "decode_server_hello",
-    "encode_client_hello",
-    "encode_server_hello",
-    "negotiate",
-    "reject_hello",
-]
 
 _CLIENT_KIND: Final = 0xF0
 _SERVER_KIND: Final = 0xF1

@@ -62,8 +62,6 @@ from vaylix_protocol.commands import (
 )
 from vaylix_protocol.errors import ErrorCode, LocalProtocolError, RemoteProtocolError
 
-__all__ = ["Outstanding"]
-
 _TRANSACTION_IS_GONE: Final = frozenset(
     error_code.code for error_code in (ErrorCode.NO_TRANSACTION, ErrorCode.TRANSACTION_EXPIRED)
 )

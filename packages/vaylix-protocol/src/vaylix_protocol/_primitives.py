@@ -12,22 +12,6 @@ from typing import Final
 
 from vaylix_protocol.errors import ErrorCode, LocalProtocolError, RemoteProtocolError
 
-__all__ = [
-    "Reader",
-    "check_utf8",
-    "encode_text",
-    "write_bool",
-    "write_i64",
-    "write_key16",
-    "write_key32",
-    "write_text16",
-    "write_text32",
-    "write_u16",
-    "write_u32",
-    "write_u64",
-    "write_value",
-]
-
 _U16: Final = struct.Struct(">H")
 _U32: Final = struct.Struct(">I")
 _U64: Final = struct.Struct(">Q")

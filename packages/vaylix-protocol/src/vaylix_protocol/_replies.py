@@ -9,29 +9,6 @@ import msgspec
 from vaylix_protocol._constants import ReplyKind
 from vaylix_protocol._coordination import Item, ItemGroup, Tag
 
-__all__ = [
-    "AtomicResult",
-    "Bool",
-    "Changed",
-    "Changes",
-    "CountReply",
-    "Entries",
-    "ErrorReply",
-    "ExecResults",
-    "Integer",
-    "ItemPage",
-    "Items",
-    "Json",
-    "NotFound",
-    "Ok",
-    "Queued",
-    "Reply",
-    "ScanPage",
-    "Strings",
-    "Sum",
-    "Value",
-]
-
 
 class Ok(msgspec.Struct, frozen=True, gc=False):
     """Done; there is nothing to return."""

@@ -18,7 +18,6 @@ from vaylix_protocol._constants import REQUEST_ID_BYTES
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["CACHE_BYTES_MAX", "ReplyCache"]
 
 CACHE_BYTES_MAX: Final = 16 * 1024 * 1024
 # One reply must not displace most others.

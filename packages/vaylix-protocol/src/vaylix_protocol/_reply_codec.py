@@ -75,15 +75,6 @@ if TYPE_CHECKING:
 
     _Read: TypeAlias = Callable[[Reader, "Expected"], Reply]
 
-__all__ = [
-    "A_SUM",
-    "NO_STRINGS",
-    "QUEUED_BODY",
-    "Expected",
-    "decode_reply",
-    "encode_response",
-    "split_response",
-]
 
 # How many strings the reply must have for each command that it answers: several for EXEC and
 # ATOMIC, else one. It is the number of keys of an MGET, and NO_STRINGS for other commands.

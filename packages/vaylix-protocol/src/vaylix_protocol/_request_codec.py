@@ -34,7 +34,6 @@ if TYPE_CHECKING:
 
     from vaylix_protocol._fields import Field
 
-__all__ = ["decode_request", "decode_requests", "encode_request"]
 
 _DEADLINE_FLAG: Final = 0x01
 _TRACE_FLAG: Final = 0x02

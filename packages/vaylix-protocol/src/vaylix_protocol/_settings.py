@@ -12,7 +12,6 @@ if TYPE_CHECKING:
 
     from vaylix_protocol._events import Event
 
-__all__ = ["ConnectionSettings"]
 
 # The published server's threshold. The published clients compress everything; a client may use any
 # threshold, and below about 1 KiB compression costs more than it saves.

@@ -10,7 +10,6 @@ if TYPE_CHECKING:
     from vaylix_protocol._constants import ReplyKind
     from vaylix_protocol._fields import Field
 
-__all__ = ["Change", "Spec", "Syntax", "Target"]
 
 PermissionName: TypeAlias = Literal[
     "read",

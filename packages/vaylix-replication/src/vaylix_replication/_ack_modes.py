@@ -9,8 +9,6 @@ from typing import Protocol
 
 import msgspec
 
-__all__ = ["AckMode", "AckProgress", "AllVoters", "LocalDisk", "Majority", "find_ack_mode"]
-
 
 class AckProgress(msgspec.Struct, frozen=True, kw_only=True):
     """The durable index of each member (absent: 0), and the commit index."""

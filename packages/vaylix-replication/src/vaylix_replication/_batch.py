@@ -21,8 +21,6 @@ from vaylix_replication._limits import (
 )
 from vaylix_replication.errors import InvalidNameError
 
-__all__ = ["CONTROL_KINDS", "Batch", "BatchKind", "Identifier", "Number", "check_name"]
-
 # A counter of the protocol: an index, a term, a round, a number of bytes.
 Number = Annotated[int, msgspec.Meta(ge=0, le=NUMBER_MAX)]
 # The name of a node or of a group; `check_name` checks its bytes.

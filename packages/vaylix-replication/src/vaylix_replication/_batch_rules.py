@@ -12,16 +12,6 @@ from vaylix_replication.errors import MalformedMessageError
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-__all__ = [
-    "BatchFields",
-    "Buffer",
-    "batch_cost_bytes",
-    "check_batches",
-    "checksum_of",
-    "find_fault",
-    "fits_checksum",
-    "last_index_of",
-]
 
 # Size of a batch beyond its payload, in memory and on the wire, rounded up.
 _OVERHEAD_BYTES: Final = 64

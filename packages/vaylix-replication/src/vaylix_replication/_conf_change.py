@@ -31,13 +31,6 @@ from vaylix_replication.errors import (
 if TYPE_CHECKING:
     from vaylix_replication._state import LeaderState, NodeState
 
-__all__ = [
-    "consider_promotion",
-    "propose_membership",
-    "propose_semantics",
-    "synchronise_peers",
-]
-
 
 def propose_membership(state: NodeState, change: MembershipChange) -> int:
     """Append the changed membership; return the index whose commit completes the change.

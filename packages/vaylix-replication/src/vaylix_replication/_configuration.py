@@ -20,18 +20,6 @@ import msgspec
 from vaylix_replication._batch import Identifier, check_name
 from vaylix_replication.errors import InvalidNameError, MembershipRefusedError
 
-__all__ = [
-    "Configuration",
-    "Join",
-    "JoinAsLearner",
-    "Leave",
-    "Member",
-    "MemberKind",
-    "MembershipChange",
-    "change_configuration",
-    "promote_member",
-]
-
 _MEMBERS_MAX = 255
 
 

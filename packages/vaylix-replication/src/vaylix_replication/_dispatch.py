@@ -29,8 +29,6 @@ from vaylix_replication.messages import (
     VoteReply,
 )
 
-__all__ = ["step"]
-
 # Each handler takes the state and a message of its own kind. The type of a dict cannot express that
 # the kind depends on the key.
 Handler = Callable[[NodeState, Any], None]

@@ -39,20 +39,6 @@ from vaylix_replication.messages import PreVote, PreVoteReply, TimeoutNow, Vote,
 if TYPE_CHECKING:
     from vaylix_replication._state import NodeState
 
-__all__ = [
-    "admits_vote",
-    "campaign",
-    "count_own_vote",
-    "on_pre_vote",
-    "on_pre_vote_reply",
-    "on_timeout_now",
-    "on_vote",
-    "on_vote_reply",
-    "reject_vote",
-    "report_down",
-    "tick_follower",
-]
-
 
 def tick_follower(state: NodeState) -> None:
     """Let one tick pass on a node that does not lead."""

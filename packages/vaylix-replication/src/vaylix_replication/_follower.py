@@ -35,15 +35,6 @@ if TYPE_CHECKING:
     from vaylix_replication._state import NodeState
     from vaylix_replication.ports import SnapshotMeta
 
-__all__ = [
-    "on_append",
-    "on_heartbeat",
-    "on_install_snapshot",
-    "on_second_leader",
-    "reply_to_stale_leader",
-    "report_committed",
-    "snapshot_received",
-]
 
 FromLeader = Append | Heartbeat | InstallSnapshot
 

@@ -7,8 +7,6 @@ from typing import Generic, TypeVar
 
 from vaylix_replication._compiling import mypyc_attr
 
-__all__ = ["History"]
-
 Value = TypeVar("Value")
 
 

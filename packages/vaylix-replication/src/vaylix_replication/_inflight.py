@@ -18,8 +18,6 @@ from typing import Final
 
 from vaylix_replication._compiling import mypyc_attr
 
-__all__ = ["WINDOW_BYTES_MIN", "Inflight"]
-
 # So little delays no heartbeat, down to about 20 kB/s.
 WINDOW_BYTES_MIN: Final = 8 * 1024
 # Fills the smallest window alone, so that the round trip is measured again.

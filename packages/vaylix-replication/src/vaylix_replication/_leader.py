@@ -29,15 +29,6 @@ from vaylix_replication.messages import AppendReply, HeartbeatReply, InstallSnap
 if TYPE_CHECKING:
     from vaylix_replication._progress import Progress
 
-__all__ = [
-    "become_leader",
-    "on_append_reply",
-    "on_heartbeat_reply",
-    "on_install_snapshot_reply",
-    "own_log_durable",
-    "tick_leader",
-    "transfer_leadership",
-]
 
 Reply = AppendReply | HeartbeatReply | InstallSnapshotReply
 

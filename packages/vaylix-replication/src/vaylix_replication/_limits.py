@@ -4,17 +4,6 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__ = [
-    "BATCHES_MAX",
-    "CHUNK_BYTES_MAX",
-    "COUNT_MAX",
-    "KIND_MAX",
-    "NAME_BYTES_MAX",
-    "NUMBER_MAX",
-    "PAYLOAD_BYTES_MAX",
-    "SEMANTICS_VERSION_MAX",
-]
-
 # Batches in one append.
 BATCHES_MAX: Final = 65_536
 # The data of one chunk of a snapshot.

@@ -23,7 +23,6 @@ from vaylix_replication.errors import CorruptionError
 if TYPE_CHECKING:
     from vaylix_replication.ports import LogReader, SnapshotMeta
 
-__all__ = ["RaftLog"]
 
 _START_READ_BYTES: Final = 1024 * 1024
 _NEWEST_COUNT: Final = 4

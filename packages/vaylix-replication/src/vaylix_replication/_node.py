@@ -28,8 +28,6 @@ from vaylix_replication.errors import SettingsError
 from vaylix_replication.messages import Message
 from vaylix_replication.ports import LogReader, SnapshotMeta, SnapshotReader
 
-__all__ = ["RaftNode"]
-
 
 class RaftNode:
     """One member of a Raft group, as a pure state machine.

@@ -13,8 +13,6 @@ if TYPE_CHECKING:
     from vaylix_replication._batch import Batch
     from vaylix_replication._state import NodeState
 
-__all__ = ["has_ready", "persisted", "ready"]
-
 
 def has_ready(state: NodeState) -> bool:
     """Return whether `ready` would return anything to do."""

@@ -24,8 +24,6 @@ from vaylix_replication._status import PROBE, ProgressMode
 if TYPE_CHECKING:
     from vaylix_replication.ports import SnapshotMeta
 
-__all__ = ["Progress"]
-
 
 @mypyc_attr(serializable=True)
 class Progress:

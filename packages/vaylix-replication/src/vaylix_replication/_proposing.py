@@ -24,8 +24,6 @@ from vaylix_replication.errors import (
 if TYPE_CHECKING:
     from vaylix_replication._state import LeaderState, NodeState
 
-__all__ = ["advance_commit", "append_own", "propose", "require_leadership"]
-
 
 def require_leadership(state: NodeState) -> LeaderState:
     """Return the state of the leader. Raises a `RefusedError` if nothing can be proposed here."""

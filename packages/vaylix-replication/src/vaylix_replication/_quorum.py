@@ -7,8 +7,6 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-__all__ = ["majority_reached", "majority_size"]
-
 
 def majority_size(voter_count: int) -> int:
     """Return how many of `voter_count` voters make a majority: floor(n / 2) + 1."""

@@ -57,20 +57,6 @@ from vaylix_replication._state import (
 from vaylix_replication.errors import NotLeaderError, ReadBacklogFullError
 from vaylix_replication.messages import ReadIndex, ReadIndexReply
 
-__all__ = [
-    "begin_round",
-    "confirm_rounds",
-    "drop_overdue_reads",
-    "is_full",
-    "lease_index",
-    "may_begin_round",
-    "offer_lease",
-    "on_read_index",
-    "on_read_index_reply",
-    "pop_applied_reads",
-    "read_index",
-]
-
 
 def read_index(state: NodeState, context: Context) -> None:
     """Queue a read on the leader; a follower asks its leader."""

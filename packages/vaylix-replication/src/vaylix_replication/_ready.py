@@ -6,8 +6,6 @@ from vaylix_replication._batch import Batch
 from vaylix_replication.messages import Message
 from vaylix_replication.ports import HardState, SnapshotMeta
 
-__all__ = ["ReadState", "Ready", "SnapshotChunk", "Write"]
-
 # Where a message goes, and the message.
 Outgoing = tuple[str, Message]
 

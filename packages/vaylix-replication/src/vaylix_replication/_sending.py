@@ -20,15 +20,6 @@ if TYPE_CHECKING:
     from vaylix_replication._progress import Progress
     from vaylix_replication._state import LeaderState, NodeState
 
-__all__ = [
-    "broadcast_appends",
-    "broadcast_heartbeats",
-    "replicate",
-    "send_chunk",
-    "send_chunks",
-    "send_empty_append",
-    "send_timeout_now",
-]
 
 # A busy member that is so many rounds behind the majority is left out of rounds for reads.
 _ROUNDS_BEHIND_MAX: Final = 8

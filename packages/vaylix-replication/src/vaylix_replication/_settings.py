@@ -10,8 +10,6 @@ from vaylix_replication._limits import CHUNK_BYTES_MAX, SEMANTICS_VERSION_MAX
 from vaylix_replication.errors import SettingsError
 from vaylix_replication.ports import HardState, SnapshotMeta
 
-__all__ = ["Restored", "Settings"]
-
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """The constants of one node. Times are in ticks, the length of which is the driver's choice.

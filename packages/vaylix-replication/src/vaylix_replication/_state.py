@@ -39,7 +39,6 @@ if TYPE_CHECKING:
     from vaylix_replication.messages import Message
     from vaylix_replication.ports import LogReader, SnapshotMeta, SnapshotReader
 
-__all__ = ["Context", "Instant", "LeaderState", "LeaseOffer", "NodeState", "RemoteRead"]
 
 # Leaves enough ids for all read index requests until the next restart.
 _FIRST_REQUEST_ID_MAX = 2**62

@@ -7,8 +7,6 @@ import msgspec
 
 from vaylix_replication._configuration import Configuration
 
-__all__ = ["FOLLOWER", "LEADER", "PROBE", "PeerStatus", "ProgressMode", "Role", "Status"]
-
 
 class Role(IntEnum):
     """The role of a node. A learner is a follower without a vote."""

@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     from vaylix_replication._log import RaftLog
     from vaylix_replication._ready import Write
 
-__all__ = ["Writes"]
-
 
 @mypyc_attr(serializable=True)
 class Writes:

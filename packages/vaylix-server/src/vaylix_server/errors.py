@@ -13,15 +13,6 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from vaylix_storage.errors import StorageError
 
-__all__ = [
-    "EXIT_INTERRUPTED",
-    "PluginError",
-    "ServerError",
-    "SettingsError",
-    "StartupError",
-    "bind_failure",
-    "refusal",
-]
 
 # The exit code that shells report for a process killed by SIGINT.
 EXIT_INTERRUPTED = 130

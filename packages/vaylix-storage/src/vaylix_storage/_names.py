@@ -5,20 +5,6 @@ from __future__ import annotations
 import re
 from typing import Final
 
-__all__ = [
-    "IDENTITY_NAME",
-    "KEYRING_NAME",
-    "KEY_NAME",
-    "LOG_BEGUN_NAME",
-    "MANIFEST_NAME",
-    "SEGMENT_SUFFIX",
-    "SNAPSHOTS_NAME",
-    "SNAPSHOT_SUFFIX",
-    "STAGING_SUFFIX",
-    "WAL_NAME",
-    "is_audit_name",
-]
-
 IDENTITY_NAME: Final = "node.json"
 KEYRING_NAME: Final = "keyring.bin"
 # Where a storage key is kept unless the user says otherwise.

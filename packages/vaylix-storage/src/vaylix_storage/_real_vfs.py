@@ -30,7 +30,6 @@ from vaylix_storage._vfs import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
-__all__ = ["RealVfs"]
 
 _ABSENT: Final = frozenset({errno.ENOENT, errno.ENOTDIR})
 _CANNOT_ALLOCATE: Final = frozenset({errno.EOPNOTSUPP, errno.ENOSYS, errno.EINVAL, errno.EPERM})

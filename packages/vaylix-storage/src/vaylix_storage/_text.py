@@ -5,8 +5,6 @@ from __future__ import annotations
 import codecs
 from typing import Final
 
-__all__ = ["as_utf8"]
-
 # `>` of Windows PowerShell writes UTF-16.
 _UTF_16: Final = (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 

@@ -17,23 +17,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-__all__ = [
-    "DIRECTORY_MODE",
-    "FILE_MODE",
-    "NO_SPACE",
-    "DiskSpace",
-    "File",
-    "Lock",
-    "NotRegularFileError",
-    "Vfs",
-    "adopt_owner",
-    "create_file_durably",
-    "disk_space",
-    "files_are_equal",
-    "files_begin_alike",
-    "is_at",
-    "replace_file_durably",
-]
 
 FILE_MODE: Final = 0o600
 DIRECTORY_MODE: Final = 0o700

@@ -47,7 +47,6 @@ if TYPE_CHECKING:
     from vaylix_tui.facts.node import NodeFacts
     from vaylix_tui.settings import ConsoleSettings
 
-__all__ = ["Console"]
 
 # The minimum time between redraws; ages and the clock change once a second.
 _TICK_SECONDS: Final = 0.25

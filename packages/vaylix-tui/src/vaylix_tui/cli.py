@@ -20,7 +20,6 @@ from vaylix_tui.settings import is_ascii_terminal, resolve
 if TYPE_CHECKING:
     from vaylix_client import ConnectOptions
 
-__all__ = ["main"]
 
 _EPILOG = """\b
 Examples:

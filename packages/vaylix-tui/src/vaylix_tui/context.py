@@ -18,8 +18,6 @@ if TYPE_CHECKING:
     from vaylix_tui.nodes.runner import Runner
     from vaylix_tui.settings import ConsoleSettings
 
-__all__ = ["ConsoleContext"]
-
 
 class ConsoleContext(Protocol):
     """The connections, the selected node and the dialogue with the user.

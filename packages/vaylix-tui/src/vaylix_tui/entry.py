@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from types import FrameType
 
-__all__ = ["main"]
 
 # The exit status that shells report for SIGINT.
 _INTERRUPTED = 130

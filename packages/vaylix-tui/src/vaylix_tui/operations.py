@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from vaylix_tui.context import ConsoleContext
     from vaylix_tui.facts.node import NodeFacts
 
-__all__ = ["Operations"]
 
 _PROMOTION_SECONDS: Final = 15.0
 _QUEUE_MAX: Final = 127

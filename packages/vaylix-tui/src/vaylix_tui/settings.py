@@ -17,7 +17,6 @@ if TYPE_CHECKING:
     from vaylix_client import ConnectOptions
     from vaylix_client.contexts import Context, Contexts
 
-__all__ = ["ConsoleSettings", "is_ascii_terminal", "resolve"]
 
 _DEFAULT_USER = "vaylix"
 _DEFAULT_PASSWORD = "vaylix"  # noqa: S105 - the documented default of server and clients

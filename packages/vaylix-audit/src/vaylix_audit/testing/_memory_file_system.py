@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 if TYPE_CHECKING:
     from vaylix_audit._files import File
 
-__all__ = ["MemoryFileSystem", "SimulatedCrash", "Survival"]
 
 _SECTOR_BYTES: Final = 512
 

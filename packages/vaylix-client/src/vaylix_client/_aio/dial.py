@@ -39,7 +39,6 @@ if TYPE_CHECKING:
     from vaylix_client._call import Outcome
     from vaylix_protocol import Reply
 
-__all__ = ["dial", "dial_leader"]
 
 _GIVEN_UP: Final = Cause.io_error("given up while connecting")
 

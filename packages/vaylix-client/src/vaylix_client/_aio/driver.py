@@ -13,7 +13,6 @@ if TYPE_CHECKING:
 
     from vaylix_client._connection.steps import Poll, Send, Steps
 
-__all__ = ["run_steps"]
 
 T = TypeVar("T")
 

@@ -22,8 +22,6 @@ if TYPE_CHECKING:
 
     from vaylix_client.errors import ClientError
 
-__all__ = ["Gate"]
-
 
 class _Waiter:
     __slots__ = ("admitted", "wants_to_own")

@@ -37,7 +37,6 @@ if TYPE_CHECKING:
     from vaylix_client._connection.session import Ticket
     from vaylix_protocol import Command, Connection, Reply
 
-__all__ = ["Link"]
 
 # Encoded at a time. Large enough for one write per loop turn in all ordinary cases, small enough
 # to notice between two writes that the transport's buffer has filled up.

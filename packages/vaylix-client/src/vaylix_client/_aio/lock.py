@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     from vaylix_client._connection.steps import Runtime, Steps
     from vaylix_client._locks.lease import Lease
 
-__all__ = ["Lock"]
-
 
 class _LostEvent(asyncio.Event):
     """Reads the clock itself, so it is right also after the event loop was blocked."""

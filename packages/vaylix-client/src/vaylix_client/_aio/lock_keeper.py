@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from vaylix_client._connection.route import Route
     from vaylix_client._locks.lease import Lease
 
-__all__ = ["LockKeeper"]
 
 # Timers do not count a suspend, so the clock is read at least this often.
 _POLL_SECONDS_MAX: Final = 0.5

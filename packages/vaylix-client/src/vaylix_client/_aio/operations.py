@@ -29,7 +29,6 @@ if TYPE_CHECKING:
     from vaylix_client._connection.steps import Steps
     from vaylix_client._item import Item
 
-__all__ = ["AsyncOperations"]
 
 T = TypeVar("T")
 

@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from vaylix_client._commands.watches import Follower
     from vaylix_protocol import Tag
 
-__all__ = ["Watch"]
 
 T = TypeVar("T")
 

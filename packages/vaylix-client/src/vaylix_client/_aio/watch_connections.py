@@ -32,7 +32,6 @@ if TYPE_CHECKING:
     from vaylix_client._connection.steps import Poll
     from vaylix_protocol import Selector
 
-__all__ = ["Subscription", "WatchConnections"]
 
 T = TypeVar("T")
 

@@ -13,7 +13,6 @@ if TYPE_CHECKING:
     from vaylix_client._call import Outcome
     from vaylix_client._connection.leader_watch import LeaderWatch
 
-__all__ = ["AskHealth", "Watchdog"]
 
 # Returns the answer of a node to HEALTH, on a connection of its own.
 AskHealth: TypeAlias = "Callable[[Settings, tuple[str, str] | None], Awaitable[Outcome]]"

@@ -12,18 +12,6 @@ from vaylix_client.errors import InvalidCallError, option_conflict, unsendable
 from vaylix_protocol import ErrorCode, Expiration, LocalProtocolError, TimeUnit
 from vaylix_protocol.grammar import Conflict
 
-__all__ = [
-    "Key",
-    "Lifetime",
-    "Value",
-    "expiration_of",
-    "in_range",
-    "lifetime_ms",
-    "positive_lifetime_ms",
-    "to_bytes",
-    "whole_number",
-]
-
 Key: TypeAlias = str | bytes
 Value: TypeAlias = bytes | str
 Lifetime: TypeAlias = float | timedelta

@@ -13,8 +13,6 @@ import threading
 from typing import Final, Protocol
 from weakref import WeakSet
 
-__all__ = ["Forkable", "check_fork", "random_fraction", "watch_forks"]
-
 # From 0 to 1. `random.random` gives all children of a fork in C the same numbers.
 random_fraction: Final = random.SystemRandom().random
 

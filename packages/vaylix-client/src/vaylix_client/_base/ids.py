@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["RequestIds"]
 
 _VERSION_7 = 7 << 76
 _VARIANT = 0b10 << 62

@@ -21,7 +21,6 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 if TYPE_CHECKING:
     from vaylix_client.errors import AuthenticationError
 
-__all__ = ["IS_BACKGROUND", "Login", "RefusedLogins"]
 
 # User and password, or `None` for a connection that does not log in.
 Login: TypeAlias = tuple[str, str] | None

@@ -6,8 +6,6 @@ import os
 import socket
 import ssl
 
-__all__ = ["describe_os_error", "is_from_system"]
-
 
 def is_from_system(error: OSError) -> bool:
     """Return false for what the handler of a signal raised, which mostly is a bare TimeoutError."""

@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from vaylix_client.errors import ClientError
     from vaylix_protocol import Reply
 
-__all__ = ["COORDINATION", "depends_on_server", "extensions", "request_limit"]
 
 # A cluster begins to list these when its last member is upgraded, also on open connections.
 COORDINATION: Final = frozenset(

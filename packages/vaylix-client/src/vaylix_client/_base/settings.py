@@ -14,7 +14,6 @@ if TYPE_CHECKING:
     import ssl as ssl_module
     from os import PathLike
 
-__all__ = ["ConnectOptions", "Settings", "TlsSettings", "merge", "resolve"]
 
 # The published clients log in as this user with this password when nothing else is said.
 _DEFAULT_USER = "vaylix"

@@ -59,8 +59,6 @@ from vaylix_protocol import (
     WhoAmI,
 )
 
-__all__ = ["AdminCommands"]
-
 
 class AdminCommands:
     """One method per administrative command; replies made of entries come as dictionaries."""

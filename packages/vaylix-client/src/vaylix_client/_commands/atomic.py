@@ -19,18 +19,6 @@ if TYPE_CHECKING:
     from vaylix_client._base.arguments import Key, Lifetime
     from vaylix_protocol import Guard, Reply
 
-__all__ = [
-    "ONCE_SECONDS",
-    "ExpireCall",
-    "OnceCall",
-    "OnceKey",
-    "atomic_call",
-    "conflict",
-    "invalid_atomic",
-    "once_call",
-    "once_of",
-    "part_of",
-]
 
 T = TypeVar("T")
 

@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from vaylix_client._item import Guarded
     from vaylix_protocol import AtomicResult, Guard, Reply
 
-__all__ = ["BATCH_CALLS_MAX", "Batch", "PipelineCommands", "TransactionCommands"]
 
 T = TypeVar("T")
 

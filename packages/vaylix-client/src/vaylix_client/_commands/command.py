@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from vaylix_client._call import Call
     from vaylix_client._connection.pending import Pending
 
-__all__ = ["AsyncExecutor", "BatchExecutor", "BlockingExecutor", "command"]
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -18,8 +18,6 @@ if TYPE_CHECKING:
     from vaylix_client._connection.steps import Runtime, Steps
     from vaylix_protocol import Changes, Tag
 
-__all__ = ["PrefixCopy", "prefix_state"]
-
 
 def prefix_state(runtime: Runtime, prefix: Key) -> Steps[tuple[list[Item], Tag]]:
     """Read all pages of a prefix, and begin again whenever it changes between two of them."""

@@ -13,8 +13,6 @@ from vaylix_protocol import PREFIX_KEYS_MAX, Read, ReadPrefix
 if TYPE_CHECKING:
     from vaylix_client._item import Item, ItemPage
 
-__all__ = ["ReadCommands"]
-
 
 class ReadCommands:
     """One method per form of READ; the object that executes it decides the form of the result."""

@@ -60,8 +60,6 @@ if TYPE_CHECKING:
 
     Steps: TypeAlias = Generator[tuple[Command, ...], Sequence[Outcome], None]
 
-__all__ = ["TransactionPlan", "can_answer", "misfit"]
-
 
 class TransactionPlan:
     """What to send for one transaction, and what the answers mean. Used once."""

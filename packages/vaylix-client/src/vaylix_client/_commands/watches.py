@@ -36,15 +36,6 @@ if TYPE_CHECKING:
     from vaylix_client._item import Item
     from vaylix_protocol import Tag
 
-__all__ = [
-    "Follower",
-    "WatchClosedError",
-    "follow_key",
-    "follow_prefix",
-    "poll_seconds",
-    "wait_call",
-    "watch_settings",
-]
 
 T = TypeVar("T")
 

@@ -28,7 +28,6 @@ if TYPE_CHECKING:
     from vaylix_client._connection.steps import Runtime, Steps
     from vaylix_protocol import AtomicResult
 
-__all__ = ["checked", "exactly_once", "update"]
 
 T = TypeVar("T")
 

@@ -10,7 +10,6 @@ from vaylix_client._connection.session import Cause
 if TYPE_CHECKING:
     from vaylix_client._base.settings import Settings
 
-__all__ = ["CLOSED", "ClientState"]
 
 CLOSED: Final = Cause.io_error("this client is closed")
 

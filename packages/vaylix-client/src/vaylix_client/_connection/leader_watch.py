@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from vaylix_client._call import Outcome
     from vaylix_client._connection.route import Route
 
-__all__ = ["REPLACED", "LeaderWatch"]
 
 # How long requests may go without any answer before the other nodes are asked.
 UNANSWERED_SECONDS = 2.0

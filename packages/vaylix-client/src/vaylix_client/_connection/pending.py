@@ -9,7 +9,6 @@ if TYPE_CHECKING:
     from vaylix_client.errors import ClientError
     from vaylix_protocol import Reply
 
-__all__ = ["Pending"]
 
 T_co = TypeVar("T_co", covariant=True)
 

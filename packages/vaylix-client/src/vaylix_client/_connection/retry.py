@@ -12,7 +12,6 @@ if TYPE_CHECKING:
     from vaylix_client._call import Call
     from vaylix_client.errors import ClientError
 
-__all__ = ["backoff_seconds", "election_pause_seconds", "is_repeated"]
 
 _PAUSE_SECONDS_MIN: Final = 0.05
 _PAUSE_SECONDS_MAX: Final = 1.0

@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from vaylix_client.errors import ClientError
     from vaylix_protocol import Reply
 
-__all__ = ["NodeStatus", "Route", "concerns_one_node"]
 
 _LEADER: Final = re.compile(r"the leader is .+ at (\S+:\d+)")
 # From a follower that would forward the request, and cannot.

@@ -28,7 +28,6 @@ if TYPE_CHECKING:
     from vaylix_client._connection.route import Route
     from vaylix_client.errors import ClientError
 
-__all__ = ["Attempt", "Search"]
 
 _SHARE_SECONDS_MIN: Final = 0.5
 # Leaves more than half of the time to the third attempt.

@@ -65,7 +65,6 @@ if TYPE_CHECKING:
     from vaylix_client._call import Outcome
     from vaylix_protocol import Command, Connection, Event, RemoteProtocolError
 
-__all__ = ["Cause", "Session", "Ticket", "TicketState", "not_sent_after", "time_limit"]
 
 W = TypeVar("W")
 

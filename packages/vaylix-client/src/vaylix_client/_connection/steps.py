@@ -25,17 +25,6 @@ if TYPE_CHECKING:
     from vaylix_client._call import Call
     from vaylix_protocol import Selector
 
-__all__ = [
-    "Operation",
-    "Pause",
-    "Poll",
-    "Runtime",
-    "Send",
-    "Step",
-    "Steps",
-    "is_transient",
-    "send",
-]
 
 T = TypeVar("T")
 

@@ -45,20 +45,6 @@ if TYPE_CHECKING:
     from vaylix_client._call import Outcome
     from vaylix_client._connection.session import Cause
 
-__all__ = [
-    "Address",
-    "add_login_hint",
-    "check_login",
-    "dial_error",
-    "hello_error",
-    "is_dial_timeout",
-    "is_login_decided",
-    "login_failure",
-    "new_connection",
-    "new_request_ids",
-    "rotated",
-    "tls_context",
-]
 
 # Family, kind and protocol for `socket.socket`, the canonical name (unused), and the address.
 Address: TypeAlias = tuple[

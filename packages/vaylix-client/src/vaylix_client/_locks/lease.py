@@ -37,7 +37,6 @@ if TYPE_CHECKING:
     from vaylix_client._call import Call, Outcome
     from vaylix_protocol import AtomicResult
 
-__all__ = ["CLOSED", "RELEASE_SECONDS", "Lease", "dial_seconds", "reply_seconds"]
 
 CLOSED: Final = "its client was closed"
 # How long a release is tried.

@@ -16,7 +16,6 @@ from vaylix_protocol import ErrorCode, RevisionGuard
 if TYPE_CHECKING:
     from vaylix_client._base.arguments import Key, Lifetime, Value
 
-__all__ = ["DEFAULT_TTL_SECONDS", "TTL_SECONDS_MAX", "TTL_SECONDS_MIN", "LockBase"]
 
 DEFAULT_TTL_SECONDS: Final = 15
 TTL_SECONDS_MIN: Final = 0.1

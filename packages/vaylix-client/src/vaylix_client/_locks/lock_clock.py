@@ -5,8 +5,6 @@ from __future__ import annotations
 import time
 from typing import Final
 
-__all__ = ["CLOCK_ID", "now"]
-
 # Systems without CLOCK_BOOTTIME get the monotonic clock; that of macOS counts a suspend, too.
 CLOCK_ID: Final[int | None] = getattr(
     time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None)

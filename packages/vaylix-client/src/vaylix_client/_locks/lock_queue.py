@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from vaylix_client._locks.lease import Lease
     from vaylix_protocol import Tag
 
-__all__ = ["LockQueue", "LockQueues"]
 
 TurnT_co = TypeVar("TurnT_co", covariant=True)
 

@@ -36,15 +36,6 @@ if TYPE_CHECKING:
     from vaylix_client._locks.lock_queue import LockQueue
     from vaylix_protocol import AtomicResult
 
-__all__ = [
-    "ABANDON_SECONDS",
-    "Acquisition",
-    "abandon",
-    "change_value",
-    "nested_error",
-    "release",
-    "renew",
-]
 
 # How long a release is tried if the caller is on its way out with an error.
 ABANDON_SECONDS: Final = 2.0

@@ -34,7 +34,6 @@ if TYPE_CHECKING:
     from vaylix_client._toy.store import ToyStore
     from vaylix_protocol import Guard, Reply
 
-__all__ = ["ITEM_COMMANDS", "answer_items", "changed"]
 
 ITEM_COMMANDS: Final = (Read, ReadPrefix, Wait, Atomic)
 

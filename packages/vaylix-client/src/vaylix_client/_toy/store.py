@@ -60,7 +60,6 @@ if TYPE_CHECKING:
 
     from vaylix_protocol import AtomicResult
 
-__all__ = ["DATA_COMMANDS", "ToyStore"]
 
 _NUMBER = re.compile(rb"[+-]?[0-9]+")
 _CANONICAL_NUMBER = re.compile(rb"0|-?[1-9][0-9]*")

@@ -15,7 +15,6 @@ if TYPE_CHECKING:
 
     from vaylix_client.errors import ConfigurationError
 
-__all__ = ["Entry", "Source", "largest_of", "missing_extra", "shown_key"]
 
 _SHOWN_CHARACTERS: Final = 80
 

@@ -17,8 +17,6 @@ if TYPE_CHECKING:
 
     from vaylix_client._transfer.server import Server
 
-__all__ = ["export", "replacing"]
-
 
 def export(server: Server, prefix: bytes, out: BinaryIO, advance: Callable[[int], None]) -> int:
     """Write the keys below a literal prefix, and return their number.

@@ -27,7 +27,6 @@ from vaylix_protocol.text_files import TextFileError, decode_text, marked_encodi
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
-__all__ = ["open_file"]
 
 _HEAD_BYTES: Final = 65_536
 # JSON needs up to six characters for a byte.

@@ -19,7 +19,6 @@ if TYPE_CHECKING:
 
     from vaylix_client._transfer.entries import Source
 
-__all__ = ["DOCUMENT_READERS", "FormatError", "Line", "format_of", "read_lines", "refusal_of"]
 
 T = TypeVar("T")
 

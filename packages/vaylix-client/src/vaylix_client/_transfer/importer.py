@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     from vaylix_client._transfer.entries import Entry, Source
     from vaylix_client._transfer.server import Server
 
-__all__ = ["Importer", "Tally"]
 
 _WINDOW_KEYS: Final = 4096
 _WINDOW_BYTES: Final = 4 * 1024 * 1024

@@ -31,7 +31,6 @@ except ImportError:
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = ["open_redis"]
 
 _TIMEOUT_SECONDS: Final = 30
 _PAGE_KEYS_MAX: Final = 1000

@@ -31,7 +31,6 @@ if TYPE_CHECKING:
     from vaylix_client._transfer.entries import Entry
     from vaylix_client.blocking import Client
 
-__all__ = ["Server"]
 
 T = TypeVar("T")
 

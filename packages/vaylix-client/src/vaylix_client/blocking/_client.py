@@ -38,7 +38,6 @@ if TYPE_CHECKING:
     from vaylix_client._call import Call, Outcome
     from vaylix_client._connection.route import Route
 
-__all__ = ["BlockingCommands", "Client", "Pipeline", "Transaction", "connect"]
 
 T = TypeVar("T")
 

@@ -37,7 +37,6 @@ if TYPE_CHECKING:
     from vaylix_client._call import Outcome
     from vaylix_protocol import Reply
 
-__all__ = ["dial", "dial_for_health", "dial_leader"]
 
 # How much earlier than asked for the system may end a wait.
 _CLOCK_SECONDS: Final = 0.01

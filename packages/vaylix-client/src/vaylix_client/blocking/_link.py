@@ -38,7 +38,6 @@ if TYPE_CHECKING:
 
     _AskHealth = Callable[[Settings, tuple[str, str] | None], Outcome]
 
-__all__ = ["RawCommand", "SocketLink"]
 
 _READ_BYTES: Final = 1 << 16
 _WRITE_BYTES_MAX: Final = 1 << 18

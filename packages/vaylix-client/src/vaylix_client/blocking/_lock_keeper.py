@@ -33,7 +33,6 @@ if TYPE_CHECKING:
     from vaylix_client._locks.lease import Lease
     from vaylix_client.blocking._link import SocketLink
 
-__all__ = ["LockKeeper", "current_caller"]
 
 # Timeouts do not count a suspend, so the clock is read at least this often.
 _POLL_SECONDS: Final = 0.5

@@ -17,8 +17,6 @@ if TYPE_CHECKING:
 
     from vaylix_client._connection.wire import Address
 
-__all__ = ["look_up"]
-
 
 def look_up(host: str, port: int, seconds: float) -> Sequence[Address]:
     """Return the addresses of `host`, at once if it is one itself.

@@ -29,7 +29,6 @@ if TYPE_CHECKING:
     from vaylix_client.blocking._lock_keeper import LockKeeper
     from vaylix_client.blocking._watch_connections import WatchConnections
 
-__all__ = ["BlockingOperations"]
 
 T = TypeVar("T")
 

@@ -21,8 +21,6 @@ from contextlib import suppress
 
 from vaylix_client._base.forks import check_fork, watch_forks
 
-__all__ = ["FairSemaphore", "Waiter"]
-
 # An interrupted `wake` may have missed a waiting thread, so each also polls at this interval.
 _POLL_SECONDS = 1.0
 

@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from vaylix_client.blocking._watch_connections import WatchConnections
     from vaylix_protocol import Tag
 
-__all__ = ["Watch"]
 
 T = TypeVar("T")
 

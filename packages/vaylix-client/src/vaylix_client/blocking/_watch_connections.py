@@ -17,7 +17,6 @@ if TYPE_CHECKING:
     from vaylix_client._call import Call
     from vaylix_client._connection.steps import Poll
 
-__all__ = ["Subscription", "WatchConnections"]
 
 T = TypeVar("T")
 

@@ -9,8 +9,6 @@ from vaylix_protocol import Clear, Restore, RestoreFrom
 if TYPE_CHECKING:
     from vaylix_protocol import Command
 
-__all__ = ["destroys_all_keys", "question"]
-
 
 def destroys_all_keys(command: Command) -> bool:
     """Whether a person has to confirm the command."""

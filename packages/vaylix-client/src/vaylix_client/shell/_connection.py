@@ -29,7 +29,6 @@ if TYPE_CHECKING:
     from vaylix_client.shell._screen import Screen
     from vaylix_protocol import Command, Reply
 
-__all__ = ["ShellConnection", "underlying_error"]
 
 # A follower that forwards refuses no write, so only HEALTH shows that another node leads by now.
 _LEADER_CHECK_SECONDS: Final = 1.0

@@ -38,7 +38,6 @@ if TYPE_CHECKING:
     from prompt_toolkit.input import Input
     from prompt_toolkit.output import Output
 
-__all__ = ["Editor", "KeywordCompleter", "PhraseLexer"]
 
 _STYLE = Style.from_dict(
     {"phrase": "bold ansicyan", "hint": "ansibrightblack", "critical": "reverse bold"}

@@ -19,17 +19,6 @@ from vaylix_client.errors import (
 if TYPE_CHECKING:
     from vaylix_client.errors import ClientError
 
-__all__ = [
-    "DENIED",
-    "LOCK_LOST",
-    "LOCK_TIMEOUT",
-    "NOT_FOUND",
-    "OUTCOME_UNKNOWN",
-    "REFUSED",
-    "UNREACHABLE",
-    "USAGE",
-    "exit_code_of",
-]
 
 REFUSED: Final = 1
 USAGE: Final = 2

@@ -17,7 +17,6 @@ if TYPE_CHECKING:
 
     from vaylix_protocol import Command, Reply
 
-__all__ = ["NAME_VARIABLE", "TOKEN_VARIABLE", "exchange_fenced", "fence_of"]
 
 NAME_VARIABLE: Final = "VAYLIX_LOCK_NAME"
 TOKEN_VARIABLE: Final = "VAYLIX_LOCK_TOKEN"  # noqa: S105 - the name of a variable

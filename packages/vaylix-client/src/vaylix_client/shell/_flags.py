@@ -22,7 +22,6 @@ if TYPE_CHECKING:
 
     from vaylix_client.contexts import Context, Contexts
 
-__all__ = ["Flags", "ShellSettings", "secret_in", "shell_settings"]
 
 # The published client waits as long as it takes for a reply; a snapshot may take minutes. Only a
 # server that cannot be reached is given up.

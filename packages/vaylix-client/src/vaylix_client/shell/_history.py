@@ -14,15 +14,6 @@ from vaylix_protocol.text_files import marked_encoding
 if TYPE_CHECKING:
     from collections.abc import Iterable, Mapping
 
-__all__ = [
-    "LINES_MAX",
-    "data_directory",
-    "decode_history",
-    "default_history_file",
-    "encode_history",
-    "holds_secret",
-    "write_private",
-]
 
 LINES_MAX: Final = 100
 _HEADER: Final = "#V2"

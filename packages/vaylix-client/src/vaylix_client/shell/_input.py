@@ -14,16 +14,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterable
     from typing import BinaryIO
 
-__all__ = [
-    "LINE_BYTES_MAX",
-    "NOT_TEXT",
-    "GivenInput",
-    "InputInterruptedError",
-    "LineInput",
-    "PipedInput",
-    "UnreadableLineError",
-    "ends_lines_with_cr",
-]
 
 # No request can be larger than a frame of 8 MiB, so no useful line can be longer.
 LINE_BYTES_MAX: Final = 8 * 1024 * 1024

@@ -18,7 +18,6 @@ from vaylix_client.shell._supervisor import FORWARDED, MESSAGE
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
 
-__all__ = ["run_job"]
 
 _POLL_SECONDS: Final = 0.05
 

@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from vaylix_client.shell._own_commands import LockRequest
     from vaylix_client.shell._screen import Screen
 
-__all__ = ["run_locked"]
-
 
 def run_locked(
     settings: ShellSettings, screen: Screen, ask: Callable[[str], str] | None, request: LockRequest

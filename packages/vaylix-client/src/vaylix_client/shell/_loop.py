@@ -60,7 +60,6 @@ if TYPE_CHECKING:
     from vaylix_client.shell._screen import Screen
     from vaylix_protocol import Command, Reply, RevisionGuard
 
-__all__ = ["run_shell"]
 
 # As in `watch --prefix`.
 _READ_PREFIX: Final = re.compile(r"^read\s+--prefix\s", re.IGNORECASE)

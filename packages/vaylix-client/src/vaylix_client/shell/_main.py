@@ -50,7 +50,6 @@ if TYPE_CHECKING:
     from vaylix_client.shell._input import LineInput
     from vaylix_protocol import RevisionGuard
 
-__all__ = ["main"]
 
 _FAILURE = 1
 # The exit code that shells report for a process ended by SIGINT.

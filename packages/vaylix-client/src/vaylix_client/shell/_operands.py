@@ -14,8 +14,6 @@ from vaylix_client.errors import unusable_file
 from vaylix_client.shell._input import LINE_BYTES_MAX
 from vaylix_protocol.text_files import TextFileError, decode_text
 
-__all__ = ["read_value", "with_dump", "with_empty_value"]
-
 # The commands that take a dump; without one they read it from the standard input.
 _TAKES_DUMP: Final = (["restore"], ["restore", "check"], ["backup", "verify"])
 

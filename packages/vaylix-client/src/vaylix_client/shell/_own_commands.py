@@ -17,22 +17,6 @@ from vaylix_protocol.grammar import OutputMode, completions
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-__all__ = [
-    "EXPLANATIONS",
-    "OVERVIEW",
-    "WATCH_OPERANDS",
-    "ExportRequest",
-    "ImportRequest",
-    "LockRequest",
-    "WatchRequest",
-    "asks_for_help",
-    "complete_words",
-    "completion_script",
-    "own_completions",
-    "parse_lock",
-    "parse_transfer",
-    "parse_watch",
-]
 
 T = TypeVar("T")
 

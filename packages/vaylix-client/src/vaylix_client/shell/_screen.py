@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from vaylix_client.errors import ClientError
     from vaylix_protocol import Reply, ScanPage
 
-__all__ = ["Screen", "as_reply", "complain"]
 
 _PADDING: Final = re.compile(" +$", re.MULTILINE)
 

@@ -9,8 +9,6 @@ from typing import TYPE_CHECKING, NoReturn
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-__all__ = ["exit_on_termination"]
-
 
 @contextmanager
 def exit_on_termination() -> Iterator[None]:

@@ -13,14 +13,6 @@ from vaylix_client._base.os_errors import describe_os_error
 from vaylix_client.errors import ClientError
 from vaylix_protocol import ErrorCode
 
-__all__ = [
-    "StreamError",
-    "check_standard_streams",
-    "drop_output",
-    "unreadable_input",
-    "unwritable_output",
-]
-
 _FAILURE = 1
 # The exit code that shells report for a process ended by SIGPIPE.
 _CLOSED_PIPE = 141

@@ -27,8 +27,6 @@ from math import inf
 from pathlib import Path
 from typing import Final
 
-__all__ = ["FORWARDED", "MESSAGE", "adopt_orphans", "descendants", "send_signal"]
-
 # A signal to forward or 0, and until when the lock is valid.
 MESSAGE: Final = struct.Struct("=id")
 FORWARDED: Final = (

@@ -14,8 +14,6 @@ from vaylix_protocol import Discard, ErrorReply, Exec, Multi
 if TYPE_CHECKING:
     from vaylix_protocol import Command, Reply
 
-__all__ = ["TransactionGuard"]
-
 
 class TransactionGuard:
     """Knows whether a transaction is open, and why it was given up."""

@@ -35,7 +35,6 @@ if TYPE_CHECKING:
     from vaylix_client.shell._own_commands import ImportRequest
     from vaylix_client.shell._screen import Screen
 
-__all__ = ["run_transfer"]
 
 _PASSWORD_VARIABLE: Final = "VAYLIX_SOURCE_PASSWORD"  # noqa: S105 - its name
 _PROGRESS_KEYS: Final = 2048

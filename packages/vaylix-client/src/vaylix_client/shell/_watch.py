@@ -25,8 +25,6 @@ if TYPE_CHECKING:
     from vaylix_client.shell._own_commands import WatchRequest
     from vaylix_client.shell._screen import Screen
 
-__all__ = ["show_states"]
-
 
 def show_states(client: Client, request: WatchRequest, screen: Screen) -> None:
     """Show one state after the other. It ends by raising: Ctrl-C, a refusal, a closed output."""

@@ -17,7 +17,6 @@ from vaylix_protocol.grammar import ROOT_WORDS, parse_typed_line
 if TYPE_CHECKING:
     from click.shell_completion import CompletionItem
 
-__all__ = ["ClientCommand", "Words", "checked_words", "quoted", "refuse_flag"]
 
 Words = tuple[str, ...]
 

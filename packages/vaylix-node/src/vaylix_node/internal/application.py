@@ -11,8 +11,6 @@ if TYPE_CHECKING:
     from vaylix_node.internal.members.state import ClusterState
     from vaylix_node.internal.network.wire import Hello
 
-__all__ = ["Application"]
-
 
 class Application(Observer):
     """The observer of a `Member`. No method is called before `Member.start`."""

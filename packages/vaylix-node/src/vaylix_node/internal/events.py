@@ -7,8 +7,6 @@ from typing import TYPE_CHECKING, Protocol
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-__all__ = ["Events"]
-
 
 class Events(Protocol):
     """Gets log lines, audit events and lasting problems. Called on the loop's thread."""

@@ -60,7 +60,6 @@ if TYPE_CHECKING:
     from vaylix_replication import Configuration, Message
     from vaylix_storage.backend import Storage
 
-__all__ = ["Member"]
 
 # What a guest may send; see `members.handshake`.
 _GUEST_MESSAGES: Final = (Append, Heartbeat, InstallSnapshot, PreVote, Vote)

@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from vaylix_postgres._dialect import Row
     from vaylix_server.interfaces import EngineView
 
-__all__ = ["Postgres"]
 
 # The planner would read all of a small or new table, which is a conflict with every write.
 _USE_INDEXES: Final = Statement(b"SET LOCAL enable_seqscan = off")

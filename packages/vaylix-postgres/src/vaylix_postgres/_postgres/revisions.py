@@ -12,8 +12,6 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__ = ["FOLLOW_CLOCK", "IS_MIGRATED", "MIGRATE", "NOW", "RESERVE"]
-
 NOW: Final = b"(extract(epoch FROM clock_timestamp()) * 1000)::bigint"
 
 # The setting lasts until the end of the transaction, and keeps the trigger from firing.

@@ -13,8 +13,6 @@ import psycopg
 from vaylix_postgres._connection import Connection, Statement, StatementError
 from vaylix_postgres._postgres.revisions import IS_MIGRATED, MIGRATE
 
-__all__ = ["ensure_schema"]
-
 # Another connection creates the same catalog row, table or row type at this moment.
 _ALREADY_EXISTS: Final = ("23505", "42P07", "42710")
 

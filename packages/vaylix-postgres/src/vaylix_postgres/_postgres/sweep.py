@@ -7,8 +7,6 @@ from typing import Final
 from vaylix_postgres._connection import Statement
 from vaylix_postgres._postgres.revisions import FOLLOW_CLOCK, NOW
 
-__all__ = ["SWEEP"]
-
 _RECORD: Final = b"""
 INSERT INTO vaylix_care VALUES (1, %b)
 ON CONFLICT (id) DO UPDATE SET tended_at_ms = excluded.tended_at_ms"""

@@ -9,24 +9,6 @@ from vaylix_protocol._fields import NAME, TEXT
 from vaylix_protocol._spec import Change, Spec, Syntax, Target
 from vaylix_protocol.commands._base import CommandBase
 
-__all__ = [
-    "AlterUserPassword",
-    "CreateRole",
-    "CreateUser",
-    "DropRole",
-    "DropUser",
-    "GrantPermission",
-    "GrantRole",
-    "RevokePermission",
-    "RevokeRole",
-    "ShowGrants",
-    "ShowGrantsForRole",
-    "ShowGrantsForUser",
-    "ShowRoles",
-    "ShowUsers",
-    "WhoAmI",
-]
-
 # A server refuses other passwords without saying why.
 _PASSWORD_POLICY: Final = "The password needs 12 bytes, a letter and a digit"  # noqa: S105
 

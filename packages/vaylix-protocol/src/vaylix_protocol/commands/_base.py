@@ -9,8 +9,6 @@ import msgspec
 from vaylix_protocol._constants import Opcode, ReplyKind
 from vaylix_protocol._spec import Spec
 
-__all__ = ["CommandBase"]
-
 
 class CommandBase(msgspec.Struct, frozen=True, gc=False):
     """Base of all commands that have an opcode. Each sets `opcode` and `spec`.

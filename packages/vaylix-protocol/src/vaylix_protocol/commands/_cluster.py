@@ -12,25 +12,6 @@ from vaylix_protocol._fields import ADDRESS, JSON, NAME
 from vaylix_protocol._spec import Change, Spec, Syntax, Target
 from vaylix_protocol.commands._base import CommandBase
 
-__all__ = [
-    "ClusterJoin",
-    "ClusterRemove",
-    "OpenPeerStream",
-    "PauseReplication",
-    "PromoteFollower",
-    "ReplicationAck",
-    "ReplicationAppend",
-    "ReplicationFetch",
-    "ReplicationHeartbeat",
-    "ReplicationInstallSnapshot",
-    "ReplicationSnapshot",
-    "ReplicationStatus",
-    "ReplicationVote",
-    "ResumeReplication",
-    "ShowCluster",
-    "ShowReplication",
-]
-
 
 class ShowCluster(CommandBase, frozen=True, gc=False):
     """List the members of the cluster."""

@@ -24,8 +24,6 @@ from vaylix_protocol._spec import Change, Spec, Syntax, Target
 from vaylix_protocol.commands import _data as data
 from vaylix_protocol.commands._base import CommandBase
 
-__all__ = ["PARTS", "Add", "Atomic", "AtomicPart", "Read", "ReadChanges", "ReadPrefix", "Wait"]
-
 
 class Read(CommandBase, frozen=True, gc=False):
     """Read the items of keys as of one moment. Linearizable on every node."""

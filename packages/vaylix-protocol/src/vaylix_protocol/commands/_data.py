@@ -24,30 +24,6 @@ from vaylix_protocol._fields import (
 from vaylix_protocol._spec import Change, Spec, Syntax, Target
 from vaylix_protocol.commands._base import CommandBase
 
-__all__ = [
-    "Clear",
-    "Count",
-    "DbSize",
-    "Decr",
-    "Del",
-    "Exists",
-    "Expire",
-    "Get",
-    "GetDel",
-    "GetEx",
-    "Incr",
-    "List",
-    "MGet",
-    "MSet",
-    "Persist",
-    "Rename",
-    "RenameNx",
-    "Scan",
-    "Set",
-    "SetNx",
-    "Ttl",
-]
-
 
 class Get(CommandBase, frozen=True, gc=False):
     """Read the value of a key."""

@@ -12,18 +12,6 @@ from vaylix_protocol._fields import NAME, OPTIONAL_U64, U64
 from vaylix_protocol._spec import Change, Spec, Syntax, Target
 from vaylix_protocol.commands._base import CommandBase
 
-__all__ = [
-    "CloseClient",
-    "ClusterMaintenanceOff",
-    "ClusterMaintenanceOn",
-    "MaintenanceOnFor",
-    "ShowAudit",
-    "ShowBackups",
-    "ShowClients",
-    "ShowLocks",
-    "UnlockUser",
-]
-
 
 class MaintenanceOnFor(CommandBase, frozen=True, gc=False):
     """Refuse writes until maintenance is over, with a reason that every refusal names."""

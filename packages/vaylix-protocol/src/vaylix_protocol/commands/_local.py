@@ -7,8 +7,6 @@ import msgspec
 from vaylix_protocol._constants import Opcode
 from vaylix_protocol.errors import ErrorCode
 
-__all__ = ["Exit", "Help", "InvalidPayload"]
-
 
 class Help(msgspec.Struct, frozen=True, gc=False):
     """Show the command table. Sending it is TRN-004."""

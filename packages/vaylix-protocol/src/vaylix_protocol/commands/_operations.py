@@ -9,31 +9,6 @@ from vaylix_protocol._fields import NAME, OPTIONAL_KEY32, TEXT
 from vaylix_protocol._spec import Change, Spec, Syntax, Target
 from vaylix_protocol.commands._base import CommandBase
 
-__all__ = [
-    "Auth",
-    "Backup",
-    "BackupTo",
-    "BackupVerify",
-    "BackupVerifyFrom",
-    "Discard",
-    "Exec",
-    "Health",
-    "Info",
-    "MaintenanceOff",
-    "MaintenanceOn",
-    "MaintenanceStatus",
-    "Metrics",
-    "MetricsProm",
-    "Multi",
-    "Ping",
-    "Restore",
-    "RestoreCheck",
-    "RestoreCheckFrom",
-    "RestoreFrom",
-    "Save",
-    "Snapshot",
-]
-
 
 class Auth(CommandBase, frozen=True, gc=False):
     """Log in."""

@@ -6,8 +6,6 @@ from vaylix_protocol.grammar._lexer import fold
 from vaylix_protocol.grammar._redis_forms import REDIS_FORMS
 from vaylix_protocol.grammar._table import COMMANDS, USAGE
 
-__all__ = ["command_phrase", "completions", "usage_hint"]
-
 
 def completions(line: str) -> tuple[str, ...]:
     """Return the keywords that can stand at the end of `line`, sorted.

@@ -10,8 +10,6 @@ from typing import Final
 from vaylix_protocol._constants import U64_MAX
 from vaylix_protocol.errors import CommandError, ErrorCode
 
-__all__ = ["Conflict", "bad_option", "conflict", "parse_number", "parse_signed", "wrong_arity"]
-
 _NUMBER: Final = re.compile(r"\+?[0-9]+")
 # The longest number in range has 20 digits; a limit on the text keeps `int` cheap.
 _SIGNIFICANT_DIGITS_MAX: Final = 20

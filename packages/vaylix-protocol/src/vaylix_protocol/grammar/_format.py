@@ -36,7 +36,6 @@ from vaylix_protocol.grammar._text import format_data, format_table
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-__all__ = ["OutputMode", "commands_markdown", "format_reply"]
 
 Row: TypeAlias = tuple[str, str]
 

@@ -15,7 +15,6 @@ if TYPE_CHECKING:
 
     from vaylix_protocol.grammar._table import CommandSpec
 
-__all__ = ["help_text"]
 
 _OPTION: Final = re.compile(r" \[[^\]]*\]")
 _OPERAND: Final = re.compile(r"<([^>]*)>")

@@ -12,7 +12,6 @@ if TYPE_CHECKING:
     from vaylix_protocol._coordination import Item
     from vaylix_protocol._replies import AtomicResult, Items
 
-__all__ = ["format_ttl", "item_lines", "items_json", "items_table"]
 
 _COLUMNS: Final = ("key", "value", "revision", "ttl_ms")
 

@@ -10,8 +10,6 @@ import msgspec
 
 from vaylix_protocol import _replies as r
 
-__all__ = ["json_line"]
-
 
 def json_line(reply: r.Reply) -> str:
     """Return `reply` as a JSON object in ASCII, so that no encoding or line separator alters it."""

@@ -12,8 +12,6 @@ from typing import Final
 
 from vaylix_protocol.errors import CommandError, ErrorCode
 
-__all__ = ["fold", "tokenize"]
-
 _SEPARATORS: Final = " \t\n\r"
 _WORD: Final = re.compile(r'[^ \t\n\r"]+')
 # Up to the next quote that is not escaped; a backslash takes any character along.

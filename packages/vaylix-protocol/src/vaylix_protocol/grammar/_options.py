@@ -19,8 +19,6 @@ from vaylix_protocol.grammar._errors import (
 from vaylix_protocol.grammar._lexer import fold
 from vaylix_protocol.grammar._table import USAGE
 
-__all__ = ["parse_add", "parse_getex", "parse_read", "parse_scan", "parse_set", "parse_show_audit"]
-
 Tokens: TypeAlias = Sequence[str]
 
 # Unit, and the name of the number in error messages.

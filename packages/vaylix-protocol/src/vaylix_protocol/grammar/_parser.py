@@ -32,7 +32,6 @@ from vaylix_protocol.grammar._table import COMMANDS, FAMILY_USAGE, USAGE
 if TYPE_CHECKING:
     from vaylix_protocol.grammar._table import CommandSpec
 
-__all__ = ["ROOT_WORDS", "parse_command", "parse_typed_line"]
 
 Tokens: TypeAlias = Sequence[str]
 ParsedCommand: TypeAlias = c.Command | c.LocalCommand

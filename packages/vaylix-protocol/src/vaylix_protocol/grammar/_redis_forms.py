@@ -11,8 +11,6 @@ from vaylix_protocol.grammar._lexer import fold
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-__all__ = ["REDIS_FORMS", "RedisForm", "translated"]
-
 
 class RedisForm(NamedTuple):
     """The usage of a command of Redis, and the command that it stands for."""

@@ -9,8 +9,6 @@ from vaylix_protocol.grammar._lexer import fold
 from vaylix_protocol.grammar._redis_forms import REDIS_FORMS
 from vaylix_protocol.grammar._table import COMMANDS
 
-__all__ = ["suggestion"]
-
 # Other commands of Redis and of shells, and what comes closest here.
 _HABITS: Final = {
     "?": "help",

@@ -18,8 +18,6 @@ if TYPE_CHECKING:
 
     from vaylix_protocol._constants import Opcode, ReplyKind
 
-__all__ = ["COMMANDS", "FAMILY_USAGE", "SYNTAX", "USAGE", "CommandSpec"]
-
 
 @dataclass(frozen=True, slots=True)
 class CommandSpec:

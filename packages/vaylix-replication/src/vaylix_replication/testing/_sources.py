@@ -15,8 +15,6 @@ from unittest import mock
 import vaylix_replication
 from vaylix_replication import _node
 
-__all__ = ["MODULES"]
-
 
 def _load() -> dict[str, ModuleType]:
     package, (home,) = vars(vaylix_replication), vaylix_replication.__path__

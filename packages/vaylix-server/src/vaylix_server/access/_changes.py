@@ -18,7 +18,6 @@ from vaylix_server.access._records import ADMIN_ROLE, Role, User
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-__all__ = ["CHANGES", "Change"]
 
 Users = dict[str, User]
 Roles = dict[str, Role]

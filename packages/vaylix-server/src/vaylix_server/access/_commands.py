@@ -15,23 +15,6 @@ from vaylix_server.access._permissions import Permission
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-__all__ = [
-    "AccessCommand",
-    "CreateRole",
-    "CreateUser",
-    "DropRole",
-    "DropUser",
-    "GrantPermission",
-    "GrantRole",
-    "Principal",
-    "ReconcileAdmin",
-    "RevokePermission",
-    "RevokeRole",
-    "SetPassword",
-    "UserCommand",
-    "decode_access_commands",
-    "encode_access_commands",
-]
 
 # The name of a user, or "" where no user is behind a command. So the user whose name is empty needs
 # another value: None.

@@ -11,8 +11,6 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-__all__ = ["EVERY_KEY", "KeyCover"]
-
 
 class KeyCover:
     """The patterns of a permission, in the three forms that can be checked quickest.

@@ -21,8 +21,6 @@ from vaylix_server.access._key_cover import EVERY_KEY, KeyCover
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-__all__ = ["Grant", "Permission", "Rights"]
-
 
 class Permission(enum.StrEnum):
     """The ten permissions in canonical order."""

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from vaylix_server.access._permissions import Grant
 
-__all__ = ["ADMIN_ROLE", "Role", "User"]
 
 ADMIN_ROLE = "admin"
 

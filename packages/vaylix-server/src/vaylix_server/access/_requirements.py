@@ -12,8 +12,6 @@ from vaylix_server.access._permissions import Permission, Rights
 from vaylix_storage import commands as log
 from vaylix_storage.operations import OPERATIONS, Access
 
-__all__ = ["may_apply"]
-
 _PERMISSIONS: Final = {
     Access.NONE: None,
     Access.READ: Permission.READ,

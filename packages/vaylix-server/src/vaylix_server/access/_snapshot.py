@@ -14,8 +14,6 @@ from vaylix_server.access._permissions import Grant, Permission
 from vaylix_server.access._records import Role, User
 from vaylix_server.access._state import AccessState
 
-__all__ = ["decode_access_state", "encode_access_state"]
-
 
 class _UserRow(msgspec.Struct, frozen=True, array_like=True):
     name: str

@@ -27,7 +27,6 @@ if TYPE_CHECKING:
 
     from vaylix_server.access._commands import AccessCommand, Principal
 
-__all__ = ["AccessState"]
 
 _DEFAULT_ADMIN = "vaylix"
 _RECENT_RIGHTS_MAX = 16

@@ -35,7 +35,6 @@ if TYPE_CHECKING:
     from vaylix_server.telemetry.event_log import EventLog
     from vaylix_server.telemetry.metrics import Metrics
 
-__all__ = ["Authenticator", "Presence"]
 
 CONCURRENT_VERIFICATIONS_MAX = 2
 # Logins with a remembered password in one turn of the loop, so that requests go on between them.

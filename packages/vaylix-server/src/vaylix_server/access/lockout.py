@@ -15,8 +15,6 @@ from __future__ import annotations
 from collections import OrderedDict
 from dataclasses import dataclass
 
-__all__ = ["LockoutPolicy", "LockoutTable"]
-
 NAME_SCOPE_FACTOR = 3
 # The latest ones that a record keeps.
 GUESSES_MAX = 16

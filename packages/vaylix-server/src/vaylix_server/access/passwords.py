@@ -12,15 +12,6 @@ import string
 from cryptography.exceptions import InvalidKey
 from cryptography.hazmat.primitives.kdf.argon2 import Argon2id
 
-__all__ = [
-    "CREDENTIALS_BYTES_MAX",
-    "DUMMY_HASH",
-    "POLICY",
-    "hash_password",
-    "is_acceptable",
-    "verify_password",
-]
-
 # User name and password together. A login has to carry them, and frames are small until then.
 CREDENTIALS_BYTES_MAX = 16 * 1024
 _SALT_BYTES = 16

@@ -8,8 +8,6 @@ import secrets
 from collections import OrderedDict
 from typing import Final
 
-__all__ = ["USERS_MAX", "VerifiedPasswords"]
-
 USERS_MAX: Final = 10_000
 
 

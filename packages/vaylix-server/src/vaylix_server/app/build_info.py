@@ -8,8 +8,6 @@ import vaylix_protocol
 import vaylix_storage
 from vaylix_server.connections import session
 
-__all__ = ["ALL_IS_COMPILED", "IS_COMPILED"]
-
 # Whether the hot modules of the server are extension modules, made by mypyc.
 IS_COMPILED: Final = not str(session.__file__).endswith(".py")
 # The same for all packages that a standalone server runs for a request.

@@ -71,7 +71,6 @@ if TYPE_CHECKING:
     from vaylix_server.write.paths import DirectPath
     from vaylix_storage.backend import Storage
 
-__all__ = ["ENGINE_IN_CLUSTER", "Composition", "ServerBuilder"]
 
 ENGINE_IN_CLUSTER = (
     "--data-engine is for servers without a cluster: several of them may share one database; "

@@ -17,7 +17,6 @@ if TYPE_CHECKING:
 
     from vaylix_server.telemetry.event_log import EventLog
 
-__all__ = ["adopt_engine"]
 
 _FILE_NAME: Final = "data-engine"
 

@@ -12,7 +12,6 @@ if TYPE_CHECKING:
     from vaylix_server.commands.services import Services
     from vaylix_server.system.certificates import Certificates
 
-__all__ = ["Housekeeping"]
 
 TICK_SECONDS = 0.1
 # While there are more expired keys to remove.

@@ -29,8 +29,6 @@ if TYPE_CHECKING:
     from vaylix_server.wire_protocols import WireSetting
 
 
-__all__ = ["ENTRY_POINT_GROUP", "PluginInfo", "Plugins", "load_plugins"]
-
 ENTRY_POINT_GROUP = "vaylix.server"
 _GIVEN = "given by the caller"
 # A failure of these aborts startup; other plugins are skipped when they fail.

@@ -33,7 +33,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
     from types import FrameType
 
-__all__ = ["check_settings", "run_server"]
 
 # How long a thread that returns from disk I/O waits for a busy loop to release the GIL. The default
 # of 5 ms is the time of twenty batches, and a request would wait as long for a thread.

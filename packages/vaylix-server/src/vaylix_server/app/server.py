@@ -44,7 +44,6 @@ if TYPE_CHECKING:
     from vaylix_server.wire_protocols import WireProtocol
     from vaylix_storage.backend import Storage
 
-__all__ = ["Server", "compose"]
 
 # Shares of `--stop-timeout-seconds`: when clients that do not read their replies are cut off, and
 # when long commands and the last snapshot are given up. The rest is for closing the log.

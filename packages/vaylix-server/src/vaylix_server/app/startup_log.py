@@ -24,8 +24,6 @@ if TYPE_CHECKING:
     from vaylix_server.telemetry.event_log import EventLog
     from vaylix_server.write.engine.lifecycle import Engine
 
-__all__ = ["announce"]
-
 
 def announce(
     composition: Composition,

@@ -30,8 +30,6 @@ if TYPE_CHECKING:
     from vaylix_server.telemetry.event_log import EventLog
     from vaylix_server.wire_protocols import WireProtocol
 
-__all__ = ["WireListeners"]
-
 
 class WireListeners:
     """`bind`, `start`, then `stop`. Raises `SettingsError` for what no plugin provides."""

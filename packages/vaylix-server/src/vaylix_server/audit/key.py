@@ -13,7 +13,6 @@ from vaylix_storage import RealVfs, replace_file_durably
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["KEY_NAME", "signing_key"]
 
 KEY_NAME: Final = "audit.key"
 

@@ -16,7 +16,6 @@ if TYPE_CHECKING:
     from vaylix_server.telemetry.event_log import EventLog
     from vaylix_server.telemetry.problems import Problems
 
-__all__ = ["LOG_NAME", "open_trail"]
 
 LOG_NAME: Final = "audit.log"
 

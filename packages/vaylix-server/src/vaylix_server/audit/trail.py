@@ -25,7 +25,6 @@ if TYPE_CHECKING:
 
     from vaylix_server.telemetry.problems import Problems
 
-__all__ = ["AuditTrail", "Retention"]
 
 # Not Final: tests change these, which a compiled module would not see.
 # Each round of the thread takes the GIL from the loop a few times.

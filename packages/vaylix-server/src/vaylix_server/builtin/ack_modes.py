@@ -11,8 +11,6 @@ from vaylix_server.interfaces import AckMode, BuiltinAckMode, Progress
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["replaceable_ack_modes", "vaylix_ack_modes"]
-
 
 @hookimpl
 def vaylix_ack_modes() -> list[AckMode]:

@@ -15,7 +15,6 @@ if TYPE_CHECKING:
 
     from vaylix_storage import Engine
 
-__all__ = ["update_snapshot_link"]
 
 _LINK_NAME: Final = "snapshot.bin"
 _SNAPSHOT_MAGIC: Final = b"VAYLIXS4"

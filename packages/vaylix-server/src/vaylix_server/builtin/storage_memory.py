@@ -11,8 +11,6 @@ from vaylix_storage.backend import memory_storage
 if TYPE_CHECKING:
     from vaylix_storage.backend import Storage
 
-__all__ = ["vaylix_storage_backends"]
-
 
 def _open(request: StorageRequest) -> Storage:
     # No directory setting applies.

@@ -35,15 +35,6 @@ if TYPE_CHECKING:
     from vaylix_storage import Vfs
     from vaylix_storage.backend import Storage
 
-__all__ = [
-    "KEY_FILE_NAME",
-    "KEY_VARIABLE",
-    "check_key_variable",
-    "key_provider",
-    "open_wal",
-    "vaylix_key_providers",
-    "vaylix_storage_backends",
-]
 
 # Wraps the storage keys. Encryption protects a copied volume only if this file is on another one.
 KEY_FILE_NAME = "storage.key"

@@ -17,7 +17,6 @@ from vaylix_server.interfaces import Listener, SessionFactory, Transport
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["MemoryListener", "vaylix_transports"]
 
 _HIGH_WATER_BYTES = 64 * 1024
 

@@ -9,8 +9,6 @@ from vaylix_server.hookspecs import hookimpl
 from vaylix_server.interfaces import Listener, SessionFactory, Transport
 from vaylix_server.system.listening import close_server
 
-__all__ = ["TcpListener", "vaylix_transports"]
-
 # How many connections the kernel may finish before the loop picks them up.
 _BACKLOG = 512
 

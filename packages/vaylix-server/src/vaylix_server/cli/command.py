@@ -43,7 +43,6 @@ from vaylix_server.system.signals import DEFERRED_SIGNALS
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-__all__ = ["main", "root_command"]
 
 # Tools that read the configuration of the server, and so accept its flags.
 _TOOLS_WITH_SERVER_FLAGS = ("config", "plugins")

@@ -23,8 +23,6 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from types import FrameType
 
-__all__ = ["main"]
-
 
 def main() -> None:
     """Run the command with the arguments of the process. Always raises SystemExit."""

@@ -38,7 +38,6 @@ from vaylix_server.errors import ServerError, StartupError
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-__all__ = ["healthcheck", "main"]
 
 DEFAULT_HOST = "127.0.0.1"
 DEFAULT_PORT = 9173

@@ -30,7 +30,6 @@ from vaylix_server.status.native import IS_NATIVE, explain_slowness
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["DESCRIPTION", "EPILOG", "EXIT_FAILURE", "ServerCommand", "server_options"]
 
 EXIT_FAILURE = 1
 EXIT_USAGE = 2

@@ -14,8 +14,6 @@ from vaylix_server.settings import Choice, Settings, flag_of, variable_of
 if TYPE_CHECKING:
     from vaylix_server.wire_protocols import WireSetting
 
-__all__ = ["declared_choices", "protocol_options"]
-
 
 def _declared(disabled: str) -> dict[str, WireSetting]:
     """Return the settings, named like fields; a field of the server keeps its name."""

@@ -16,7 +16,6 @@ from vaylix_server.cluster.messages import MESSAGE_TYPES
 if TYPE_CHECKING:
     from vaylix_node.internal.network.wire import Opening
 
-__all__ = ["DIALECT", "PEER_NAME", "TERMS"]
 
 # How nodes call themselves in the hello of VTP2.
 PEER_NAME: Final = "vaylix-peer"

@@ -11,7 +11,6 @@ if TYPE_CHECKING:
     from vaylix_server.telemetry.event_log import EventLog
     from vaylix_server.telemetry.problems import Problems
 
-__all__ = ["COMPONENT", "Events"]
 
 COMPONENT: Final = "server.cluster"
 

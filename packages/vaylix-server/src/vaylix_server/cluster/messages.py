@@ -11,17 +11,6 @@ import msgspec
 
 from vaylix_node.internal.network.wire import SECRET_ID_BYTES, Control
 
-__all__ = [
-    "FORWARD_BYTES_MAX",
-    "MESSAGE_TYPES",
-    "Forward",
-    "ForwardReply",
-    "HasSecret",
-    "Quotas",
-    "RunResults",
-    "WriteAdmin",
-]
-
 # The largest forwarded run, and the most results in one reply.
 FORWARD_BYTES_MAX: Final = 16 * 1024 * 1024
 

@@ -65,8 +65,6 @@ if TYPE_CHECKING:
     from vaylix_storage import Batch
     from vaylix_storage.backend import Storage
 
-__all__ = ["ClusterNode", "Host", "describe_state"]
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Host:

@@ -14,8 +14,6 @@ if TYPE_CHECKING:
     from vaylix_node.internal.raft.driver import Driver
     from vaylix_server.cluster.events import Events
 
-__all__ = ["Pause"]
-
 
 class Pause:
     """Answers the two commands, and records them. Used on the loop's thread only."""

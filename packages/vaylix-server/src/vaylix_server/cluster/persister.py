@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from vaylix_storage import Batch
     from vaylix_storage.backend import Storage
 
-__all__ = ["ClusterPersister"]
 
 _T = TypeVar("_T")
 

@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from vaylix_server.cluster.events import Events
     from vaylix_server.settings import Settings
 
-__all__ = ["Promotion"]
 
 _RECOVERY: Final = (
     "if a majority of the voters is lost for good, stop this node and run `vaylix cluster recover` "

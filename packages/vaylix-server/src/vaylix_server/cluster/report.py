@@ -14,7 +14,6 @@ if TYPE_CHECKING:
     from vaylix_server.cluster.status import ClusterStatus
     from vaylix_server.settings import Settings
 
-__all__ = ["ClusterReport"]
 
 _Pairs = list[tuple[str, object]]
 

@@ -8,8 +8,6 @@ if TYPE_CHECKING:
     from vaylix_server.telemetry.problems import Problems
     from vaylix_server.write.read_gate import ReadGate
 
-__all__ = ["Serving"]
-
 
 class Serving:
     """Stops and resumes the service to clients. Used on the loop's thread only.

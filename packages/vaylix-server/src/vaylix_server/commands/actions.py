@@ -13,8 +13,6 @@ from vaylix_server.state.machine import Outcome
 from vaylix_server.waits.registry import Wait
 from vaylix_storage.commands import Command
 
-__all__ = ["Action", "End", "HandOver", "Poll", "Read", "Retry", "Start", "Submit"]
-
 
 class Submit(msgspec.Struct, frozen=True):
     """Log and apply a command; its result becomes the reply, and `watch` is called with it."""

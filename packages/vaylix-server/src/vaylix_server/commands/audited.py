@@ -43,7 +43,6 @@ if TYPE_CHECKING:
     from vaylix_server.state.machine import Outcome
     from vaylix_server.write.run import Run
 
-__all__ = ["RequestAudit", "name_of"]
 
 # Event and fields of the command that its details show, by their names there.
 _NAMED: Final[Mapping[type[object], tuple[str, Mapping[str, str]]]] = MappingProxyType(

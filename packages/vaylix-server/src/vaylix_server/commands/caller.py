@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from vaylix_server.limits.quotas import Limits
     from vaylix_server.write.paths import ConnectionPath
 
-__all__ = ["Caller"]
 
 # Takes 30 ms on the loop, once, for all who logged in before this node had any users.
 _is_configured_password: Final = lru_cache(maxsize=1)(verify_password)

@@ -32,8 +32,6 @@ if TYPE_CHECKING:
     from vaylix_server.commands.caller import Caller
     from vaylix_server.commands.transaction import Transaction
 
-__all__ = ["Dispatcher"]
-
 
 class Dispatcher:
     """Checks the requests of one connection, and calls their handlers."""

@@ -35,8 +35,6 @@ if TYPE_CHECKING:
     from vaylix_server.commands.caller import Caller
     from vaylix_server.write.read_barrier import Confirmation
 
-__all__ = ["Freshness"]
-
 
 def _about_users() -> frozenset[type[object]]:
     admins = ("user_admin", "role_admin")

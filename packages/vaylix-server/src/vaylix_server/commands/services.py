@@ -35,8 +35,6 @@ if TYPE_CHECKING:
     from vaylix_server.write.write_path import WritePath
     from vaylix_storage import Keyspace
 
-__all__ = ["Services"]
-
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Services:

@@ -19,15 +19,6 @@ from vaylix_storage import commands as log
 if TYPE_CHECKING:
     from vaylix_server.limits.quotas import Limits
 
-__all__ = [
-    "DataCommand",
-    "DataHandler",
-    "Handler",
-    "Record",
-    "Records",
-    "ServerCommand",
-    "unlogged",
-]
 
 # Handlers are called once all checks of the request have passed.
 Handler: TypeAlias = Callable[[Caller, vtp.Request], Action]

@@ -32,7 +32,6 @@ if TYPE_CHECKING:
     from vaylix_server.state.machine import Outcome
     from vaylix_storage.commands import Command
 
-__all__ = ["Submission", "Terms"]
 
 # Each further attempt needs another change of users while the command is in flight.
 ATTEMPTS_MAX = 16

@@ -22,7 +22,6 @@ from vaylix_server.state.machine import BASELINE_VERSION
 if TYPE_CHECKING:
     from vaylix_server.commands.spec import Records
 
-__all__ = ["COMMANDS", "extensions"]
 
 # The opcodes of commands that version 0.9 does not have.
 _EXTENSION_OPCODES: Final = range(vtp.EXTENSION_OPCODE_MIN, 0xF0)

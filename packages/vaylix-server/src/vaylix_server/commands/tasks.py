@@ -17,8 +17,6 @@ if TYPE_CHECKING:
 
     from vaylix_server.write.paths import ConnectionPath
 
-__all__ = ["TaskRunner"]
-
 
 class TaskRunner:
     """The running commands of all sessions. All methods run on the loop's thread."""

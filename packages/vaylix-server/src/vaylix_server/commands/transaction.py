@@ -14,7 +14,6 @@ from vaylix_storage.operations import keys_of
 if TYPE_CHECKING:
     from vaylix_storage.commands import SimpleCommand
 
-__all__ = ["Transaction"]
 
 # A log entry has at most 16 MiB; 1 MiB is more than enough for everything beside the payloads.
 QUEUED_BYTES_MAX = 15 * 1024 * 1024

@@ -33,15 +33,6 @@ if TYPE_CHECKING:
     from vaylix_server.state.machine import Outcome
     from vaylix_server.telemetry.metrics import Metrics
 
-__all__ = [
-    "bounded",
-    "bounded_page",
-    "counted_reply",
-    "readable_page",
-    "readable_part",
-    "reply_bytes_max_of",
-    "reply_of",
-]
 
 # Request id and status, which stand before the payload of a reply.
 _REPLY_HEAD_BYTES: Final = 17

@@ -25,7 +25,6 @@ if TYPE_CHECKING:
 
     _SingleRead = Callable[[bytes, Keyspace, int], tuple[int, bytes] | None]
 
-__all__ = ["NativeAdmission", "may_be_single_read"]
 
 # With smaller frames any reply may be too large, and only the dispatcher's path deals with that.
 _REPLY_BYTES_MIN: Final = 4096

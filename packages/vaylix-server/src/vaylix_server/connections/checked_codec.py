@@ -33,7 +33,6 @@ if TYPE_CHECKING:
     from vaylix_server.connections.codec_client import CodecClient
     from vaylix_server.wire_protocols import Codec, CodecEvent, RunSource
 
-__all__ = ["CheckedCodec"]
 
 # Compiled code need not look up a name that is final.
 _REQUEST_RUN: Final[type[RequestRun]] = RequestRun

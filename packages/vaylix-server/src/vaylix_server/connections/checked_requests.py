@@ -17,8 +17,6 @@ from vaylix_protocol import InvalidPayload, LocalProtocolError, Request
 from vaylix_server.commands.table import COMMANDS
 from vaylix_server.wire_protocols import NamedRequest
 
-__all__ = ["NO_ID", "checked_command", "checked_name", "checked_request", "is_request_id"]
-
 NO_ID: Final = bytes(16)
 # Names go into the audit log, which is not encrypted, and into the fields of SHOW CLIENTS.
 _NAME: Final = re.compile(r"[A-Za-z][A-Za-z0-9_.|-]*")

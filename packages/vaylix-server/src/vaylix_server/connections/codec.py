@@ -12,8 +12,6 @@ if TYPE_CHECKING:
 
     from vaylix_server.commands.services import Services
 
-__all__ = ["SessionCodec", "vtp2_codec"]
-
 
 class SessionCodec(Protocol):
     """A `wire_protocols.Codec` with a handshake: its first event is a `ClientHello`."""

@@ -30,7 +30,6 @@ if TYPE_CHECKING:
     from vaylix_server.commands.caller import Caller
     from vaylix_server.write.read_barrier import Confirmation
 
-__all__ = ["CodecClient"]
 
 # A client that has closed its sending side may wait for its replies, or may have left. After a
 # `Pause` this long it counts as gone. Not Final: tests lower it.

@@ -43,7 +43,6 @@ if TYPE_CHECKING:
     from vaylix_storage.commands import Command
     from vaylix_storage.encoded import Span
 
-__all__ = ["DataPath", "first_as_requests"]
 
 _VALUE_READS: Final = (vtp.Get, vtp.MGet, vtp.Read)
 

@@ -29,26 +29,6 @@ if TYPE_CHECKING:
 
     from vaylix_server.settings import Settings
 
-__all__ = [
-    "KEPT_WEIGHT_BYTES",
-    "OUT_BYTES_MAX",
-    "SESSION_WEIGHT_MAX",
-    "UNAUTHENTICATED_FRAME_BYTES_MAX",
-    "UNMEASURED_BYTES_MAX",
-    "VALUE_WEIGHT",
-    "VALUE_WEIGHT_BYTES",
-    "WEIGHT_BYTES",
-    "Hold",
-    "command_weight",
-    "event_bytes",
-    "frame_weight",
-    "has_input",
-    "may_lose_replies",
-    "peer_of",
-    "presence_of",
-    "tune",
-    "unauthenticated_frame_bytes",
-]
 
 SESSION_WEIGHT_MAX: Final = 1024
 WEIGHT_BYTES: Final = 1024

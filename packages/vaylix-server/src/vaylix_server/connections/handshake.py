@@ -22,8 +22,6 @@ if TYPE_CHECKING:
     from vaylix_server.connections.idle_timer import IdleTimer
     from vaylix_server.connections.registry import RegisteredSession, SessionRegistry
 
-__all__ = ["Handshake"]
-
 
 class Handshake:
     """Takes a session, which is the `session` of each call, from its start to its login."""

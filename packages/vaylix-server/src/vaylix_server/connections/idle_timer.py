@@ -7,8 +7,6 @@ from typing import TYPE_CHECKING, Protocol
 if TYPE_CHECKING:
     import asyncio
 
-__all__ = ["IdleTimer", "TimerOwner"]
-
 
 class TimerOwner(Protocol):
     """The session, as its timer sees it."""

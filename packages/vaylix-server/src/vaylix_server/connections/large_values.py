@@ -17,7 +17,6 @@ if TYPE_CHECKING:
     from vaylix_storage import Keyspace
     from vaylix_storage.encoded import Span
 
-__all__ = ["LARGE_BYTES", "answer_large_gets"]
 
 LARGE_BYTES: Final = 16 * 1024
 

@@ -16,7 +16,6 @@ if TYPE_CHECKING:
     from vaylix_server.commands.services import Services
     from vaylix_server.write.run import Run
 
-__all__ = ["Latency"]
 
 # Not the time of the loop, which does not advance during a callback. Compiled code need not look up
 # a name that is final.

@@ -12,8 +12,6 @@ if TYPE_CHECKING:
 
     from vaylix_server.interfaces import SessionFactory, Transport
 
-__all__ = ["Listeners"]
-
 
 class Listeners:
     """Has the interface of one `Listener`; `address` lists all, for the log."""

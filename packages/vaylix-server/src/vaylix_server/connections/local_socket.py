@@ -29,7 +29,6 @@ if TYPE_CHECKING:
     from vaylix_server.connections.registry import SessionRegistry
     from vaylix_server.settings import Settings
 
-__all__ = ["LocalSocket", "open_local_socket"]
 
 SOCKET_NAME: Final = "server.sock"
 # Process, user and group of the other end, as SO_PEERCRED returns them.

@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, Final, Generic, Protocol, TypeVar
 if TYPE_CHECKING:
     import asyncio
 
-__all__ = ["WAITING_MAX", "Outbox", "TurnQueue"]
 
 # Clients work on these replies while the loop reads the requests of others.
 WAITING_MAX: Final = 32

@@ -12,8 +12,6 @@ if TYPE_CHECKING:
 
     from vaylix_server.commands.caller import Caller
 
-__all__ = ["PrefixTurns"]
-
 
 class PrefixTurns:
     """Remembers that the request which was postponed has its turn."""

@@ -12,7 +12,6 @@ from vaylix_server.status.clients import OpenConnection
 if TYPE_CHECKING:
     from vaylix_server.telemetry.metrics import Metrics
 
-__all__ = ["RegisteredSession", "SessionRegistry"]
 
 # Connections beyond the slots that may wait for their hello or their refusal.
 BEYOND_SLOTS_MAX = 64

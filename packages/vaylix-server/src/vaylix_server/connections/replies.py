@@ -37,7 +37,6 @@ if TYPE_CHECKING:
     from vaylix_storage.commands import Command
     from vaylix_storage.encoded import Span
 
-__all__ = ["ReplyQueue"]
 
 _NOT_LEADING: Final = error_reply(ErrorCode.NOT_LEADER)
 _IN_DOUBT: Final = ErrorReply(

@@ -14,8 +14,6 @@ if TYPE_CHECKING:
     from vaylix_server.commands.services import Services
     from vaylix_server.wire_protocols import Client
 
-__all__ = ["LiveStatus"]
-
 
 class LiveStatus(ServerStatus):
     """The status of a running server; `ServerStatus` describes the members."""

@@ -70,7 +70,6 @@ if TYPE_CHECKING:
     from vaylix_server.waits.registry import Wait
     from vaylix_server.write.run import Run
 
-__all__ = ["Session"]
 
 # How long a closing connection may take to send its last replies. Not Final: tests shorten it.
 LINGER_SECONDS = 10.0

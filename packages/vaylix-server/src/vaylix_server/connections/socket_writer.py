@@ -13,8 +13,6 @@ from vaylix_server.vtp2 import send_nonblocking, send_parts_nonblocking
 if TYPE_CHECKING:
     import asyncio
 
-__all__ = ["SocketWriter"]
-
 
 class SocketWriter:
     """Makes all writes of one transport. Drop it when the connection is lost."""

@@ -22,7 +22,6 @@ from vaylix_server.system.wrong_port import wrong_port
 if TYPE_CHECKING:
     from vaylix_server.connections.session import Session
 
-__all__ = ["TlsInbox", "TlsStream"]
 
 # Bytes that one TLS record can hold; OpenSSL reads and writes one at a time.
 RECORD_BYTES_MAX: Final = 16_384

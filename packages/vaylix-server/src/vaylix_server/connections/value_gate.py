@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["ValueGate"]
 
 # The last run may exceed it. Not Final: tests lower it.
 VALUE_BYTES_MAX = 8 * 1024 * 1024

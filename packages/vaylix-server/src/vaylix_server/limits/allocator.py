@@ -10,8 +10,6 @@ import ctypes
 from time import thread_time
 from typing import Final
 
-__all__ = ["Trimmer"]
-
 _INTERVAL_SECONDS_MIN: Final = 0.5
 # A trim holds the loop for longer the more holes the heap has. It gets a hundredth of the time.
 _INTERVAL_FACTOR: Final = 100

@@ -18,7 +18,6 @@ from typing import TYPE_CHECKING, Final, Protocol
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["Budget", "Holder", "budget_bytes"]
 
 _LIMIT_SHARE: Final = 0.25
 # The share of the connections then holds the largest VTP2 transaction and the largest request.

@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-__all__ = ["Maintenance"]
 
 _FILE_NAME: Final = "maintenance.mode"
 # Maintenance is on while the file exists, whatever it contains. Version 0.9 writes the first line.

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from vaylix_protocol import ErrorCode, ErrorReply, error_reply
 
-__all__ = ["cluster_refusal", "node_refusal"]
-
 
 def node_refusal(reason: str) -> ErrorReply:
     """Return the error for a request that the maintenance of this node does not allow."""

@@ -27,7 +27,6 @@ if TYPE_CHECKING:
     from vaylix_server.telemetry.problems import Problems
     from vaylix_storage import Keyspace
 
-__all__ = ["MemoryLimit", "container_limit", "held_bytes", "may_grow"]
 
 # The rest of a container's memory is for what comes between two polls.
 _CONTAINER_SHARE: Final = 0.9

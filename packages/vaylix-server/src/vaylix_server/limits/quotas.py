@@ -12,8 +12,6 @@ from vaylix_storage.operations import OPERATIONS, keys_of
 if TYPE_CHECKING:
     from vaylix_server.settings import Settings
 
-__all__ = ["Limits"]
-
 
 @dataclass(frozen=True, slots=True)
 class Limits:

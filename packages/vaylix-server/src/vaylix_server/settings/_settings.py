@@ -16,8 +16,6 @@ from vaylix_server.settings.security import Security
 from vaylix_server.settings.storage import Storage
 from vaylix_server.settings.tls import Tls
 
-__all__ = ["Settings"]
-
 
 # The last base comes first in `--help`.
 @dataclass(frozen=True, kw_only=True)

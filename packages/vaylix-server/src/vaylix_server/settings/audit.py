@@ -10,8 +10,6 @@ from vaylix_server.settings.kinds import U32, U64, Choice, Number, PathText, Swi
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["Audit"]
-
 
 @dataclass(frozen=True, kw_only=True)
 class Audit:

@@ -9,19 +9,6 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from vaylix_server.settings.units import Unit
 
-__all__ = [
-    "U16",
-    "U32",
-    "U64",
-    "Choice",
-    "Kind",
-    "Number",
-    "PathText",
-    "Switch",
-    "Text",
-    "setting",
-    "switch_value",
-]
 
 U16 = 2**16 - 1
 U32 = 2**32 - 1

@@ -16,8 +16,6 @@ from vaylix_server.settings.kinds import (
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-__all__ = ["Limits", "check_default_limits"]
-
 
 class _Default(int):
     """A limit that the operator has not set. A wire protocol may have another on its port."""

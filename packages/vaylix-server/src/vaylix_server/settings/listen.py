@@ -7,8 +7,6 @@ from typing import NamedTuple
 from vaylix_node.internal.system.addresses import host_of, split_address
 from vaylix_server.errors import SettingsError
 
-__all__ = ["Endpoint", "parse_endpoints", "parse_options"]
-
 
 class Endpoint(NamedTuple):
     """A wire protocol and where it is served; the host has no brackets."""

@@ -14,8 +14,6 @@ from vaylix_server.settings.kinds import (
 )
 from vaylix_server.settings.listen import Endpoint, parse_endpoints
 
-__all__ = ["Network"]
-
 
 @dataclass(frozen=True, kw_only=True)
 class Network:

@@ -15,8 +15,6 @@ from vaylix_server.settings.kinds import (
     setting,
 )
 
-__all__ = ["Operations"]
-
 
 @dataclass(frozen=True, kw_only=True)
 class Operations:

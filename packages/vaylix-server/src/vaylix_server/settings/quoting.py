@@ -10,8 +10,6 @@ from __future__ import annotations
 import os.path
 from typing import Final, NamedTuple
 
-__all__ = ["ReadPath", "has_stray_ends", "read_path", "unwrapped"]
-
 _QUOTES: Final = ("'", '"')
 
 

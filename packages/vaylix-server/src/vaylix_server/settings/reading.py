@@ -27,7 +27,6 @@ from vaylix_server.settings.unknown_names import (
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
 
-__all__ = ["Configuration", "flag_of", "read_configuration", "settings_from_text", "variable_of"]
 
 CONFIG_VARIABLE = "VAYLIX_CONFIG"
 _KEPT = "begins or ends with whitespace or quotes, which are part of it"

@@ -20,8 +20,6 @@ from vaylix_server.settings.kinds import (
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["Replication"]
-
 
 @dataclass(frozen=True, kw_only=True)
 class Replication:

@@ -17,8 +17,6 @@ from vaylix_server.settings.kinds import (
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["Security"]
-
 
 @dataclass(frozen=True, kw_only=True)
 class Security:

@@ -16,8 +16,6 @@ from vaylix_server.settings.kinds import (
     setting,
 )
 
-__all__ = ["Storage"]
-
 
 @dataclass(frozen=True, kw_only=True)
 class Storage:

@@ -11,8 +11,6 @@ from vaylix_server.settings.kinds import Choice, PathText, Switch, setting
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["Tls"]
-
 
 @dataclass(frozen=True, kw_only=True)
 class Tls:

@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-__all__ = ["Unit", "unit_of"]
 
 _QUANTITY: Final = re.compile(r"([0-9]{1,20})(?:\.([0-9]{1,9}))? ?([A-Za-z]+)")
 # A bare `M` is left out: Kubernetes reads it as 10^6, Docker as 2^20.

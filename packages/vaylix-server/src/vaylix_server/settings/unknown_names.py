@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Mapping
 
-__all__ = ["is_kubernetes_port", "nearest_name", "unknown_variables"]
 
 _PREFIX: Final = "VAYLIX_"
 # Read by the server beside its settings, by the other commands, the build or the image.

@@ -48,7 +48,6 @@ if TYPE_CHECKING:
     from vaylix_storage.commands import Command
     from vaylix_storage.logical_backup import BackupDirectory, BackupDocument
 
-__all__ = ["Backups"]
 
 _T = TypeVar("_T")
 # Of the frame that has to carry an inline dump.

@@ -28,7 +28,6 @@ if TYPE_CHECKING:
     from vaylix_storage import DiskSpace
     from vaylix_storage.backend import DiskPort, Storage
 
-__all__ = ["DiskSpaceWatch"]
 
 INTERVAL_SECONDS = 1.0
 # On a small disk, a tenth is enough for the log until the next snapshot.

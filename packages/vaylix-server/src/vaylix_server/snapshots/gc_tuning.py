@@ -16,7 +16,6 @@ from typing import TYPE_CHECKING, ClassVar, Self
 if TYPE_CHECKING:
     from types import TracebackType
 
-__all__ = ["GcPause", "tune_gc"]
 
 # New containers, less those released, before the youngest generation is collected.
 _YOUNG_MAX = 1_000

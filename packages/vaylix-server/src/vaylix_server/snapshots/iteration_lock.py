@@ -15,8 +15,6 @@ if TYPE_CHECKING:
 
     from vaylix_storage.backend import Storage
 
-__all__ = ["IterationLock", "StateReplacedError"]
-
 
 class StateReplacedError(StorageError):
     """A snapshot of the leader has ended an iteration. Clients know this code as one to retry."""

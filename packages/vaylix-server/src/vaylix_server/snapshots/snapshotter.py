@@ -43,7 +43,6 @@ if TYPE_CHECKING:
     from vaylix_server.write.write_path import WritePath
     from vaylix_storage.backend import SnapshotSink, Storage
 
-__all__ = ["Snapshotter"]
 
 _T = TypeVar("_T")
 # A full or broken disk seldom recovers at once, and each attempt writes the whole state.

@@ -20,8 +20,6 @@ import msgspec
 
 from vaylix_replication import Configuration
 
-__all__ = ["ClusterSecret", "after_configuration", "after_entry"]
-
 _SECRET_BYTES: Final = 32
 _MARK: Final = b"\xff"
 _Fields = tuple[str, int, bytes, tuple[str, ...], bool]

@@ -9,15 +9,6 @@ import msgspec
 from vaylix_server.access import Principal
 from vaylix_storage.commands import Command
 
-__all__ = [
-    "KeyspacePayload",
-    "array_start",
-    "decode_payload",
-    "encode_items",
-    "join_payload",
-    "locate_commands",
-]
-
 
 class KeyspacePayload(msgspec.Struct, frozen=True, array_like=True):
     """Commands, and the access state they were admitted under.

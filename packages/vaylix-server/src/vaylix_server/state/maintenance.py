@@ -11,8 +11,6 @@ from typing import Final
 
 import msgspec
 
-__all__ = ["MAINTENANCE_VERSION", "SetMaintenance", "decode_maintenance", "encode_maintenance"]
-
 # The state machine version that has this entry.
 MAINTENANCE_VERSION: Final = 4
 

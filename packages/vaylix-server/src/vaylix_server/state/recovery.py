@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from vaylix_server.settings import Settings
     from vaylix_storage.backend import Storage
 
-__all__ = ["bootstrap", "rebuild", "replay", "restore", "restore_beside"]
 
 # What entries let expire or clear must not pile up before the first housekeeping.
 _RECLAIMED_PER_BATCH = 500

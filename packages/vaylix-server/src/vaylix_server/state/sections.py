@@ -24,14 +24,6 @@ from vaylix_storage import KeyspaceDump, KeyspaceLoader, SnapshotMeta, load_keys
 if TYPE_CHECKING:
     from vaylix_server.state.machine import StateMachine
 
-__all__ = [
-    "ACCESS",
-    "KEYSPACE",
-    "MACHINE",
-    "StateLoader",
-    "StateSnapshot",
-    "encode_machine",
-]
 
 MACHINE: Final = "machine"
 ACCESS: Final = "access"

@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple, Protocol, TypeAlias
 
-__all__ = ["ClientStatus", "Clients", "OpenConnection"]
-
 
 class ClientStatus(NamedTuple):
     """A connection in SHOW CLIENTS."""

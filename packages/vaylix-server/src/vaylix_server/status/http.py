@@ -33,7 +33,6 @@ if TYPE_CHECKING:
     from vaylix_server.telemetry.metrics import Metrics
     from vaylix_server.telemetry.problems import Problems
 
-__all__ = ["HttpListener"]
 
 _REQUEST_BYTES_MAX: Final = 8 * 1024
 _REQUEST_SECONDS_MAX: Final = 5.0

@@ -29,7 +29,6 @@ if TYPE_CHECKING:
     from vaylix_server.write.write_path import WritePath
     from vaylix_storage.backend import Storage
 
-__all__ = ["SERVER_VERSION", "Diagnostics", "StartFacts"]
 
 SERVER_VERSION = version("vaylix-server")
 _STATE_SCHEMA_VERSION = 4

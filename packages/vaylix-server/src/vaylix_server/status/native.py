@@ -7,8 +7,6 @@ from typing import Final
 
 import vaylix_server.vtp2
 
-__all__ = ["IS_NATIVE", "explain_slowness"]
-
 # The codec is native only together with the executor.
 IS_NATIVE: Final[bool] = vaylix_server.vtp2.IS_NATIVE
 

@@ -16,7 +16,6 @@ if TYPE_CHECKING:
 
     from vaylix_server.telemetry.metrics import Metrics
 
-__all__ = ["TIMING_SECONDS", "Usage"]
 
 # Longer than the longest polling interval of the console.
 TIMING_SECONDS: Final = 60.0

@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from vaylix_server.telemetry.metrics import Metrics
     from vaylix_server.telemetry.problems import Problems
 
-__all__ = ["Certificates", "client_context", "dialing_context", "server_context"]
 
 POLL_SECONDS = 5.0
 # Within this many days of expiry, a warning is logged daily.

@@ -7,8 +7,6 @@ from __future__ import annotations
 
 import resource
 
-__all__ = ["fit_connections", "provide_descriptors"]
-
 # For listeners, the log, snapshots, the archive, plugins and the interpreter.
 RESERVED = 128
 # Below this, a warning serves the operator better than a lower limit.

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-__all__ = ["uuid7"]
-
 
 def uuid7(unix_ms: int, entropy: bytes) -> bytes:
     """Return 16 bytes made of 48 bits of time and 74 of the 80 random bits in `entropy`."""

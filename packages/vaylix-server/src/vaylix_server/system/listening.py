@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 
-__all__ = ["close_server"]
-
 
 def close_server(server: asyncio.Server) -> None:
     """Accept nothing more; `server.wait_closed` returns once it is closed.

@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from vaylix_server.interfaces import StorageBackend
     from vaylix_server.telemetry.event_log import EventLog
 
-__all__ = ["check_members", "check_storage"]
 
 _REMEDY: Final = "add that to the plugin as docs/plugins.md describes, or choose another plugin"
 

@@ -2,7 +2,5 @@
 
 import signal
 
-__all__ = ["DEFERRED_SIGNALS"]
-
 # Blocked until it is known whether the server or a tool runs; each unblocks them when it is ready.
 DEFERRED_SIGNALS = (signal.SIGHUP, signal.SIGUSR1)

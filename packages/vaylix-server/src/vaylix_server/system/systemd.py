@@ -12,8 +12,6 @@ if TYPE_CHECKING:
     import asyncio
     from collections.abc import Mapping
 
-__all__ = ["ServiceManager"]
-
 
 class ServiceManager:
     """The protocol of sd_notify(3). Does nothing unless systemd asks for it by variables."""

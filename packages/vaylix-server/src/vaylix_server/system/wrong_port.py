@@ -14,8 +14,6 @@ from typing import Final, NamedTuple
 
 import vaylix_protocol as vtp
 
-__all__ = ["WrongPort", "wrong_port"]
-
 _LOOKED_AT_BYTES_MAX: Final = 8 * 1024
 # The names of the groups are those of `--listen`. An inline Redis command looks much like HTTP.
 _OPENING: Final = re.compile(

@@ -16,8 +16,6 @@ import traceback
 from datetime import UTC, datetime
 from typing import TextIO
 
-__all__ = ["BackgroundLog", "EventLog", "Level", "trace_of"]
-
 # Buffer for a slow reader; lines beyond it are dropped.
 PENDING_CHARACTERS_MAX = 1024 * 1024
 

@@ -9,8 +9,6 @@ from __future__ import annotations
 from bisect import bisect_left
 from typing import Final
 
-__all__ = ["Histogram", "Histograms"]
-
 # Not of a fixed length: mypyc takes such a constant of floats for one that was never set.
 _SECONDS: Final[tuple[float, ...]] = (
     *(0.00005, 0.0001, 0.00025, 0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1),

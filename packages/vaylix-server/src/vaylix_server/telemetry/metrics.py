@@ -12,8 +12,6 @@ if TYPE_CHECKING:
 
     from vaylix_server.telemetry.histograms import Histograms
 
-__all__ = ["METRICS", "MetricKind", "MetricSpec", "Metrics"]
-
 
 class MetricKind(enum.StrEnum):
     """Type of a metric, as Prometheus calls it."""

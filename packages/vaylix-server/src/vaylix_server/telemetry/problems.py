@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from vaylix_server.telemetry.event_log import EventLog
     from vaylix_server.telemetry.metrics import Metrics
 
-__all__ = ["Problems"]
-
 
 @dataclass(frozen=True, slots=True)
 class _Problem:

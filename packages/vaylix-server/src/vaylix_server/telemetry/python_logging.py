@@ -11,8 +11,6 @@ if TYPE_CHECKING:
 
     from vaylix_server.telemetry.event_log import EventLog
 
-__all__ = ["forwarding_to"]
-
 
 class _Forwarder(logging.Handler):
     """Logs each record as one event, with the name of its logger as the component."""

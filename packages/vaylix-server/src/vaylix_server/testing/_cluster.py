@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from pathlib import Path
     from types import TracebackType
 
-__all__ = ["ClusterProcesses", "free_ports"]
 
 _TIMEOUT_SECONDS = 60.0
 # How long a node may take for an answer, also on a busy machine.

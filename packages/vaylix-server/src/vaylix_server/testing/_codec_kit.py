@@ -27,7 +27,6 @@ if TYPE_CHECKING:
 
     from vaylix_server.wire_protocols import Client, Codec, CodecEvent
 
-__all__ = ["CODEC_CHECKS", "CodecCheck", "CodecUnderTest"]
 
 _SEED: Final = 33
 _DAMAGED_INPUTS: Final = 400

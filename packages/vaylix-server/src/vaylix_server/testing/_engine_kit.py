@@ -37,7 +37,6 @@ if TYPE_CHECKING:
     from vaylix_server.interfaces import DataEngine, EngineStore, EngineView
     from vaylix_server.testing._memory import WireClient
 
-__all__ = ["ENGINE_CHECKS", "EngineCheck", "EngineUnderTest"]
 
 _NAME: Final = "under-test"
 _SEED: Final = 21

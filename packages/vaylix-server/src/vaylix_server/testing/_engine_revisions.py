@@ -13,12 +13,6 @@ if TYPE_CHECKING:
 
     from vaylix_server.testing._memory import WireClient
 
-__all__ = [
-    "batches_keep_revisions_apart",
-    "guards_exclude",
-    "revisions_follow_values",
-    "revisions_outlast",
-]
 
 _KEY: Final = b"key"
 _HOUR_MS: Final = 3_600_000

@@ -38,8 +38,6 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Sequence
     from pathlib import Path
 
-__all__ = ["MemoryServer", "WireClient", "serve_in_memory"]
-
 
 class WireClient(asyncio.Protocol):
     """One connection. Requests are numbered from 1; every event of the server is kept."""

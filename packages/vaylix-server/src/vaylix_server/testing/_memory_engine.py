@@ -17,7 +17,6 @@ if TYPE_CHECKING:
     from vaylix_server.interfaces import Change
     from vaylix_storage import Entry
 
-__all__ = ["MemoryEngine"]
 
 _SWEPT_MAX: Final = 100
 

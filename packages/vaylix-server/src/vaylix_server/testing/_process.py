@@ -31,7 +31,6 @@ if TYPE_CHECKING:
     from pathlib import Path
     from types import TracebackType
 
-__all__ = ["ServerProcess", "SocketClient"]
 
 _READ_BYTES = 256 * 1024
 _LONG_STOP_TIMEOUT = "--stop-timeout-seconds=60"

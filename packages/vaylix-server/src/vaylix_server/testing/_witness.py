@@ -11,7 +11,6 @@ import vaylix_protocol as vtp
 if TYPE_CHECKING:
     from vaylix_server.testing._process import SocketClient
 
-__all__ = ["Witness"]
 
 # What a server answers whose log has failed: in doubt, and never written.
 _LOST = frozenset({"ENG-002", "SRV-005"})

@@ -9,8 +9,6 @@ import vaylix_protocol as vtp
 from vaylix_storage import commands as log
 from vaylix_storage.operations import OPERATIONS
 
-__all__ = ["LAYOUTS", "Layout", "Trait"]
-
 # The fields of a request, and the step of `_requests.h` that makes one field of the log of them.
 _STEPS: Final = {
     "key: key16": "k",

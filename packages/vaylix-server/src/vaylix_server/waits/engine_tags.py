@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from vaylix_server.waits.registry import Wait
     from vaylix_server.write.engine.lifecycle import Engine
 
-__all__ = ["EngineTags"]
 
 # Of one query. Not Final: tests lower it.
 SELECTORS_MAX = 4096

@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from vaylix_server.limits.memory import MemoryLimit
     from vaylix_storage import Keyspace
 
-__all__ = ["DEAD_KEYS_MAX", "IndexBuilder"]
 
 # Not Final: tests shorten it.
 SLICE_SECONDS = 0.001

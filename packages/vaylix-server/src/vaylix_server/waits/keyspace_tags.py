@@ -31,7 +31,6 @@ if TYPE_CHECKING:
     from vaylix_server.write.read_barrier import Confirmation
     from vaylix_server.write.write_path import WritePath
 
-__all__ = ["KeyspaceTags"]
 
 _CONFIRM_SECONDS: Final = 0.5
 _SLICE_SECONDS: Final = 0.001

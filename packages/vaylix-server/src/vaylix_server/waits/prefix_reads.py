@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from vaylix_server.write.write_path import WritePath
     from vaylix_storage import Keyspace
 
-__all__ = ["ROUND_KEYS", "PrefixReadQueue"]
 
 # A prefix of so many keys costs no more than other requests do.
 _SMALL_KEYS_MAX: Final = 64

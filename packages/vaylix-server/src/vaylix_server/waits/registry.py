@@ -17,7 +17,6 @@ if TYPE_CHECKING:
     from vaylix_server.access import AccessState
     from vaylix_server.telemetry.metrics import Metrics
 
-__all__ = ["TagSource", "Wait", "WaitRegistry", "too_many_keys"]
 
 # Of all open WAITs. Not Final: tests lower it.
 BYTES_MAX = 256 * 1024 * 1024

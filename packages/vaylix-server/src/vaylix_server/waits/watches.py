@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from vaylix_server.waits.registry import Wait
     from vaylix_storage import Keyspace, Tag
 
-__all__ = ["OUTDATED_MAX", "Watch", "Watches"]
 
 # Outdated wake-ups and heads that are kept, beyond one for each watch.
 OUTDATED_MAX: Final = 64

@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     # Each run with its results, or with the one error that answers it.
     _Answered = list[tuple[Run, Sequence[Outcome] | ErrorReply]]
 
-__all__ = ["UNANSWERED_BATCHES_MAX", "Applier"]
 
 # Batches that are applied and that the ack mode holds back.
 UNANSWERED_BATCHES_MAX: Final = 64

@@ -12,7 +12,6 @@ if TYPE_CHECKING:
     from vaylix_server.state.maintenance import SetMaintenance
     from vaylix_server.write.paths import ConnectionPath
 
-__all__ = ["submit_change"]
 
 # Such an entry of the log, without its names.
 _CHANGE_BYTES: Final = 256

@@ -17,7 +17,6 @@ if TYPE_CHECKING:
     from vaylix_server.telemetry.metrics import Metrics
     from vaylix_server.write.run import Run
 
-__all__ = ["GATHERED_BYTES_MAX", "Gatherer", "PendingBatch", "Position"]
 
 GATHERED_BYTES_MAX: Final = 8 * 1024 * 1024
 # Not Final: tests lower it.

@@ -6,8 +6,6 @@ from typing import Final
 
 from vaylix_protocol import ErrorCode, ErrorReply
 
-__all__ = ["OUT_OF_MEMORY", "OUT_OF_ORDER", "VERSION_PENDING", "not_executed"]
-
 
 def not_executed(why: str) -> ErrorReply:
     """Return the error for a request that may be repeated."""

@@ -31,7 +31,6 @@ if TYPE_CHECKING:
     from vaylix_storage import Batch
     from vaylix_storage.backend import Storage
 
-__all__ = ["LocalPersister", "Persister", "Pipeline"]
 
 _T = TypeVar("_T")
 

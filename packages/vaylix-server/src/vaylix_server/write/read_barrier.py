@@ -6,8 +6,6 @@ from typing import Final, TypeAlias
 
 from vaylix_protocol import ErrorCode, ErrorReply
 
-__all__ = ["UNCONFIRMED", "Confirmation"]
-
 # The time as of which to read, or the SRV-037 that answers the read.
 Confirmation: TypeAlias = int | ErrorReply
 

@@ -11,8 +11,6 @@ from __future__ import annotations
 
 from vaylix_protocol import ErrorCode, ErrorReply
 
-__all__ = ["ReadGate"]
-
 
 class ReadGate:
     """Open, closed or refusing. For the loop's thread only."""

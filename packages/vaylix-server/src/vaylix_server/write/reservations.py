@@ -29,7 +29,6 @@ if TYPE_CHECKING:
     from vaylix_server.state.machine import Outcome
     from vaylix_server.write.run import Run, RunOwner
 
-__all__ = ["Reservations"]
 
 # Not Final: tests change these. Beyond either maximum all reservations end.
 HOLD_SECONDS = 0.1

@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from vaylix_storage.commands import Command
     from vaylix_storage.encoded import Span
 
-__all__ = ["KINDS", "FutureOwner", "Run", "RunOwner"]
 
 # The types of log commands by their tags.
 KINDS: Final[dict[object, type[object]]] = {kind.__struct_config__.tag: kind for kind in OPERATIONS}

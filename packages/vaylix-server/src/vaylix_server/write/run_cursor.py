@@ -16,7 +16,6 @@ if TYPE_CHECKING:
     from vaylix_protocol import Reply, Request
     from vaylix_server.wire_protocols import RunSource
 
-__all__ = ["RunCursor", "cursor_of"]
 
 _REQUEST_RUN: Final[type[RequestRun]] = RequestRun
 

@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from vaylix_server.write.run import Run
     from vaylix_server.write.write_path import WritePath
 
-__all__ = ["LeaderPath", "Relay", "ServePath"]
-
 
 class Relay(Protocol):
     """Gets runs answered with the help of the leader; see `cluster.forwarding.forwarder`."""

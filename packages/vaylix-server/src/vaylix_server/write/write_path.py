@@ -69,7 +69,6 @@ if TYPE_CHECKING:
     from vaylix_server.write.run import Run, RunOwner
     from vaylix_storage import Batch
 
-__all__ = ["WritePath"]
 
 _T = TypeVar("_T")
 _OUT_OF_MEMORY: Final = ErrorReply(

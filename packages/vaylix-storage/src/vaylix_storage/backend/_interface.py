@@ -20,21 +20,6 @@ if TYPE_CHECKING:
     from vaylix_storage.format._snapshot_format import SnapshotMeta
     from vaylix_storage.keyspace._keyspace import Keyspace
 
-__all__ = [
-    "DiskPort",
-    "GroupLogPort",
-    "GroupSnapshotPort",
-    "HistoryPort",
-    "IncomingSnapshot",
-    "LogPort",
-    "MeasuredSnapshot",
-    "SnapshotPort",
-    "SnapshotSink",
-    "SnapshotSource",
-    "SnapshotTransfer",
-    "Storage",
-]
-
 
 class LogPort(Protocol):
     """The durable sequence of batches.

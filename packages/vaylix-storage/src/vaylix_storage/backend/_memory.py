@@ -18,8 +18,6 @@ if TYPE_CHECKING:
     from vaylix_storage.format._batch import Batch
     from vaylix_storage.format._snapshot_format import SnapshotMeta
 
-__all__ = ["memory_storage"]
-
 
 def memory_storage() -> Storage:
     """Return an empty storage. It ends with the process, and each one is a node of its own."""

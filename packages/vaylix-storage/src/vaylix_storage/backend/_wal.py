@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from vaylix_storage.format._snapshot_format import SnapshotMeta
     from vaylix_storage.snapshot._snapshot import SnapshotReader, SnapshotWriter
 
-__all__ = ["wal_storage"]
 
 # Half of what an append can count on, which leaves room for the framing of its batches.
 _RESERVED_BYTES: Final = 256 * 1024

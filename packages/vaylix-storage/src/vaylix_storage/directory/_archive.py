@@ -35,18 +35,6 @@ if TYPE_CHECKING:
 
     from vaylix_storage._vfs import Vfs
 
-__all__ = [
-    "ArchivedSegment",
-    "ArchivedSnapshot",
-    "ArchivedTimeline",
-    "Archiver",
-    "archive_segment",
-    "archive_snapshot",
-    "files_in",
-    "list_archive",
-    "read_segment_header",
-    "read_snapshot_header",
-]
 
 _TIMELINE_NAME: Final = re.compile(r"[0-9a-f]{32}")
 _REMEDY: Final = "move this file away, and keep it until you know where it came from"

@@ -34,15 +34,6 @@ if TYPE_CHECKING:
     from vaylix_storage.keys._key_providers import KeyProvider
     from vaylix_storage.keyspace._keyspace import Keyspace
 
-__all__ = [
-    "KEYSPACE_SECTION",
-    "BuiltDirectory",
-    "NewHistory",
-    "Section",
-    "build_directory",
-    "keyspace_section",
-    "read_back",
-]
 
 KEYSPACE_SECTION: Final = "keyspace"
 # Batches are put together until a frame has this much.

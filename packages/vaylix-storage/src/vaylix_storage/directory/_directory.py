@@ -46,14 +46,6 @@ if TYPE_CHECKING:
 
     from vaylix_storage.keys._key_providers import KeyProvider
 
-__all__ = [
-    "DataDirectory",
-    "NodeIdentity",
-    "has_log_begun",
-    "lock_directory",
-    "older_format_names",
-    "read_identity",
-]
 
 _FORMAT_VERSION: Final = 4
 _ID_BYTES: Final = 16

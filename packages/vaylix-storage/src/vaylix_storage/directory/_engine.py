@@ -62,8 +62,6 @@ if TYPE_CHECKING:
     from vaylix_storage.keys._key_providers import KeyProvider
     from vaylix_storage.keys._keyring import Keyring
 
-__all__ = ["Engine", "EngineOptions", "RetentionPlan"]
-
 
 class EngineOptions(msgspec.Struct, frozen=True, kw_only=True):
     """Options of a directory. `sync_policy` and `segment_bytes_max` are those of the log.

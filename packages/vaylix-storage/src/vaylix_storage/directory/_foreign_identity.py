@@ -23,8 +23,6 @@ if TYPE_CHECKING:
     from vaylix_storage._vfs import Vfs
     from vaylix_storage.directory._directory import NodeIdentity
 
-__all__ = ["refuse_foreign_identity"]
-
 
 def refuse_foreign_identity(path: Path, identity: NodeIdentity, vfs: Vfs) -> None:
     """Raise ForeignFormatError if all files of a directory belong to one other history.

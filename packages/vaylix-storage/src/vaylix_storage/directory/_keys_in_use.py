@@ -24,8 +24,6 @@ if TYPE_CHECKING:
 
     from vaylix_storage._vfs import Vfs
 
-__all__ = ["key_ids_in_use", "key_uses"]
-
 
 def key_ids_in_use(directory: Path, *, vfs: Vfs, archive: Path | None = None) -> frozenset[bytes]:
     """Return the ids of the storage keys that are needed, for `drop_keys`; as `key_uses`."""

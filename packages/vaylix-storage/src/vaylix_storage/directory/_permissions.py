@@ -23,7 +23,6 @@ from vaylix_storage.snapshot._manifest import parse_snapshot_name
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
 
-__all__ = ["ModeFinding", "find_loose_modes", "tighten_modes"]
 
 # Permissions of the group and of other users.
 _OPEN_BITS: Final = 0o077

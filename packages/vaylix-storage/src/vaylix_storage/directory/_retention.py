@@ -20,7 +20,6 @@ if TYPE_CHECKING:
 
     from vaylix_storage.log._segment_facts import SegmentStat
 
-__all__ = ["RetentionPolicy", "kept_snapshots", "removable_before"]
 
 _Limit = Annotated[int, msgspec.Meta(ge=0)] | None
 

@@ -17,24 +17,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-__all__ = [
-    "MIGRATING_SUFFIX",
-    "ORIGINAL_SUFFIX",
-    "RESTORING_SUFFIX",
-    "UNFINISHED_NAME",
-    "begin_building",
-    "copy_file",
-    "finish_building",
-    "hand_over",
-    "is_bare",
-    "is_empty",
-    "is_unfinished",
-    "migrate_command",
-    "refuse_unfinished",
-    "remove_built",
-    "sibling",
-    "walk_files",
-]
 
 UNFINISHED_NAME: Final = "UNFINISHED"
 MIGRATING_SUFFIX: Final = ".migrating"

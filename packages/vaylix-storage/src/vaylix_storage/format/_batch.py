@@ -14,8 +14,6 @@ from typing import Annotated, Final
 import msgspec
 from zlib_ng.zlib_ng import crc32
 
-__all__ = ["ENTRY_BYTES_MAX", "IDENTITY", "Batch", "BatchKind", "HardState"]
-
 # The largest payload of one batch.
 ENTRY_BYTES_MAX: Final = 16 * 1024 * 1024
 VOTE_BYTES_MAX: Final = 255

@@ -73,24 +73,6 @@ from vaylix_storage.format._segment_parts import (
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-__all__ = [
-    "BATCH_OVERHEAD_BYTES",
-    "FRAME_ALIGNMENT",
-    "FRAME_BODY_BYTES_MAX",
-    "FRAME_HEADER_BYTES",
-    "HEADER_BYTES",
-    "KEY_BYTES",
-    "SEALED_BYTES_MAX",
-    "SECTOR_BYTES",
-    "SegmentCipher",
-    "decode_batches",
-    "encode_body",
-    "encode_header",
-    "fits_checksum",
-    "padding_of",
-    "parse_body",
-    "parse_header",
-]
 
 MAGIC: Final = b"VAYLIXW4"
 FORMAT_VERSION: Final = 4

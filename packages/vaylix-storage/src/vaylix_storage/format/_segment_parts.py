@@ -6,18 +6,6 @@ import msgspec
 
 from vaylix_storage.format._batch import Batch, HardState
 
-__all__ = [
-    "Body",
-    "BodyKind",
-    "FormatError",
-    "Frame",
-    "FrameHeader",
-    "FramePosition",
-    "Predecessor",
-    "SegmentHeader",
-    "VersionError",
-]
-
 
 class FormatError(Exception):
     """Bytes that are not what the format says; the reader knows file and offset."""

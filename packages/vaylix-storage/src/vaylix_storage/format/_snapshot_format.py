@@ -58,27 +58,6 @@ from vaylix_storage.format._batch import ENTRY_BYTES_MAX
 from vaylix_storage.format._segment_format import KEY_BYTES
 from vaylix_storage.format._segment_parts import FormatError, VersionError
 
-__all__ = [
-    "CHUNK_HEADER_BYTES",
-    "PLAIN_BYTES_MAX",
-    "SEALED_BYTES_MAX",
-    "SECTIONS_MAX",
-    "SNAPSHOT_HEADER_BYTES",
-    "ChunkKind",
-    "DataPacker",
-    "SectionCounts",
-    "SnapshotCipher",
-    "SnapshotEnd",
-    "SnapshotHeader",
-    "SnapshotMeta",
-    "encode_end",
-    "encode_header",
-    "encode_section",
-    "parse_end",
-    "parse_header",
-    "parse_section",
-]
-
 SNAPSHOT_HEADER_BYTES: Final = 256
 CHUNK_HEADER_BYTES: Final = 8
 SECTIONS_MAX: Final = 255

@@ -16,7 +16,6 @@ if TYPE_CHECKING:
     from vaylix_storage._vfs import Vfs
     from vaylix_storage.format3._envelope import Envelopes
 
-__all__ = ["Format3Auth", "Format3Grant", "Format3Role", "Format3User", "Permission", "load_auth"]
 
 Permission: TypeAlias = Literal[
     "read",

@@ -17,8 +17,6 @@ if TYPE_CHECKING:
 
     from vaylix_storage.format3._reading import Format3Contents
 
-__all__ = ["ReadBack", "keyspace_of"]
-
 
 def keyspace_of(contents: Format3Contents, path: Path) -> Keyspace:
     """Return the keyspace that a directory holds; raises EntryTooLargeError."""

@@ -12,7 +12,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from pathlib import Path
 
-__all__ = ["Inventory", "carried_bytes", "carry_over", "left_behind", "take_inventory"]
 
 # Every file below a directory, by its relative path, with its size.
 Inventory: TypeAlias = "dict[str, int]"

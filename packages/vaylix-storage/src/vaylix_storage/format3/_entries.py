@@ -24,19 +24,6 @@ from vaylix_storage.format3._messagepack import (
     decode_value,
 )
 
-__all__ = [
-    "AddOperation",
-    "Entry",
-    "ExpireOperation",
-    "KeyOperation",
-    "Operation",
-    "OperationVariant",
-    "SetOperation",
-    "decode_entry",
-    "encode_entry",
-    "entry_identity",
-]
-
 _Unsigned = Annotated[int, msgspec.Meta(ge=0)]
 _Signed = Annotated[int, msgspec.Meta(ge=-(2**63), le=2**63 - 1)]
 

@@ -36,7 +36,6 @@ if TYPE_CHECKING:
     from collections.abc import Mapping
     from pathlib import Path
 
-__all__ = ["ENVELOPE_HEADER_BYTES", "ENVELOPE_MAGIC", "Envelopes", "derive_key", "envelope_size"]
 
 ENVELOPE_MAGIC: Final = b"VXE1"
 ENVELOPE_HEADER_BYTES: Final = 58

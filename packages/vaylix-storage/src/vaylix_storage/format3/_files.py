@@ -11,8 +11,6 @@ if TYPE_CHECKING:
 
     from vaylix_storage._vfs import Vfs
 
-__all__ = ["read_whole"]
-
 
 def read_whole(path: Path, vfs: Vfs) -> bytes:
     """Return the content of a file."""

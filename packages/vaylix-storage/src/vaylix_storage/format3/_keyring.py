@@ -21,7 +21,6 @@ if TYPE_CHECKING:
 
     from vaylix_storage._vfs import Vfs
 
-__all__ = ["load_secrets"]
 
 _KEY_ID_BYTES: Final = 16
 

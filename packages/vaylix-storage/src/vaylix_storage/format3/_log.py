@@ -33,7 +33,6 @@ if TYPE_CHECKING:
     from vaylix_storage._vfs import File, Vfs
     from vaylix_storage.format3._envelope import Envelopes
 
-__all__ = ["LEGACY_LOG_NAME", "Record", "Segment", "list_segments", "lost_keyring", "read_segments"]
 
 LEGACY_LOG_NAME: Final = "wal.log"
 _PREFIX_BYTES: Final = 8

@@ -13,18 +13,6 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = [
-    "MalformedError",
-    "Value",
-    "as_bytes",
-    "as_fields",
-    "as_list",
-    "as_map",
-    "as_signed",
-    "as_text",
-    "as_unsigned",
-    "decode_value",
-]
 
 Value: TypeAlias = "bool | int | float | str | bytes | list[Value] | dict[str, Value] | None"
 

@@ -26,7 +26,6 @@ if TYPE_CHECKING:
 
     from vaylix_storage._vfs import Vfs
 
-__all__ = ["move_down", "move_up"]
 
 # The last is of the file system.
 _STAYING: Final = frozenset({"LOCK", MIGRATING_SUFFIX, ORIGINAL_SUFFIX, "lost+found"})

@@ -34,7 +34,6 @@ if TYPE_CHECKING:
 
     from vaylix_storage._vfs import Vfs
 
-__all__ = ["Format3Contents", "is_format3", "read_directory"]
 
 _KEYRING_NAME: Final = "keyring.bin"
 _IDENTITY_NAME: Final = "node.json"

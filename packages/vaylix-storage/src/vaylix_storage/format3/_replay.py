@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from vaylix_storage.format3._entries import AddOperation, OperationVariant
     from vaylix_storage.format3._log import Record
 
-__all__ = ["Replay"]
 
 # The value of a counter that does not exist.
 _NOTHING: Final = StoredEntry(b"0", 0, 0)

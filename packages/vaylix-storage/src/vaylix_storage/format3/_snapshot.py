@@ -39,7 +39,6 @@ if TYPE_CHECKING:
     from vaylix_storage._vfs import Vfs
     from vaylix_storage.format3._envelope import Envelopes
 
-__all__ = ["Manifest", "Snapshot", "load_snapshot", "stored_expiry"]
 
 _FORMAT_VERSION: Final = 3
 _RESTORE: Final = "restore the file from a copy, or a logical backup into a new directory"

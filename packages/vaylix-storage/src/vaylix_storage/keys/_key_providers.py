@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
     from pathlib import Path
 
-__all__ = ["EnvKeyProvider", "FileKeyProvider", "KeyProvider", "NextFileKeyProvider"]
 
 _NONCE_BYTES: Final = 12
 # The digits, in UTF-16 at most, and some white space.

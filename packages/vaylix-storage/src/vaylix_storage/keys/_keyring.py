@@ -38,20 +38,6 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Mapping
     from pathlib import Path
 
-__all__ = [
-    "KEYRING_MAGIC",
-    "KEY_ID_BYTES",
-    "KeyInfo",
-    "Keyring",
-    "KeyringBody",
-    "WrappedKey",
-    "decode_keyring",
-    "encode_keyring",
-    "open_keyring",
-    "prepare_provider",
-    "read_keyring",
-    "wrap_key",
-]
 
 KEY_ID_BYTES: Final = 16
 KEYRING_MAGIC: Final = b"VAYLIXK4"

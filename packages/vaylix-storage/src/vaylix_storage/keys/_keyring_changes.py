@@ -44,8 +44,6 @@ if TYPE_CHECKING:
 
     from vaylix_storage.keys._key_providers import KeyProvider
 
-__all__ = ["drop_keys", "rewrap_keyring", "rotate_keyring", "settle_keyring"]
-
 
 class _KeyringFile:
     """A keyring as it was read, to be opened by providers and written again."""

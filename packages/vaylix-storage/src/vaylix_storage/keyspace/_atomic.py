@@ -20,8 +20,6 @@ from vaylix_storage.keyspace._results import (
 )
 from vaylix_storage.keyspace._semantics import KeyspaceState, item_of, set_value, too_large
 
-__all__ = ["apply_atomic"]
-
 
 def apply_atomic(
     state: KeyspaceState, command: c.Atomic, now_ms: int, bytes_max: int | None

@@ -7,8 +7,6 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__ = ["DATABASE_COUNT", "database_of", "sample_ranks"]
-
 DATABASE_COUNT: Final = 16
 
 _SAMPLES_MAX: Final = 64

@@ -32,7 +32,6 @@ if TYPE_CHECKING:
     from vaylix_storage.keyspace._entry import Before, Entry, Shard
     from vaylix_storage.keyspace._key_index import KeyIndex
 
-__all__ = ["DictTable"]
 
 # A keyspace this small is cleared in place, which is cheaper than new shards.
 _CLEAR_IN_PLACE_KEYS_MAX: Final = 4096

@@ -6,8 +6,6 @@ from typing import Annotated, Final, TypeAlias
 
 import msgspec
 
-__all__ = ["REVISION_MAX", "Before", "Entry", "RevisedEntry", "Shard", "is_dead", "make_entry"]
-
 # Revisions are exact as floats, and so in JSON and JavaScript.
 REVISION_MAX: Final = 2**53 - 1
 

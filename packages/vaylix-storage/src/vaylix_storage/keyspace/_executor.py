@@ -17,8 +17,6 @@ if TYPE_CHECKING:
 
     from vaylix_storage.keyspace._results import Result
 
-__all__ = ["apply_natively", "are_native", "replay_natively"]
-
 
 def apply_natively(
     table: object,

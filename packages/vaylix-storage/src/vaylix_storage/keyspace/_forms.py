@@ -13,8 +13,6 @@ if TYPE_CHECKING:
 
     from vaylix_storage.keyspace._table import Table
 
-__all__ = ["ENTRY_OVERHEAD_BYTES", "INDEX_BYTES_PER_KEY", "IS_NATIVE", "new_table"]
-
 
 def _native_form() -> Callable[[], Table] | None:
     if os.environ.get("VAYLIX_PURE", "") not in ("", "0"):

@@ -9,8 +9,6 @@ of CPython, and a segment with `?` by shift-and, one step per character of the k
 
 from __future__ import annotations
 
-__all__ = ["Glob"]
-
 
 class _Segment:
     """A part of a pattern without stars."""

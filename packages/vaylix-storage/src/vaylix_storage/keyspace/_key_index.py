@@ -10,8 +10,6 @@ from typing import Protocol
 
 from vaylix_storage.keyspace._sorted_set import SortedSet
 
-__all__ = ["KeyIndex"]
-
 
 class Shards(Protocol):
     """What the index needs of a `Table`."""

@@ -36,7 +36,6 @@ from vaylix_storage.keyspace._semantics import KeyspaceState, too_large
 if TYPE_CHECKING:
     from vaylix_storage.keyspace._shard_iterator import ShardIterator
 
-__all__ = ["LIST_BYTES_MAX_DEFAULT", "Keyspace"]
 
 LIST_BYTES_MAX_DEFAULT: Final = 8 * 1024 * 1024
 

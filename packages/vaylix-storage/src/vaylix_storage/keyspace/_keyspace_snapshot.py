@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from vaylix_storage.keyspace._keyspace import Keyspace
     from vaylix_storage.keyspace._shard_iterator import ShardIterator
 
-__all__ = ["CHUNK_BYTES", "KeyspaceDump", "KeyspaceLoader", "load_keyspace_chunk"]
 
 CHUNK_BYTES: Final = 64 * 1024
 # Small keys cost time rather than bytes: whole shards are added until there are that many.

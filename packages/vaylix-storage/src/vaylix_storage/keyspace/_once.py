@@ -21,7 +21,6 @@ from vaylix_storage.keyspace._results import Answer, AtomicResult, SimpleResult,
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-__all__ = ["Record", "decode_record", "encode_record", "request_digest"]
 
 MAGIC: Final = b"vaylix-once-1:"
 

@@ -20,17 +20,6 @@ if TYPE_CHECKING:
 
     from vaylix_storage.keyspace._results import SimpleResult
 
-__all__ = [
-    "OPERATIONS",
-    "Access",
-    "Operands",
-    "Operation",
-    "Returns",
-    "is_write",
-    "keys_of",
-    "returns_data",
-    "value_keys_of",
-]
 
 _C = TypeVar("_C", bound=c.Command)
 

@@ -20,7 +20,6 @@ if TYPE_CHECKING:
 
     from vaylix_storage.keyspace._table import Table
 
-__all__ = ["KeyOrders", "crowd_keys_for"]
 
 _CROWD_KEYS_MIN: Final = 1024
 

@@ -9,8 +9,6 @@ from hashlib import blake2b
 from typing import Final
 from zlib import crc32
 
-__all__ = ["LOWER_BITS", "POSITION_BITS", "position_of"]
-
 LOWER_BITS: Final = 20
 POSITION_BITS: Final = 32 + LOWER_BITS
 

@@ -28,8 +28,6 @@ if TYPE_CHECKING:
     from vaylix_storage import commands as c
     from vaylix_storage.keyspace._table import Table
 
-__all__ = ["Comparison", "indexed_count", "key_tag", "prefix_changes", "prefix_page", "prefix_tag"]
-
 
 def key_tag(table: Table, key: bytes, now_ms: int) -> tuple[Tag | None, int]:
     """Return the tag of a key, and when it expires; 0 for never."""

@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from vaylix_storage.keyspace._results import SimpleResult
     from vaylix_storage.keyspace._table import Table
 
-__all__ = ["RESTORE_IDLE_MS_MAX", "Restore"]
 
 # After that long without a command of its own, a restore is given up.
 RESTORE_IDLE_MS_MAX: Final = 5 * 60 * 1000

@@ -23,25 +23,6 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-__all__ = [
-    "PREFIX_KEYS_MAX",
-    "Answer",
-    "AtomicResult",
-    "Changes",
-    "CommandFailure",
-    "ExecResult",
-    "FailureCode",
-    "Item",
-    "ItemPage",
-    "Items",
-    "Result",
-    "ScanPage",
-    "SimpleResult",
-    "Sum",
-    "Tag",
-    "reply_bytes",
-]
-
 # A prefix with more keys has no tag. It is also the largest page.
 PREFIX_KEYS_MAX: Final = 10_000
 _DECIMAL: Final = re.compile(rb"[+-]?0{0,20}[0-9]{1,18}")

@@ -29,15 +29,6 @@ if TYPE_CHECKING:
     from vaylix_storage.commands import Scan
     from vaylix_storage.keyspace._expiry import ExpiryIndex
 
-__all__ = [
-    "PAGE_KEYS_DEFAULT",
-    "VISITS_MAX",
-    "cursor_at",
-    "position_at",
-    "postponed",
-    "restricted_page",
-    "scan_page",
-]
 
 PAGE_KEYS_DEFAULT: Final = 10
 # Keys visited in one call or transaction; also the longest page.

@@ -23,8 +23,6 @@ if TYPE_CHECKING:
 
     from vaylix_storage.keyspace._entry import Before, Entry, Shard
 
-__all__ = ["ShardIterator", "ShardWalk", "sorted_run"]
-
 
 class ShardIterator:
     """The entries of a table at one moment, dead ones included; see `Table.begin_iteration`.

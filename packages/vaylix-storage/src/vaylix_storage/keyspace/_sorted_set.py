@@ -8,8 +8,6 @@ from __future__ import annotations
 from bisect import bisect_left
 from typing import Final
 
-__all__ = ["BLOCK_ITEMS_MAX", "SortedSet"]
-
 BLOCK_ITEMS_MAX: Final = 512
 
 

@@ -17,7 +17,6 @@ from vaylix_storage.keyspace._table import SHARD_SHIFT
 if TYPE_CHECKING:
     from vaylix_storage.keyspace._entry import Shard
 
-__all__ = ["GROUP_COUNT", "compare_groups", "summarize"]
 
 GROUP_COUNT: Final = 1024
 

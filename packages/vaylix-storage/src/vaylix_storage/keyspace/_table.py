@@ -18,20 +18,6 @@ if TYPE_CHECKING:
     from vaylix_storage.keyspace._key_index import KeyIndex
     from vaylix_storage.keyspace._shard_iterator import ShardIterator
 
-__all__ = [
-    "BUSY",
-    "FUTURE_REVISION",
-    "MALFORMED",
-    "MISPLACED_KEY",
-    "REVISIONS_PER_MS",
-    "REVISION_TIME_MS_MAX",
-    "SHARD_BITS",
-    "SHARD_COUNT",
-    "SHARD_SHIFT",
-    "Table",
-    "revision_time_ms",
-    "shard_of",
-]
 
 SHARD_BITS: Final = 12
 SHARD_COUNT: Final = 1 << SHARD_BITS

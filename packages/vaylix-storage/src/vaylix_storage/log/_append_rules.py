@@ -17,7 +17,6 @@ if TYPE_CHECKING:
 
     from vaylix_storage.format._batch import Batch
 
-__all__ = ["check_append"]
 
 # More than a hard state takes in a frame.
 _OVERHEAD_BYTES: Final = 512

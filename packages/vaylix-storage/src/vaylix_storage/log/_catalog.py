@@ -18,16 +18,6 @@ if TYPE_CHECKING:
     from vaylix_storage.format._segment_parts import SegmentHeader
     from vaylix_storage.log._segment import FramePosition
 
-__all__ = [
-    "STAGING_NAME",
-    "NameKind",
-    "SegmentInfo",
-    "TermRuns",
-    "active_name",
-    "closed_name",
-    "parse_segment_name",
-    "sealed_name",
-]
 
 # The next segment, until its header and first frames are on the disk.
 STAGING_NAME: Final = "next.tmp"

@@ -17,7 +17,6 @@ if TYPE_CHECKING:
     from vaylix_storage.commands import Command
     from vaylix_storage.format._batch import Batch
 
-__all__ = ["advance_past"]
 
 # How the command begins. A batch without these bytes need not be decoded.
 _ADVANCE_HEAD: Final = encode_commands([AdvanceRevisions(0)])[1:-1]

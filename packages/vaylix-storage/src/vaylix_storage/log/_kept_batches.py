@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from vaylix_storage.format._batch import Batch
     from vaylix_storage.format._segment_parts import Body
 
-__all__ = ["KEPT_BYTES_MAX", "KeptBatches"]
 
 # As much as the body of the largest frame, which must fit into memory anyway.
 KEPT_BYTES_MAX: Final = 64 * 1024 * 1024

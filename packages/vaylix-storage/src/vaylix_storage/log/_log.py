@@ -57,7 +57,6 @@ if TYPE_CHECKING:
     from vaylix_storage.log._segment import SegmentWriter
     from vaylix_storage.log._segment_facts import SegmentStat
 
-__all__ = ["Log"]
 
 _TIMELINE_BYTES: Final = 16
 # Space that is reserved for the fast path, an append that only writes; more than an event loop

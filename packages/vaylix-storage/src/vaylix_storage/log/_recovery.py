@@ -62,15 +62,6 @@ if TYPE_CHECKING:
     from vaylix_storage._vfs import File, Vfs
     from vaylix_storage.keys._keyring import Keyring
 
-__all__ = [
-    "LogBase",
-    "RecoveredLog",
-    "RecoveryOutcome",
-    "classify_end",
-    "read_segment_header",
-    "recover",
-    "terms_after",
-]
 
 _NAME_ORDER: Final = (NameKind.ACTIVE, NameKind.CLOSED, NameKind.SEALED)
 

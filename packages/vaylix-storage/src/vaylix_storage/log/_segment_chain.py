@@ -31,8 +31,6 @@ if TYPE_CHECKING:
     from vaylix_storage.log._segment_facts import SegmentStat
     from vaylix_storage.log._segment_files import SegmentFiles
 
-__all__ = ["SegmentChain"]
-
 
 class SegmentChain:
     """The segments of an open log, oldest first, and the writer of the last. Raises OSError."""

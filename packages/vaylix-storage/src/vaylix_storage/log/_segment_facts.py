@@ -6,8 +6,6 @@ import msgspec
 
 from vaylix_storage.format._segment_parts import FramePosition
 
-__all__ = ["Mark", "SegmentStat"]
-
 
 class SegmentStat(msgspec.Struct, frozen=True, kw_only=True):
     """Facts about a segment without reading it; the numbers are those of the valid part.

@@ -36,7 +36,6 @@ if TYPE_CHECKING:
     from vaylix_storage.format._batch import Batch, HardState
     from vaylix_storage.keys._keyring import Keyring
 
-__all__ = ["SegmentFiles", "SegmentNotStartedError"]
 
 _SALT_BYTES: Final = 32
 

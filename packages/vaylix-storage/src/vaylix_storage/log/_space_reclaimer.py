@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from vaylix_storage.log._catalog import SegmentInfo
     from vaylix_storage.log._segment_files import SegmentFiles
 
-__all__ = ["SpaceReclaimer"]
 
 _T = TypeVar("_T")
 

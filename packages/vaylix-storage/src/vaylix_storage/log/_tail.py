@@ -33,7 +33,6 @@ if TYPE_CHECKING:
     from vaylix_storage._vfs import File
     from vaylix_storage.format._segment_parts import FrameHeader
 
-__all__ = ["find_evidence", "is_blank", "is_torn", "written_end"]
 
 _CHUNK_BYTES: Final = 256 * 1024
 

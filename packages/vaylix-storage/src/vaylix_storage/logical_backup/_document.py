@@ -18,17 +18,6 @@ from vaylix_storage.logical_backup._sidecar import Sidecar
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-__all__ = [
-    "DUMP_HEAD",
-    "SOURCE_ENGINE_VERSION",
-    "VERSION_WRITTEN",
-    "BackupDocument",
-    "BackupEntry",
-    "BackupHeader",
-    "DocumentWriter",
-    "EntryLimits",
-    "WireEntry",
-]
 
 VERSION_WRITTEN: Final = 2
 # The version of the rules of the keyspace, as Vaylix 0.9 numbers them. Not the storage

@@ -36,7 +36,6 @@ if TYPE_CHECKING:
     from vaylix_storage.logical_backup._document import BackupDocument, DocumentWriter, EntryLimits
     from vaylix_storage.logical_backup._parser import VerifyReport
 
-__all__ = ["BackupDirectory", "BackupFile"]
 
 _TOKEN_BYTES: Final = 8
 # The end of the name of a file until it is whole; no other file has such a name.

@@ -15,7 +15,6 @@ if TYPE_CHECKING:
 
     from vaylix_storage._vfs import Vfs
 
-__all__ = ["StoredBackup", "list_backups"]
 
 _SIDECAR_BYTES_MAX: Final = 64 * 1024
 # It was removed meanwhile, or belongs to another user, as `lost+found` does.

@@ -43,8 +43,6 @@ from vaylix_storage.logical_backup._strict_json import (
     parse_json,
 )
 
-__all__ = ["VerifyReport", "check_document", "describe", "parse_document", "verify_document"]
-
 _HEADER_NAMES: Final = (
     "version",
     "created_at_ms",

@@ -14,7 +14,6 @@ if TYPE_CHECKING:
 
     from vaylix_storage.logical_backup._document import BackupDocument, BackupEntry, EntryLimits
 
-__all__ = ["restore_batches"]
 
 # Applying a chunk takes about two milliseconds, and no batch comes near the largest one.
 CHUNK_ENTRIES_MAX: Final = 2048

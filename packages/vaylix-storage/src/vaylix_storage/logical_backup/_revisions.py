@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from vaylix_storage.keyspace._keyspace import Keyspace
     from vaylix_storage.logical_backup._document import BackupHeader
 
-__all__ = ["revision_advance", "with_revision"]
 
 # Clocks that are right differ by less, and no source is replaced by its dump within that time.
 _SKEW_MS_MAX: Final = 1000

@@ -11,8 +11,6 @@ from vaylix_storage._text import as_utf8
 from vaylix_storage.errors import BackupVerificationError
 from vaylix_storage.logical_backup._strict_json import U32_MAX, Fields, JsonError, parse_json
 
-__all__ = ["SIDECAR_SUFFIX", "Sidecar"]
-
 SIDECAR_SUFFIX: Final = ".manifest.json"
 MANIFEST_VERSION: Final = 1
 HASH_ALGORITHM: Final = "sha256"

@@ -19,7 +19,6 @@ if TYPE_CHECKING:
 
     from vaylix_storage.keyspace._entry import Entry, Shard
 
-__all__ = ["SortedIterator", "SortedWalk", "Walk", "backup_chunks", "backup_pieces"]
 
 # The size of a step of about one millisecond.
 RUN_KEYS: Final = 2048

@@ -14,7 +14,6 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-__all__ = ["U32_MAX", "U64_MAX", "Fields", "JsonError", "JsonObject", "JsonValue", "parse_json"]
 
 U32_MAX: Final = 2**32 - 1
 U64_MAX: Final = 2**64 - 1

@@ -37,7 +37,6 @@ from vaylix_storage.snapshot._manifest import parse_snapshot_name
 if TYPE_CHECKING:
     from vaylix_storage._vfs import File, Vfs
 
-__all__ = ["SMALL_NAMES", "ConsistentViewVfs", "Part"]
 
 SMALL_NAMES: Final = (
     IDENTITY_NAME,

@@ -67,16 +67,6 @@ if TYPE_CHECKING:
     from vaylix_storage.keys._keyring import Keyring
     from vaylix_storage.log._segment import FramePosition
 
-__all__ = [
-    "Examination",
-    "LeftOut",
-    "Problem",
-    "base_of",
-    "check_snapshot",
-    "missing_log",
-    "missing_snapshot",
-    "open_snapshot",
-]
 
 _KNOWN_NAMES: Final = OTHER_NAMES | {
     IDENTITY_NAME,

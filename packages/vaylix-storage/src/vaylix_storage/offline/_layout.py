@@ -22,16 +22,6 @@ if TYPE_CHECKING:
     from vaylix_storage._vfs import Vfs
     from vaylix_storage.keys._key_providers import KeyProvider
 
-__all__ = [
-    "OTHER_DIRECTORIES",
-    "OTHER_NAMES",
-    "check_keyring_exists",
-    "has_data",
-    "load_identity",
-    "load_keyring",
-    "read_small",
-    "segment_names",
-]
 
 # Files that an operator keeps in the directory beside the data.
 OTHER_NAMES: Final = frozenset(

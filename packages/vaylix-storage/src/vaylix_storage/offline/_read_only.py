@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from vaylix_storage._vfs import File, Lock, Vfs
     from vaylix_storage.offline.progress import Progress
 
-__all__ = ["ContentFile", "CutFile", "MeteredVfs", "PlannedVfs", "ReadOnlyVfs", "RenamedVfs"]
-
 
 class ReadOnlyVfs:
     """Another file system without the calls that change something: these raise OSError."""

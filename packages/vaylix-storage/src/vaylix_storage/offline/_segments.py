@@ -37,7 +37,6 @@ if TYPE_CHECKING:
     from vaylix_storage.keys._keyring import Keyring
     from vaylix_storage.log._segment import Frame
 
-__all__ = ["SegmentScanner", "Segments", "is_unreadable", "read_segments"]
 
 _NAME_ORDER = (NameKind.ACTIVE, NameKind.CLOSED, NameKind.SEALED)
 

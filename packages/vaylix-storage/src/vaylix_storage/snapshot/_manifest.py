@@ -40,17 +40,6 @@ if TYPE_CHECKING:
 
     from vaylix_storage.keys._keyring import Keyring
 
-__all__ = [
-    "Manifest",
-    "ManifestEntry",
-    "encode_manifest",
-    "key_ids_in_manifest",
-    "load_manifest",
-    "parse_snapshot_name",
-    "snapshot_name",
-    "store_manifest",
-    "timeline_of_manifest",
-]
 
 _MAGIC: Final = b"VAYLIXM4"
 _START: Final = struct.Struct("<8sI")

@@ -50,7 +50,6 @@ if TYPE_CHECKING:
     from vaylix_storage._vfs import File, Vfs
     from vaylix_storage.keys._keyring import Keyring
 
-__all__ = ["ChunkCounts", "SnapshotInfo", "SnapshotReader", "SnapshotWriter"]
 
 _SALT_BYTES: Final = 32
 _TAG_BYTES: Final = 16

@@ -35,7 +35,6 @@ if TYPE_CHECKING:
     from vaylix_storage.format._snapshot_format import SnapshotMeta
     from vaylix_storage.snapshot._snapshot import SnapshotInfo, SnapshotReader, SnapshotWriter
 
-__all__ = ["SnapshotReceiver", "SnapshotSender"]
 
 # As long as what a sealed chunk has beside its body.
 _PREFIX: Final = Struct("<I20x")

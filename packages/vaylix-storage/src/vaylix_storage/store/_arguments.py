@@ -19,15 +19,6 @@ from vaylix_storage.log._options import SyncPolicy
 if TYPE_CHECKING:
     from vaylix_storage._vfs import Vfs
 
-__all__ = [
-    "add_command",
-    "check_backup_path",
-    "check_bytes",
-    "check_number",
-    "check_time",
-    "engine_options",
-    "set_command",
-]
 
 # The latest time that a batch may have.
 _TIME_MS_MAX: Final = 2**63 - 1

@@ -37,7 +37,6 @@ if TYPE_CHECKING:
     from vaylix_storage.store._items import StoreSum
     from vaylix_storage.store._lock import CallLock
 
-__all__ = ["Results", "StoreBatch", "failure_of"]
 
 Results: TypeAlias = "tuple[SimpleResult | StoreSum, ...]"
 _CarryOut: TypeAlias = "Callable[[tuple[RevisionGuard, ...], tuple[SimpleCommand, ...]], Results]"

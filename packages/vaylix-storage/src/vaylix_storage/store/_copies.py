@@ -36,7 +36,6 @@ if TYPE_CHECKING:
     from vaylix_storage.snapshot._snapshot import SnapshotWriter
     from vaylix_storage.store._core import Core
 
-__all__ = ["Copies"]
 
 _RESTORE_ID_BYTES: Final = 16
 _T = TypeVar("_T")

@@ -21,8 +21,6 @@ if TYPE_CHECKING:
     from vaylix_storage.keyspace._keyspace import Keyspace
     from vaylix_storage.keyspace._results import Result
 
-__all__ = ["Core"]
-
 
 class Core:
     """An open directory with the state that was rebuilt from it."""

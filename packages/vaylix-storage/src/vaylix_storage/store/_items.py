@@ -14,8 +14,6 @@ if TYPE_CHECKING:
     from vaylix_storage.keyspace._keyspace import Keyspace
     from vaylix_storage.keyspace._results import Item, ItemPage, Items, Result
 
-__all__ = ["StoreItem", "StoreSum", "check_guards", "read_keys", "read_prefix"]
-
 
 class StoreItem(msgspec.Struct, frozen=True, gc=False):
     """A key as of one moment. An absent one has the value None and revision 0.

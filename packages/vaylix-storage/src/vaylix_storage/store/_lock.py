@@ -19,7 +19,6 @@ from vaylix_storage.errors import ForeignProcessError, StorageBusyError
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["CallLock"]
 
 _T = TypeVar("_T")
 

@@ -63,7 +63,6 @@ if TYPE_CHECKING:
     from vaylix_storage.log._options import RecoveryReport
     from vaylix_storage.store._batch import Results
 
-__all__ = ["Store"]
 
 _SCAN_COUNT_DEFAULT: Final = 100
 

@@ -10,8 +10,6 @@ from vaylix_storage.keys._keyring import KEY_ID_BYTES, Keyring
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["counting_random_bytes", "fixed_keyring"]
-
 
 def counting_random_bytes(seed: int = 0) -> Callable[[int], bytes]:
     """Return a source of bytes that look random and are the same in every run."""

@@ -15,8 +15,6 @@ if TYPE_CHECKING:
 
     from vaylix_storage._vfs import File, Lock
 
-__all__ = ["MemoryVfs", "SimulatedCrash"]
-
 
 class SimulatedCrash(Exception):  # noqa: N818 - it is an event, not an error
     """The process or the machine has stopped; only `power_cut` or `kill` brings it back."""

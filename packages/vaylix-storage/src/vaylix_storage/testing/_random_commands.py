@@ -10,7 +10,6 @@ if TYPE_CHECKING:
     import random
     from collections.abc import Sequence
 
-__all__ = ["random_command"]
 
 _VALUES = (b"7", b"-1", b"text", b"", b"\0\xff" * 40)
 

@@ -17,7 +17,6 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
     from pathlib import Path
 
-__all__ = ["Directory", "Inode", "Names", "Survival"]
 
 _SECTOR_BYTES: Final = 512
 

@@ -10,8 +10,6 @@ if TYPE_CHECKING:
     from vaylix_tui.facts.cluster import ClusterFacts
     from vaylix_tui.facts.node import NodeFacts
 
-__all__ = ["advice"]
-
 
 def advice(cluster: ClusterFacts, node: NodeFacts) -> list[str]:
     """Return sentences about the state of a node and the next steps."""

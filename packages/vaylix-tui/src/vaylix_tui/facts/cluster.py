@@ -16,7 +16,6 @@ from vaylix_tui.facts.text import Grade
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-__all__ = ["ClusterFacts", "Handover", "members_of"]
 
 _MARGIN_SECONDS: Final = 1.0
 # What the mode of a plugin waits for is not known.

@@ -11,8 +11,6 @@ from typing import Final
 
 import vaylix_protocol as vtp
 
-__all__ = ["LOCAL", "Consent", "consent_for"]
-
 
 @dataclass(frozen=True, slots=True)
 class Consent:

@@ -14,7 +14,6 @@ if TYPE_CHECKING:
 
     from vaylix_tui.facts.cluster import ClusterFacts
 
-__all__ = ["effects"]
 
 _NAMED_MAX: Final = 5
 _FINAL: Final = "This cannot be undone."

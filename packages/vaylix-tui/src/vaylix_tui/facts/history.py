@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from vaylix_tui.facts.cluster import ClusterFacts
 
-__all__ = ["SAMPLES_MAX", "History"]
 
 SAMPLES_MAX: Final = 600
 

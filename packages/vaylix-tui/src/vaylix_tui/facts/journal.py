@@ -14,7 +14,6 @@ if TYPE_CHECKING:
     from vaylix_tui.facts.cluster import ClusterFacts
     from vaylix_tui.facts.node import NodeFacts
 
-__all__ = ["LINES_MAX", "Journal", "News"]
 
 LINES_MAX: Final = 500
 _REFUSALS: Final = {

@@ -14,15 +14,6 @@ from vaylix_tui.facts.node import as_number
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
-__all__ = [
-    "AuditLine",
-    "audit_line",
-    "compare",
-    "fields_of",
-    "shown_key",
-    "shown_value",
-    "text_start",
-]
 
 # A string, an empty object or array, punctuation, or another literal.
 _JSON_TOKEN: Final = re.compile(r'"(?:[^"\\]|\\.)*+"|\{\s*\}|\[\s*\]|[][{},:]|[^][{},:\s]+')

@@ -10,7 +10,6 @@ from vaylix_tui.facts.text import Grade, duration
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-__all__ = ["BEHIND_ENTRIES", "INFO", "REPLICATION", "NodeFacts", "as_number"]
 
 INFO: Final = "INFO"
 REPLICATION: Final = "SHOW REPLICATION"

@@ -11,7 +11,6 @@ import vaylix_protocol as vtp
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-__all__ = ["Rights"]
 
 # WHOAMI names only what is held on all keys; these two are of use on some keys, too.
 _ON_SOME_KEYS: Final = re.compile(r"role=.+? (read|write) on (.*)")

@@ -9,20 +9,6 @@ from unicodedata import east_asian_width
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-__all__ = [
-    "Grade",
-    "bars",
-    "counted",
-    "duration",
-    "entries",
-    "fit",
-    "in_ascii",
-    "join_names",
-    "milliseconds",
-    "number",
-    "rate",
-    "size",
-]
 
 _BARS: Final = " ▁▂▃▄▅▆▇█"
 # One character for one, so that columns stay where they are.

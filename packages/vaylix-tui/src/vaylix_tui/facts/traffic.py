@@ -15,7 +15,6 @@ from vaylix_tui.facts.node import as_number
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-__all__ = ["Traffic", "latency_ms"]
 
 _REQUESTS: Final = "vaylix.server.request.count"
 _SLOW: Final = "vaylix.server.command.slow.count"

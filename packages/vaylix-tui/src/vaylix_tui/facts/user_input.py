@@ -6,8 +6,6 @@ import re
 from fractions import Fraction
 from typing import Final
 
-__all__ = ["InputError", "parse_address", "parse_lifetime", "password_start", "required"]
-
 _UNIT_SECONDS: Final = {"s": 1, "min": 60, "m": 60, "h": 3600, "d": 86_400}
 _PART: Final = rf"([0-9]{{1,10}}(?:\.[0-9]{{1,6}})?) ?({'|'.join(_UNIT_SECONDS)}) ?"
 _LIFETIME_SECONDS_MAX: Final = 100 * 365 * 86_400

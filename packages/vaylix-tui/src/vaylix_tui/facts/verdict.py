@@ -17,7 +17,6 @@ if TYPE_CHECKING:
     from vaylix_tui.facts.cluster import ClusterFacts
     from vaylix_tui.facts.node import NodeFacts
 
-__all__ = ["Verdict", "assess", "judge", "summary"]
 
 # How long the headline mentions a change of leader.
 _NEW_LEADER_SECONDS: Final = 60

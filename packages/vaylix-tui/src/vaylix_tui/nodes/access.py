@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from vaylix_client import Client
     from vaylix_client.url import ConnectionUrl
 
-__all__ = ["Access", "Login", "addresses_of"]
 
 _CONNECT_SECONDS = 2.0
 

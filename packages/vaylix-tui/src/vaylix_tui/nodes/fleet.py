@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     from vaylix_tui.facts.node import NodeFacts
     from vaylix_tui.nodes.access import Access
 
-__all__ = ["NODES_MAX", "Fleet"]
 
 # The limit of member discovery; a Raft cluster is far smaller.
 NODES_MAX: Final = 32

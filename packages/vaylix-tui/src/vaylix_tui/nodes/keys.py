@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from vaylix_tui.facts.node import NodeFacts
     from vaylix_tui.nodes.runner import Runner
 
-__all__ = ["PAGE_KEYS", "KeyState", "follow", "has_revisions", "read", "scan"]
 
 PAGE_KEYS: Final = 1000
 _WAIT_MS: Final = 30_000

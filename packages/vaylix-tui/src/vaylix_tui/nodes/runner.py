@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from vaylix_protocol import Command, Reply
     from vaylix_tui.nodes.access import Access
 
-__all__ = ["Runner", "expecting"]
 
 T = TypeVar("T")
 # An address, and whether the connection is for long polls, which any other request would end.

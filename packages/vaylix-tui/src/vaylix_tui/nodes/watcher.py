@@ -31,7 +31,6 @@ if TYPE_CHECKING:
     from vaylix_client import Client
     from vaylix_tui.nodes.access import Access
 
-__all__ = ["CALL_SECONDS", "INTERVAL_SECONDS", "Watcher"]
 
 INTERVAL_SECONDS: Final = 2.0
 CALL_SECONDS: Final = 2.0

@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from vaylix_tui.facts.rights import Rights
 
-__all__ = ["COMMON", "MOVES", "Act", "Action"]
 
 _SHOWN: Final = {
     "question_mark": "?",

@@ -18,7 +18,6 @@ from vaylix_tui.widgets.rows import Column, Row
 if TYPE_CHECKING:
     from vaylix_tui.facts.cluster import ClusterFacts
 
-__all__ = ["AuditScreen"]
 
 _LINES_MAX: Final = 2000
 _FIRST: Final = 200

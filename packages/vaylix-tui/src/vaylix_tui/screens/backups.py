@@ -20,8 +20,6 @@ from vaylix_tui.widgets.rows import Column, Row
 if TYPE_CHECKING:
     from vaylix_tui.facts.node import NodeFacts
 
-__all__ = ["BackupsScreen"]
-
 
 class BackupsScreen(TableScreen):
     """Each node has a backup directory of its own."""

@@ -28,8 +28,6 @@ if TYPE_CHECKING:
     from vaylix_tui.facts.node import NodeFacts
     from vaylix_tui.operations import Operations
 
-__all__ = ["ConsoleScreen", "ScreenContext"]
-
 
 class ScreenContext(ConsoleContext, Protocol):
     """What screens need from the application: also operations, the other screens and pagers."""

@@ -20,7 +20,6 @@ if TYPE_CHECKING:
 
     from vaylix_tui.facts.cluster import ClusterFacts
 
-__all__ = ["ClusterScreen"]
 
 _GRID_WIDTH_MIN = 100
 _GRAPH_HEIGHT_MAX = 5

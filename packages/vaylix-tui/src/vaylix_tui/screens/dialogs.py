@@ -24,8 +24,6 @@ if TYPE_CHECKING:
 
     from vaylix_tui.facts.danger import Consent
 
-__all__ = ["Box", "Choice", "Confirm", "LoginDialog", "Mask", "Reader", "TextField"]
-
 
 _PAUSE_SECONDS: Final = 0.3
 

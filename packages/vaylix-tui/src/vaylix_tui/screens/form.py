@@ -24,8 +24,6 @@ if TYPE_CHECKING:
 
     from vaylix_tui.context import ConsoleContext
 
-__all__ = ["Field", "Form"]
-
 
 @dataclass(frozen=True, slots=True)
 class Field:

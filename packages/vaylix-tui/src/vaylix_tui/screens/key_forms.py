@@ -15,7 +15,6 @@ if TYPE_CHECKING:
     from vaylix_tui.nodes.keys import KeyState
     from vaylix_tui.screens.base import ScreenContext
 
-__all__ = ["LIFETIME_HINT", "edit_form", "new_form"]
 
 LIFETIME_HINT: Final = "For example 90, 10m, 1h30m, 7d, or never."
 _EDITED_BYTES_MAX: Final = 64 * 1024

@@ -28,7 +28,6 @@ if TYPE_CHECKING:
     from vaylix_tui.facts.node import NodeFacts
     from vaylix_tui.nodes.keys import KeyState
 
-__all__ = ["KeysScreen"]
 
 _FOUND_MAX: Final = 5000
 # Larger values are shown with enter only.

@@ -11,8 +11,6 @@ from vaylix_tui.screens.form import Field, Form
 if TYPE_CHECKING:
     from vaylix_tui.screens.base import ScreenContext
 
-__all__ = ["join_form", "remove_form"]
-
 
 def join_form(console: ScreenContext) -> Form:
     """Return the form of CLUSTER JOIN."""

@@ -12,8 +12,6 @@ if TYPE_CHECKING:
     from vaylix_tui.facts.cluster import ClusterFacts
     from vaylix_tui.screens.base import ConsoleScreen, ScreenContext
 
-__all__ = ["Panel", "PanelContext"]
-
 
 class PanelContext:
     """A panel's access to the console. It has no connection, so confirmation cannot be skipped."""

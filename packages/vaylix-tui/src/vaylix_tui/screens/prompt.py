@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from rich.text import Text
     from textual import events
 
-__all__ = ["Prompt"]
 
 _HISTORY_MAX: Final = 100
 

@@ -18,7 +18,6 @@ if TYPE_CHECKING:
 
     from vaylix_tui.facts.cluster import ClusterFacts
 
-__all__ = ["ServerScreen"]
 
 _NAME_WIDTH_MAX = 54
 

@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     from vaylix_tui.facts.node import NodeFacts
     from vaylix_tui.widgets.rows import Column
 
-__all__ = ["TableScreen"]
 
 T = TypeVar("T")
 

@@ -13,7 +13,6 @@ if TYPE_CHECKING:
 
     from vaylix_tui.operations import Operations
 
-__all__ = ["new_role", "new_user", "password", "permission_of_role", "role_of_user"]
 
 _PASSWORD_FIELDS: Final = (
     Field("Password", is_secret=True),

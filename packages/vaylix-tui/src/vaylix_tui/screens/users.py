@@ -14,8 +14,6 @@ from vaylix_tui.screens.table import TableScreen
 from vaylix_tui.widgets.lines import DIM, GRADES, HEAD, line
 from vaylix_tui.widgets.rows import Column, Row
 
-__all__ = ["UsersScreen"]
-
 
 class UsersScreen(TableScreen):
     """Users with their roles and locks; `tab` shows the roles."""

@@ -22,15 +22,6 @@ if TYPE_CHECKING:
     from vaylix_tui.facts.journal import News
     from vaylix_tui.facts.node import NodeFacts
 
-__all__ = [
-    "alert_lines",
-    "clock",
-    "graph_grid",
-    "graph_lines",
-    "journal_lines",
-    "node_lines",
-    "verdict_lines",
-]
 
 _LABEL_WIDTH: Final = 12
 _FIGURES_WIDTH: Final = 34

@@ -22,21 +22,6 @@ if TYPE_CHECKING:
 
     from textual.geometry import Size
 
-__all__ = [
-    "BAR",
-    "DIM",
-    "GRADES",
-    "HEAD",
-    "KEY",
-    "SELECTED",
-    "Lines",
-    "Paragraphs",
-    "beside",
-    "graded",
-    "line",
-    "padded",
-    "wrapped",
-]
 
 GRADES: Final = {
     Grade.GOOD: "green",

@@ -18,7 +18,6 @@ if TYPE_CHECKING:
     from vaylix_tui.facts.cluster import ClusterFacts
     from vaylix_tui.facts.node import NodeFacts
 
-__all__ = ["Table", "resource_table", "service_table"]
 
 Table = tuple[tuple[Column, ...], list[Row]]
 _Cell = str | tuple[str, str]

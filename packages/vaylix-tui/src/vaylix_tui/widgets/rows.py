@@ -14,7 +14,6 @@ if TYPE_CHECKING:
 
     from textual import events
 
-__all__ = ["GAP", "Column", "Row", "Rows"]
 
 GAP: Final = 2
 

@@ -34,7 +34,6 @@ if TYPE_CHECKING:
     from vaylix_node.internal.raft.driver import Driver
     from vaylix_replication import Member, Status
 
-__all__ = ["Addresses"]
 
 # The state machine version from which all members can read `Moved`.
 _MOVED_SINCE: Final = 4

@@ -47,7 +47,6 @@ if TYPE_CHECKING:
     from vaylix_storage import SnapshotMeta
     from vaylix_storage.backend import GroupLogPort, Storage
 
-__all__ = ["Bootstrap", "create_cluster", "join_cluster", "log_members"]
 
 # How long an empty node listens before it bootstraps alone; less with a shorter election timeout.
 LISTEN_SECONDS_MAX: Final = 3.0

@@ -16,7 +16,6 @@ if TYPE_CHECKING:
     from vaylix_node.internal.network.wire import Hello
     from vaylix_node.internal.raft.clock import ClusterClock
 
-__all__ = ["ClockExchange"]
 
 # An older node ends the stream on a `ClockReading`.
 _READS_CLOCKS: Final = 4

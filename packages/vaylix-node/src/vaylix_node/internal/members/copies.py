@@ -16,8 +16,6 @@ if TYPE_CHECKING:
     from vaylix_node.internal.members.state import StoredMember
     from vaylix_node.internal.network.peers import Peers
 
-__all__ = ["AddressCheck"]
-
 
 class AddressCheck:
     """Dials the address of this node, until it is known who answers there.

@@ -8,8 +8,6 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from vaylix_node.internal.network.wire import Hello
 
-__all__ = ["Credentials", "key_label"]
-
 
 class Credentials:
     """A user and a password that all nodes are configured with.

@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     from vaylix_node.internal.options import Terms
     from vaylix_storage import Vfs
 
-__all__ = ["FENCE_NAME", "Fence", "FenceFile", "Reason"]
 
 FENCE_NAME: Final = "fence.json"
 

@@ -25,8 +25,6 @@ if TYPE_CHECKING:
     from vaylix_node.internal.options import Options, Terms
     from vaylix_node.internal.raft.driver import Driver
 
-__all__ = ["Key", "PeerHandshake", "authorize", "authorize_invited", "secret_id", "shared_secret"]
-
 
 class Key(Enum):
     """The key with which two nodes authenticate each other."""

@@ -35,7 +35,6 @@ if TYPE_CHECKING:
     from vaylix_node.internal.network.wire import Hello, Notice
     from vaylix_node.internal.raft.status import DriverStatus
 
-__all__ = ["IdentityGuard"]
 
 _REASONS_OF_DIALED: Final = {
     Kind.REMOVED: Reason.REMOVED,

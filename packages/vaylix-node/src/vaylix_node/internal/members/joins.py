@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from vaylix_node.internal.raft.status import DriverStatus
     from vaylix_replication import Configuration, Member
 
-__all__ = ["Joins"]
 
 # How long a member may take to begin to answer: it may be starting at its new address.
 ANSWER_TIMEOUT_SECONDS: Final = 5.0

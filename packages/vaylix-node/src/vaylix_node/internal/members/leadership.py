@@ -17,7 +17,6 @@ if TYPE_CHECKING:
     from vaylix_node.internal.options import Options
     from vaylix_node.internal.raft.driver import Driver
 
-__all__ = ["Leadership", "transfer_to_best"]
 
 # How often the preferred first leader asks for votes while the links of a new cluster come up.
 FIRST_CAMPAIGN_SECONDS: Final = 0.05

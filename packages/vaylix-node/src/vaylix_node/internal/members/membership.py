@@ -32,7 +32,6 @@ if TYPE_CHECKING:
     from vaylix_node.internal.raft.driver import Driver
     from vaylix_replication import Configuration, Member, MembershipChange
 
-__all__ = ["Answer", "Membership"]
 
 # Gets None once a change is committed, or the reason why it is not.
 Answer = Callable[[NodeError | None], None]

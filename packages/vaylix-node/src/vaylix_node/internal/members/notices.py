@@ -33,16 +33,6 @@ if TYPE_CHECKING:
     from vaylix_node.internal.members.state import ClusterState
     from vaylix_node.internal.network.wire import Hello
 
-__all__ = [
-    "FORMER_MEMBERS_MAX",
-    "Kind",
-    "derive_keys",
-    "is_proven",
-    "make_notice",
-    "notice_for_former_member",
-    "with_former_cluster",
-    "with_removals",
-]
 
 # Beyond this the oldest are forgotten; they are still refused, but not told why.
 FORMER_MEMBERS_MAX: Final = 64

@@ -32,17 +32,6 @@ if TYPE_CHECKING:
     from vaylix_node.internal.network.wire import Hello
     from vaylix_storage import Vfs
 
-__all__ = [
-    "SECRET_BYTES",
-    "STATE_NAME",
-    "ClusterState",
-    "FormerMember",
-    "NewNode",
-    "StateStore",
-    "StoredMember",
-    "new_cluster_id",
-    "read_state",
-]
 
 STATE_NAME: Final = "cluster-state.json"
 SECRET_BYTES: Final = 32

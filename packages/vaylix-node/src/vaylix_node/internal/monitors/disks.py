@@ -15,8 +15,6 @@ if TYPE_CHECKING:
     from vaylix_node.internal.options import Terms
     from vaylix_node.internal.raft.driver import Driver
 
-__all__ = ["DiskWatch"]
-
 
 class DiskWatch:
     """Runs the checks for each of them. `take_snapshot` begins one, and returns."""

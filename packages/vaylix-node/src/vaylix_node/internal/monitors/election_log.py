@@ -15,8 +15,6 @@ if TYPE_CHECKING:
     from vaylix_node.internal.raft.status import DriverStatus
     from vaylix_replication import Status
 
-__all__ = ["ElectionLog"]
-
 
 class ElectionLog:
     """Compares the status of the core from tick to tick. Used on the loop's thread only."""

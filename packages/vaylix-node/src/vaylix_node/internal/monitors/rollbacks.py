@@ -12,7 +12,6 @@ if TYPE_CHECKING:
     from vaylix_node.internal.events import Events
     from vaylix_replication import Status
 
-__all__ = ["RollbackWatch"]
 
 _PROBLEM: Final = "log_rolled_back"
 

@@ -15,7 +15,6 @@ if TYPE_CHECKING:
     from vaylix_node.internal.raft.driver import Driver
     from vaylix_replication import Status
 
-__all__ = ["SnapshotWatch"]
 
 _DAMAGED: Final = "snapshot_damaged"
 _LOG_DAMAGED: Final = "log_damaged"

@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     from vaylix_node.internal.events import Events
     from vaylix_node.internal.raft.driver import Driver
 
-__all__ = ["StallWatch"]
 
 _PROBLEM: Final = "disk_stalled"
 # The part of the minimum election timeout within which the others must commit the probe.

@@ -15,7 +15,6 @@ if TYPE_CHECKING:
     from vaylix_node.internal.network.resolver import Resolver
     from vaylix_node.internal.options import Terms
 
-__all__ = ["Dialer"]
 
 # For each IP address of a host. Includes the handshake of TLS, but not the lookup.
 CONNECT_TIMEOUT_SECONDS: Final = 2.0

@@ -14,8 +14,6 @@ if TYPE_CHECKING:
     )
     from vaylix_replication import Message
 
-__all__ = ["PeerHandler"]
-
 
 class PeerHandler(Protocol):
     """Decides on handshakes, and gets what peers send. Called on the loop's thread."""

@@ -13,14 +13,6 @@ if TYPE_CHECKING:
     from vaylix_node.internal.network.handler import PeerHandler
     from vaylix_node.internal.network.wire import Dialect, Hello, Opening
 
-__all__ = [
-    "HANDSHAKE_TIMEOUT_SECONDS",
-    "Dial",
-    "Link",
-    "LinkOwner",
-    "PeerWriter",
-    "describe_failure",
-]
 
 # What may wait on one link for the network. Above what the core has in flight to one follower.
 LINK_BYTES_MAX: Final = 64 * 1024 * 1024

@@ -38,7 +38,6 @@ if TYPE_CHECKING:
     from vaylix_node.internal.network.links import Dial
     from vaylix_node.internal.network.wire import Dialect, Hello
 
-__all__ = ["Peers"]
 
 # A failed handshake is answered only after this, which limits the rate of guesses.
 # Not Final: tests lower it.

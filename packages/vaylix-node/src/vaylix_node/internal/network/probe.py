@@ -11,8 +11,6 @@ if TYPE_CHECKING:
     from vaylix_node.internal.network.links import LinkOwner
     from vaylix_node.internal.network.wire import Hello
 
-__all__ = ["Probe", "ProbeError"]
-
 
 class ProbeError(Exception):
     """The expected node is not at an address.

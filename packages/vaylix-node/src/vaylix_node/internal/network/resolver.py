@@ -21,7 +21,6 @@ from vaylix_node.internal.system.addresses import parse_ip
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["Resolver"]
 
 LOOKUP_TIMEOUT_SECONDS: Final = 5.0
 # How long a lookup may delay a connection to a name whose last answer is known.

@@ -49,7 +49,6 @@ if TYPE_CHECKING:
 
     from vaylix_node.internal.network.wire import Dialect, Notice
 
-__all__ = ["FRAME_BYTES_MAX", "HANDSHAKE_BYTES_MAX", "PeerStream", "encode_frame"]
 
 # The largest frame of an unauthenticated connection.
 HANDSHAKE_BYTES_MAX: Final = 64 * 1024

@@ -15,30 +15,6 @@ import msgspec
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = [
-    "NONCE_BYTES",
-    "NOTICE_CODES_MAX",
-    "PLAIN_DIALECT",
-    "SECRET_ID_BYTES",
-    "STREAM_VERSION",
-    "AddLearner",
-    "ClockReading",
-    "Control",
-    "Dialect",
-    "Hello",
-    "InitialState",
-    "Leave",
-    "MinMatchIndex",
-    "Moved",
-    "Notice",
-    "NoticeError",
-    "Opening",
-    "Proof",
-    "Refusal",
-    "Removed",
-    "StreamError",
-    "TransferLeader",
-]
 
 STREAM_VERSION: Final = 1
 NONCE_BYTES: Final = 32

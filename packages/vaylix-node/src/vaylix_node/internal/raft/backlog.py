@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
-__all__ = ["BATCHES_BYTES_MAX", "BATCHES_MAX", "SPACING_SECONDS", "Backlog"]
-
 # More would only wait longer.
 BATCHES_MAX: Final = 16
 BATCHES_BYTES_MAX: Final = 8 * 1024 * 1024

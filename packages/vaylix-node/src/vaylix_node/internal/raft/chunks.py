@@ -13,7 +13,6 @@ if TYPE_CHECKING:
     from vaylix_replication import SnapshotChunk, SnapshotMeta
     from vaylix_replication.messages import InstallSnapshot
 
-__all__ = ["INFLIGHT_CHUNKS_MAX", "ChunkQueue"]
 
 # Chunks that have arrived and may wait for the disk.
 _CHUNKS_MAX: Final = 8

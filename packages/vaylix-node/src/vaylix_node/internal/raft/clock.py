@@ -25,7 +25,6 @@ from vaylix_node.internal.system.clock import REPORTED_OFFSET_MS, SLEW_PERIOD_MS
 if TYPE_CHECKING:
     from collections.abc import Callable, Container
 
-__all__ = ["ClusterClock", "Heard", "Times"]
 
 # The term of a leader, its time, and how many milliseconds ago it had that time.
 Heard: TypeAlias = tuple[int, int, int]

@@ -58,7 +58,6 @@ if TYPE_CHECKING:
     from vaylix_storage import Batch
     from vaylix_storage.backend import Storage
 
-__all__ = ["Driver", "Identity", "NotLeaderError", "Start"]
 
 _T = TypeVar("_T")
 

@@ -10,8 +10,6 @@ if TYPE_CHECKING:
     from vaylix_node.internal.raft.clock import ClusterClock
     from vaylix_replication import RaftNode
 
-__all__ = ["Lead"]
-
 
 class Lead:
     """One term as the leader. Used on the loop's thread only."""

@@ -22,12 +22,6 @@ if TYPE_CHECKING:
     from vaylix_replication import Write
     from vaylix_storage.backend import GroupLogPort, HistoryPort
 
-__all__ = [
-    "HistoryInTheWayError",
-    "ReplicationLog",
-    "to_replication",
-    "to_storage",
-]
 
 _T = TypeVar("_T")
 

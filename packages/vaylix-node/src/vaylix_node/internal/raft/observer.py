@@ -10,8 +10,6 @@ if TYPE_CHECKING:
     from vaylix_replication import Configuration
     from vaylix_storage import Batch
 
-__all__ = ["Machine", "Observer"]
-
 
 class Machine(Protocol):
     """The replicated state. Called on the loop's thread; an exception stops the node."""

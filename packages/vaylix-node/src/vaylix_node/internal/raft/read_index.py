@@ -11,8 +11,6 @@ if TYPE_CHECKING:
 
     from vaylix_replication import RaftNode, Ready
 
-__all__ = ["ReadIndexRequests"]
-
 
 class ReadIndexRequests:
     """The pending requests by id. Each callback gets the time of the read, or None if refused."""

@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from vaylix_replication import SnapshotChunk, SnapshotMeta
     from vaylix_storage.backend import IncomingSnapshot, SnapshotTransfer, Storage
 
-__all__ = ["CHUNK_BYTES", "Failure", "NoMemoryError", "Transfers"]
 
 # Small enough that clients do not notice how one is read and sent.
 CHUNK_BYTES = 256 * 1024

@@ -19,7 +19,6 @@ if TYPE_CHECKING:
     from vaylix_node.internal.system.log_thread import Disk
     from vaylix_replication import Message, Write
 
-__all__ = ["HELD_MESSAGES_MAX", "Outgoing", "WriteQueue"]
 
 Outgoing = list[tuple[str, "Message"]]
 # Replies to heartbeats go on while a disk hangs. The oldest are dropped, as a network may do.

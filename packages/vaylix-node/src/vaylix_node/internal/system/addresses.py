@@ -6,16 +6,6 @@ import re
 from ipaddress import IPv4Address, IPv6Address, ip_address
 from typing import Final
 
-__all__ = [
-    "host_of",
-    "is_local",
-    "is_loopback",
-    "is_wildcard",
-    "may_reach",
-    "parse_ip",
-    "split_address",
-]
-
 _PORT: Final = re.compile(r"0*[1-9][0-9]{0,4}")
 _PORT_MAX: Final = 65_535
 # Container platforms allow underscores, which DNS does not.

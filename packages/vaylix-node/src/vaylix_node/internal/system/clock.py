@@ -34,7 +34,6 @@ from typing import TYPE_CHECKING, Final, Protocol
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["JUMP_MS_MAX", "REPORTED_OFFSET_MS", "SLEW_PERIOD_MS", "Clock", "TimeKeeper"]
 
 JUMP_MS_MAX: Final = 60_000
 # The time gains or loses at most one millisecond in this period.

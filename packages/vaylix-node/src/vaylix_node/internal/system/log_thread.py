@@ -11,8 +11,6 @@ from typing import Any, Protocol, TypeVar
 
 from vaylix_node.internal.system.sync_gate import INLINE_BYTES_MAX, SyncGate
 
-__all__ = ["Disk", "LogThread"]
-
 _T = TypeVar("_T")
 # The work, its callback, and whether it is a write to the log.
 _Task = tuple[Callable[[], object], Callable[[Any], None], bool]

@@ -17,8 +17,6 @@ from functools import partial
 from math import inf
 from typing import Final, Generic, Protocol, TypeAlias, TypeVar
 
-__all__ = ["REQUESTS_MAX", "Gate", "ReadBarrier", "ReadIndex"]
-
 # What a refused caller gets in the place of the time.
 _Refusal = TypeVar("_Refusal")
 _Refusal_co = TypeVar("_Refusal_co", covariant=True)

@@ -16,8 +16,6 @@ from __future__ import annotations
 
 from typing import Final
 
-__all__ = ["INLINE_BYTES_MAX", "SyncGate"]
-
 # The loop writes no more than this itself, however quick the disk is: sealing and writing 8 MiB
 # takes it 10 ms where a small batch takes 0.1.
 INLINE_BYTES_MAX: Final = 256 * 1024

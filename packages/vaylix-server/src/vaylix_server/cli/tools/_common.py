@@ -36,23 +36,6 @@ if TYPE_CHECKING:
 
     _F = TypeVar("_F", bound=Callable[..., None])
 
-__all__ = [
-    "EXIT_CORRUPT",
-    "EXIT_FAILURE",
-    "OutputError",
-    "PathOption",
-    "data_dir_option",
-    "emit",
-    "errors_reported",
-    "free_bytes",
-    "key_options",
-    "now_ms",
-    "output_option",
-    "progress",
-    "provider_for",
-    "provider_name",
-    "provider_of",
-]
 
 EXIT_FAILURE = 1
 EXIT_CORRUPT = 8

@@ -22,8 +22,6 @@ if TYPE_CHECKING:
 
     from vaylix_storage.format3 import Format3Auth, Format3Contents, Format3Role
 
-__all__ = ["migrated_sections"]
-
 
 def migrated_sections(contents: Format3Contents) -> Iterable[Section]:
     """Return the sections of the first snapshot other than the keyspace.

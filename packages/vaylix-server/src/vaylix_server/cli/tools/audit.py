@@ -33,7 +33,6 @@ from vaylix_server.errors import StartupError
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["audit"]
 
 log_path_option = click.option(
     "--audit-log-path",

@@ -28,8 +28,6 @@ from vaylix_storage.offline import State, verify_directory
 if TYPE_CHECKING:
     from pathlib import Path
 
-__all__ = ["cluster"]
-
 
 @click.group()
 def cluster() -> None:

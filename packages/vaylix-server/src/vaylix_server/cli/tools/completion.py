@@ -7,8 +7,6 @@ from click.shell_completion import get_completion_class
 
 from vaylix_server.cli.tools._common import emit
 
-__all__ = ["completion"]
-
 
 @click.command(epilog='In ~/.bashrc: eval "$(vaylix completion bash)"')
 @click.argument("shell", type=click.Choice(["bash", "zsh", "fish"]))

@@ -17,8 +17,6 @@ if TYPE_CHECKING:
 
     from vaylix_server.settings import Configuration
 
-__all__ = ["config"]
-
 
 @click.group()
 def config() -> None:

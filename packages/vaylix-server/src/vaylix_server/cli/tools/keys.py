@@ -32,7 +32,6 @@ if TYPE_CHECKING:
     from vaylix_storage import KeyProvider
     from vaylix_storage.offline import KeyStatus
 
-__all__ = ["keys"]
 
 # Both sides of a rewrap may be variables, and are never the same one.
 NEW_KEY_VARIABLE = "VAYLIX_NEW_STORAGE_KEY"

@@ -44,7 +44,6 @@ if TYPE_CHECKING:
     from vaylix_storage import Batch, KeyProvider
     from vaylix_storage.offline import History, RestoreResult, Window
 
-__all__ = ["pitr"]
 
 _archive_option = click.option(
     "--wal-archive-dir",

@@ -14,8 +14,6 @@ if TYPE_CHECKING:
 
     from vaylix_server.settings import Configuration
 
-__all__ = ["plugins"]
-
 
 @click.group()
 def plugins() -> None:

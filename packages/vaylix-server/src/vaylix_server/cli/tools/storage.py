@@ -42,8 +42,6 @@ if TYPE_CHECKING:
     from vaylix_storage import Batch
     from vaylix_storage.offline import JsonValue, RepairPlan, Verification
 
-__all__ = ["storage"]
-
 
 @click.group()
 def storage() -> None:

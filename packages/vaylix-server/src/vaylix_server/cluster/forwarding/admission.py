@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from vaylix_server.write.write_path import WritePath
     from vaylix_storage.commands import Command
 
-__all__ = ["LeaderAdmission"]
 
 _ALL_KEYS: Final[encoded.Cover] = ((b"",), None)
 # By the first byte of an array in MessagePack, where its items begin; 0 if it is no array.

@@ -26,15 +26,6 @@ from vaylix_storage.commands import Command
 if TYPE_CHECKING:
     from vaylix_server.write.run import Run
 
-__all__ = [
-    "RESULT_TYPES",
-    "ForwardedRun",
-    "decode_commands",
-    "decode_result",
-    "decode_run",
-    "encode_result",
-    "encode_run",
-]
 
 _TUPLE: Final = 0
 _LIST: Final = 1

@@ -38,7 +38,6 @@ if TYPE_CHECKING:
     from vaylix_server.write.run import Run, RunOwner
     from vaylix_server.write.write_path import WritePath
 
-__all__ = ["Forwarder", "Links"]
 
 # Not Final: tests lower these. Sessions stop reading from their clients while so much waits.
 WAITING_BYTES_MAX = 16 * 1024 * 1024

@@ -23,7 +23,6 @@ if TYPE_CHECKING:
     from vaylix_server.state.machine import Outcome
     from vaylix_server.write.run import Run, RunOwner
 
-__all__ = ["ConnectionQueue", "Pending", "State"]
 
 _OVERTAKEN: Final = not_executed("the leader has changed; send it again")
 

@@ -34,7 +34,6 @@ if TYPE_CHECKING:
     from vaylix_server.telemetry.metrics import Metrics
     from vaylix_server.write.write_path import WritePath
 
-__all__ = ["Receiver"]
 
 # Not Final: tests lower these. Runs that are accepted and not answered, of all followers together.
 PENDING_BYTES_MAX = 64 * 1024 * 1024

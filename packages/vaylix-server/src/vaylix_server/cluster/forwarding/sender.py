@@ -29,7 +29,6 @@ if TYPE_CHECKING:
     from vaylix_server.cluster.messages import ForwardReply, Quotas, RunResults
     from vaylix_server.telemetry.metrics import Metrics
 
-__all__ = ["ForwardSender", "Stream"]
 
 # Not Final: tests lower these. What may be sent and unanswered; the last run may exceed it.
 WINDOW_BYTES = 8 * 1024 * 1024

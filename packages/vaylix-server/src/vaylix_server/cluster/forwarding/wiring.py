@@ -19,8 +19,6 @@ if TYPE_CHECKING:
     from vaylix_server.telemetry.metrics import Metrics
     from vaylix_server.write.write_path import WritePath
 
-__all__ = ["Forwarding"]
-
 
 class Forwarding(Observer):
     """Connects `forwarder` and `receiver` to a driver."""

@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from vaylix_server.settings import Settings
     from vaylix_server.write.write_path import WritePath
 
-__all__ = ["Administrator"]
 
 RETRY_SECONDS: Final = 1.0
 

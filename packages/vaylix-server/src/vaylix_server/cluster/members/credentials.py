@@ -21,7 +21,6 @@ if TYPE_CHECKING:
     from vaylix_server.cluster.members.lockout import PeerLockout
     from vaylix_server.settings import Settings
 
-__all__ = ["PasswordCredentials"]
 
 _READS_SALT_SINCE: Final = 4
 _SALT_BYTES: Final = 16

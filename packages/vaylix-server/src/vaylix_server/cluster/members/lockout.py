@@ -22,7 +22,6 @@ if TYPE_CHECKING:
     from vaylix_server.settings import Settings
     from vaylix_server.telemetry.metrics import Metrics
 
-__all__ = ["PeerLockout"]
 
 # A new node repeats its handshake until it is a member. So many are remembered, and audited once.
 REMEMBERED_NODES_MAX: Final = 256

@@ -37,8 +37,6 @@ if TYPE_CHECKING:
     from vaylix_storage.backend import Storage
     from vaylix_storage.offline import Verification
 
-__all__ = ["describe_losses", "recover"]
-
 
 def describe_losses(state: ClusterState, found: Verification) -> list[str]:
     """Return lines for the operator on what a recovery would do, and what it may lose."""

@@ -39,7 +39,6 @@ if TYPE_CHECKING:
     from vaylix_server.state.machine import StateMachine
     from vaylix_storage.backend import Storage
 
-__all__ = ["SecretKeeper", "with_secret"]
 
 _ROTATES_SINCE: Final = 4
 

@@ -16,7 +16,6 @@ if TYPE_CHECKING:
     from vaylix_server.settings import Settings
     from vaylix_storage.backend import Storage
 
-__all__ = ["check_startup", "directory_errors_translated", "startup_error", "unfit_backend"]
 
 _ADD_EMPTY: Final = (
     "to add a node to a cluster, give it an empty directory: the leader sends it the data"

@@ -26,7 +26,6 @@ if TYPE_CHECKING:
     from vaylix_server.settings import Settings
     from vaylix_server.write.write_path import WritePath
 
-__all__ = ["REQUESTS_MAX", "CatchUp"]
 
 # Requests that wait for the leader's answer, or for the log to be applied.
 REQUESTS_MAX: Final = 64

@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from vaylix_server.telemetry.problems import Problems
     from vaylix_server.write.write_path import WritePath
 
-__all__ = ["VoterWatch"]
 
 _PROBLEM: Final = "ack_unavailable"
 

@@ -18,8 +18,6 @@ from vaylix_storage.operations import is_write, keys_of, returns_data
 if TYPE_CHECKING:
     from vaylix_server.commands.caller import Caller
 
-__all__ = ["COMMANDS"]
-
 
 def _guard(guard: vtp.Guard) -> log.Guard:
     if isinstance(guard, vtp.ValueGuard):

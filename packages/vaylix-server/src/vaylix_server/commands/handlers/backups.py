@@ -31,7 +31,6 @@ if TYPE_CHECKING:
 
     _Work = Callable[[Backups, vtp.Command, Principal], Coroutine[None, None, Reply]]
 
-__all__ = ["COMMANDS"]
 
 _RESTORE: Final = [OPERATIONS[kind] for kind in get_args(RestoreCommand)]
 

@@ -16,8 +16,6 @@ if TYPE_CHECKING:
     from vaylix_server.commands.actions import Action
     from vaylix_server.commands.caller import Caller
 
-__all__ = ["COMMANDS"]
-
 
 def _show_clients(caller: Caller, _request: Request) -> Action:
     clients = caller.services.clients

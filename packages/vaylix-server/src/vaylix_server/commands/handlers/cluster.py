@@ -20,7 +20,6 @@ if TYPE_CHECKING:
 
     from vaylix_server.commands.caller import Caller
 
-__all__ = ["COMMANDS"]
 
 # What nodes of a cluster sent each other in version 0.9.
 _OLD_PEER_MESSAGES: Final = (

@@ -24,7 +24,6 @@ if TYPE_CHECKING:
 
     from vaylix_server.commands.caller import Caller
 
-__all__ = ["COMMANDS", "data"]
 
 _QUEUED: Final = vtp.Value(b"QUEUED")
 _CONDITIONS: Final = {

@@ -20,18 +20,6 @@ if TYPE_CHECKING:
     from vaylix_server.interfaces import DataEngine
     from vaylix_server.write.engine.lifecycle import Engine
 
-__all__ = [
-    "REFUSED_NAMES",
-    "needing_revisions",
-    "refuse_backup",
-    "refuse_clear",
-    "refuse_count",
-    "refuse_list",
-    "refuse_prefix",
-    "refuse_save",
-    "scan",
-    "serves",
-]
 
 REFUSED_NAMES: Final = "DBSIZE, COUNT, LIST, CLEAR, SAVE, BACKUP and RESTORE"
 

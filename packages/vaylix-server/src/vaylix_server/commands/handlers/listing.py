@@ -9,7 +9,6 @@ import vaylix_protocol as vtp
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
-__all__ = ["LISTED_BYTES_MAX", "bounded_entries"]
 
 # Half of the largest frame, so that the rest of the reply fits, too.
 LISTED_BYTES_MAX: Final = vtp.FRAME_BYTES_MAX // 2

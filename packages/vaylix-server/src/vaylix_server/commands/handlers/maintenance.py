@@ -18,8 +18,6 @@ from vaylix_server.write.changes import submit_change
 if TYPE_CHECKING:
     from vaylix_server.commands.caller import Caller
 
-__all__ = ["COMMANDS"]
-
 
 def _on(caller: Caller, request: Request) -> Action:
     """Refuse writes, and answer once all earlier ones are settled."""

@@ -11,7 +11,6 @@ from vaylix_storage import commands as log
 if TYPE_CHECKING:
     from vaylix_server.commands.caller import Caller
 
-__all__ = ["beyond_grant", "may_read", "read"]
 
 # No prefix has more groups.
 _DIGESTS_MAX: Final = 1024

@@ -24,7 +24,6 @@ if TYPE_CHECKING:
 
     from vaylix_server.commands.caller import Caller
 
-__all__ = ["COMMANDS", "health"]
 
 _ANONYMOUS: Final = "anonymous"
 _AUDIT_RECORDS_DEFAULT: Final = 20

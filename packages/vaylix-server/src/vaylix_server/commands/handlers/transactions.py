@@ -20,8 +20,6 @@ from vaylix_storage.operations import OPERATIONS
 if TYPE_CHECKING:
     from vaylix_server.commands.caller import Caller
 
-__all__ = ["COMMANDS"]
-
 
 def _multi(caller: Caller, _request: Request) -> Action:
     services = caller.services

@@ -29,8 +29,6 @@ if TYPE_CHECKING:
     from vaylix_server.access import AccessState, Principal, UserCommand
     from vaylix_server.commands.caller import Caller
 
-__all__ = ["COMMANDS"]
-
 
 def _change(
     logged_as: type[UserCommand],

@@ -14,8 +14,6 @@ from vaylix_server.commands.spec import Records, ServerCommand
 if TYPE_CHECKING:
     from vaylix_server.commands.caller import Caller
 
-__all__ = ["COMMANDS"]
-
 
 def _wait(caller: Caller, request: vtp.Request) -> Action:
     command, services = request.command, caller.services

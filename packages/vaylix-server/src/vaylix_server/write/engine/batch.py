@@ -15,7 +15,6 @@ if TYPE_CHECKING:
     from vaylix_server.write.run import Run
     from vaylix_storage.commands import Command
 
-__all__ = ["BATCH_BYTES_MAX", "Batch", "Submitted"]
 
 # Of the requests. The flow control of its session bounds a single run.
 BATCH_BYTES_MAX: Final = 1024 * 1024

@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-__all__ = ["EngineClock"]
 
 SKEW_MS_MAX: Final = 100
 # Machines whose clocks differ would otherwise be reported at every other request.

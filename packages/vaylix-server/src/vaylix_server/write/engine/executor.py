@@ -18,8 +18,6 @@ if TYPE_CHECKING:
     from vaylix_server.write.engine.batch import Batch
     from vaylix_storage.commands import Command
 
-__all__ = ["BatchExecutor"]
-
 
 class BatchExecutor:
     """Uses the keyspace's own code, with the rights that users have at that moment."""

@@ -36,7 +36,6 @@ if TYPE_CHECKING:
     from vaylix_storage import ScanPage
     from vaylix_storage.commands import Scan
 
-__all__ = ["Engine", "open_store"]
 
 _PROBLEM: Final = "data_engine"
 MAINTAIN_SECONDS: Final = 5.0

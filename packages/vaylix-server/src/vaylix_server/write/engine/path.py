@@ -48,7 +48,6 @@ if TYPE_CHECKING:
     from vaylix_server.write.run import Run, RunOwner
     from vaylix_storage import Entry
 
-__all__ = ["BATCH_COMMANDS_MAX", "EnginePath", "declares"]
 
 # The limits that are not Final are lowered by tests.
 BATCH_COMMANDS_MAX = 256

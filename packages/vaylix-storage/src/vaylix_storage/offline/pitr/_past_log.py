@@ -33,8 +33,6 @@ if TYPE_CHECKING:
     from vaylix_storage.format._segment_parts import Body
     from vaylix_storage.keys._keyring import Keyring
 
-__all__ = ["PastLog", "PastSegment", "read_past_log"]
-
 
 class PastSegment(msgspec.Struct, frozen=True, kw_only=True):
     """A segment, as far as it can be read; without entries, `last_index` is `first_index` - 1.

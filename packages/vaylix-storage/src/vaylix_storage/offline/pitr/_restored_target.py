@@ -42,7 +42,6 @@ if TYPE_CHECKING:
 
     from vaylix_storage._vfs import Lock, Vfs
 
-__all__ = ["REPORT_NAME", "RestoreTarget"]
 
 # Says of a directory that it was restored, and from what; nothing reads it after that.
 REPORT_NAME: Final = "restore.json"
