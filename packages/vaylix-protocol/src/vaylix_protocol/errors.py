@@ -417,6 +417,10 @@ class ErrorCode(enum.Enum):
         """Fill in the template; a missing field is a KeyError, that is, a bug of the caller."""
         return self.template.format(**fields)
 
+    def reply(self, message: str) -> ErrorReply:
+        """Return the reply with this code, and a message instead of the template."""
+        return ErrorReply(self.code, self.title, message)
+
     def describe(self, message: str) -> str:
         """Code, name and message in the form that users know: `[CODE] Name: message`."""
         return f"[{self.code}] {self.title}: {message}"

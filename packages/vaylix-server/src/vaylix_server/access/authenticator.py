@@ -117,7 +117,7 @@ class Authenticator:
             # No failed login: clients turn to another node, and nobody is locked out here.
             code = ErrorCode.CONNECTION_SLOTS_CLOSED
             reason = "this node has not received the users of its cluster yet"
-            self._loop.call_soon(done, ErrorReply(code.code, code.title, reason))
+            self._loop.call_soon(done, code.reply(reason))
             return
         if self._lockouts.is_locked(username, client.address, self._now_ms()):
             self._metrics.auth_locked_attempts += 1

@@ -20,7 +20,7 @@ from vaylix_node.internal.network.resolver import Resolver
 from vaylix_node.internal.options import Options
 from vaylix_node.internal.raft.driver import NotLeaderError, Start
 from vaylix_node.internal.system.system_time import boot_ms
-from vaylix_protocol import ErrorCode, ErrorReply, Ok
+from vaylix_protocol import ErrorCode, Ok
 from vaylix_replication import SnapshotMeta
 from vaylix_server.access import ReconcileAdmin
 from vaylix_server.cluster.dialect import DIALECT, TERMS
@@ -283,8 +283,7 @@ class ClusterNode(Application):
             return Ok()
         if isinstance(error, NotLeaderError) and (refusal := self._persister.refusal()) is not None:
             return refusal
-        code = ErrorCode.INVALID_ARGUMENTS
-        return ErrorReply(code.code, code.title, f"the members are not changed: {error}")
+        return ErrorCode.INVALID_ARGUMENTS.reply(f"the members are not changed: {error}")
 
     def _log_upgrade(self) -> None:
         """Log when a rolling upgrade has activated a new state machine version."""

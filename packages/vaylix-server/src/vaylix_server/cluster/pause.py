@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from vaylix_protocol import ErrorCode, ErrorReply, Ok, Reply
+from vaylix_protocol import ErrorCode, Ok, Reply
 
 if TYPE_CHECKING:
     from vaylix_node.internal.raft.driver import Driver
@@ -29,9 +29,8 @@ class Pause:
         driver = self._driver
         status = driver.status.raft
         if status is None:
-            code = ErrorCode.INVALID_ARGUMENTS
             message = "nothing is paused: this node belongs to no cluster yet; let it join first"
-            return ErrorReply(code.code, code.title, message)
+            return ErrorCode.INVALID_ARGUMENTS.reply(message)
         if driver.status.is_leader:
             self._events.inform("replication is not paused: this node leads")
             return Ok()

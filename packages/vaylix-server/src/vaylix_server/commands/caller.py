@@ -108,9 +108,8 @@ class Caller:
         self.services.log.error(
             "server.connection", f"{self.label} a request failed: {trace_of(error)}"
         )
-        code = ErrorCode.ENGINE_UNAVAILABLE
-        return ErrorReply(
-            code.code, code.title, "the request failed; the log of the server says why"
+        return ErrorCode.ENGINE_UNAVAILABLE.reply(
+            "the request failed; the log of the server says why"
         )
 
     def set_behind_gap(self, *, is_behind: bool) -> None:

@@ -121,7 +121,7 @@ class Dispatcher:
             f"{payload_bytes} bytes in a request exceed the limit of {self._payload_bytes_max}; "
             "send less, or raise --max-request-payload-bytes"
         )
-        return ErrorReply(code.code, code.title, why)
+        return code.reply(why)
 
     def _check(self, request: Request) -> Action:
         command = request.command
@@ -253,9 +253,7 @@ class Dispatcher:
         if cluster is not None and (active == 0 or since <= cluster.status.driver.logged_version):
             # The node is starting or catching up, which needs no operator.
             return VERSION_PENDING
-        return ErrorReply(
-            code.code,
-            code.title,
+        return code.reply(
             f"{name_of(type(request.command))} needs state machine version {since}, and the "
             f"cluster is at version {active}; finish upgrading all nodes, then try again",
         )

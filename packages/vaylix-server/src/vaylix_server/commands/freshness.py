@@ -75,9 +75,7 @@ _DENIED: Final = ErrorCode.PERMISSION_DENIED.code
 _MAINTENANCE: Final = ErrorCode.MAINTENANCE_MODE.code
 _INACTIVE: Final = ErrorCode.UNSUPPORTED_COMMAND.code
 # SRV-037 would say that the transaction is still open.
-_EXEC_OUT_OF_ORDER: Final = ErrorReply(
-    ErrorCode.ACK_TIMEOUT.code, ErrorCode.ACK_TIMEOUT.title, OUT_OF_ORDER.message
-)
+_EXEC_OUT_OF_ORDER: Final = ErrorCode.ACK_TIMEOUT.reply(OUT_OF_ORDER.message)
 
 
 class Freshness:
@@ -229,6 +227,5 @@ def _in_doubt(refusal: ErrorReply) -> ErrorReply:
     """Return a refusal of a login that clients may repeat: the password may be a new one."""
     if refusal.code != ErrorCode.AUTH_FAILED.code:
         return refusal
-    code = ErrorCode.NOT_LEADER
     why = "this node cannot confirm that its users are current; try again, or use another node"
-    return ErrorReply(code.code, code.title, f"{refusal.message}, but {why}")
+    return ErrorCode.NOT_LEADER.reply(f"{refusal.message}, but {why}")

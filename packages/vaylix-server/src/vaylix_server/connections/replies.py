@@ -39,9 +39,7 @@ if TYPE_CHECKING:
 
 
 _NOT_LEADING: Final = error_reply(ErrorCode.NOT_LEADER)
-_IN_DOUBT: Final = ErrorReply(
-    ErrorCode.ACK_TIMEOUT.code,
-    ErrorCode.ACK_TIMEOUT.title,
+_IN_DOUBT: Final = ErrorCode.ACK_TIMEOUT.reply(
     "the leader has changed; whether the transaction was executed is not known",
 )
 

@@ -210,7 +210,7 @@ class Session:
         can_send = is_answered and transport is not None and not transport.get_write_buffer_size()
         # VTP2 has no reply without the id of a request.
         if can_send and not (self._caller.speaks_vtp2 or self._holds & Hold.ENDING):
-            refusal = ErrorReply(code.code, code.title, f"connection closed: {reason}")
+            refusal = code.reply(f"connection closed: {reason}")
             self.replies.put(self._codec.reject(refusal))
         self.end(f"evicted: {reason}")
         if transport is not None and (not can_send or self._holds & Hold.OUTPUT):

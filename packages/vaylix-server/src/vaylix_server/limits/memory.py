@@ -106,9 +106,8 @@ class MemoryLimit:
 
     def refuse(self) -> ErrorReply:
         """Return the answer to a command that would let the data grow."""
-        code = ErrorCode.QUOTA_EXCEEDED
         why = f"the memory limit of {self._limit_bytes} bytes is reached; remove keys, or wait"
-        return ErrorReply(code.code, code.title, why)
+        return ErrorCode.QUOTA_EXCEEDED.reply(why)
 
     def refuse_more(self, content_bytes: int, entry_count: int = 0) -> ErrorReply | None:
         """Return the answer to a command that takes so much at once, None if it fits."""
@@ -120,7 +119,7 @@ class MemoryLimit:
             f"this needs some {needed} bytes more, beyond the memory limit of {self._limit_bytes} "
             f"bytes; raise --max-memory-bytes, or use an empty server"
         )
-        return ErrorReply(code.code, code.title, why)
+        return code.reply(why)
 
     def find_shortage(self, content_bytes: int, entry_count: int) -> str | None:
         """Return why a second keyspace of this size does not fit, None if it does. Any thread."""

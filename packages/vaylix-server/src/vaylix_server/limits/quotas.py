@@ -39,7 +39,7 @@ class Limits:
         code = ErrorCode.QUOTA_EXCEEDED
         if isinstance(command, log.Atomic):
             excess = _excess(command, self)
-            return None if excess is None else ErrorReply(code.code, code.title, excess)
+            return None if excess is None else code.reply(excess)
         operands = OPERATIONS[type(command)].operands
         keys = operands.keys(command)
         if operands.is_batch and len(keys) > self.batch_keys_max:

@@ -267,7 +267,7 @@ class Backups:
             f"back needs state machine version {since}, and the cluster is at version {active}; "
             f"finish upgrading all nodes, then try again"
         )
-        return ErrorReply(code.code, code.title, why)
+        return code.reply(why)
 
     async def _refuse_reading(self, command: vtp.Command) -> ErrorReply | None:
         """Refuse a file for which there is no memory: its text is held beside its entries."""

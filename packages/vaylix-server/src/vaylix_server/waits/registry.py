@@ -26,9 +26,7 @@ _SELECTOR_BYTES: Final = 1024
 _FEW_SELECTORS: Final = 4
 
 # The code on which clients fail over.
-_STOPPING: Final = ErrorReply(
-    ErrorCode.NOT_LEADER.code,
-    ErrorCode.NOT_LEADER.title,
+_STOPPING: Final = ErrorCode.NOT_LEADER.reply(
     "this server is stopping; wait again on another node, or after its restart",
 )
 
@@ -118,7 +116,7 @@ class WaitRegistry:
             f"the open WAITs of this server would take more than {BYTES_MAX >> 20} MiB; wait for "
             f"at most {_FEW_SELECTORS} keys, for a prefix instead of its keys, or on another node"
         )
-        return ErrorReply(code.code, code.title, why)
+        return code.reply(why)
 
     def start(
         self,
@@ -163,4 +161,4 @@ def too_many_keys(prefix: bytes) -> ErrorReply:
         f"the prefix '{prefix.decode(errors='replace')}' has more than {vtp.PREFIX_KEYS_MAX} keys "
         f"and cannot be waited for; wait for longer prefixes, or for single keys"
     )
-    return ErrorReply(code.code, code.title, why)
+    return code.reply(why)

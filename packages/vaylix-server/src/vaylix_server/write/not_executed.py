@@ -9,8 +9,7 @@ from vaylix_protocol import ErrorCode, ErrorReply
 
 def not_executed(why: str) -> ErrorReply:
     """Return the error for a request that may be repeated."""
-    code = ErrorCode.NOT_LEADER
-    return ErrorReply(code.code, code.title, f"the request was not executed: {why}")
+    return ErrorCode.NOT_LEADER.reply(f"the request was not executed: {why}")
 
 
 OUT_OF_ORDER: Final = not_executed(
@@ -20,8 +19,6 @@ VERSION_PENDING: Final = not_executed(
     "this node has not applied the state machine version of its cluster yet; send it again"
 )
 # For reads, whose results are copies.
-OUT_OF_MEMORY: Final = ErrorReply(
-    ErrorCode.ENGINE_UNAVAILABLE.code,
-    ErrorCode.ENGINE_UNAVAILABLE.title,
+OUT_OF_MEMORY: Final = ErrorCode.ENGINE_UNAVAILABLE.reply(
     "the server is out of memory; read less at once, or try again later",
 )

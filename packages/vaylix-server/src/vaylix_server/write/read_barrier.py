@@ -9,9 +9,7 @@ from vaylix_protocol import ErrorCode, ErrorReply
 # The time as of which to read, or the SRV-037 that answers the read.
 Confirmation: TypeAlias = int | ErrorReply
 
-UNCONFIRMED: Final = ErrorReply(
-    ErrorCode.NOT_LEADER.code,
-    ErrorCode.NOT_LEADER.title,
+UNCONFIRMED: Final = ErrorCode.NOT_LEADER.reply(
     "this node cannot confirm that its data is current: it reaches no leader, lags behind or is "
     "paused; use another node, or try again",
 )

@@ -39,9 +39,8 @@ class ReadGate:
 
         Of several reasons clients get the newest. The code is the one on which they fail over.
         """
-        code = ErrorCode.NOT_LEADER
         message = f"this node serves no data; {name}: {text}"
-        self._refusals[name] = ErrorReply(code.code, code.title, message)
+        self._refusals[name] = ErrorCode.NOT_LEADER.reply(message)
         self._update()
 
     def allow(self, name: str) -> None:

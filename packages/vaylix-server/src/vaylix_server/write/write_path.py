@@ -71,9 +71,7 @@ if TYPE_CHECKING:
 
 
 _T = TypeVar("_T")
-_OUT_OF_MEMORY: Final = ErrorReply(
-    ErrorCode.ENGINE_UNAVAILABLE.code,
-    ErrorCode.ENGINE_UNAVAILABLE.title,
+_OUT_OF_MEMORY: Final = ErrorCode.ENGINE_UNAVAILABLE.reply(
     "the server ran out of memory in a write, and takes no writes until it is restarted",
 )
 

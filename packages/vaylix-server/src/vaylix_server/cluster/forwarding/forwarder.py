@@ -53,9 +53,7 @@ _STOPPED: Final = not_executed("this node has left the cluster or stops; use ano
 _UNREACHABLE: Final = not_executed(
     "this node has not reached a leader and a majority in time; try again, or use another node"
 )
-_DEFECT: Final = ErrorReply(
-    ErrorCode.ENGINE_UNAVAILABLE.code,
-    ErrorCode.ENGINE_UNAVAILABLE.title,
+_DEFECT: Final = ErrorCode.ENGINE_UNAVAILABLE.reply(
     "the request failed; the log of the server says why",
 )
 

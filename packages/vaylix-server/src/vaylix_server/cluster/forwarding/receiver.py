@@ -195,9 +195,8 @@ class Receiver:
             span = self._admission.take(forwarded) if admits_all and refusal is None else None
             commands = decode_commands(forwarded) if span is None else []
         except msgspec.MsgspecError as error:
-            code = ErrorCode.UNSUPPORTED_COMMAND
             why = f"the leader cannot decode the command: {error}; upgrade all nodes"
-            accepted.outcome = ErrorReply(code.code, code.title, why)
+            accepted.outcome = ErrorCode.UNSUPPORTED_COMMAND.reply(why)
             return None
         if refusal is not None:
             accepted.outcome = [refusal] * (len(commands) or 1)

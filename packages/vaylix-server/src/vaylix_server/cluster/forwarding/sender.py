@@ -35,9 +35,7 @@ WINDOW_BYTES = 8 * 1024 * 1024
 WINDOW_RUNS = 8192
 # A batch is cut before the run that would exceed this.
 _BATCH_BYTES: Final = 1024 * 1024
-_TOO_LARGE: Final = ErrorReply(
-    ErrorCode.QUOTA_EXCEEDED.code,
-    ErrorCode.QUOTA_EXCEEDED.title,
+_TOO_LARGE: Final = ErrorCode.QUOTA_EXCEEDED.reply(
     f"nothing was written: pipelined requests of more than {FORWARD_BYTES_MAX} bytes cannot be "
     "forwarded to the leader; send fewer at a time",
 )
@@ -240,7 +238,7 @@ class ForwardSender:
             f"the write was forwarded to {stream.leader}, and its outcome is unknown: {why}; "
             "find out whether it has happened before you repeat it"
         )
-        pending.queue.end(pending, ErrorReply(code.code, code.title, message))
+        pending.queue.end(pending, code.reply(message))
 
     def _remove(self, stream: Stream, pending: Pending) -> None:
         del stream.unanswered[pending.number]

@@ -12,7 +12,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from vaylix_protocol import ErrorCode, ErrorReply
+from vaylix_protocol import ErrorCode
 from vaylix_server.interfaces import Progress
 
 if TYPE_CHECKING:
@@ -131,7 +131,5 @@ class VoterWatch:
             "writes are refused; bring each missing voter back, or use CLUSTER REMOVE"
         )
         code = ErrorCode.ACK_UNAVAILABLE
-        self._write_path.refuse_data(
-            ErrorReply(code.code, code.title, f"nothing was written: {text}")
-        )
+        self._write_path.refuse_data(code.reply(f"nothing was written: {text}"))
         self._problems.report(_PROBLEM, text)

@@ -29,8 +29,7 @@ _P = ParamSpec("_P")
 
 
 def _unsupported(why: str) -> ErrorReply:
-    code = ErrorCode.UNSUPPORTED_COMMAND
-    return ErrorReply(code.code, code.title, why)
+    return ErrorCode.UNSUPPORTED_COMMAND.reply(why)
 
 
 def _refusing(remedy: Callable[[DataEngine], str]) -> Callable[..., ErrorReply]:

@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
-from vaylix_protocol import ErrorCode, ErrorReply, Reply, Request
+from vaylix_protocol import ErrorCode, Reply, Request
 from vaylix_server.commands.actions import Action, Start
 from vaylix_server.commands.spec import (
     Records,
@@ -102,10 +102,7 @@ def _cluster_off(caller: Caller, request: Request) -> Action:
 
 
 def _refuse_with_engine(_caller: Caller, _request: Request) -> Action:
-    code = ErrorCode.UNSUPPORTED_COMMAND
-    return ErrorReply(
-        code.code,
-        code.title,
+    return ErrorCode.UNSUPPORTED_COMMAND.reply(
         "not with --data-engine: servers that share a database do not share a log; send "
         "MAINTENANCE ON to each of them",
     )

@@ -23,7 +23,7 @@ def beyond_grant(prefix: bytes) -> ErrorReply:
         f"permission denied: no grant covers every key that begins with "
         f"'{prefix.decode(errors='replace')}'; use a longer prefix, or ask for a wider grant"
     )
-    return ErrorReply(code.code, code.title, why)
+    return code.reply(why)
 
 
 def may_read(caller: Caller, prefix: bytes) -> bool:
@@ -47,5 +47,5 @@ def read(caller: Caller, command: log.Command, _payload_bytes: int) -> Action:
             f"READ CHANGES takes at most {_DIGESTS_MAX} digests, not {len(command.known)}; "
             f"leave out those that a reply has reported as gone"
         )
-        return ErrorReply(code.code, code.title, why)
+        return code.reply(why)
     return caller.services.index.refusal() or Read(command)

@@ -44,7 +44,7 @@ def _refuse_size(command: vtp.Wait, key_bytes_max: int) -> ErrorReply | None:
         )
     else:
         return None
-    return ErrorReply(ErrorCode.QUOTA_EXCEEDED.code, ErrorCode.QUOTA_EXCEEDED.title, why)
+    return ErrorCode.QUOTA_EXCEEDED.reply(why)
 
 
 def _refuse_rights(caller: Caller, selectors: tuple[vtp.Selector, ...]) -> ErrorReply | None:

@@ -212,10 +212,7 @@ class EnginePath(DirectPath):
 
     def unavailable(self, error: BaseException) -> ErrorReply:
         """Return the answer to a command that was not carried out."""
-        code = ErrorCode.CONNECTION_SLOTS_CLOSED
-        return ErrorReply(
-            code.code,
-            code.title,
+        return ErrorCode.CONNECTION_SLOTS_CLOSED.reply(
             f"data engine {self._name}: {reason_of(error)}; nothing was changed, try again",
         )
 
@@ -372,10 +369,7 @@ class EnginePath(DirectPath):
             self._turn()
 
     def _too_large(self) -> ErrorReply:
-        code = ErrorCode.QUOTA_EXCEEDED
-        return ErrorReply(
-            code.code,
-            code.title,
+        return ErrorCode.QUOTA_EXCEEDED.reply(
             f"data engine {self._name}: the values that this request uses exceed "
             f"{self._value_bytes_max} bytes; nothing was changed, name fewer keys at a time",
         )
@@ -389,10 +383,9 @@ class EnginePath(DirectPath):
         lane.refusal, lane.retry_at = refusal, self._loop.time() + _PAUSE_SECONDS
         of_writes = refusal
         if may_have_committed and not isinstance(error, EngineUnavailableError):
-            code = ErrorCode.ENGINE_UNAVAILABLE
             why = f"data engine {self._name}: {reason_of(error)}"
-            of_writes = ErrorReply(
-                code.code, code.title, f"{why}; whether this was carried out is not known"
+            of_writes = ErrorCode.ENGINE_UNAVAILABLE.reply(
+                f"{why}; whether this was carried out is not known"
             )
         self._on_trouble(error)
         self._settle(batch, [of_writes if is_write(each) else refusal for each in batch.commands])
