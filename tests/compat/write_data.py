@@ -179,8 +179,8 @@ def write_and_kill(root: Path, *, has_snapshot: bool) -> None:
 def write_to_engine(root: Path, url: str) -> None:
     flags = (f"--password={ADMIN_PASSWORD}", "--data-engine=postgres", f"--data-engine-url={url}")
     # Also the time limit of the engine, and the machine may be busy.
-    patience = "--replication-ack-timeout-ms=20000"
-    with ServerProcess(root / "data", *flags, patience) as server, server.client() as client:
+    timeout_flag = "--replication-ack-timeout-ms=20000"
+    with ServerProcess(root / "data", *flags, timeout_flag) as server, server.client() as client:
         client.login(password=ADMIN_PASSWORD)
         # The revisions of an engine come from its database.
         write(client, root, has_snapshot=False, has_lead=False)
