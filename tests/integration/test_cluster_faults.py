@@ -15,7 +15,7 @@ import subprocess
 import threading
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -226,40 +226,48 @@ def test_no_fault_of_a_leader_loses_a_write_or_shows_an_old_value(
         links.close()
 
 
-def test_a_leader_that_hears_nobody_answers_nothing(tmp_path: Path) -> None:
-    """Another one may lead by then, and have newer data. Writes wait for what becomes of them."""
+@pytest.fixture
+def linked(tmp_path: Path) -> Iterator[tuple[ClusterProcesses, Links]]:
+    """A new cluster for each cut: after one, late messages may depose a leader at any moment."""
     ports = dict(zip(("n1", "n2", "n3"), free_ports(3), strict=True))
-    links = Links(ports)
-    try:
-        flags = (*CALM, "--replication-ack-timeout-ms=60000")
-        with ClusterProcesses(tmp_path, *flags, ports=ports, addresses=links.addresses) as cluster:
-            leader = cluster.wait_for_leader()
-            with (
-                cluster.admin(leader, reads_at_leader=True) as operator,
-                cluster.admin(leader) as writer,
-            ):
-                links.cut((leader, "in"), (leader, "out"))
-                # The backup must not wait for this write.
-                writer.send([vtp.Set(b"other", b"1")])
-                operator.ask(vtp.Ping())
-                assert operator.ask(vtp.Backup()).code == "SRV-037"
-                links.cut()
-            leader = cluster.wait_for_leader()
-            reader = cluster.admin(leader, reads_at_leader=True)
-            writer, buyer = cluster.admin(leader), cluster.admin(leader)
-            with reader, writer, buyer:
-                links.cut((leader, "in"), (leader, "out"))
-                writer.send([vtp.Set(b"k", b"1")])
-                buyer.send([vtp.Multi(), vtp.Set(b"k", b"2"), vtp.Exec()])
-                assert reader.ask(vtp.Get(b"k")).code == "SRV-037"
-                cluster.wait_for_leader(but=leader)
-                links.cut()
-                # The new leader has put other entries in their place.
-                assert writer.receive().code == "SRV-037"
-                # That would say that the transaction is still open.
-                assert [buyer.receive() for _ in range(3)][-1].code == "SRV-035"
-    finally:
-        links.close()
+    flags = (*CALM, "--replication-ack-timeout-ms=60000")
+    with (
+        closing(Links(ports)) as links,
+        ClusterProcesses(tmp_path, *flags, ports=ports, addresses=links.addresses) as cluster,
+    ):
+        yield cluster, links
+        links.cut()
+
+
+def test_a_leader_that_is_cut_off_refuses_a_backup_without_waiting_for_writes(linked) -> None:
+    cluster, links = linked
+    leader = cluster.wait_for_leader()
+    with cluster.admin(leader, reads_at_leader=True) as operator, cluster.admin(leader) as writer:
+        links.cut((leader, "in"), (leader, "out"))
+        writer.send([vtp.Set(b"other", b"1")])
+        operator.ask(vtp.Ping())
+        assert operator.ask(vtp.Backup()).code == "SRV-037"
+
+
+def test_a_leader_that_is_cut_off_answers_nothing(linked) -> None:
+    """Another one may lead by then, and have newer data. Writes wait for what becomes of them."""
+    cluster, links = linked
+    leader = cluster.wait_for_leader()
+    for name in cluster.nodes.keys() - {leader}:
+        cluster.wait_until_current(name)
+    reader = cluster.admin(leader, reads_at_leader=True)
+    writer, buyer = cluster.admin(leader), cluster.admin(leader)
+    with reader, writer, buyer:
+        links.cut((leader, "in"), (leader, "out"))
+        writer.send([vtp.Set(b"k", b"1")])
+        buyer.send([vtp.Multi(), vtp.Set(b"k", b"2"), vtp.Exec()])
+        assert reader.ask(vtp.Get(b"k")).code == "SRV-037"
+        cluster.wait_for_leader(but=leader)
+        links.cut()
+        # The new leader has put other entries in their place.
+        assert writer.receive().code == "SRV-037"
+        # That would say that the transaction is still open.
+        assert [buyer.receive() for _ in range(3)][-1].code == "SRV-035"
 
 
 @contextmanager

@@ -116,7 +116,12 @@ async def test_an_endless_or_huge_script_changes_nothing_and_its_batch_goes_on()
             ("while true do pcall(function() while true do end end) end", "more than 1 s"),
             ("return ('a'):rep(5000):find(('a*'):rep(30) .. 'b')", "more than 1 s"),
             ("local s = ('x'):rep(2^20) while true do s = s .. s end", "MiB of memory"),
-            ("pcall(xpcall, function() return ('x'):rep(2^30) end, type)", "MiB of memory"),
+            # One allocation: to fill the memory byte by byte can take longer than a script may.
+            (
+                f"""local s = ('x'):rep(2^20)
+                pcall(xpcall, function() return {" .. ".join("s" * 150)} end, type)""",
+                "MiB of memory",
+            ),
             (
                 """local t = {}
                 redis.call('setrange', KEYS[1], 2^20, 'x')
