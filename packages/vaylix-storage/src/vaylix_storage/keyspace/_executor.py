@@ -54,3 +54,10 @@ def are_native(commands: bytes, offset: int, count: int) -> bool:
 def replay_natively(table: object, commands: bytes, offset: int, now_ms: int) -> None:
     """Carry out commands for which `are_native` holds, without results."""
     _native.apply_native(table, commands, offset, now_ms, None, c.U64_MAX)
+
+
+def execute_natively(
+    table: object, commands: bytes, offset: int, now_ms: int, reply_bytes_max: int
+) -> bytes:
+    """Do the same, and return the encoded results."""
+    return _native.execute_native(table, commands, offset, now_ms, reply_bytes_max)

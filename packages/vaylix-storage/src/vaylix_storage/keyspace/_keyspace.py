@@ -17,7 +17,12 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 from vaylix_storage import commands as c
 from vaylix_storage.keyspace import _semantics as semantics
 from vaylix_storage.keyspace._atomic import apply_atomic
-from vaylix_storage.keyspace._executor import apply_natively, are_native, replay_natively
+from vaylix_storage.keyspace._executor import (
+    apply_natively,
+    are_native,
+    execute_natively,
+    replay_natively,
+)
 from vaylix_storage.keyspace._forms import new_table
 from vaylix_storage.keyspace._operations import OPERATIONS, is_write
 from vaylix_storage.keyspace._prefix import indexed_count, key_tag, prefix_tag
@@ -118,6 +123,25 @@ class Keyspace(KeyspaceState):
             replay_natively(self._table, commands, offset, now_ms)
         else:
             self.apply(c.decode_concatenated(commands, offset, count), now_ms, want_results=False)
+
+    def execute_encoded(
+        self, commands: bytes, offset: int, count: int, now_ms: int
+    ) -> bytes | list[Result]:
+        """Do the same, and return the results; bytes are for `encoded.decode_results`.
+
+        As in `apply_encoded`, reads count as neither hits nor misses.
+        """
+        table = self._table
+        lookups = table.hit_count, table.miss_count
+        results: bytes | list[Result]
+        if table.is_native and are_native(commands, offset, count):
+            self.reclaim_for(count, now_ms)
+            results = execute_natively(table, commands, offset, now_ms, self.reply_bytes_max)
+        else:
+            decoded = c.decode_concatenated(commands, offset, count)
+            results = self.apply(decoded, now_ms, want_results=True)
+        self._table.hit_count, self._table.miss_count = lookups
+        return results
 
     def set_all(self, keys: list[bytes], values: list[bytes], now_ms: int) -> None:
         """Carry out a SET without options for each key and value."""

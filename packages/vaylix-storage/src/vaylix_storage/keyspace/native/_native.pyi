@@ -123,3 +123,8 @@ def apply_native(
     reply_bytes_max: int,
 ) -> tuple[int, int]:
     """Carry out the native commands from `offset` on; return their number, and where they end."""
+
+def execute_native(
+    table: object, commands: bytes, offset: int, now_ms: int, reply_bytes_max: int
+) -> bytes:
+    """Do the same, and return their results for `decode_results`."""

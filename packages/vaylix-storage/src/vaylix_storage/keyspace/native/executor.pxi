@@ -56,3 +56,22 @@ def apply_native(
     finally:
         ex.output_release(&run.out)
     return count, offset + (reader.at - start.at)
+
+
+def execute_native(
+    NativeTable table not None,
+    bytes commands not None,
+    Py_ssize_t offset,
+    uint64_t now_ms,
+    uint64_t reply_bytes_max,
+):
+    cdef ex.Reader start = reader_at(commands, offset)
+    cdef ex.Reader reader = start
+    cdef uint64_t count = ex.skip_native(&reader, UINT64_MAX)
+    cdef ex.Execution run
+    ex.execution_init(&run, &table.c, now_ms, True)
+    try:
+        ex.run_commands(&run, start, count, UINT64_MAX, reply_bytes_max, UINT64_MAX)
+        return ex.output_finish(&run.out)
+    finally:
+        ex.output_release(&run.out)
