@@ -135,7 +135,7 @@ MATRIX: list[Row] = [
     *rows(P.ADMIN, S.GLOBAL, M.PASSES, Q.REFUSES, vtp.ShowAudit()),
     *rows(P.BACKUP, S.GLOBAL, M.PASSES, Q.REFUSES, vtp.ShowBackups()),
     *rows(None, S.NONE, M.PASSES, Q.REFUSES, vtp.MaintenanceStatus(), vtp.Health()),
-    *rows(None, S.NONE, M.PASSES, Q.REFUSES, vtp.OpenPeerStream()),
+    *rows(None, S.NONE, M.PASSES, Q.REFUSES, vtp.OpenPeerStream(), vtp.Recover(b"", b"", 0)),
     *rows(P.ADMIN, S.GLOBAL, M.PASSES, Q.REFUSES, vtp.ShowReplication(), vtp.ShowCluster()),
     *rows(P.ADMIN, S.GLOBAL, M.REFUSED, Q.REFUSES, vtp.ClusterJoin("n", "h:1")),
     *rows(P.ADMIN, S.GLOBAL, M.REFUSED, Q.REFUSES, vtp.ClusterRemove("n")),

@@ -60,13 +60,14 @@ GROUPS: list[tuple[dict[str, Quota], Kinds]] = [
     ({"path": Q.SHORT_VALUE}, (vtp.RestoreFrom, vtp.RestoreCheckFrom)),
     ({"node_id": Q.KEY, "address": Q.VALUE}, (vtp.ClusterJoin,)),
     ({"node_id": Q.KEY}, (vtp.ClusterRemove,)),
+    ({"origin": Q.NONE, "first_id": Q.NONE}, (vtp.Recover,)),
     ({"json": Q.NONE}, (vtp.ReplicationStatus, vtp.ReplicationSnapshot, vtp.ReplicationFetch)),
     ({"json": Q.NONE}, (vtp.ReplicationAck, vtp.ReplicationVote, vtp.ReplicationHeartbeat)),
     ({"json": Q.NONE}, (vtp.ReplicationAppend, vtp.ReplicationInstallSnapshot)),
 ]
 FIELDS = {kind: fields for fields, kinds in GROUPS for kind in kinds}
 # Numbers and switches; nothing to measure.
-NEEDED: dict[str, object] = {"seconds": 1, "cursor": 0, "number": 0, "delta": 1}
+NEEDED: dict[str, object] = {"seconds": 1, "cursor": 0, "number": 0, "delta": 1, "age_ms": 0}
 OPTIONS = frozenset(
     [
         "after",

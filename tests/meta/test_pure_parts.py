@@ -28,9 +28,11 @@ EXCEPTIONS = {
     ("vaylix_server.state.keyspace_payload", "vaylix_server.access"),
     ("vaylix_server.state.machine", "vaylix_server.access"),
     ("vaylix_server.state.machine", "vaylix_storage"),
+    ("vaylix_server.state.outcomes", "vaylix_storage"),
     ("vaylix_server.commands.translate", "vaylix_server.access"),
     ("vaylix_server.commands.translate", "vaylix_storage"),
     # The environment selects the form of the keyspace, which changes no result.
+    ("vaylix_server.state.outcomes", "vaylix_storage.encoded"),
     ("vaylix_storage.keyspace._keyspace", "vaylix_storage.keyspace._forms"),
     ("vaylix_storage.keyspace._executor", "vaylix_storage.keyspace._forms"),
     ("vaylix_storage.keyspace._executor", "vaylix_storage.keyspace.native"),

@@ -28,10 +28,10 @@ from vaylix_protocol import ErrorReply
 from vaylix_replication import Join, Leave, decode_message, encode_message
 from vaylix_replication.errors import RefusedError
 from vaylix_replication.testing.simulation.linearizability import Interval, is_linearizable
+from vaylix_server.builtin.ack_modes import replaceable_ack_modes
 from vaylix_server.cluster.dialect import TERMS
 from vaylix_server.cluster.events import Events
 from vaylix_server.cluster.persister import ClusterPersister
-from vaylix_server.interfaces import AckMode
 from vaylix_server.state.machine import SEMANTICS_VERSION, describe_batch
 from vaylix_server.state.recovery import replay, restore
 from vaylix_server.state.sections import StateSnapshot
@@ -216,7 +216,7 @@ class Node(Observer):
             clock=clock,
             persister=self._persister,
             pacer=Pacer(),
-            ack_mode=AckMode(name="majority", acknowledged=lambda progress: progress.commit),
+            ack_mode=replaceable_ack_modes()[world.ack_mode],
             metrics=Metrics(),
             on_failure=self._on_failure,
             read_index=self.driver.read_index,
@@ -330,7 +330,8 @@ class Node(Observer):
 class World:
     """Nodes, the network between them, and all operations of clients."""
 
-    def __init__(self, seed: int, count: int, ack_timeout_seconds: float) -> None:
+    def __init__(self, seed: int, count: int, ack_timeout_seconds: float, ack_mode: str) -> None:
+        self.ack_mode = ack_mode
         self.ack_timeout_seconds = ack_timeout_seconds
         self.seed = seed
         self.chance = random.Random(seed)
@@ -636,11 +637,18 @@ def contents(node) -> bytes:
     return repr([node.machine.keyspace.table.find(key, now_ms) for key in KEYS]).encode()
 
 
-def simulate(scenario, *, seed: int = 0, count: int = 3, ack_timeout_seconds: float = 5.0) -> World:
+def simulate(
+    scenario,
+    *,
+    seed: int = 0,
+    count: int = 3,
+    ack_timeout_seconds: float = 5.0,
+    ack_mode: str = "majority",
+) -> World:
     """Run `scenario(world)` to its end, or to the first error anywhere in the world."""
 
     async def watch() -> World:
-        world = World(seed, count, ack_timeout_seconds)
+        world = World(seed, count, ack_timeout_seconds, ack_mode)
         loop.set_exception_handler(
             lambda _, context: world.fail(context.get("exception") or AssertionError(context))
         )

@@ -6,20 +6,23 @@ import asyncio
 import random
 from collections import Counter, deque
 from itertools import pairwise
+from math import inf
 from types import SimpleNamespace
 
 import msgspec
 
-from support.simulated_cluster import BROKEN_DISK, KEYS
+from support.simulated_cluster import BROKEN_DISK, KEYS, simulate
 from vaylix_node.internal.network.stream import encode_frame
 from vaylix_protocol import ErrorReply
 from vaylix_server.cluster.forwarding.admission import LeaderAdmission
 from vaylix_server.cluster.forwarding.wiring import Forwarding
 from vaylix_server.cluster.messages import Forward, ForwardReply
+from vaylix_server.cluster.origins import Origins
 from vaylix_server.limits.maintenance import Maintenance
 from vaylix_server.limits.memory import MemoryLimit
 from vaylix_server.limits.quotas import Limits
 from vaylix_server.settings import Settings
+from vaylix_server.state.outcomes import CACHE_BYTES_MAX, OutcomeCache
 from vaylix_server.telemetry.metrics import Metrics
 from vaylix_server.write.not_executed import OUT_OF_ORDER
 from vaylix_server.write.run import Run
@@ -27,23 +30,37 @@ from vaylix_storage import commands as log
 from vaylix_storage.operations import is_write
 
 
-class Connection:
-    """Submits runs as a served session does, and checks that they are answered in order."""
+def request_id(number: int) -> bytes:
+    return number.to_bytes(16, "big")
 
-    def __init__(self, node) -> None:
+
+class Connection:
+    """Submits runs as a served session does, and checks that they are answered in order.
+
+    With `recovers` it has an origin. Its requests have the ids `request_id(0)`, `request_id(1)` ...
+    """
+
+    def __init__(self, node, *, recovers: bool = False) -> None:
+        self._origins = node.origins
+        self.origin = node.origins.new() if recovers else None
+        self.request_count = 0
         self._path = node.forwarding.forwarder.path
         self._waiting = deque()
 
-    def ask(self, *commands) -> asyncio.Future:
+    def ask(self, *commands, deadline: float = inf) -> asyncio.Future:
         """Submit one run; the result is a list with the outcome of each command."""
         run = Run(self, "")
         # A compiled `Run` reads the real clock.
         run.started = asyncio.get_running_loop().time()
         for command in commands:
             if is_write(command):
-                run.add_write(bytes(16), command, 10)
+                run.add_write(request_id(self.request_count), command, 10)
             else:
-                run.add_read(bytes(16), command)
+                run.add_read(request_id(self.request_count), command)
+            self.request_count += 1
+        run.deadline = deadline
+        if self.origin is not None:
+            run.origin = self.origin = self._origins.of_run(self.origin, run)
         self._waiting.append((run, future := asyncio.get_running_loop().create_future()))
         self._path.submit(run)
         return future
@@ -68,7 +85,8 @@ class Connection:
 class Serving:
     """Gives every node of a world both ends of forwarding, over links that lose messages."""
 
-    def __init__(self, world) -> None:
+    def __init__(self, world, cache_bytes: int = CACHE_BYTES_MAX) -> None:
+        self._cache_bytes = cache_bytes
         self._world = world
         self._chance = random.Random(f"{world.seed} forwarding")
         # Whether a message for a node is lost; whether its link refuses to take it.
@@ -86,7 +104,8 @@ class Serving:
     def _attach(self, node) -> None:
         world, driver = self._world, node.driver
         settings = Settings(replication_ack_timeout_ms=round(1000 * world.ack_timeout_seconds))
-        node.metrics = Metrics()
+        node.metrics, machine = Metrics(), node.machine
+        machine.outcomes = OutcomeCache(driver.status.now, machine.last_applied, self._cache_bytes)
         node.forwarding = Forwarding(
             settings,
             driver=driver,
@@ -107,6 +126,7 @@ class Serving:
             ),
             metrics=node.metrics,
         )
+        node.origins = Origins(machine, node.forwarding.forwarder.path, lambda: "sim")
 
     def _send(self, sender: str, name: str, message) -> bool:
         world, chance, loop = self._world, self._chance, asyncio.get_running_loop()
@@ -221,3 +241,25 @@ class Serving:
         for write in later:
             if write.key == key and write.written in positions:
                 assert seen < positions[write.written], "a read has seen a write behind it"
+
+
+def served(scenario, cache_bytes: int = CACHE_BYTES_MAX, **options) -> None:
+    """Run `scenario(world, serving, leader, follower, third)` in a cluster without faults."""
+
+    async def begin(world):
+        serving = Serving(world, cache_bytes)
+        await world.heal()
+        nodes = sorted(
+            world.nodes.values(), key=lambda node: not node.driver.status.is_active_leader
+        )
+        await scenario(world, serving, *nodes)
+
+    simulate(begin, **options)
+
+
+def now() -> float:
+    return asyncio.get_running_loop().time()
+
+
+def codes(*outcomes) -> list:
+    return [getattr(each, "code", each) for results in outcomes for each in results]

@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import ExitStack, asynccontextmanager, closing
+from dataclasses import replace
 
 import pytest
 
@@ -13,7 +14,7 @@ from vaylix_resp._scripts.runner import Scripts
 from vaylix_server import Settings
 from vaylix_server.connections import codec_client
 from vaylix_server.interfaces import OutcomeUnknownError
-from vaylix_server.testing import MemoryEngine, serve_in_memory
+from vaylix_server.testing import MemoryEngine, free_ports, serve_in_memory
 from vaylix_server.write import reservations
 
 LISTEN = "resp=127.0.0.1:0"
@@ -206,3 +207,40 @@ async def test_a_script_does_not_run_if_its_client_has_left_while_it_waited(tmp_
             client.writer.write_eof()
             assert "did not run" in (await client.receive()).text
         assert await node.ask(vtp.Get(b"n")) == vtp.NotFound()
+
+
+class HangingEngine(MemoryEngine):
+    stores_revisions = True
+
+    async def meet(self, step):
+        if step == "commit":
+            await asyncio.Event().wait()
+
+
+@pytest.mark.long
+async def test_the_port_answers_by_its_own_timeout_when_a_data_engine_hangs(tmp_path):
+    async with two_clients_of(HangingEngine(), tmp_path) as (first, second):
+        for reply in await asyncio.gather(first.ask("INCR n"), second.ask("APPEND m 1")):
+            assert "no answer in time; the outcome is unknown" in str(reply)
+
+
+@pytest.mark.long
+async def test_the_port_answers_before_the_default_ack_timeout(tmp_path, monkeypatch):
+    """redis-py would send the write again."""
+    settings = {
+        "replication_election_timeout_min_ms": 2000,
+        "replication_election_timeout_max_ms": 3000,
+    }
+    (port,) = free_ports(1)
+    cluster = LocalCluster(tmp_path, follower_mode="serve", **settings)
+    node = cluster.nodes[0]
+    node.settings = replace(node.settings, listen=f"resp=127.0.0.1:{port}")
+    async with cluster:
+        await cluster.roles()
+        client = RespClient(*await asyncio.open_connection("127.0.0.1", port))
+        with closing(client.writer), monkeypatch.context() as patch:
+            lose_messages(patch, node, lambda _message: True)
+            earlier = asyncio.ensure_future(node.ask(vtp.Incr(b"other")))
+            assert "SRV-035" in str(await client.ask("INCR n"))
+            assert not earlier.done()
+            assert (await earlier).code == "SRV-035"

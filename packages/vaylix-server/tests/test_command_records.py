@@ -59,8 +59,8 @@ def test_a_data_command_on_all_keys_does_not_reach_a_data_engine_unawares():
 def test_exactly_the_server_commands_that_write_are_logged_and_none_runs_in_maintenance():
     for kind, record in SERVER.items():
         is_logged = kind.spec.writes or kind in CLUSTER_MAINTENANCE
-        # WAIT logs nothing, but compares revisions.
-        assert (is_logged or kind is vtp.Wait) is (record.since > 0), kind
+        # WAIT logs nothing, but compares revisions. The entry of RECOVER changes nothing.
+        assert (is_logged or kind in {vtp.Wait, vtp.Recover}) is (record.since > 0), kind
         assert not (kind.spec.writes and record.in_maintenance), kind
 
 

@@ -341,7 +341,8 @@ async def test_a_listing_behind_a_write_names_no_key_whose_right_was_revoked(
 async def test_no_write_of_a_long_pipeline_is_applied_behind_an_unknown_one(
     tmp_path, monkeypatch
 ) -> None:
-    async with serving(tmp_path, 2, **WITH_USERS) as cluster:
+    # Under this mode only the leader can acknowledge a write.
+    async with serving(tmp_path, 2, write_ack_mode="all", **WITH_USERS) as cluster:
         leader, follower = await cluster.roles()
         node, lost = follower.server.services.cluster, []
         handle = node.on_message

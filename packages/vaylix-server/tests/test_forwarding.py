@@ -7,16 +7,19 @@ from __future__ import annotations
 
 import asyncio
 import os
+from dataclasses import replace
 
 import pytest
 
+from support import simulated_cluster
 from support.simulated_cluster import simulate
-from support.simulated_forwarding import Connection, Serving
+from support.simulated_forwarding import Connection, Serving, codes, now, served
 from vaylix_node.internal.network.stream import encode_frame
 from vaylix_protocol import FRAME_BYTES_MAX
 from vaylix_replication.messages import Append, ReadIndex
 from vaylix_server.cluster.forwarding import receiver, sender
 from vaylix_server.cluster.messages import FORWARD_BYTES_MAX, Forward, ForwardReply
+from vaylix_server.state.machine import SOURCES_VERSION
 from vaylix_server.write import gather
 from vaylix_storage import Answer, FailureCode
 from vaylix_storage.commands import Get, GetDel, Incr, MGet, Set
@@ -49,28 +52,6 @@ def test_histories_on_all_nodes_are_linearizable_and_each_write_happens_at_most_
     # Among many seeds some keep the cluster unavailable most of the time.
     if seed < 4:
         assert min(counts["follower", "read"], counts["follower", "write"]) > 50, counts
-
-
-def served(scenario, **options) -> None:
-    """Run `scenario(world, serving, leader, follower, third)` in a cluster without faults."""
-
-    async def begin(world):
-        serving = Serving(world)
-        await world.heal()
-        nodes = sorted(
-            world.nodes.values(), key=lambda node: not node.driver.status.is_active_leader
-        )
-        await scenario(world, serving, *nodes)
-
-    simulate(begin, **options)
-
-
-def now() -> float:
-    return asyncio.get_running_loop().time()
-
-
-def codes(*outcomes) -> list:
-    return [getattr(each, "code", each) for results in outcomes for each in results]
 
 
 def batches(serving) -> list[Forward]:
@@ -138,9 +119,7 @@ def test_a_follower_that_lags_too_long_acknowledges_a_write_but_reads_nothing_be
 
 
 def test_results_wait_for_the_ack_mode_of_the_leader() -> None:
-    async def scenario(world, _serving, leader, follower, third):
-        mode = leader.path.ack_mode
-        object.__setattr__(mode, "acknowledged", lambda progress: min(progress.match.values()))
+    async def scenario(world, _serving, _leader, follower, third):
         world.drops = lambda name, message: name == third.name and isinstance(message, Append)
         write = Connection(follower).ask(Incr(b"k"))
         await asyncio.sleep(1)
@@ -148,7 +127,7 @@ def test_results_wait_for_the_ack_mode_of_the_leader() -> None:
         world.drops = lambda _name, _message: False
         assert await write == [1]
 
-    served(scenario)
+    served(scenario, ack_mode="all")
 
 
 @pytest.mark.parametrize("is_followed", [False, True])
@@ -167,14 +146,14 @@ def test_a_lost_batch_leaves_no_gap_and_has_no_effect_if_it_arrives_after_all(is
     served(scenario)
 
 
-def test_a_write_whose_reply_is_lost_is_unknown_and_not_sent_again() -> None:
+def test_a_write_whose_reply_is_lost_gets_its_result_from_the_log_and_is_not_sent_again() -> None:
     async def scenario(_world, serving, _leader, follower, _third):
         connection, began = Connection(follower), now()
         serving.drops, _ = first_of(lambda each: isinstance(each, ForwardReply) and each.results)
-        assert codes(await connection.ask(Incr(b"k"), Get(b"k"))) == ["SRV-035", "SRV-037"]
+        assert codes(await connection.ask(Incr(b"k"), Get(b"k"))) == [1, b"1"]
         assert now() - began < 1
         assert await connection.ask(Get(b"k")) == [b"1"]
-        assert (len(batches(serving)), follower.metrics.forwards_unknown) == (1, 1)
+        assert (len(batches(serving)), follower.metrics.forwards_unknown) == (1, 0)
 
     served(scenario)
 
@@ -188,7 +167,7 @@ def test_a_batch_is_refused_in_another_term_of_the_same_leader() -> None:
             await asyncio.sleep(1)
         assert leader.driver.status.is_active_leader
         assert codes(await write) == ["SRV-035"]
-        (batch,) = batches(serving)
+        batch = batches(serving)[0]
         serving.deliver(follower.name, leader.name, batch)
         await world.heal()
         assert await leader.ask(Get(b"k")) == [Answer.NOT_FOUND]
@@ -196,29 +175,28 @@ def test_a_batch_is_refused_in_another_term_of_the_same_leader() -> None:
     served(scenario)
 
 
-def test_after_a_crash_of_the_leader_unsent_requests_wait_unless_they_follow_a_gap() -> None:
+def test_after_a_crash_of_the_leader_all_requests_go_to_the_next_in_order() -> None:
     async def scenario(_world, serving, leader, follower, _third):
         pipelined, began = Connection(follower), now()
         serving.drops, _ = first_of(has_runs)
         sent = pipelined.ask(Incr(b"sent"))
         await asyncio.sleep(0.001)
         leader.crash()
-        behind = [pipelined.ask(Incr(b"behind")), pipelined.ask(Get(b"behind"))]
-        others = [Connection(follower).ask(command) for command in (Incr(b"k"), Get(b"sent"))]
+        behind = [pipelined.ask(Incr(b"sent")), pipelined.ask(Get(b"sent"))]
+        others = [Connection(follower).ask(command) for command in (Incr(b"k"), Get(b"other"))]
         assert codes(*await asyncio.gather(sent, *behind, *others)) == [
-            "SRV-035",
-            "SRV-037",
-            Answer.NOT_FOUND,
+            1,
+            2,
+            b"2",
             1,
             Answer.NOT_FOUND,
         ]
         assert now() - began < 10, "they have waited for the ack timeout"
-        assert await pipelined.ask(Incr(b"behind")) == [1]
 
     served(scenario, ack_timeout_seconds=60)
 
 
-def test_a_write_is_not_sent_behind_a_gap_that_its_session_does_not_know_yet() -> None:
+def test_a_write_is_not_sent_behind_a_gap_that_its_session_does_not_know_yet(monkeypatch) -> None:
     async def scenario(world, serving, leader, follower, _third):
         # The first write cannot be answered, and so neither can the second.
         world.drops = lambda name, message: name == follower.name and isinstance(message, Append)
@@ -234,6 +212,9 @@ def test_a_write_is_not_sent_behind_a_gap_that_its_session_does_not_know_yet() -
         assert codes(*await asyncio.gather(*answers)) == [1, "SRV-035", "SRV-037"]
         assert await leader.ask(Get(b"behind")) == [Answer.NOT_FOUND]
 
+    # Without sources in the log, as in a rolling upgrade, a lost reply leaves a gap.
+    options = replace(simulated_cluster.OPTIONS, semantics_version=SOURCES_VERSION - 1)
+    monkeypatch.setattr(simulated_cluster, "OPTIONS", options)
     served(scenario)
 
 

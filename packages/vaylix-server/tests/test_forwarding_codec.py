@@ -104,7 +104,7 @@ def test_the_encoding_is_that_of_other_releases() -> None:
     run.add_write(bytes(16), Set(b"k", b"v"), 1)
     run.add_read(bytes(16), Get(b"k"))
     plain = ["ann", 0, [[1, b"k", b"v", None], [32, b"k"]], True, None]
-    assert msgspec.msgpack.decode(encode_run(run)) == plain
+    assert msgspec.msgpack.decode(encode_run(run)) == [*plain, 0, None]
     plain = ["ExecResult", [0, ["Answer", "OK"], [1, [0, b"k", b"v"]]]]
     assert msgspec.msgpack.decode(encode_result(ExecResult((Answer.OK, [(b"k", b"v")])))) == plain
     released = (

@@ -38,10 +38,12 @@ class Compression(enum.IntEnum):
 
 
 class Capabilities(enum.IntFlag):
-    """What a client offers in its hello. ZSTD and LEADER_READS have an effect.
+    """What a client offers in its hello. ZSTD, LEADER_READS and RECOVERY have an effect.
 
     LEADER_READS asks a node of a cluster to refuse reads while it does not lead: what it has may be
     old. It is for clients that then redirect to the leader.
+
+    RECOVERY asks a node of a cluster to log the request ids of writes, for `Recover`.
     """
 
     NONE = 0x00
@@ -53,6 +55,7 @@ class Capabilities(enum.IntFlag):
     ALL = 0x1F
     # Unknown to version 0.9, so a server never lists it among those that it accepts.
     LEADER_READS = 0x20
+    RECOVERY = 0x80
 
 
 class Status(enum.IntEnum):
@@ -192,6 +195,7 @@ class Opcode(enum.IntEnum):
     ATOMIC = 0xEA
     ADD = 0xEB
     READ_CHANGES = 0xEC
+    RECOVER = 0xED
     CLUSTER_MAINTENANCE_ON = 0xEE
     CLUSTER_MAINTENANCE_OFF = 0xEF
     # Not of VTP2: the connection switches to the peer protocol.

@@ -45,7 +45,8 @@ class Negotiation(msgspec.Struct, frozen=True, gc=False):
 
 def negotiate(hello: ClientHello, settings: ConnectionSettings) -> Negotiation:
     """Decide as a server what a connection will use."""
-    capabilities = Capabilities(hello.capabilities & Capabilities.ALL)
+    accepted = Capabilities.ALL | (settings.capabilities & Capabilities.RECOVERY)
+    capabilities = Capabilities(hello.capabilities & accepted)
     compression = Compression.ZSTD
     if (
         settings.compression is Compression.NONE
@@ -169,7 +170,7 @@ def decode_server_hello(body: bytes) -> ServerHello:
         )
     hello = ServerHello(
         reader.u8(),
-        Capabilities(reader.u64() & Capabilities.ALL),
+        Capabilities(reader.u64() & (Capabilities.ALL | Capabilities.RECOVERY)),
         _compression(reader),
         reader.u32(),
         reader.read(REQUEST_ID_BYTES),

@@ -144,7 +144,7 @@ class Outstanding:
             and body.endswith(QUEUED_BODY)
         ):
             reply = Queued()
-            self._queued_key_counts.append(_key_count(command))
+            self._queued_key_counts.append(key_count(command))
         else:
             expected = self._expected(command)
             reply = decode_reply(status, reader, reply_kind_of(command), expected)
@@ -156,12 +156,12 @@ class Outstanding:
 
     def _expected(self, command: Command) -> Expected:
         if isinstance(command, MGet):
-            return (_key_count(command),)
+            return (key_count(command),)
         if isinstance(command, Exec):
             # Nothing is queued outside of a transaction.
             return tuple(self._queued_key_counts)
         if isinstance(command, Atomic):
-            return tuple([_key_count(part) for part in command.commands])
+            return tuple([key_count(part) for part in command.commands])
         return None
 
     def _follow(self, command: Command, reply: Reply) -> None:
@@ -192,7 +192,8 @@ def _answers(reply: Reply, command: Command) -> bool:
     return True
 
 
-def _key_count(command: object) -> int:
+def key_count(command: object) -> int:
+    """Return what `Expected` holds for a command."""
     if isinstance(command, Add):
         return A_SUM
     return len(command.keys) if isinstance(command, MGet) else NO_STRINGS

@@ -26,7 +26,8 @@ class ConnectionSettings:
 
     - `client_name`, `client_version`, `auth_intent`: what a client says about itself in its
       hello; servers ignore them in their own settings.
-    - `capabilities`: what a client offers. A server always accepts the five known ones.
+    - `capabilities`: what a client offers. A server always accepts those of `ALL`, and
+      `RECOVERY` if it is among its own.
     - `compression`: what this end would like. ZSTD is used only if both ends want it.
     - `max_frame_bytes`: the largest payload of a frame, compressed or not, that this end accepts
       or sends; 1 to 8 MiB. The smaller one of both ends counts for both directions.

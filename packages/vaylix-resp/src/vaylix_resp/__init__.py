@@ -40,6 +40,8 @@ def vaylix_wire_protocols() -> list[WireProtocol]:
             settings=(scripts,),
             new_service=_new_service,
             default_limits=limits,
+            # redis-py sends a request again after 5 s, though it may have been applied.
+            reply_timeout_seconds=3.6,
         )
     ]
 

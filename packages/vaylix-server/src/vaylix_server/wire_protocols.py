@@ -316,6 +316,10 @@ class WireProtocol:
     `default_limits` hold on its ports unless the operator sets them. It may name the settings
     `max_request_payload_bytes`, `max_value_bytes`, `max_keys_per_batch` and
     `max_transaction_queue_len`. The service finds the limits in effect in its `settings`.
+
+    `reply_timeout_seconds` is for clients that repeat a request after a timeout of their own. It
+    bounds the sum of a request's waits for a cluster or a data engine, while the ack timeout has
+    its default. The error may come up to 0.4 s later.
     """
 
     name: str
@@ -323,6 +327,7 @@ class WireProtocol:
     settings: tuple[WireSetting, ...] = ()
     new_service: Callable[[ServiceContext], Service] | None = None
     default_limits: Mapping[str, int] = field(default_factory=dict, hash=False)
+    reply_timeout_seconds: float | None = None
 
     def __post_init__(self) -> None:
         check_default_limits(self.default_limits)

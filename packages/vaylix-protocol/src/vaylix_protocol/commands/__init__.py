@@ -80,6 +80,7 @@ from vaylix_protocol.commands._extensions import (
     ClusterMaintenanceOff,
     ClusterMaintenanceOn,
     MaintenanceOnFor,
+    Recover,
     ShowAudit,
     ShowBackups,
     ShowClients,
@@ -177,6 +178,7 @@ __all__ = [
     "Read",
     "ReadChanges",
     "ReadPrefix",
+    "Recover",
     "Rename",
     "RenameNx",
     "ReplicationAck",
@@ -294,6 +296,7 @@ Command: TypeAlias = (
     | PauseReplication
     | ResumeReplication
     | ShowLocks
+    | Recover
     | UnlockUser
     | ShowClients
     | CloseClient

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import ClassVar
 
 from vaylix_protocol._constants import Opcode, ReplyKind
-from vaylix_protocol._fields import NAME, OPTIONAL_U64, U64
+from vaylix_protocol._fields import NAME, OPTIONAL_U64, U64, VALUE
 from vaylix_protocol._spec import Change, Spec, Syntax, Target
 from vaylix_protocol.commands._base import CommandBase
 
@@ -153,3 +153,26 @@ class ShowBackups(CommandBase, frozen=True, gc=False):
         queueable=False,
         change=None,
     )
+
+
+class Recover(CommandBase, frozen=True, gc=False):
+    """Close the origin of a lost connection, and list the replies to its applied requests.
+
+    `origin` is the `server_id` of that connection. `first_id` is the id of its oldest unanswered
+    request, which was sent `age_ms` before the client received the hello of this connection.
+    `vaylix_protocol.recovery` reads the entries.
+    """
+
+    opcode: ClassVar[Opcode] = Opcode.RECOVER
+    spec: ClassVar[Spec] = Spec(
+        syntax=None,
+        layout=(VALUE, VALUE, U64),
+        reply=ReplyKind.ENTRIES,
+        permission=None,
+        queueable=False,
+        change=Change(Target.CONNECTION, reversible=False, subject=None),
+    )
+
+    origin: bytes
+    first_id: bytes
+    age_ms: int

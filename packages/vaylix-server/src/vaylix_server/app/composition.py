@@ -13,7 +13,7 @@ from vaylix_node.internal.members.state import read_state
 from vaylix_node.internal.system.clock import TimeKeeper
 from vaylix_node.internal.system.sync_gate import SyncGate
 from vaylix_node.internal.system.system_time import boot_ms, wall_ms
-from vaylix_protocol import Compression, ConnectionSettings
+from vaylix_protocol import Capabilities, Compression, ConnectionSettings
 from vaylix_server.access.authenticator import Authenticator
 from vaylix_server.access.lockout import LockoutPolicy, LockoutTable
 from vaylix_server.app.engine_marker import adopt_engine
@@ -214,6 +214,7 @@ class ServerBuilder:
             ack_mode=self.ack_mode,
             maintenance=base.maintenance,
             memory=base.memory,
+            memory_limit_bytes=base.limit_bytes,
             limits=self.highest_limits,
             certificates=self.certificates,
             events=Events(self.log, base.audit, self.problems),
@@ -272,7 +273,7 @@ class ServerBuilder:
         return Services(
             loop=loop,
             settings=settings,
-            protocol_settings=_protocol_settings(settings),
+            protocol_settings=_protocol_settings(settings, is_member=cluster is not None),
             limits=Limits.of(settings),
             keyspace=machine.keyspace,
             access=machine.access,
@@ -396,7 +397,10 @@ def _make_backup_directory(path: Path) -> None:
         ) from error
 
 
-def _protocol_settings(settings: Settings) -> ConnectionSettings:
+def _protocol_settings(settings: Settings, *, is_member: bool) -> ConnectionSettings:
     compression = Compression.NONE if settings.disable_compression else Compression.ZSTD
+    capabilities = Capabilities.ALL | Capabilities.RECOVERY if is_member else Capabilities.ALL
     # Decoding a call's requests holds the loop, and a few bytes can expand to thousands of keys.
-    return ConnectionSettings(compression=compression, expanded_bytes_max=64 * 1024)
+    return ConnectionSettings(
+        capabilities=capabilities, compression=compression, expanded_bytes_max=64 * 1024
+    )

@@ -13,6 +13,7 @@ from vaylix_server.connections.server_status import LiveStatus
 from vaylix_server.connections.session import Session
 from vaylix_server.errors import PluginError, ServerError, StartupError, bind_failure
 from vaylix_server.limits.quotas import Limits
+from vaylix_server.settings.replication import ACK_TIMEOUT_MS
 from vaylix_server.system.plugin_objects import check_members
 from vaylix_server.telemetry.event_log import trace_of
 from vaylix_server.wire_protocols import Service, ServiceContext
@@ -121,6 +122,9 @@ class WireListeners:
         caller.speaks_vtp2 = False
         # Its clients know nothing of leaders.
         caller.path = services.serve_path
+        can_time_out = services.cluster is not None or services.engine is not None
+        if can_time_out and services.settings.replication_ack_timeout_ms == ACK_TIMEOUT_MS:
+            caller.reply_seconds = float(protocol.reply_timeout_seconds or 0)
         client = CodecClient(caller, protocol.name)
         try:
             codec = protocol.new_codec(client, self._running.get(protocol.name))

@@ -33,12 +33,14 @@ from vaylix_server.cluster.members.secret import SecretKeeper
 from vaylix_server.cluster.messages import Forward, ForwardReply, HasSecret, WriteAdmin
 from vaylix_server.cluster.monitors.catch_up import CatchUp
 from vaylix_server.cluster.monitors.voters import VoterWatch
+from vaylix_server.cluster.origins import Origins
 from vaylix_server.cluster.pause import Pause
 from vaylix_server.cluster.persister import ClusterPersister
 from vaylix_server.cluster.promotion import Promotion
 from vaylix_server.cluster.serving import Serving
 from vaylix_server.cluster.status import ClusterStatus
 from vaylix_server.state.machine import SEMANTICS_VERSION
+from vaylix_server.state.outcomes import OutcomeCache, cache_bytes
 from vaylix_server.write.pacer import Pacer
 from vaylix_server.write.write_path import WritePath
 from vaylix_storage import RealVfs
@@ -76,6 +78,7 @@ class Host:
     ack_mode: AckMode
     maintenance: Maintenance
     memory: MemoryLimit
+    memory_limit_bytes: int | None
     limits: Limits
     certificates: Certificates
     events: Events
@@ -119,6 +122,9 @@ class ClusterNode(Application):
             take_snapshot=host.take_snapshot,
         )
         self._driver, self._peers = driver, peers = member.driver, member.peers
+        self._outcomes = machine.outcomes = OutcomeCache(
+            driver.status.now, machine.last_applied, cache_bytes(host.memory_limit_bytes)
+        )
         self._persister = ClusterPersister(
             driver, host.storage, ack_timeout_seconds=settings.replication_ack_timeout_ms / 1000
         )
@@ -184,6 +190,9 @@ class ClusterNode(Application):
         driver.add_observers(self._forwarding, self._persister)
         self.clock = driver.clock
         self.serve_path = self._forwarding.forwarder.path
+        self.origins = Origins(
+            machine, self.serve_path, lambda: "" if store.state is None else store.state.cluster_id
+        )
         self.status = ClusterStatus(
             identity=self,
             driver=driver.status,
@@ -234,6 +243,7 @@ class ClusterNode(Application):
     def tick(self) -> None:
         """Do the periodic work; called about once a second."""
         self._member.maintain()
+        self._outcomes.expire()
         self._log_upgrade()
         self._secret.reconcile(may_log=self._driver.status.is_active_leader)
         if self._must_replace_snapshot and self._driver.status.is_active_leader:

@@ -74,7 +74,7 @@ class ClusterPersister(Observer):
     def position(self) -> Position:
         """Return where the next batch of this leader goes."""
         index, term, time_ms = self._driver.position()
-        return Position(index, term, time_ms)
+        return Position(index, term, time_ms, self._driver.status.logged_version)
 
     def begin(self, batch: Batch, *, may_hold_loop: bool, may_call_back: bool) -> None:
         """Propose a batch."""
@@ -110,7 +110,9 @@ class ClusterPersister(Observer):
 
     def on_tick(self) -> None:
         """Answer the requests that have waited for the ack timeout."""
-        self._path.time_out(self._driver.status.now() - self._ack_timeout_seconds)
+        now = self._driver.status.now()
+        self._path.time_out(now - self._ack_timeout_seconds)
+        self._path.enforce_deadlines(now)
 
     def on_progress(self) -> None:
         """Answer the writes that the ack mode has held back."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final
 
@@ -11,6 +12,8 @@ from vaylix_server.access.authenticator import Presence
 from vaylix_server.access.passwords import verify_password
 from vaylix_server.limits.rate_limit import TokenBucket
 from vaylix_server.telemetry.event_log import trace_of
+from vaylix_server.write.read_barrier import UNCONFIRMED
+from vaylix_server.write.run import NO_DEADLINE
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -19,11 +22,16 @@ if TYPE_CHECKING:
     from vaylix_server.commands.services import Services
     from vaylix_server.commands.transaction import Transaction
     from vaylix_server.limits.quotas import Limits
+    from vaylix_server.write.origins import Origin
     from vaylix_server.write.paths import ConnectionPath
+    from vaylix_server.write.read_barrier import Confirmation
+    from vaylix_server.write.run import Run
 
 
 # Takes 30 ms on the loop, once, for all who logged in before this node had any users.
 _is_configured_password: Final = lru_cache(maxsize=1)(verify_password)
+# A request that has used up its time with computing still gets this long for its commit.
+_WAIT_SECONDS_MIN: Final = 0.25
 
 
 class Caller:
@@ -59,6 +67,12 @@ class Caller:
         # Where its runs go; the port of a plugin or the hello may choose another.
         serves = services.settings.follower_mode == "serve"
         self.path: ConnectionPath = services.serve_path if serves else services.direct_path
+        self.connected_at = time.monotonic()
+        # Set if the client recovers outcomes.
+        self.origin: Origin | None = None
+        # How long its port may leave the client without a reply, 0 for no limit; and until when.
+        self.reply_seconds = 0.0
+        self.reply_by = NO_DEADLINE
         # Whether its writes are refused, since an earlier one is missing.
         self.is_behind_gap = False
         # How often requests have arrived.
@@ -111,6 +125,38 @@ class Caller:
         return ErrorCode.ENGINE_UNAVAILABLE.reply(
             "the request failed; the log of the server says why"
         )
+
+    def restart_reply_timeout(self) -> None:
+        """Record that requests have arrived, or that replies have left."""
+        if self.reply_seconds:
+            self.reply_by = time.monotonic() + self.reply_seconds
+
+    def prepare(self, run: Run) -> None:
+        """Give a complete run the deadline and the origin of this connection."""
+        if self.reply_seconds:
+            run.deadline = self._deadline(run.started)
+        if self.origin is not None and run.logged_count:
+            assert self.services.cluster is not None
+            run.origin = self.origin = self.services.cluster.origins.of_run(self.origin, run)
+
+    def _deadline(self, now: float) -> float:
+        """Return the monotonic time at which a wait that begins now must end."""
+        return max(self.reply_by, now + _WAIT_SECONDS_MIN)
+
+    def read_barrier(self, done: Callable[[Confirmation], None], *, is_brief: bool) -> None:
+        """Wait at the read barrier of the path, at most until the deadline."""
+        if not self.reply_seconds:
+            self.path.read_barrier(done, is_brief=is_brief)
+            return
+        waiting, now = [done], time.monotonic()
+
+        def end(confirmation: Confirmation) -> None:
+            timer.cancel()
+            if waiting:
+                waiting.pop()(confirmation)
+
+        timer = self.services.loop.call_later(self._deadline(now) - now, end, UNCONFIRMED)
+        self.path.read_barrier(end, is_brief=is_brief)
 
     def set_behind_gap(self, *, is_behind: bool) -> None:
         """Begin or end the refusal of writes, which only VTP2 has; see `Session`."""

@@ -3,7 +3,7 @@
 | path | request | if the barrier fails |
 | --- | --- | --- |
 | a follower that redirects | READ, READ PREFIX, READ CHANGES, ATOMIC without writes | SRV-037 |
-| served | a refused data command; changes and listings of users; BACKUP; WAIT | SRV-037 |
+| served | a refused data command; changes and listings of users; BACKUP; WAIT; RECOVER | SRV-037 |
 | served | AUTH; commands about this node, but for its status; other refusals | by the state here |
 
 Such a request returns a `Retry`. It is checked after the barrier and after the replies before it,
@@ -62,7 +62,7 @@ def _changes_of_all_nodes() -> frozenset[type[object]]:
 
 
 _LINEARIZABLE: Final = frozenset((vtp.Read, vtp.ReadPrefix, vtp.ReadChanges))
-_NEEDS_READ_INDEX: Final = _about_users() | {vtp.ShowGrants, vtp.Backup, vtp.Wait}
+_NEEDS_READ_INDEX: Final = _about_users() | {vtp.ShowGrants, vtp.Backup, vtp.Wait, vtp.Recover}
 _CHANGES: Final = _changes_of_all_nodes() - {vtp.Exec}
 # Monitors poll these, and need them most when this node lags.
 _STATUS: Final = frozenset(
@@ -194,7 +194,7 @@ class Freshness:
                         self._received_count = -1
                 retry()
 
-            caller.path.read_barrier(done, is_brief=not needs_index)
+            caller.read_barrier(done, is_brief=not needs_index)
 
         return Retry(request, begin)
 

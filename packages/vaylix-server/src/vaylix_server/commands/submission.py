@@ -38,6 +38,9 @@ ATTEMPTS_MAX = 16
 # Of the reply to an ATOMIC: its head, and each result without a value.
 _RESULT_BYTES_MAX: Final = 24
 _USERS_KEEP_CHANGING: Final = not_executed("users or roles keep changing; try again")
+_KEYS_KEEP_CHANGING: Final = ErrorCode.DEADLINE_EXCEEDED.reply(
+    "other clients kept changing the keys, and nothing was changed; try again"
+)
 _UNCONFIRMED_READ: Final = not_executed("the read could not be confirmed in time; try again")
 
 
@@ -98,6 +101,9 @@ class Submission:
             return
         run = Run(self, caller.principal)
         run.username, run.readable = caller.username, caller.readable
+        if self._terms.reservation_id and run.started >= caller.reply_by:
+            self._finish(_KEYS_KEEP_CHANGING)
+            return
         if isinstance(action, Read):
             run.add_read(request.request_id, command)
         else:
@@ -107,6 +113,7 @@ class Submission:
             write = bounded(command, bytes_max)
             run.reservation_id = self._terms.reservation_id
             run.add_write(request.request_id, write, request.payload_bytes)
+        caller.prepare(run)
         path.submit(run)
 
     def settle(self, run: Run, results: Sequence[Outcome]) -> None:

@@ -63,6 +63,9 @@ class NativeAdmission:
     def begin(self, reply_bytes_max: int) -> None:
         """Admit commands from now on: the hello has set the size of replies."""
         self._reply_bytes_max = reply_bytes_max
+        if self._caller.origin is not None:
+            # The log must name the id of EXEC, and a native run knows that of MULTI.
+            self._never |= _TRANSACTIONS
 
     def take(self, run: RunCursor, weight_max: int, *, reads_apart: bool) -> encoded.Span | None:
         """Return the next commands that pass, None if the first does not; see `Admission.take`."""

@@ -52,7 +52,10 @@ class Handshake:
         if not (is_peer or caller.is_local or codec.is_rejected or self._registry.admit(session)):
             refusal = vtp.error_reply(vtp.ErrorCode.CONNECTION_SLOTS_CLOSED)
             return codec.reject(refusal), "refused: all connections are in use"
-        answer = codec.accept(hello, services.new_server_id())
+        if services.cluster is not None and hello.capabilities & vtp.Capabilities.RECOVERY:
+            caller.origin = services.cluster.origins.new()
+        server_id = services.new_server_id() if caller.origin is None else caller.origin.name
+        answer = codec.accept(hello, server_id)
         if codec.is_rejected:
             return answer, "refused: unsupported protocol version"
         if hello.capabilities & vtp.Capabilities.LEADER_READS:

@@ -57,6 +57,7 @@ from vaylix_server.connections.socket_writer import SocketWriter
 from vaylix_server.status.clients import ClientStatus
 from vaylix_server.system.wrong_port import wrong_port
 from vaylix_server.wire_protocols import Answer, Pause
+from vaylix_server.write.origins import ORIGIN_CLOSED
 from vaylix_server.write.run_cursor import RunCursor, cursor_of
 from vaylix_storage.commands import ReadPrefix
 
@@ -274,6 +275,7 @@ class Session:
             self.end(wrong.reason)
             return
         self._caller.received_count += 1
+        self._caller.restart_reply_timeout()
         if self._budget.is_draining and not self._holds & Hold.MEMORY:
             self._hold(Hold.MEMORY)
             self._budget.when_drained(partial(self._release, Hold.MEMORY))
@@ -635,6 +637,7 @@ class Session:
         if self.replies.weight >= SESSION_WEIGHT_MAX:
             self._hold(Hold.IN_FLIGHT)
         self._latency.deferred_count += run.count
+        self._caller.prepare(run)
         path = self._caller.path
         if is_last and run.count == 1 and len(self.replies.waiting) == 1:
             path.submit_single(run)
@@ -647,6 +650,7 @@ class Session:
     def write_out(self) -> None:
         """Send the replies that are ready."""
         if self.replies.out_bytes:
+            self._caller.restart_reply_timeout()
             data = self.replies.pop_out()
             if self._sender is not None:
                 self._sender.send(data)
@@ -684,6 +688,8 @@ class Session:
         if run.is_served and run.logged_count:
             self._caller.set_behind_gap(is_behind=True)
             self.replies.note_gap()
+        if reply == ORIGIN_CLOSED:
+            self._loop.call_soon(self.end, "")
         now_ms = self._direct_path.read_time_ms()
         self.settle(run, self.replies.outcomes_of_failure(run, reply, now_ms))
 

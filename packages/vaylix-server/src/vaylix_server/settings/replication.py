@@ -20,6 +20,8 @@ from vaylix_server.settings.kinds import (
 if TYPE_CHECKING:
     from pathlib import Path
 
+ACK_TIMEOUT_MS = 5000
+
 
 @dataclass(frozen=True, kw_only=True)
 class Replication:
@@ -92,7 +94,7 @@ class Replication:
         ),
     )
     replication_ack_timeout_ms: int = field(
-        default=5000,
+        default=ACK_TIMEOUT_MS,
         metadata=setting(
             Number(1, U32), "Time a write waits for its commit; after that its outcome is unknown."
         ),

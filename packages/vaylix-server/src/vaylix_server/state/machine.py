@@ -10,7 +10,7 @@ there, since guessing would fork history.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
@@ -28,9 +28,10 @@ from vaylix_server.access import (
 from vaylix_server.errors import StartupError
 from vaylix_server.limits.maintenance_errors import cluster_refusal
 from vaylix_server.state.cluster_secret import after_configuration, after_entry
-from vaylix_server.state.keyspace_payload import KeyspacePayload, decode_payload, locate_commands
+from vaylix_server.state.keyspace_payload import KeyspacePayload, decode_payload, outline
 from vaylix_server.state.maintenance import SetMaintenance, decode_maintenance
-from vaylix_storage import Answer, Batch, BatchKind, Keyspace, Result
+from vaylix_server.state.outcomes import Outcome, OutcomeCache
+from vaylix_storage import Answer, Batch, BatchKind, Keyspace
 from vaylix_storage.operations import is_write
 
 if TYPE_CHECKING:
@@ -41,6 +42,7 @@ if TYPE_CHECKING:
 __all__ = [
     "BASELINE_VERSION",
     "SEMANTICS_VERSION",
+    "SOURCES_VERSION",
     "KeyspacePayload",
     "Outcome",
     "StateMachine",
@@ -57,14 +59,12 @@ __all__ = [
 # Version 4 adds maintenance of the whole cluster, and changes of the cluster secret.
 # Version 5 adds revisions, and the commands READ, WAIT, ATOMIC and ADD.
 # Version 6 adds `AdvanceRevisions`.
-SEMANTICS_VERSION = 6
+# Version 7 adds the sources of writes.
+SEMANTICS_VERSION = 7
+SOURCES_VERSION: Final = 7
 # Every server that can be a member of a cluster supports this version, so its commands are admitted
 # even while the log still names an older one, or none yet.
 BASELINE_VERSION: Final = 2
-
-# What a command that was applied gives: a result, or the refusal of one that changed nothing.
-Outcome: TypeAlias = Result | ErrorReply
-
 
 _CHECKS_AGAIN: Final = 2
 _KNOWS_EMPTY_NAME: Final = 3
@@ -135,6 +135,8 @@ class StateMachine:
         # the snapshot said that this state began with.
         self.describe_entry: Callable[[int], bytes] | None = None
         self.restored_entry = b""
+        # On a node of a cluster, from the end of its recovery on.
+        self.outcomes: OutcomeCache | None = None
 
     def principal_of(self, username: str) -> Principal:
         """Return how the log names a user; nodes of an older version could not decode None."""
@@ -163,13 +165,22 @@ class StateMachine:
         self.advance(batch)
 
     def _replay_keyspace(self, batch: Batch) -> None:
-        access_revision, offset = locate_commands(batch.payload, batch.count)
-        if access_revision == self.access.revision and self.maintenance_reason is None:
-            self.keyspace.apply_encoded(batch.payload, offset, batch.count, batch.timestamp_ms)
-            return
-        assert self.semantics_version >= _CHECKS_AGAIN, "its users are not these"
-        payload = decode_payload(batch.payload)
-        self.apply_checked(payload.commands, payload.principals, batch.timestamp_ms)
+        payload, count, now_ms = batch.payload, batch.count, batch.timestamp_ms
+        closed, sources, access_revision, offset = outline(payload, count)
+        cache = self.outcomes if sources else None
+        results: bytes | Sequence[Outcome] = b""
+        if access_revision != self.access.revision or self.maintenance_reason is not None:
+            assert self.semantics_version >= _CHECKS_AGAIN, "its users are not these"
+            decoded = decode_payload(payload)
+            results = self.apply_checked(decoded.commands, decoded.principals, now_ms)
+        elif cache is None:
+            self.keyspace.apply_encoded(payload, offset, count, now_ms)
+        else:
+            results = self.keyspace.execute_encoded(payload, offset, count, now_ms)
+        if cache is not None:
+            cache.add(sources, results)
+            for origin in closed:
+                cache.closed.add(origin, batch.first_index)
 
     def apply_checked(
         self, commands: Sequence[Command], principals: Sequence[tuple[Principal, int]], now_ms: int
@@ -236,6 +247,9 @@ class StateMachine:
         self.last_applied = other.last_applied
         self.last_term = other.last_term
         self.last_timestamp_ms = other.last_timestamp_ms
+        if self.outcomes is not None:
+            self.outcomes.note_loss()
+            self.outcomes.closed.forget_until(self.last_applied)
         if self.on_applied is not None:
             self.on_applied()
 
@@ -249,6 +263,8 @@ class StateMachine:
                 f"{SEMANTICS_VERSION}",
                 "start a newer server",
             )
+        if self.outcomes is not None and self.semantics_version < SOURCES_VERSION:
+            self.outcomes.note_loss()
         self.semantics_version = version
         if version >= _HAS_REVISIONS:
             self.keyspace.enable_revisions()

@@ -10,6 +10,7 @@ from vaylix_protocol import ErrorReply
 from vaylix_server.interfaces import BuiltinAckMode
 from vaylix_server.state.maintenance import SetMaintenance
 from vaylix_server.write.not_executed import OUT_OF_MEMORY
+from vaylix_server.write.sources import remember
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -37,7 +38,7 @@ class Applier:
         self._ack_mode = ack_mode
         self._persister = persister
         # An applied batch is committed, and only `all` asks for more.
-        self._holds_nothing_back = isinstance(ack_mode, BuiltinAckMode) and (
+        self.commit_suffices = isinstance(ack_mode, BuiltinAckMode) and (
             persister.is_standalone or ack_mode.name != "all"
         )
         # Whether changes of users and roles wait for the ack mode, too.
@@ -81,6 +82,8 @@ class Applier:
         # Reads wait for the answers before them, but not for any node.
         index = 0
         if proposal.batch is not None:
+            if proposal.has_origins and machine.outcomes is not None:
+                remember(machine.outcomes, proposal.batch, answered)
             machine.advance(proposal.batch)
             # Maintenance must begin and end while a node is down, whatever the ack mode.
             if change is None or (
@@ -105,7 +108,7 @@ class Applier:
         """Answer as far as the ack mode allows."""
         if not self._unanswered:
             return
-        if self._holds_nothing_back:
+        if self.commit_suffices:
             acknowledged = self._machine.last_applied
         elif len(self._unanswered) == 1 and not self._unanswered[0][0]:
             # Mere reads need no node.
@@ -140,6 +143,9 @@ class Applier:
             keyspace.reclaim_for(native_count, now_ms)
         answered: _Answered = []
         for run in runs:
+            if run.refusal is not None:
+                answered.append((run, run.refusal))
+                continue
             try:
                 results = (
                     self._apply_checked(run, now_ms)

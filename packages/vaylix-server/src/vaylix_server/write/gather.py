@@ -7,7 +7,10 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_server.access import encode_access_commands
 from vaylix_server.state.keyspace_payload import encode_items, join_payload
+from vaylix_server.state.machine import SOURCES_VERSION
 from vaylix_server.state.maintenance import SetMaintenance, encode_maintenance
+from vaylix_server.write.origins import ORIGIN_CLOSED
+from vaylix_server.write.sources import log_reads, source_of
 from vaylix_storage import Batch, BatchKind
 
 if TYPE_CHECKING:
@@ -15,6 +18,7 @@ if TYPE_CHECKING:
     from vaylix_server.access import Principal
     from vaylix_server.state.machine import StateMachine
     from vaylix_server.telemetry.metrics import Metrics
+    from vaylix_server.write.origins import Origin
     from vaylix_server.write.run import Run
 
 
@@ -24,11 +28,15 @@ GATHERED_COMMANDS_MAX = 65_536
 
 
 class Position:
-    """Where the next batch goes in the log, and the time at which it will be applied."""
+    """Where the next batch goes in the log, and the time at which it will be applied.
 
-    __slots__ = ("index", "term", "timestamp_ms")
+    In a cluster, `version` is the state machine version under which it will be applied.
+    """
 
-    def __init__(self, index: int, term: int, timestamp_ms: int) -> None:
+    __slots__ = ("index", "term", "timestamp_ms", "version")
+
+    def __init__(self, index: int, term: int, timestamp_ms: int, version: int = 0) -> None:
+        self.version = version
         self.index = index
         self.term = term
         self.timestamp_ms = timestamp_ms
@@ -43,7 +51,15 @@ class PendingBatch:
     more once their clients got the reply that the outcome is unknown.
     """
 
-    __slots__ = ("access_revision", "batch", "is_confirmed", "refusal", "runs", "timestamp_ms")
+    __slots__ = (
+        "access_revision",
+        "batch",
+        "has_origins",
+        "is_confirmed",
+        "refusal",
+        "runs",
+        "timestamp_ms",
+    )
 
     def __init__(
         self, batch: Batch | None, runs: list[Run], timestamp_ms: int, access_revision: int
@@ -53,6 +69,8 @@ class PendingBatch:
         self.timestamp_ms = timestamp_ms
         self.access_revision = access_revision
         self.is_confirmed = False
+        # Whether the batch names an origin, whose client may ask this node for the results.
+        self.has_origins = False
         self.refusal: ErrorReply | None = None
 
 
@@ -72,6 +90,8 @@ class Gatherer:
         self._admitted_count = 0
         # When gathering began, in seconds of `time.perf_counter`.
         self.since = 0.0
+        # Whether a run may have an origin.
+        self.has_origins = False
 
     @property
     def has_too_much(self) -> bool:
@@ -90,6 +110,12 @@ class Gatherer:
         if not self.runs:
             self.since = time.perf_counter()
             self._access_revision = self._machine.access.revision
+            self.has_origins = False
+        if run.stream or run.origin is not None:
+            self.has_origins = self.has_origins or run.origin is not None
+            has_reads = 0 < run.logged_count < run.count
+            if has_reads and self._machine.semantics_version >= SOURCES_VERSION:
+                log_reads(run)
         self.runs.append(run)
         self._payload_bytes += run.payload_bytes
         # A change of users or roles counts, too.
@@ -106,14 +132,14 @@ class Gatherer:
     def propose(self, position: Position) -> PendingBatch:
         """Return a batch of the oldest runs for `position`: what fits, at least one run."""
         runs = self._pop_runs()
-        change = runs[0].change
+        change, has_origins = runs[0].change, False
         if isinstance(change, SetMaintenance):
             kind, count, payload = BatchKind.MAINTENANCE, 1, encode_maintenance(change)
         elif change is not None:
             kind, count, payload = BatchKind.ACCESS, 1, encode_access_commands([change])
         else:
             kind = BatchKind.KEYSPACE
-            count, payload = self._encode(runs)
+            count, payload, has_origins = self._encode(runs, position)
         batch = None
         if count:
             metrics = self._metrics
@@ -130,7 +156,9 @@ class Gatherer:
                 timestamp_ms=position.timestamp_ms,
                 payload=payload,
             )
-        return PendingBatch(batch, runs, position.timestamp_ms, self._access_revision)
+        proposal = PendingBatch(batch, runs, position.timestamp_ms, self._access_revision)
+        proposal.has_origins = has_origins
+        return proposal
 
     def pop_all(self) -> list[Run]:
         """Return every run, for a log that takes none any more."""
@@ -162,9 +190,11 @@ class Gatherer:
                 self._admitted_count -= run.count or 1
         return runs
 
-    def _encode(self, runs: list[Run]) -> tuple[int, bytes]:
-        """Return how many commands the runs log, and the payload that holds them."""
-        count = 0
+    def _encode(self, runs: list[Run], position: Position) -> tuple[int, bytes, bool]:
+        """Return how many commands the runs log, their payload, and whether it names an origin."""
+        count, has_origins, logs_sources = 0, False, position.version >= SOURCES_VERSION
+        closed: list[bytes] = []
+        sources: list[object] = []
         parts: list[bytes] = []
         principals: list[tuple[Principal, int]] = []
         principal, own_count = runs[0].principal, 0
@@ -172,6 +202,17 @@ class Gatherer:
             logged_count = run.logged_count
             if not logged_count:
                 continue
+            if logs_sources and run.origin is not None:
+                run.refusal = self._check_origin(run.origin, position, closed)
+                if run.refusal is not None:
+                    continue
+                has_origins = True
+                sources.append(source_of(run, count))
+            elif logs_sources and run.stream:
+                is_whole = logged_count == run.count and not run.refused
+                # The first fields of a `Source`: quicker to make, and shorter.
+                short = (count, logged_count, run.stream, run.stream_number)
+                sources.append(short if is_whole else source_of(run, count))
             count += logged_count
             parts.append(encode_items(run.logged) if run.span is None else run.span.logged())
             if run.principal != principal and own_count:
@@ -180,4 +221,22 @@ class Gatherer:
             principal = run.principal
             own_count += logged_count
         principals.append((principal, own_count))
-        return count, join_payload(self._access_revision, principals, count, parts)
+        payload = join_payload(self._access_revision, principals, count, parts, closed, sources)
+        return count, payload, has_origins
+
+    def knows_closed_origins(self, position: Position) -> bool:
+        """Return whether this leader has applied the entries of earlier terms."""
+        return self._machine.last_term == position.term
+
+    def _check_origin(
+        self, origin: Origin, position: Position, closed: list[bytes]
+    ) -> ErrorReply | None:
+        """Return the refusal of a run whose origin may be closed; add a close to `closed`."""
+        cache = self._machine.outcomes
+        assert cache is not None
+        assert self.knows_closed_origins(position)
+        if origin.closes:
+            cache.closed.add(origin.name, position.index)
+            closed.append(origin.name)
+            return None
+        return None if cache.closed.is_open(origin.name, origin.open_index) else ORIGIN_CLOSED

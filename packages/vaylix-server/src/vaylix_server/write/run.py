@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import time
+from math import inf
 from typing import TYPE_CHECKING, Final, Protocol
 
 from vaylix_storage.commands import Bounded
@@ -16,6 +17,7 @@ if TYPE_CHECKING:
     from vaylix_server.access import AccessCommand, KeyCover, Principal
     from vaylix_server.state.machine import Outcome
     from vaylix_server.state.maintenance import SetMaintenance
+    from vaylix_server.write.origins import Origin
     from vaylix_server.write.run_cursor import RunCursor
     from vaylix_storage import Keyspace
     from vaylix_storage.commands import Command
@@ -27,6 +29,8 @@ KINDS: Final[dict[object, type[object]]] = {kind.__struct_config__.tag: kind for
 # Never changed. They spare a run of the native path its lists.
 _NO_IDS: Final[list[bytes]] = []
 _NO_COMMANDS: Final[list[Command]] = []
+_NO_POSITIONS: Final[list[int]] = []
+NO_DEADLINE: Final[float] = inf
 
 
 class RunOwner(Protocol):
@@ -60,20 +64,26 @@ class Run:
         "access_revision",
         "change",
         "commands",
+        "deadline",
         "encoded_results",
         "first",
         "is_behind_gap",
         "is_served",
         "logged",
+        "origin",
         "owner",
         "payload_bytes",
         "principal",
         "readable",
+        "refusal",
+        "refused",
         "request_ids",
         "reservation_id",
         "source",
         "span",
         "started",
+        "stream",
+        "stream_number",
         "username",
         "value_bytes",
         "watchers",
@@ -114,6 +124,15 @@ class Run:
         self.is_behind_gap = False
         # Not 0 for the repeated attempts of one ATOMIC; see `reservations`.
         self.reservation_id = 0
+        # The monotonic time by which its port has to answer it.
+        self.deadline = NO_DEADLINE
+        # Its source in the log: the origin, and on a leader the stream that has forwarded it.
+        self.origin: Origin | None = None
+        self.stream = self.stream_number = 0
+        # The positions of forwarded commands that the leader has taken out.
+        self.refused = _NO_POSITIONS
+        # Set if its batch was made without it.
+        self.refusal: ErrorReply | None = None
 
     @property
     def count(self) -> int:
@@ -169,6 +188,12 @@ class Run:
             counts[kind] = counts.get(kind, 0) + 1
         return counts
 
+    def joined_ids(self) -> bytes:
+        """Return the request ids of the commands, one behind the other."""
+        if self.source is None:
+            return b"".join(self.request_ids)
+        return b"".join([each[0] for each in self.source.request_ids(self.first, self.count)])
+
     def watch(self, callback: Callable[[Outcome], None] | None) -> None:
         """Call `callback`, unless it is None, with the result of the last added command."""
         if callback is not None:
@@ -218,6 +243,22 @@ class FutureOwner:
 
     def flush(self) -> None:
         """Do nothing: the future is resolved already."""
+
+
+class NoOwner(FutureOwner):
+    """Owns a run whose client has its answer already. Such a run is never sent again."""
+
+
+def fail_overdue(runs: list[Run], now: float, reply: ErrorReply) -> None:
+    """Answer the runs whose deadline has passed. They stay in their path, for no client."""
+    owners: dict[RunOwner, None] = {}
+    for run in runs:
+        if run.deadline <= now and not isinstance(run.owner, NoOwner):
+            owner, run.owner = run.owner, NoOwner()
+            owner.fail(run, reply)
+            owners[owner] = None
+    for owner in owners:
+        owner.flush()
 
 
 def _kind_of(command: Command) -> type[object]:

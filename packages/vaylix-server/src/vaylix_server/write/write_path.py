@@ -19,9 +19,9 @@ the disk works while answers are made. Between two batches the log is free for t
 overlap an append, such as ending a segment for a snapshot.
 
 A run may also hold reads that stand behind a write of their own connection: they are applied in
-order and not logged. Reads by themselves make no batch. Where the read gate is closed they wait
-at the read barrier, and for the batches before them; a later batch that is committed confirms them,
-too.
+order, and logged only if the run has a source. Reads by themselves make no batch. Where the read
+gate is closed they wait at the read barrier, and for the batches before them; a later batch that is
+committed confirms them, too.
 
 Time: a batch is applied at the time it was stamped with, which lies behind the clock by the time it
 is durable. Until then no client may see a later time, or a key could be seen to expire and then be
@@ -54,6 +54,7 @@ from vaylix_server.write.pacer import OVERLAP_COMMANDS
 from vaylix_server.write.paths import DirectPath
 from vaylix_server.write.read_barrier import UNCONFIRMED
 from vaylix_server.write.reservations import Reservations
+from vaylix_server.write.run import fail_overdue
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -118,6 +119,7 @@ class WritePath(DirectPath):
         self._reservations = Reservations(self._gather_admitted)
         self.ack_mode = ack_mode
         self._applier = Applier(machine, ack_mode, persister)
+        self.commit_suffices = self._applier.commit_suffices
         self._on_failure = on_failure
         self._turn_scheduled = False
         self._asked_at = -1.0
@@ -251,6 +253,9 @@ class WritePath(DirectPath):
     def unanswered_runs(self) -> list[Run]:
         """Return the runs whose owners have not been called back, in the order of submission."""
         self._reservations.end_all()
+        return self._runs_under_way()
+
+    def _runs_under_way(self) -> list[Run]:
         in_flight = [run for proposal in self._in_flight for run in proposal.runs]
         return self._applier.unanswered_runs() + in_flight + self._gatherer.runs
 
@@ -368,6 +373,11 @@ class WritePath(DirectPath):
             self._finish(len(runs))
         self._after_batch()
 
+    def enforce_deadlines(self, now: float) -> None:
+        """Do the same for the runs that have an earlier deadline of their own."""
+        if any(run.deadline <= now for run in self._runs_under_way()):
+            fail_overdue(self.unanswered_runs(), now, self._timeout())
+
     def failed(self, cause: Exception) -> None:
         """Answer what was in flight with an error that leaves its outcome open."""
         if self.failure is None:
@@ -408,6 +418,10 @@ class WritePath(DirectPath):
                 refused.refusal = reply
                 self._in_flight.append(refused)
             self.drop_reads()
+            return
+        gatherer = self._gatherer
+        if gatherer.has_origins and not gatherer.knows_closed_origins(persister.position()):
+            # The commit of this leader's first entry schedules the next turn.
             return
         if not self.pacer.polls_again(len(self._gatherer.runs), self._gatherer.command_count):
             self._begin(may_hold_loop=True, may_call_back=True)

@@ -92,7 +92,9 @@ class LeaderAdmission:
         if not 0 < offset < len(commands):
             return None
         span = self._native.take(commands, offset, _WEIGHT_MAX, 0, False)  # noqa: FBT003
-        return span if span is not None and span.end == len(commands) else None
+        is_whole = span is not None and span.end == len(commands)
+        # The command that closes an origin is logged, though it is no write.
+        return span if is_whole and not (run.origin and run.origin.closes) else None
 
     def refuse_run(self, run: ForwardedRun) -> ErrorReply | None:
         """Return the refusal of a whole run, if there is one."""

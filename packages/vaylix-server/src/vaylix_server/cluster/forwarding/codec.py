@@ -21,6 +21,7 @@ import msgspec
 from vaylix_server.access import Principal, UserCommand
 from vaylix_server.state.keyspace_payload import array_start
 from vaylix_server.state.machine import Outcome
+from vaylix_server.write.origins import Origin
 from vaylix_storage.commands import Command
 
 if TYPE_CHECKING:
@@ -35,7 +36,7 @@ class ForwardedRun(msgspec.Struct, frozen=True, array_like=True):
     """Commands of one connection, or one change of users or roles, and who has asked for them.
 
     `access_revision` is the state of users and roles under which the follower has admitted them.
-    `commands` is an array of them. A leader of an older release ignores `reservation_id`.
+    `commands` is an array of them. A leader of an older release ignores the last two fields.
     """
 
     principal: Principal
@@ -44,6 +45,7 @@ class ForwardedRun(msgspec.Struct, frozen=True, array_like=True):
     has_reads: bool
     change: UserCommand | None
     reservation_id: int = 0
+    origin: Origin | None = None
 
 
 def _named_types(hint: object) -> dict[str, type]:
@@ -64,7 +66,8 @@ def _named_types(hint: object) -> dict[str, type]:
 
 RESULT_TYPES: Final = _named_types(Outcome)
 _ENCODE: Final = msgspec.msgpack.Encoder().encode
-_DECODE_RUN: Final = msgspec.msgpack.Decoder(ForwardedRun).decode
+# Decodes a run, but for its commands; raises `msgspec.MsgspecError`.
+decode_run: Final = msgspec.msgpack.Decoder(ForwardedRun).decode
 _DECODE_COMMANDS: Final = msgspec.msgpack.Decoder(list[Command]).decode
 
 
@@ -76,13 +79,22 @@ def encode_run(run: Run) -> bytes:
         run.spell_out()
     span = run.span
     commands = run.commands if span is None else msgspec.Raw(array_start(count) + span.logged())
-    fields = (run.principal, run.access_revision, commands, has_reads, run.change)
-    return _ENCODE((*fields, run.reservation_id) if run.reservation_id else fields)
+    return _ENCODE(
+        (
+            run.principal,
+            run.access_revision,
+            commands,
+            has_reads,
+            run.change,
+            run.reservation_id,
+            run.origin,
+        )
+    )
 
 
-def decode_run(data: bytes) -> ForwardedRun:
-    """Decode a run, but for its commands; raises `msgspec.MsgspecError`."""
-    return _DECODE_RUN(data)
+def stream_id(source: int, serial: int) -> int:
+    """Return the number, never 0, by which the log names a stream. `source` is random."""
+    return (source + serial) % 2**61 + 1
 
 
 def decode_commands(run: ForwardedRun) -> list[Command]:

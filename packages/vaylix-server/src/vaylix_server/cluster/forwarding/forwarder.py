@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 from vaylix_protocol import ErrorCode, ErrorReply, error_reply
 from vaylix_server.cluster.forwarding.queues import ConnectionQueue, Pending, State
 from vaylix_server.write.not_executed import not_executed
+from vaylix_server.write.run import NoOwner
 from vaylix_server.write.serve_path import ServePath
 
 if TYPE_CHECKING:
@@ -84,6 +85,7 @@ class Forwarder:
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._driver = driver
+        self._now = driver.status.now
         self._machine = machine
         self._write_path = write_path
         self._links = links
@@ -109,7 +111,7 @@ class Forwarder:
         self._term = 0
         self._leader: str | None = None
         self._leads = False
-        self._applied = 0
+        self._applied = self._applied_term = 0
 
     # For sessions
 
@@ -134,7 +136,7 @@ class Forwarder:
             return False
         # What a session has held back behind an overdue run has waited as long as that.
         is_overdue = run.owner in self._overdue and self._leader is None
-        self._enqueue(run, waited_seconds=self._timeout_seconds if is_overdue else 0)
+        self._enqueue(run, run.started - (self._timeout_seconds if is_overdue else 0))
         return True
 
     def when_capacity(self, callback: Callable[[], None]) -> None:
@@ -189,6 +191,9 @@ class Forwarder:
     def observe(self) -> None:
         """Follow the driver; called whenever it has worked, so the usual case is quick."""
         driver = self._driver
+        if self._applied_term != self._machine.last_term:
+            self._applied_term = self._machine.last_term
+            self._sender.recover()
         leader, term = driver.status.leader_id, driver.status.term
         if leader != self._leader or term != self._term or driver.status.has_stopped:
             self._leader, self._term, self._leads = leader, term, driver.status.leads_in(term)
@@ -214,17 +219,17 @@ class Forwarder:
         """Take over the served runs in the write path, before that refuses any of them."""
         self._leader, self._leads, self.path.is_direct = None, False, False
         for run in self._write_path.unanswered_runs():
-            if run.is_served and not isinstance(run.owner, ConnectionQueue):
-                pending = self._enqueue(run, waited_seconds=self._driver.status.now() - run.started)
+            if run.is_served and not isinstance(run.owner, (ConnectionQueue, NoOwner)):
+                pending = self._enqueue(run, run.started)
                 pending.state, run.owner = State.SENT, pending.queue
 
     # One pass
 
-    def _enqueue(self, run: Run, *, waited_seconds: float) -> Pending:
+    def _enqueue(self, run: Run, started: float) -> Pending:
         queue = self._queues.get(run.owner)
         if queue is None:
             queue = self._queues[run.owner] = ConnectionQueue(run.owner, self._on_change)
-        pending = Pending(queue, run, self._loop.time() + (self._timeout_seconds - waited_seconds))
+        pending = Pending(queue, run, min(started + self._timeout_seconds, run.deadline))
         queue.append(pending)
         if pending.is_read:
             self._reads.append(pending)
@@ -256,18 +261,18 @@ class Forwarder:
         changed, self._changed = self._changed, {}
         of_reads = self._refuse_all()
         of_writes = self.refusal() if self._write_count else of_reads
-        stream = None
+        stream, now = None, self._now()
         if self._write_count and of_writes is None and self._leader is not None and not self._leads:
             stream = self._sender.stream_to(self._leader, self._term)
         answered: list[RunOwner] = []
         try:
             for queue in changed:
-                if self._answer(queue, of_reads, of_writes):
+                if self._answer(queue, of_reads, of_writes, now):
                     answered.append(queue.owner)
                 if queue.runs and self._leads and of_writes is None:
                     self._hand_back(queue)
                 elif queue.runs and stream is not None:
-                    self._send(queue, stream)
+                    self._send(queue, stream, now)
                 if not queue.runs and self._queues.get(queue.owner) is queue:
                     del self._queues[queue.owner]
             self._sender.flush()
@@ -291,10 +296,14 @@ class Forwarder:
                 self._loop.call_soon(waiter)
 
     def _answer(
-        self, queue: ConnectionQueue, of_reads: ErrorReply | None, of_writes: ErrorReply | None
+        self,
+        queue: ConnectionQueue,
+        of_reads: ErrorReply | None,
+        of_writes: ErrorReply | None,
+        now: float,
     ) -> bool:
         """Answer the first runs of a connection, as far as possible; return whether any was."""
-        runs, now, has_answered = queue.runs, self._loop.time(), False
+        runs, has_answered = queue.runs, False
         while runs and (first := runs[0]).state is not State.SENT:
             if first.state is State.WAITING:
                 refusal = first.refusal or (of_reads if first.is_read else of_writes)
@@ -310,7 +319,7 @@ class Forwarder:
                     break
             # A node that lags for long answers all the same: its reads wait for their read index.
             elif first.index > self._machine.last_applied and (
-                of_reads is None and now < first.sent_at + self._timeout_seconds
+                of_reads is None and now < first.answer_by
             ):
                 self._applying[queue] = None
                 break
@@ -323,9 +332,9 @@ class Forwarder:
             has_answered = True
         return has_answered
 
-    def _send(self, queue: ConnectionQueue, stream: Stream) -> None:
+    def _send(self, queue: ConnectionQueue, stream: Stream, now: float) -> None:
         for pending in queue.sendable(stream):
-            if not self._sender.add(pending):
+            if not self._sender.add(pending, now):
                 self._blocked[queue] = None
                 return
 
@@ -342,7 +351,7 @@ class Forwarder:
             self._count(pending, -1)
             pending.run.owner = queue.owner
             # The write path measures its timeout from there.
-            pending.run.started = self._driver.status.now()
+            pending.run.started = self._now()
             self._write_path.submit_admitted(pending.run)
             for callback in pending.callbacks:
                 self._write_path.when_applied(callback)
@@ -394,7 +403,7 @@ class Forwarder:
 
     def _is_gone(self, stream: Stream) -> bool:
         """Return whether a former leader has had its time to answer; called once a tick."""
-        if self._term == stream.term or self._leader is None:
+        if self._machine.last_term <= stream.term:
             return False
         stream.orphaned_ticks += 1
         is_linked = self._links.accepts_forwards(stream.leader) is not None

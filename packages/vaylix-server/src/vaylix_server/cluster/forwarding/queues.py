@@ -3,8 +3,8 @@
 * Runs are answered in the order of their submission.
 * A write is sent only behind writes that have their outcome, or that are in the same stream.
   It waits for earlier reads, which must not see it.
-* A run that the leader has refused has certainly not happened. It is sent again, unless a later run
-  of the connection has happened meanwhile.
+* A run that the leader has refused, or that the log of its term lacks, has certainly not happened.
+  It is sent again, unless a later run of the connection has happened meanwhile.
 * When a write fails or its outcome is unknown, the writes that wait behind it are not sent. From
   its answer on, the session refuses them.
 """
@@ -36,11 +36,13 @@ class State(enum.Enum):
 
 
 class Pending:
-    """A run between its submission and its answer. Times are in seconds of the loop."""
+    """A run between its submission and its answer. Times are those of the driver."""
 
     __slots__ = (
+        "answer_by",
         "callbacks",
         "deadline",
+        "doubt",
         "index",
         "is_read",
         "number",
@@ -73,7 +75,9 @@ class Pending:
         self.stream: object = None
         self.number = 0
         self.size_bytes = 0
-        self.sent_at = 0.0
+        self.sent_at = self.answer_by = 0.0
+        # Of a run that is sent, and whose outcome only the log can show: the answer if it does not.
+        self.doubt: ErrorReply | None = None
         # The results that have arrived so far.
         self.results: list[Outcome] = []
         self.outcome: Sequence[Outcome] | ErrorReply = ()
@@ -122,8 +126,16 @@ class ConnectionQueue:
     def take_back(self, pending: Pending) -> None:
         """Let a run that has certainly not happened wait again."""
         pending.state, pending.stream = State.WAITING, None
+        pending.doubt, pending.results = None, []
         self._has_returned = True
         self._on_change(self)
+
+    def take_back_unapplied(self, pending: Pending) -> None:
+        """Do the same for a run that the log lacks. A later one may have its results already."""
+        later = self.runs[self.runs.index(pending) + 1 :]
+        if any(other.state is State.DONE for other in later):
+            pending.refusal = pending.refusal or _OVERTAKEN
+        self.take_back(pending)
 
     def end(self, pending: Pending, outcome: Sequence[Outcome] | ErrorReply) -> None:
         """Give a run its final outcome, and refuse the runs that would be out of order now."""

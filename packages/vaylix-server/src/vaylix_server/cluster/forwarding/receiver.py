@@ -17,7 +17,12 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from vaylix_protocol import FRAME_BYTES_MAX, ErrorCode, ErrorReply
-from vaylix_server.cluster.forwarding.codec import decode_commands, decode_run, encode_result
+from vaylix_server.cluster.forwarding.codec import (
+    decode_commands,
+    decode_run,
+    encode_result,
+    stream_id,
+)
 from vaylix_server.cluster.messages import FORWARD_BYTES_MAX, ForwardReply, RunResults
 from vaylix_server.write.run import Run
 from vaylix_storage import Answer, CommandFailure, FailureCode, reply_bytes
@@ -66,6 +71,7 @@ class _Stream:
         self.sender = sender
         self.source = first.source
         self.serial = first.serial
+        self.id = stream_id(first.source, first.serial)
         self.next_number = 0
         self.is_closed = False
         self.unanswered: deque[_Accepted] = deque()
@@ -208,8 +214,10 @@ class Receiver:
         if span is None and not commands and forwarded.change is None:
             accepted.outcome = list(accepted.refusals.values())
             return None
-        run = Run(stream, forwarded.principal)
-        run.started = self._received_at
+        run = Run(stream, forwarded.principal, self._received_at)
+        run.stream, run.stream_number, run.origin = stream.id, accepted.number, forwarded.origin
+        if accepted.refusals:
+            run.refused = list(accepted.refusals)
         run.access_revision = forwarded.access_revision
         run.change = forwarded.change
         run.reservation_id = forwarded.reservation_id

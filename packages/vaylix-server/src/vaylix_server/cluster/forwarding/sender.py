@@ -3,9 +3,9 @@
 Runs travel in a stream, which belongs to one leader and term; see `receiver`. A run that was sent
 ends in one of three ways:
 
-    results or an error     from the leader
-    taken back              the leader says that it has not accepted it, and never will
-    unknown, SRV-035        its results were lost, its leader is gone, or the ack timeout has passed
+    results or an error     from the leader, or from this node's cache of outcomes
+    taken back              the leader has refused it, or its term is over and the log lacks it
+    unknown, SRV-035        neither the leader nor the cache has told before the ack timeout
 
 While runs are unanswered, a batch without runs is sent at each tick. Its reply shows a lost batch
 or a lost reply, even if nothing else is sent.
@@ -13,20 +13,24 @@ or a lost reply, even if nothing else is sent.
 
 from __future__ import annotations
 
-import asyncio
 from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import ErrorCode, ErrorReply
-from vaylix_server.cluster.forwarding.codec import decode_result, encode_run
+from vaylix_server.cluster.forwarding.codec import decode_result, encode_run, stream_id
 from vaylix_server.cluster.forwarding.queues import State
 from vaylix_server.cluster.messages import FORWARD_BYTES_MAX, Forward
+from vaylix_server.state.machine import SOURCES_VERSION
+from vaylix_server.write.not_executed import not_executed
+from vaylix_server.write.origins import ORIGIN_CLOSED
 from vaylix_storage import Answer
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Sequence
 
     from vaylix_server.cluster.forwarding.queues import Pending
     from vaylix_server.cluster.messages import ForwardReply, Quotas, RunResults
+    from vaylix_server.state.keyspace_payload import Source
+    from vaylix_server.state.machine import Outcome, StateMachine
     from vaylix_server.telemetry.metrics import Metrics
 
 
@@ -39,6 +43,9 @@ _TOO_LARGE: Final = ErrorCode.QUOTA_EXCEEDED.reply(
     f"nothing was written: pipelined requests of more than {FORWARD_BYTES_MAX} bytes cannot be "
     "forwarded to the leader; send fewer at a time",
 )
+# The errors of a leader that does not know whether a run will be committed.
+_IN_DOUBT: Final = frozenset((ErrorCode.ACK_TIMEOUT.code, ErrorCode.STORAGE_IO_FAILED.code))
+_NOT_LOGGED: Final = not_executed("its reply was lost with the leader; send it again")
 
 
 class Stream:
@@ -60,7 +67,8 @@ class Stream:
 class ForwardSender:
     """The streams of this node. Used on the loop's thread only.
 
-    `source` is random, and distinguishes them from those before a restart.
+    `source` is random, and distinguishes them from those before a restart. `commit_suffices` says
+    that the ack mode asks for no more than a commit, so that an applied run may be acknowledged.
     """
 
     def __init__(
@@ -71,8 +79,13 @@ class ForwardSender:
         send: Callable[[str, Forward], bool],
         metrics: Metrics,
         timeout_seconds: float,
+        machine: StateMachine,
+        commit_suffices: bool,
     ) -> None:
-        self._loop = asyncio.get_running_loop()
+        assert machine.outcomes is not None
+        self._machine = machine
+        self._cache = machine.outcomes
+        self._commit_suffices = commit_suffices
         self._source = source
         self._quotas = quotas
         self._send = send
@@ -113,7 +126,7 @@ class ForwardSender:
         """Try again at once: the leader has changed."""
         self._is_backing_off = False
 
-    def add(self, pending: Pending) -> bool:
+    def add(self, pending: Pending, now: float) -> bool:
         """Add a run to the next batch of the current stream; return whether that was possible."""
         stream, run = self._current, pending.run
         assert stream is not None
@@ -126,7 +139,8 @@ class ForwardSender:
         if self._batch_bytes + len(data) > _BATCH_BYTES and not self.flush():
             return False
         pending.state, pending.stream, pending.size_bytes = State.SENT, stream, len(data)
-        pending.number, pending.sent_at = stream.next_number, self._loop.time()
+        pending.number, pending.sent_at = stream.next_number, now
+        pending.answer_by = min(now + self._timeout_seconds, run.deadline)
         stream.unanswered[pending.number] = pending
         stream.next_number += 1
         self._window_bytes += len(data)
@@ -170,22 +184,64 @@ class ForwardSender:
             for pending in [each for at, each in unanswered.items() if at >= reply.refused_from]:
                 self._remove(stream, pending)
                 pending.queue.take_back(pending)
-        while unanswered and (first := next(iter(unanswered))) < reply.answered:
-            self._give_up(stream, unanswered[first], "the reply of the leader was lost")
+        if unanswered and next(iter(unanswered)) < reply.answered:
+            lost = _unknown(stream, "the reply of the leader was lost")
+            for pending in [each for at, each in unanswered.items() if at < reply.answered]:
+                self._doubt(stream, pending, lost)
+
+    def recover(self) -> None:
+        """Look up in the cache what became of the runs that their leader will not answer."""
+        if self._machine.semantics_version < SOURCES_VERSION:
+            return
+        for stream in self._streams.values():
+            is_over = stream.term < self._machine.last_term
+            runs = [
+                each
+                for each in stream.unanswered.values()
+                if each.run.change is None and (is_over or each.doubt is not None)
+            ]
+            if not runs:
+                continue
+            found = self._cache.find(runs[0].sent_at, stream=stream_id(self._source, stream.serial))
+            applied = {source.number: (source, results) for source, results in found}
+            for pending in runs:
+                if pending.number in applied:
+                    source, results = applied[pending.number]
+                    self._finish_applied(stream, pending, source, results)
+                elif is_over and self._cache.covers(pending.sent_at):
+                    self._remove(stream, pending)
+                    pending.queue.take_back_unapplied(pending)
+
+    def _finish_applied(
+        self, stream: Stream, pending: Pending, source: Source, logged: Sequence[Outcome] | None
+    ) -> None:
+        if logged is None or not self._commit_suffices:
+            return
+        results = list(logged)
+        for position in source.skipped:
+            results.insert(position, _NOT_LOGGED)
+        self._remove(stream, pending)
+        pending.queue.finish(pending, results, self._machine.last_applied)
+
+    def _doubt(self, stream: Stream, pending: Pending, unknown: ErrorReply) -> None:
+        """Leave a run to `recover`, or end it as unknown if that cannot help."""
+        pending.doubt = pending.doubt or unknown
+        has_source = self._machine.semantics_version >= SOURCES_VERSION and not pending.run.change
+        if not (has_source and self._commit_suffices):
+            self._give_up(stream, pending, "")
 
     def tick(self, is_gone: Callable[[Stream], bool]) -> None:
         """End the runs that have waited too long or whose leader is gone; ask about the others."""
         self._is_backing_off = False
-        oldest = self._loop.time() - self._timeout_seconds
+        self.recover()
+        now = self._cache.now()
         for stream in list(self._streams.values()):
             is_lost = bool(stream.unanswered) and is_gone(stream)
             for pending in list(stream.unanswered.values()):
                 if is_lost:
                     self._give_up(stream, pending, "the leader has changed")
-                elif pending.sent_at <= oldest:
+                elif pending.answer_by <= now:
                     self._give_up(stream, pending, "the leader has not answered in time")
-                else:
-                    break
             if stream.unanswered:
                 self._send_batch(stream, stream.next_number, [])
             elif stream is not self._current:
@@ -224,6 +280,9 @@ class ForwardSender:
                 # The native codec makes the replies; for it a zero byte is OK.
                 pending.run.encoded_results = bytes(count)
         if error is not None and isinstance(error, ErrorReply):
+            if error.code in _IN_DOUBT and error != ORIGIN_CLOSED:
+                self._doubt(stream, pending, error)
+                return
             self._remove(stream, pending)
             pending.queue.finish(pending, error, 0)
         elif len(results) == count:
@@ -233,14 +292,16 @@ class ForwardSender:
     def _give_up(self, stream: Stream, pending: Pending, why: str) -> None:
         self._remove(stream, pending)
         self._metrics.forwards_unknown += pending.run.logged_count or 1
-        code = ErrorCode.ACK_TIMEOUT
-        message = (
-            f"the write was forwarded to {stream.leader}, and its outcome is unknown: {why}; "
-            "find out whether it has happened before you repeat it"
-        )
-        pending.queue.end(pending, code.reply(message))
+        pending.queue.end(pending, pending.doubt or _unknown(stream, why))
 
     def _remove(self, stream: Stream, pending: Pending) -> None:
         del stream.unanswered[pending.number]
         self._window_bytes -= pending.size_bytes
         self._window_count -= 1
+
+
+def _unknown(stream: Stream, why: str) -> ErrorReply:
+    return ErrorCode.ACK_TIMEOUT.reply(
+        f"the write was forwarded to {stream.leader}, and its outcome is unknown: {why}; "
+        "find out whether it has happened before you repeat it"
+    )

@@ -41,6 +41,8 @@ class Forwarding(Observer):
             send=links.forward,
             metrics=metrics,
             timeout_seconds=timeout_seconds,
+            machine=machine,
+            commit_suffices=write_path.commit_suffices,
         )
         self.forwarder = Forwarder(
             driver=driver,

@@ -17,6 +17,7 @@ each client wait for the next failure.
 from __future__ import annotations
 
 import asyncio
+import time
 from collections import deque
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
@@ -34,6 +35,7 @@ from vaylix_server.write.engine.executor import BatchExecutor
 from vaylix_server.write.gather import GATHERED_BYTES_MAX
 from vaylix_server.write.paths import DirectPath
 from vaylix_server.write.reservations import Reservations
+from vaylix_server.write.run import NO_DEADLINE, fail_overdue
 from vaylix_storage.operations import is_write
 
 if TYPE_CHECKING:
@@ -60,6 +62,7 @@ CONFLICTS_MAX: Final = 3
 WAITING_RUNS_MAX = 16_384
 _PAUSE_SECONDS: Final = 1.0
 _CANCEL_AGAIN_SECONDS: Final = 0.1
+_DEADLINE_CHECK_SECONDS: Final = 0.1
 
 _T = TypeVar("_T")
 
@@ -123,7 +126,7 @@ class EnginePath(DirectPath):
         self._waiting: deque[Submitted] = deque()
         self._waiting_bytes = 0
         self._submitted_count = 0
-        self._turn_scheduled = False
+        self._turn_scheduled = self._watches_deadlines = False
         # Calls stay here until they have ended, even after their timeout.
         self._calls: set[asyncio.Task[object]] = set()
         self._capacity_waiters: list[Callable[[], None]] = []
@@ -165,10 +168,28 @@ class EnginePath(DirectPath):
         self._submitted_count += 1
         self._waiting.append(Submitted(self._submitted_count, run.access_revision, run))
         self._waiting_bytes += run.payload_bytes
+        if run.deadline != NO_DEADLINE:
+            self._watch_deadlines()
         self.is_full = self._has_too_much()
         if not self._turn_scheduled:
             self._turn_scheduled = True
             self._loop.call_soon(self._turn)
+
+    def _watch_deadlines(self) -> None:
+        if not self._watches_deadlines:
+            self._watches_deadlines = True
+            self._loop.call_later(_DEADLINE_CHECK_SECONDS, self._enforce_deadlines)
+
+    def _enforce_deadlines(self) -> None:
+        self._watches_deadlines = False
+        runs = {each.number: each.run for each in self._waiting}
+        for batch in self._reads.unanswered() + self._writes.unanswered():
+            runs.update({each.number: each.run for each in batch.sources})
+        if runs:
+            self._watch_deadlines()
+            why = f"data engine {self._name}: no answer in time; the outcome is unknown"
+            in_order = [runs[number] for number in sorted(runs)]
+            fail_overdue(in_order, time.monotonic(), ErrorCode.ACK_TIMEOUT.reply(why))
 
     def when_capacity(self, callback: Callable[[], None]) -> None:
         """Call back when the backpressure has ended."""

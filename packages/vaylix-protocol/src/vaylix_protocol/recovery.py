@@ -1,0 +1,57 @@
+"""The entries that answer `Recover`: a request id in hex, and the body of its response.
+
+The server knows the results, but not the commands. So inside the results of EXEC and ATOMIC it tags
+every number as INTEGER, and `read_entry` restores the counts.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from msgspec.structs import replace
+
+from vaylix_protocol._constants import ReplyKind
+from vaylix_protocol._outstanding import key_count
+from vaylix_protocol._replies import AtomicResult, CountReply, ExecResults, Integer
+from vaylix_protocol._reply_codec import decode_reply, encode_response, split_response
+from vaylix_protocol.commands import Atomic, CommandBase, Exec, reply_kind_of
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from vaylix_protocol._replies import Reply
+    from vaylix_protocol.commands import AtomicPart, Command
+
+__all__ = ["entry_key", "read_entry", "write_entry"]
+
+
+def entry_key(request_id: bytes) -> bytes:
+    """Return the key of the entry for a request."""
+    return request_id.hex().encode()
+
+
+def write_entry(request_id: bytes, reply: Reply) -> tuple[bytes, bytes]:
+    """Return key and value of the entry for a request."""
+    return entry_key(request_id), encode_response(request_id, reply)
+
+
+def read_entry(value: bytes, command: Command, queued: Sequence[Command] = ()) -> Reply:
+    """Return the reply to a command; `queued` are the commands of an EXEC.
+
+    Raise RemoteProtocolError for a value of another form.
+    """
+    parts: Sequence[Command | AtomicPart] = queued if isinstance(command, Exec) else (command,)
+    if isinstance(command, Atomic):
+        parts = command.commands
+    _, status, reader = split_response(value)
+    reply = decode_reply(status, reader, reply_kind_of(command), tuple(map(key_count, parts)))
+    if isinstance(reply, ExecResults | AtomicResult):
+        return replace(reply, results=tuple(map(_with_count, reply.results, parts)))
+    return reply
+
+
+def _with_count(result: Reply, command: Command | AtomicPart) -> Reply:
+    is_count = isinstance(command, CommandBase) and command.spec.reply is ReplyKind.COUNT
+    if is_count and isinstance(result, Integer):
+        return CountReply(result.value)
+    return result

@@ -1,0 +1,112 @@
+"""Gives connections their origins, and tells a client what became of the requests of one.
+
+`state.outcomes` has the rules. The entry that closes an origin travels like any write, so it
+outlasts a failover, and the ack mode has acknowledged all earlier entries when it is answered.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import secrets
+from typing import TYPE_CHECKING, Final
+
+from vaylix_protocol import ErrorCode, ErrorReply
+from vaylix_server.state.machine import SOURCES_VERSION
+from vaylix_server.write.origins import Origin
+from vaylix_server.write.run import FutureOwner, Run
+from vaylix_storage.commands import Ping
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from vaylix_server.access import Principal
+    from vaylix_server.state.machine import Outcome, StateMachine
+    from vaylix_server.write.paths import ConnectionPath
+    from vaylix_server.write.read_barrier import Confirmation
+
+
+_ID_BYTES: Final = 16
+# The rest of an origin's name identifies the cluster.
+_RANDOM_BYTES: Final = 12
+_CLOSE_BYTES: Final = 64
+TOO_LARGE: Final = ErrorCode.ACK_TIMEOUT.reply(
+    "the request was executed, but its result was too large to be kept; do not repeat it"
+)
+
+
+def unrecoverable(why: str) -> ErrorReply:
+    """Return the error for outcomes that this node cannot know, however long the client waits."""
+    return ErrorCode.ACK_UNAVAILABLE.reply(
+        f"the outcome cannot be recovered: {why}; "
+        "find out whether the write has happened before you repeat it"
+    )
+
+
+class Origins:
+    """The origins as one node sees them. Used on the loop's thread only.
+
+    `path` must be served. Times are those of the machine's cache of outcomes.
+    """
+
+    def __init__(
+        self, machine: StateMachine, path: ConnectionPath, cluster_id: Callable[[], str]
+    ) -> None:
+        assert machine.outcomes is not None
+        self._machine = machine
+        self._cache = machine.outcomes
+        self._path = path
+        self._cluster_id = cluster_id
+
+    def new(self) -> Origin:
+        """Return the origin of a new connection."""
+        return Origin(secrets.token_bytes(_RANDOM_BYTES) + self._mark(), self._machine.last_applied)
+
+    def of_run(self, origin: Origin, run: Run) -> Origin:
+        """Return the origin of a connection as its next run names it."""
+        is_open = self._cache.closed.is_open(origin.name, origin.open_index)
+        open_index = self._machine.last_applied if is_open else origin.open_index
+        return Origin(origin.name, open_index, run.joined_ids())
+
+    async def recover(
+        self, name: bytes, principal: Principal, sent_at: float
+    ) -> dict[bytes, Outcome] | ErrorReply:
+        """Close an origin; return by id the results of all its requests applied since `sent_at`."""
+        if name[_RANDOM_BYTES:] != self._mark():
+            return unrecoverable("the connection was to another cluster")
+        assert self._machine.semantics_version >= SOURCES_VERSION
+        # A follower that lags answers a write before it has applied it.
+        failure = await self._close(name, principal) or await self._wait_until_current()
+        if failure is not None:
+            return failure
+        if not self._cache.covers(sent_at):
+            return unrecoverable("this node does not remember the writes of that time")
+        found: dict[bytes, Outcome] = {}
+        for source, results in self._cache.find(sent_at, origin=name):
+            if source.principal != principal:
+                return unrecoverable("another user has sent the requests")
+            joined, skipped = source.request_ids, set(source.skipped)
+            ids = [joined[at : at + _ID_BYTES] for at in range(0, len(joined), _ID_BYTES)]
+            logged = [each for position, each in enumerate(ids) if position not in skipped]
+            found.update(zip(logged, results or [TOO_LARGE] * source.count, strict=True))
+        return found
+
+    async def _close(self, name: bytes, principal: Principal) -> ErrorReply | None:
+        owner = FutureOwner()
+        run = Run(owner, principal, self._cache.now())
+        run.origin = Origin(name, closes=True)
+        # An entry needs a command.
+        run.add_write(bytes(_ID_BYTES), Ping(b""), _CLOSE_BYTES)
+        self._path.submit(run)
+        outcome = await owner.outcome
+        result = outcome if isinstance(outcome, ErrorReply) else outcome[0]
+        return result if isinstance(result, ErrorReply) else None
+
+    async def _wait_until_current(self) -> ErrorReply | None:
+        current: asyncio.Queue[Confirmation] = asyncio.Queue(1)
+        self._path.read_barrier(current.put_nowait)
+        confirmation = await current.get()
+        return confirmation if isinstance(confirmation, ErrorReply) else None
+
+    def _mark(self) -> bytes:
+        return hashlib.sha256(self._cluster_id().encode()).digest()[: _ID_BYTES - _RANDOM_BYTES]

@@ -1,0 +1,78 @@
+"""RECOVER: the replies that a client has lost with its connection; see `cluster.origins`."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+
+import vaylix_protocol as vtp
+from vaylix_protocol import ErrorCode, ErrorReply, Reply, Request, error_reply
+from vaylix_protocol.recovery import write_entry
+from vaylix_server.access import Permission
+from vaylix_server.cluster.origins import TOO_LARGE, unrecoverable
+from vaylix_server.commands.actions import Action, Start
+from vaylix_server.commands.spec import Records, unlogged
+from vaylix_server.commands.translate import reply_of
+from vaylix_server.state.machine import SOURCES_VERSION
+from vaylix_storage import AtomicResult, ExecResult, ScanPage
+from vaylix_storage import commands as log
+
+if TYPE_CHECKING:
+    from vaylix_server.commands.caller import Caller
+    from vaylix_server.state.machine import Outcome
+
+
+# The clock of a client may be this much slower than that of the server.
+_CLOCK_RATE_MAX: Final = 1.01
+_RESULT_BYTES_MAX: Final = vtp.FRAME_BYTES_MAX // 2
+# Stands for the command of a result, which the cache does not keep.
+_ANY: Final = log.Get(b"")
+
+
+def _recover(caller: Caller, request: Request) -> Action:
+    services, command, rights = caller.services, request.command, caller.rights
+    assert isinstance(command, vtp.Recover)
+    cluster = services.cluster
+    if cluster is None:
+        return unrecoverable("this server is no member of a cluster")
+    # It writes to the log.
+    if rights is None or rights.cover(Permission.WRITE) is None:
+        return error_reply(ErrorCode.PERMISSION_DENIED)
+    if (refusal := services.direct_path.data_refusal) is not None:
+        return refusal
+    # The age is as of the hello, so that a question which arrives late hides no eviction.
+    sent_at = caller.connected_at - _CLOCK_RATE_MAX * command.age_ms / 1000
+
+    async def recover() -> Reply:
+        found = await cluster.origins.recover(command.origin, caller.principal, sent_at)
+        if isinstance(found, ErrorReply):
+            return found
+        entries: list[tuple[bytes, bytes]] = []
+        free_bytes = _RESULT_BYTES_MAX
+        for request_id in sorted(each for each in found if each >= command.first_id):
+            entry = write_entry(request_id, _reply_of(found[request_id], caller))
+            if len(entry[1]) > free_bytes:
+                entry = write_entry(request_id, TOO_LARGE)
+            free_bytes -= len(entry[1])
+            entries.append(entry)
+        return vtp.Entries(tuple(entries))
+
+    return Start(lambda answer: services.tasks.start(recover(), answer))
+
+
+def _reply_of(outcome: Outcome, caller: Caller) -> Reply:
+    if isinstance(outcome, ErrorReply):
+        return outcome
+    if isinstance(outcome, AtomicResult):
+        return reply_of(log.Atomic((), (_ANY,) * len(outcome.results)), outcome)
+    if not isinstance(outcome, ExecResult):
+        return reply_of(_ANY, outcome)
+    reads_all = caller.readable is not None and caller.readable.is_everything
+    if not reads_all and any(isinstance(part, ScanPage) for part in outcome.results):
+        return unrecoverable("the transaction has a SCAN, and the user may not read all keys")
+    return reply_of(log.Exec((_ANY,) * len(outcome.results)), outcome)
+
+
+COMMANDS: Final[Records] = {
+    vtp.Recover: replace(unlogged(_recover, in_maintenance=True), since=SOURCES_VERSION)
+}
