@@ -5,6 +5,7 @@ from __future__ import annotations
 import itertools
 import socket
 import threading
+from collections.abc import Callable
 from contextlib import suppress
 
 
@@ -19,6 +20,9 @@ class Balancer:
         self.address = self._listener.getsockname()
         # The node that has got the latest connection.
         self.latest = ""
+        # Tests for requests whose connection is to break, and whether their node gets them.
+        self.losses: list[tuple[Callable[[bytes], bool], bool]] = []
+        self._muted: set[socket.socket] = set()
         threading.Thread(target=self._accept, daemon=True).start()
 
     def close(self) -> None:
@@ -39,7 +43,7 @@ class Balancer:
                 self._sockets.append(node)
                 for ends in ((client, node), (node, client)):
                     ends[0].setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                    threading.Thread(target=_copy, args=ends, daemon=True).start()
+                    threading.Thread(target=self._copy, args=ends, daemon=True).start()
 
     def _connect(self) -> socket.socket | None:
         for name in itertools.islice(self._turns, len(self._ports)):
@@ -49,11 +53,14 @@ class Balancer:
                 return node
         return None
 
-
-def _copy(source: socket.socket, destination: socket.socket) -> None:
-    with suppress(OSError):
-        while data := source.recv(65_536):
-            destination.sendall(data)
-    for end in (source, destination):
+    def _copy(self, source: socket.socket, destination: socket.socket) -> None:
         with suppress(OSError):
-            end.shutdown(socket.SHUT_RDWR)
+            while (data := source.recv(65_536)) and source not in self._muted:
+                if self.losses and self.losses[0][0](data):
+                    if not self.losses.pop(0)[1]:
+                        break
+                    self._muted.add(destination)
+                destination.sendall(data)
+        for end in (source, destination):
+            with suppress(OSError):
+                end.shutdown(socket.SHUT_RDWR)

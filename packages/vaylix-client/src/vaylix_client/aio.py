@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Self, TypeVar
 from weakref import WeakMethod
 
 from vaylix_client._aio.dial import dial_leader
+from vaylix_client._aio.failover import fail_over
 from vaylix_client._aio.link import Link
 from vaylix_client._aio.lock_keeper import LockKeeper
 from vaylix_client._aio.operations import AsyncOperations
@@ -23,21 +24,23 @@ from vaylix_client._commands.atomic import ONCE_SECONDS, OnceCall, OnceKey, once
 from vaylix_client._commands.batch import Batch, PipelineCommands, TransactionCommands
 from vaylix_client._commands.data_commands import DataCommands
 from vaylix_client._commands.read_commands import ReadCommands
+from vaylix_client._commands.transaction import TransactionPlan
 from vaylix_client._connection.client_state import ClientState
+from vaylix_client._connection.failover import FAILURES, LEFT, Failover, has_failure, is_redirected
 from vaylix_client._connection.leader_watch import REPLACED
 from vaylix_client._connection.retry import backoff_seconds, election_pause_seconds, is_repeated
-from vaylix_client._connection.session import Cause, time_limit
+from vaylix_client._connection.session import Cause, end_of, time_limit
 from vaylix_client._connection.wire import check_login, is_login_decided
 from vaylix_client.errors import ClientError, NotLeaderError
-from vaylix_protocol import Auth
+from vaylix_protocol import Auth, Exec
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Awaitable, Callable
+    from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
     from types import TracebackType
     from typing import Unpack
 
     from vaylix_client._base.arguments import Key, Lifetime
-    from vaylix_client._call import Call
+    from vaylix_client._call import Call, Outcome
     from vaylix_client._connection.route import Route
 
 __all__ = ["AsyncCommands", "Client", "Pipeline", "Transaction", "connect"]
@@ -96,7 +99,7 @@ class Pipeline(_Block, PipelineCommands):
 
     Each method gives a `Pending` result. The calls are independent of each other: some can fail
     while others succeed. Leaving the block raises the error of the first one that failed, after
-    all have ended. An exception inside the block drops them all unsent. Nothing is retried.
+    all have ended. An exception inside the block drops them all unsent.
     """
 
     __slots__ = ()
@@ -109,8 +112,8 @@ class Transaction(_Block, TransactionCommands):
     Each method gives a `Pending` result, `results` lists all. Nothing is sent before the block
     ends; then the transaction has a connection to itself, and other calls wait or go elsewhere.
     Leaving the block raises `NotSentError` when it is certain that nothing was executed,
-    `OutcomeUnknownError` when an answer is missing that would tell. Only a transaction with a
-    once key is retried. After `check` or `check_value` it raises `ConflictError` if one fails.
+    `OutcomeUnknownError` when an answer is missing that would tell.
+    After `check` or `check_value` it raises `ConflictError` if one fails.
     """
 
     def __init__(self, run: Callable[[Self], Awaitable[None]], once: OnceKey | None = None) -> None:
@@ -215,7 +218,8 @@ class Client(ClientState[Link], AsyncCommands):
     """One connection at a time, and any number of concurrent calls on it.
 
     Calls of one loop turn leave in one write. A connection that was lost is replaced by the next
-    call; calls that were on it have failed by then. For one event loop at a time; not thread-safe.
+    call. Calls that were on it fail, unless a cluster lets them `recover`. For one event loop at a
+    time; not thread-safe.
     It belongs to the process that connected it: in a forked one its calls raise `NotSentError`.
     """
 
@@ -307,9 +311,14 @@ class Client(ClientState[Link], AsyncCommands):
             link: Link | None = None
             try:
                 link = self._usable_link() or await self._connected(deadline)
-                return call.result(
-                    await link.exchange(call.command, reads_only=call.reads_only, latest=deadline)
+                began = time.monotonic()
+                outcome = await link.exchange(
+                    call.command, reads_only=call.reads_only, latest=deadline
                 )
+                if isinstance(outcome, FAILURES) and not is_redirected(outcome, self._route):
+                    latest = end_of(began, self._settings.call_timeout_seconds, deadline)
+                    (outcome,) = await self._fail_over(link, [call], [outcome], latest)
+                return call.result(outcome)
             except ClientError as error:
                 now = time.monotonic()
                 if isinstance(error, NotLeaderError):
@@ -334,13 +343,30 @@ class Client(ClientState[Link], AsyncCommands):
 
         Other calls may still get their answers from the old one.
         """
-        is_redirected = self._route.redirects(error, waited_seconds)
-        is_leaving = is_redirected or self._route.is_cut_off(error)
-        if is_leaving and link is not None and self._link is link:
+        is_again = self._route.redirects(error, waited_seconds)
+        if link is not None and (is_again or self._route.is_cut_off(error)):
+            self._retire(link)
+        return is_again
+
+    def _retire(self, link: Link) -> None:
+        if self._link is link and link.is_usable:
             self._link = None
-            cause = Cause.io_error("its node does not lead the cluster any more")
-            asyncio.get_running_loop().call_later(_LEAVE_SECONDS, link.abort, cause)
-        return is_redirected
+            asyncio.get_running_loop().call_later(_LEAVE_SECONDS, link.abort, LEFT)
+
+    async def _replace(self, link: Link, deadline: float) -> Link:
+        self._retire(link)
+        return await self._connected(deadline)
+
+    async def _fail_over(
+        self, link: Link, calls: Sequence[Call[object]], outcomes: list[Outcome], deadline: float
+    ) -> list[Outcome]:
+        commands = [call.command for call in calls]
+        failover = Failover(
+            commands, outcomes, self._route, now=time.monotonic(), deadline=deadline
+        )
+        return await fail_over(
+            failover, link, self._replace, lambda new, at: new.exchange_all(calls[at:], deadline)
+        )
 
     def _usable_link(self) -> Link | None:
         link = self._link
@@ -386,7 +412,11 @@ class Client(ClientState[Link], AsyncCommands):
     async def _run_pipeline(self, pipeline: Pipeline) -> None:
         calls = pipeline.close()
         link = await self._connected()
-        pipeline.settle(await link.exchange_all(calls))
+        deadline = end_of(time.monotonic(), self._settings.call_timeout_seconds)
+        outcomes = await link.exchange_all(calls)
+        if has_failure(outcomes):
+            outcomes = await self._fail_over(link, calls, outcomes, deadline)
+        pipeline.settle(outcomes)
         try:
             pipeline.raise_first_error()
         except NotLeaderError as error:
@@ -398,7 +428,22 @@ class Client(ClientState[Link], AsyncCommands):
         if plan is not None:
             link = await self._connected()
             try:
-                transaction.take(await link.transact(plan))
+                transaction.take(await self._transact(link, plan))
             except NotLeaderError as error:
                 self._leave(link, error)
                 raise
+
+    async def _transact(self, link: Link, plan: TransactionPlan) -> Outcome:
+        deadline = end_of(time.monotonic(), self._settings.call_timeout_seconds)
+        queued = plan.commands
+
+        async def send(new: Link, _first: int) -> list[Outcome]:
+            return [await new.transact(TransactionPlan(queued), deadline)]
+
+        outcome = await link.transact(plan)
+        if not isinstance(outcome, ClientError):
+            return outcome
+        failover = Failover(
+            [Exec()], [outcome], self._route, now=time.monotonic(), deadline=deadline, queued=queued
+        )
+        return (await fail_over(failover, link, self._replace, send))[0]

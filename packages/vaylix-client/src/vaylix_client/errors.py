@@ -5,7 +5,7 @@ the same call may be repeated and can be expected to succeed some time.
 
 What an interruption means is decided by one question, whether bytes of the request left:
 
-- `NotSentError`: none left. Nothing happened; repeating is safe.
+- `NotSentError`: none left, or a cluster has not executed it. Nothing happened; repeating is safe.
 - `OutcomeUnknownError`: some left and no answer came. A write may or may not have been applied.
 - `ServerError`: the server answered, with an error. Nothing was applied, except where the class is
   an `OutcomeUnknownError` too (`UnconfirmedError`).

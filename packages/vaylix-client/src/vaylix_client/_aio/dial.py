@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from vaylix_client._aio.link import Link
 from vaylix_client._base.forks import random_fraction
 from vaylix_client._base.logins import IS_BACKGROUND
-from vaylix_client._connection.leader_watch import LeaderWatch
+from vaylix_client._connection.leader_watch import BalancerWatch, LeaderWatch
 from vaylix_client._connection.route import NodeStatus, Route
 from vaylix_client._connection.search import Attempt, Search
 from vaylix_client._connection.session import Cause
@@ -109,7 +109,10 @@ async def dial_leader(
 async def _try(route: Route, attempt: Attempt, login: Login) -> Link | None:
     """Return the connection of an attempt, or `None` if its node does not lead."""
     if route.is_single:
-        return await dial(attempt.limited, login, attempt.hello_seconds, attempt.number)
+        link = await dial(attempt.limited, login, attempt.hello_seconds, attempt.number)
+        if link.recovers:
+            link.watch_leader(BalancerWatch(route, login, link.expects_prompt_reply), _health_of)
+        return link
     link, health = await _dial_for_health(attempt.limited, login, attempt.number)
     status = NodeStatus.of(health)
     if not route.accepts(attempt.node, status):

@@ -22,6 +22,7 @@ from vaylix_client._base.os_errors import describe_os_error
 from vaylix_client._base.request_limit import depends_on_server
 from vaylix_client._connection.leader_watch import REPLACED
 from vaylix_client._connection.session import Cause, Session, time_limit
+from vaylix_client._locks import lock_clock
 from vaylix_client.errors import ClientError
 from vaylix_protocol import Health, Info
 
@@ -34,8 +35,9 @@ if TYPE_CHECKING:
     from vaylix_client._call import Call, Outcome
     from vaylix_client._commands.transaction import TransactionPlan
     from vaylix_client._connection.leader_watch import LeaderWatch
+    from vaylix_client._connection.lost_requests import LostRequests
     from vaylix_client._connection.session import Ticket
-    from vaylix_protocol import Command, Connection, Reply
+    from vaylix_protocol import Command, Connection, ExecResults
 
 
 # Encoded at a time. Large enough for one write per loop turn in all ordinary cases, small enough
@@ -75,7 +77,7 @@ class Link(asyncio.Protocol):
         self._pid = os.getpid()
         self._call_seconds = settings.call_timeout_seconds
         self._late_seconds = settings.late_reply_seconds
-        self._session: Session[_Waiter] = Session(connection, ids)
+        self._session: Session[_Waiter] = Session(connection, ids, lock_clock.now)
         self._gate = Gate(settings.in_flight_max)
         self._transport: asyncio.Transport | None = None
         self._is_writable = True
@@ -83,13 +85,26 @@ class Link(asyncio.Protocol):
         self._late_timer: asyncio.TimerHandle | None = None
         self._watchdog: Watchdog | None = None
         self.address = settings.address
+        self.expects_prompt_reply = self._session.expects_prompt_reply
         self._transaction_tasks: set[asyncio.Task[None]] = set()
         self._probe: asyncio.Task[None] | None = None
         self.ready: asyncio.Future[Cause | None] = self._loop.create_future()
         """Resolved by the server's hello, or by what came instead of it."""
         self.closed: asyncio.Future[None] = self._loop.create_future()
         """Resolved when the transport is gone."""
+        self.recovery_lock = asyncio.Lock()
+        """Lets one call ask about `lost_requests` for all."""
         self._until_loop_ends = self._abort_at_loop_shutdown()
+
+    @property
+    def recovers(self) -> bool:
+        """Whether the connection has an origin. In a forked process that is the parent's."""
+        return bool(self._session.origin) and self._pid == os.getpid()
+
+    @property
+    def lost_requests(self) -> LostRequests | None:
+        """The requests to ask about, once a connection with an origin is over."""
+        return self._session.lost_requests
 
     @property
     def is_usable(self) -> bool:
@@ -135,15 +150,17 @@ class Link(asyncio.Protocol):
                 return refusal
         return await self._outcome(self._submit(command, reads_only=reads_only), deadline)
 
-    async def exchange_all(self, calls: Sequence[Call[object]]) -> list[Outcome]:
+    async def exchange_all(
+        self, calls: Sequence[Call[object]], latest: float = inf
+    ) -> list[Outcome]:
         """Send many commands without waiting in between, and return all outcomes in order.
 
         One timeout counts for all of them together. On cancellation all are given up.
         """
         commands = [call.command for call in calls]
         if depends_on_server(commands) and self._session.must_probe(commands):
-            await self._probe_server()
-        deadline = self._deadline()
+            await self._probe_server(latest)
+        deadline = self._deadline(latest)
         tickets: list[Ticket[_Waiter]] = []
         refusals: list[Outcome] = []
         try:
@@ -160,7 +177,13 @@ class Link(asyncio.Protocol):
                 self._abandon(ticket)
             raise
 
-    async def transact(self, plan: TransactionPlan) -> tuple[Reply, ...] | ClientError:
+    async def ask_about(self, lost: LostRequests) -> None:
+        """Ask what became of the requests of another connection."""
+        lost.take(await self.exchange(lost.question(self._session.hello_at), reads_only=False))
+
+    async def transact(
+        self, plan: TransactionPlan, latest: float = inf
+    ) -> ExecResults | ClientError:
         """Run a transaction with exclusive use of this connection, and return its outcome.
 
         It runs as a task of its own. When the caller is cancelled or runs out of time it
@@ -168,8 +191,8 @@ class Link(asyncio.Protocol):
         transaction nor a closed connection hits other callers.
         """
         if depends_on_server(plan.commands) and self._session.must_probe(plan.commands):
-            await self._probe_server()
-        deadline = self._deadline()
+            await self._probe_server(latest)
+        deadline = self._deadline(latest)
         refusal = await self._admit(self._gate.own(), deadline)
         if refusal is not None:
             return refusal
@@ -186,8 +209,7 @@ class Link(asyncio.Protocol):
         if not task.done():
             assert deadline is not None
             return plan.interruption(deadline.cause())
-        assert plan.outcome is not None, "the task of a transaction was cancelled"
-        return plan.outcome
+        return plan.result()
 
     async def close(self) -> None:
         """Close the connection. Calls without an answer end as interrupted."""

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 # A cluster begins to list these when its last member is upgraded, also on open connections.
 COORDINATION: Final = frozenset(
-    {Opcode.READ, Opcode.READ_PREFIX, Opcode.WAIT, Opcode.ATOMIC, Opcode.ADD}
+    {Opcode.READ, Opcode.READ_PREFIX, Opcode.WAIT, Opcode.ATOMIC, Opcode.ADD, Opcode.RECOVER}
 )
 
 # `--max-request-payload-bytes` of a server by default.

@@ -47,7 +47,10 @@ class ConnectOptions(TypedDict, total=False):
       waits for ever. Replacing a lost connection first takes its own `connect_timeout_seconds`.
     - `in_flight_max`: unanswered calls on one connection; more wait (backpressure); default 1024.
     - `retry_reads`: how many times a call that only reads is repeated after a failure that
-      allows it, each with its own timeout; default 0. Writes are never repeated.
+      allows it, each with its own timeout; default 0.
+    - `recover`: whether a call on keys that loses its node in a cluster finds out its outcome at
+      another node, and is sent again if it was not applied; default true. The client tries that for
+      `connect_timeout_seconds`, within the timeout of the call.
     - `late_reply_seconds`: how long after a timed-out or cancelled call its late reply is waited
       for (and dropped) before the connection is given up; default 5.
     """
@@ -65,6 +68,7 @@ class ConnectOptions(TypedDict, total=False):
     in_flight_max: int
     retry_reads: int
     late_reply_seconds: float
+    recover: bool
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -99,6 +103,7 @@ class Settings:
     reads_at_leader: bool = False
     # Whether no password was given.
     is_default_password: bool = False
+    recover: bool = True
 
     @property
     def address(self) -> str:
@@ -169,6 +174,7 @@ def merge(parsed: ConnectionUrl, options: ConnectOptions, *, from_url: bool) -> 
         in_flight_max=options.get("in_flight_max", Settings.in_flight_max),
         retry_reads=options.get("retry_reads", Settings.retry_reads),
         late_reply_seconds=options.get("late_reply_seconds", Settings.late_reply_seconds),
+        recover=options.get("recover", Settings.recover),
         socket_path=parsed.socket_path,
         other_hosts=parsed.other_hosts,
         is_default_password=password is None,

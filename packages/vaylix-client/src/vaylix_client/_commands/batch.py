@@ -14,8 +14,15 @@ from vaylix_client._commands.transaction import TransactionPlan
 from vaylix_client._commands.writes import checked
 from vaylix_client._connection.pending import Pending
 from vaylix_client._item import Item
-from vaylix_client.errors import ClientError, InvalidCallError
-from vaylix_protocol import GUARDS_MAX, ErrorCode, RevisionGuard, ValueGuard
+from vaylix_client.errors import ClientError, InvalidCallError, server_error
+from vaylix_protocol import (
+    GUARDS_MAX,
+    ErrorCode,
+    ErrorReply,
+    ExecResults,
+    RevisionGuard,
+    ValueGuard,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -24,7 +31,7 @@ if TYPE_CHECKING:
     from vaylix_client._call import Call, Outcome
     from vaylix_client._connection.steps import Steps
     from vaylix_client._item import Guarded
-    from vaylix_protocol import AtomicResult, Guard, Reply
+    from vaylix_protocol import AtomicResult, Guard
 
 
 T = TypeVar("T")
@@ -163,8 +170,11 @@ class TransactionCommands(Batch, DataCommands):
         calls = self.close()
         return TransactionPlan(tuple(call.command for call in calls)) if calls else None
 
-    def take(self, outcome: tuple[Reply, ...] | ClientError) -> None:
+    def take(self, outcome: Outcome) -> None:
         """Give each call its reply, or raise the error that prevented the replies."""
         if isinstance(outcome, ClientError):
             raise outcome
-        self.settle(outcome)
+        if isinstance(outcome, ErrorReply):
+            raise server_error(outcome)
+        assert isinstance(outcome, ExecResults)
+        self.settle(outcome.results)

@@ -90,6 +90,11 @@ class TransactionPlan:
             assert self.outcome is not None, "ended without an outcome"
             return None
 
+    def result(self) -> ExecResults | ClientError:
+        """Return the outcome of the finished transaction as that of its EXEC."""
+        assert self.outcome is not None, "the transaction has not ended"
+        return self.outcome if isinstance(self.outcome, ClientError) else ExecResults(self.outcome)
+
     def _exchange(self) -> Steps:
         (begun,) = yield (Multi(),)
         if not isinstance(begun, Ok):

@@ -13,17 +13,21 @@ from typing import TYPE_CHECKING, Final
 from vaylix_client._connection.route import NodeStatus, concerns_one_node
 from vaylix_client._connection.session import Cause
 from vaylix_client.errors import AuthenticationError, ClientError
+from vaylix_protocol import Entries
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Callable, Iterator
 
     from vaylix_client._base.settings import Settings
     from vaylix_client._call import Outcome
     from vaylix_client._connection.route import Route
+    from vaylix_protocol import Reply
 
 
 # How long requests may go without any answer before the other nodes are asked.
 UNANSWERED_SECONDS = 2.0
+# The same with one address. A node that runs answers within its ack timeout, by default 5 s.
+SILENT_SECONDS = 6.0
 # Between two rounds of asking. It doubles, since each round costs the other nodes a login.
 PAUSE_SECONDS_MIN = 0.5
 _PAUSE_SECONDS_MAX: Final = 4.0
@@ -62,7 +66,7 @@ class LeaderWatch:
     def on_request(self, now: float) -> None:
         """Record that a request waits for its answer."""
         if self.due_at is None and self._others:
-            self.due_at = now + UNANSWERED_SECONDS
+            self.due_at = now + self._unanswered_seconds()
 
     def on_input(self, now: float, *, is_waiting: bool) -> None:
         """Record that the node has sent something, and whether requests still wait."""
@@ -89,6 +93,12 @@ class LeaderWatch:
             if not concerns_one_node(health):
                 self._others = []
             return
+        self._judge(node, health)
+
+    def _unanswered_seconds(self) -> float:
+        return UNANSWERED_SECONDS
+
+    def _judge(self, node: Settings, health: Reply) -> None:
         other = NodeStatus.of(health)
         if self._names_successor(other) and not self.is_replaced:
             self._route.note_leader(node.address if other.accepts_writes else other.leader_address)
@@ -105,3 +115,36 @@ class LeaderWatch:
             return other.role == "leader"
         # The role is not enough: a URL may name our node twice, or a deposed leader.
         return other.term > own.term and other.leader_address not in {None, own.leader_address}
+
+
+class BalancerWatch(LeaderWatch):
+    """The watch for one address, which may lead to several nodes.
+
+    Nothing shows which node a connection has reached. So it is given up when a new connection finds
+    a node that is ready, but only while `is_overdue` says that this loses no outcome.
+    """
+
+    def __init__(
+        self, route: Route, login: tuple[str, str] | None, is_overdue: Callable[[], bool]
+    ) -> None:
+        super().__init__(route, route.only, NodeStatus("", None, None), login)
+        self._others = [route.only]
+        self._is_overdue = is_overdue
+        self._is_replaced = False
+
+    @property
+    def is_replaced(self) -> bool:
+        """Whether a new connection has found a node that is ready."""
+        return self._is_replaced
+
+    def nodes_to_ask(self) -> Iterator[Settings]:
+        """Yield the address, unless the reply may take long."""
+        return super().nodes_to_ask() if self._is_overdue() else iter(())
+
+    def _unanswered_seconds(self) -> float:
+        return SILENT_SECONDS
+
+    def _judge(self, node: Settings, health: Reply) -> None:
+        del node
+        is_ready = isinstance(health, Entries) and (b"ready", b"true") in health.pairs
+        self._is_replaced = is_ready and self._is_overdue()

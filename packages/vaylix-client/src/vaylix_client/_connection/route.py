@@ -30,7 +30,8 @@ if TYPE_CHECKING:
 
 _LEADER: Final = re.compile(r"the leader is .+ at (\S+:\d+)")
 # From a follower that would forward the request, and cannot.
-_CUT_OFF: Final = re.compile(r"the request was not executed: .*use another node")
+_NOT_EXECUTED: Final = "the request was not executed: "
+_CUT_OFF: Final = re.compile(f"{_NOT_EXECUTED}.*use another node")
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,6 +130,10 @@ class Route:
     def is_cut_off(self, error: NotLeaderError) -> bool:
         """Return whether the only address should be dialed again: it may lead to other nodes."""
         return self.is_single and _CUT_OFF.search(error.message) is not None
+
+    def may_succeed_later(self, error: NotLeaderError) -> bool:
+        """Return whether a new connection can end a refusal; a follower would redirect again."""
+        return not self.is_single or error.message.startswith(_NOT_EXECUTED)
 
     def note_refusal(self, error: ClientError) -> None:
         """Record the leader that an error names, if it names one."""

@@ -17,6 +17,8 @@ end of the connection. A reply with another id ends the connection (CLI-006).
 
 What an interruption means follows from the state alone, never from guesses about the network:
 WAITING is "not sent", SENT is "outcome unknown". Handing bytes to the kernel counts as sent.
+In a cluster the connection has an origin, and another connection can ask about `lost_requests`.
+A node that cannot tell the outcome of a write is left for that purpose.
 
 # What is not here
 
@@ -35,6 +37,12 @@ from math import inf
 from typing import TYPE_CHECKING, Generic, TypeVar
 
 from vaylix_client._base.request_limit import COORDINATION, extensions, request_limit
+from vaylix_client._connection.lost_requests import (
+    IN_DOUBT,
+    LostRequest,
+    LostRequests,
+    is_recoverable,
+)
 from vaylix_client.errors import (
     CallTimeoutError,
     ClientError,
@@ -47,6 +55,7 @@ from vaylix_client.errors import (
     unsendable,
 )
 from vaylix_protocol import (
+    Capabilities,
     ConnectionBroken,
     ConnectionClosed,
     Entries,
@@ -59,7 +68,7 @@ from vaylix_protocol import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
 
     from vaylix_client._base.ids import RequestIds
     from vaylix_client._call import Outcome
@@ -79,6 +88,9 @@ _BAD_ARGUMENTS = (
     ValueError,
     struct.error,
 )
+
+# A larger request may take long to arrive.
+_SMALL_BYTES = 64 * 1024
 
 _UPGRADE_HINT = (
     "revisions, locks and watches need a newer server, in a cluster on every member, and a data "
@@ -101,7 +113,16 @@ class TicketState(Enum):
 class Ticket(Generic[W]):
     """One request on its way. Made by `Session.submit`."""
 
-    __slots__ = ("abandoned_at", "command", "reads_only", "request_id", "state", "waiter")
+    __slots__ = (
+        "abandoned_at",
+        "command",
+        "reads_only",
+        "request_id",
+        "sent_at",
+        "size_bytes",
+        "state",
+        "waiter",
+    )
 
     def __init__(self, waiter: W, command: Command, *, reads_only: bool) -> None:
         self.waiter = waiter
@@ -109,6 +130,8 @@ class Ticket(Generic[W]):
         self.reads_only = reads_only
         self.state = TicketState.WAITING
         self.request_id = b""
+        self.sent_at = 0.0
+        self.size_bytes = 0
         self.abandoned_at: float | None = None
 
 
@@ -120,6 +143,12 @@ class Cause:
     name: str
     message: str
     timed_out: bool = False
+
+    @classmethod
+    def of(cls, error: ClientError) -> Cause:
+        """Say what has caused the error of a request."""
+        message = error.message.removesuffix(" (outcome unknown)").removesuffix(" (not sent)")
+        return cls(error.code, error.name, message, isinstance(error, TimeoutError))
 
     @classmethod
     def violation(cls, error: RemoteProtocolError) -> Cause:
@@ -182,16 +211,21 @@ def time_limit(call_seconds: float | None, left_seconds: float) -> float | None:
     return max(0.0, min(left_seconds, inf if call_seconds is None else call_seconds))
 
 
+def end_of(began: float, call_seconds: float | None, latest: float = inf) -> float:
+    """Return when the timeout of a call ends, or its deadline `latest` if that is earlier."""
+    return latest if call_seconds is None else min(latest, began + call_seconds)
+
+
 def not_sent_after(error: ClientError) -> NotSentError:
     """Return the error for a request that was held back, since a read before it failed."""
-    message = error.message.removesuffix(" (outcome unknown)").removesuffix(" (not sent)")
-    return Cause(error.code, error.name, message, isinstance(error, TimeoutError)).not_sent()
+    return Cause.of(error).not_sent()
 
 
 class Session(Generic[W]):
     """See the top of this module. The driver wakes a `W` when its request is settled.
 
-    Not thread-safe. Nothing here raises on what the server sends.
+    Not thread-safe. Nothing here raises on what the server sends. `now` measures the age of
+    requests, so it must run on during a suspend. Without it the session takes no origin.
     """
 
     __slots__ = (
@@ -199,15 +233,22 @@ class Session(Generic[W]):
         "_connection",
         "_health",
         "_ids",
+        "_now",
         "_sent",
         "_settled",
         "_waiting",
         "has_server_limits",
+        "hello_at",
         "is_ready",
         "lost",
+        "lost_requests",
+        "origin",
     )
 
-    def __init__(self, connection: Connection, ids: RequestIds) -> None:
+    def __init__(
+        self, connection: Connection, ids: RequestIds, now: Callable[[], float] | None = None
+    ) -> None:
+        self._now = now
         self._connection = connection
         self._ids = ids
         self._health: Outcome | None = None
@@ -225,6 +266,11 @@ class Session(Generic[W]):
         """Whether HEALTH was answered; inside a transaction the server may refuse it."""
         self.lost: Cause | None = None
         """Why the connection is over, or `None` while it is not."""
+        self.hello_at = 0.0
+        self.origin = b""
+        """The name of this connection in the log of a cluster; empty if it has none."""
+        self.lost_requests: LostRequests | None = None
+        """Set when a connection with an origin is over."""
 
     @property
     def unanswered(self) -> int:
@@ -235,6 +281,14 @@ class Session(Generic[W]):
     def has_waiting(self) -> bool:
         """Whether `pop_output` has something to encode."""
         return bool(self._waiting)
+
+    def expects_prompt_reply(self) -> bool:
+        """Whether all that is unanswered is recoverable, and the next reply needs little time."""
+        return (
+            bool(self._sent)
+            and self._sent[0].size_bytes <= _SMALL_BYTES
+            and all(is_recoverable(ticket.command) for ticket in self._sent)
+        )
 
     def hello(self) -> bytes:
         """Return the first bytes to send."""
@@ -275,6 +329,7 @@ class Session(Generic[W]):
         assert self.is_ready, "requests before the hello"
         chunks: list[bytes] = []
         output_bytes = 0
+        now = self._now() if self.origin and self._now is not None else 0.0
         while self._waiting and output_bytes < bytes_max:
             ticket, _ = self._waiting.popitem(last=False)
             ticket.request_id = self._ids.next_id()
@@ -283,7 +338,7 @@ class Session(Generic[W]):
             except _BAD_ARGUMENTS as error:
                 self._settle(ticket, self._refusal(ticket.command, error))
                 continue
-            ticket.state = TicketState.SENT
+            ticket.state, ticket.sent_at, ticket.size_bytes = TicketState.SENT, now, len(chunk)
             self._sent.append(ticket)
             chunks.append(chunk)
             output_bytes += len(chunk)
@@ -302,14 +357,21 @@ class Session(Generic[W]):
         self._handle_events(self._connection.receive_eof())
         assert self.lost is not None, "the end of input ends the connection"
 
-    def lose(self, cause: Cause) -> None:
-        """End the connection and settle every request by what its state says."""
+    def lose(self, cause: Cause, first_error: ClientError | None = None) -> None:
+        """End the connection. Settle each request by its state, the oldest with `first_error`."""
         if self.lost is not None:
             return
         self.lost = cause
+        lost: list[LostRequest] = []
         while self._sent:
             ticket = self._sent.popleft()
-            self._settle(ticket, cause.outcome_unknown(reads_only=ticket.reads_only))
+            error = first_error or cause.outcome_unknown(reads_only=ticket.reads_only)
+            first_error = None
+            if self._can_recover(ticket):
+                lost.append(LostRequest(ticket.request_id, ticket.command, ticket.sent_at, error))
+            self._settle(ticket, error)
+        if self.origin:
+            self.lost_requests = LostRequests(self.origin, lost)
         while self._waiting:
             ticket, _ = self._waiting.popitem(last=False)
             self._settle(ticket, cause.not_sent())
@@ -362,18 +424,33 @@ class Session(Generic[W]):
             error.hint = _ENGINE_HINT.format(engine.decode(errors="replace"))
         return error
 
+    def _can_recover(self, ticket: Ticket[W]) -> bool:
+        return bool(self.origin) and ticket.abandoned_at is None and is_recoverable(ticket.command)
+
+    def _handle_hello(self, hello: ServerHello) -> None:
+        self.is_ready = self._connection.negotiation is not None
+        if hello.status is not Status.OK:
+            # The codec goes on to say so, too, but not why.
+            self.lose(Cause.rejection(hello))
+        elif hello.capabilities & Capabilities.RECOVERY and self._now is not None:
+            self.origin, self.hello_at = hello.server_id, self._now()
+
     def _handle_events(self, events: list[Event]) -> None:
         while events:
             for event in events:
                 if isinstance(event, Response):
-                    ticket = self._sent.popleft()
+                    ticket, reply = self._sent[0], event.reply
                     assert ticket.request_id == event.request_id, "the codec matches ids"
-                    self._settle(ticket, event.reply)
+                    if (
+                        type(reply) is ErrorReply
+                        and reply.code in IN_DOUBT
+                        and self._can_recover(ticket)
+                    ):
+                        self.lose(Cause(reply.code, reply.name, reply.message), server_error(reply))
+                        return
+                    self._settle(self._sent.popleft(), reply)
                 elif isinstance(event, ServerHello):
-                    self.is_ready = self._connection.negotiation is not None
-                    if event.status is not Status.OK:
-                        # The codec goes on to say so, too, but not why.
-                        self.lose(Cause.rejection(event))
+                    self._handle_hello(event)
                 elif isinstance(event, ConnectionBroken):
                     self.lose(Cause.violation(event.error))
                 elif isinstance(event, ConnectionClosed):

@@ -90,6 +90,9 @@ def new_connection(settings: Settings) -> Connection:
     capabilities = Capabilities.ALL
     if settings.reads_at_leader:
         capabilities |= Capabilities.LEADER_READS
+    # A local socket leads to one server.
+    if settings.recover and settings.socket_path is None:
+        capabilities |= Capabilities.RECOVERY
     return Connection(
         Role.CLIENT,
         ConnectionSettings(

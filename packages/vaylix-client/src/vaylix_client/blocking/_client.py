@@ -16,18 +16,21 @@ from vaylix_client._commands.atomic import ONCE_SECONDS, OnceCall, OnceKey, once
 from vaylix_client._commands.batch import Batch, PipelineCommands, TransactionCommands
 from vaylix_client._commands.data_commands import DataCommands
 from vaylix_client._commands.read_commands import ReadCommands
+from vaylix_client._commands.transaction import TransactionPlan
 from vaylix_client._connection.client_state import ClientState
+from vaylix_client._connection.failover import Failover, has_failure, is_redirected
 from vaylix_client._connection.retry import backoff_seconds, election_pause_seconds, is_repeated
-from vaylix_client._connection.session import Cause, time_limit
+from vaylix_client._connection.session import Cause, end_of, time_limit
 from vaylix_client._connection.wire import check_login, is_login_decided
 from vaylix_client.blocking._dial import dial_leader
+from vaylix_client.blocking._failover import fail_over
 from vaylix_client.blocking._link import RawCommand, SocketLink
 from vaylix_client.blocking._lock_keeper import LockKeeper
 from vaylix_client.blocking._operations import BlockingOperations
 from vaylix_client.blocking._semaphore import FairSemaphore, Waiter
 from vaylix_client.blocking._watch_connections import WatchConnections
 from vaylix_client.errors import ClientError, NotLeaderError
-from vaylix_protocol import Auth
+from vaylix_protocol import Auth, Exec
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator, Sequence
@@ -90,7 +93,7 @@ class Pipeline(_Block, PipelineCommands):
 
     Each method gives a `Pending` result. The calls are independent of each other: some can fail
     while others succeed. Leaving the block raises the error of the first one that failed, after
-    all have ended. An exception inside the block drops them all unsent. Nothing is retried.
+    all have ended. An exception inside the block drops them all unsent.
     """
 
     __slots__ = ()
@@ -102,8 +105,8 @@ class Transaction(_Block, TransactionCommands):
     All or nothing: if a call is refused, or the block is left by an exception, nothing is applied.
     Each method gives a `Pending` result, `results` lists all. Nothing is sent before the block
     ends. Leaving it raises `NotSentError` when it is certain that nothing was executed,
-    `OutcomeUnknownError` when an answer is missing that would tell. Only a transaction with a
-    once key is retried. After `check` or `check_value` it raises `ConflictError` if one fails.
+    `OutcomeUnknownError` when an answer is missing that would tell.
+    After `check` or `check_value` it raises `ConflictError` if one fails.
     """
 
     def __init__(self, run: Callable[[Self], None], once: OnceKey | None = None) -> None:
@@ -177,9 +180,10 @@ class BlockingCommands(BlockingOperations, DataCommands, ReadCommands, AdminComm
 class Client(ClientState[SocketLink], BlockingCommands):
     """One connection. Threads may share it: their calls then wait for each other.
 
-    A connection that was lost is replaced by the next call; the call that was on it has failed by
-    then. In a forked process the client opens a connection of its own. An exception from outside
-    (Ctrl-C, the handler of a signal) reaches the caller and costs the connection.
+    A connection that was lost is replaced by the next call. The call that was on it fails, unless a
+    cluster lets it `recover`. In a forked process the client opens a connection of its own. An
+    exception from outside (Ctrl-C, the handler of a signal) reaches the caller and costs the
+    connection.
     """
 
     def __init__(self, settings: Settings, route: Route | None = None) -> None:
@@ -259,7 +263,7 @@ class Client(ClientState[SocketLink], BlockingCommands):
         while True:
             attempts += 1
             try:
-                return call.result(self._exchange_all([call], deadline)[0])
+                return call.result(self._exchange_all([call], deadline, is_single=True)[0])
             except ClientError as error:
                 now = time.monotonic()
                 if isinstance(error, NotLeaderError):
@@ -273,11 +277,38 @@ class Client(ClientState[SocketLink], BlockingCommands):
                     raise
             time.sleep(pause)
 
-    def _exchange_all(self, calls: Sequence[Call[object]], deadline: float = inf) -> list[Outcome]:
-        return self._exclusively(
-            lambda seconds: self._connected(deadline).exchange_all(calls, seconds, deadline),
-            deadline,
+    def _exchange_all(
+        self, calls: Sequence[Call[object]], deadline: float = inf, *, is_single: bool = False
+    ) -> list[Outcome]:
+        def exchange(seconds: float | None) -> list[Outcome]:
+            link, began = self._connected(deadline), time.monotonic()
+            outcomes = link.exchange_all(calls, seconds, deadline)
+            if not has_failure(outcomes) or (is_single and is_redirected(outcomes[0], self._route)):
+                return outcomes
+            commands, end = [call.command for call in calls], end_of(began, seconds, deadline)
+            failover = Failover(commands, outcomes, self._route, now=time.monotonic(), deadline=end)
+            return fail_over(
+                failover,
+                link,
+                self._connected,
+                lambda new, at: new.exchange_all(calls[at:], seconds, end),
+            )
+
+        return self._exclusively(exchange, deadline)
+
+    def _transact(self, plan: TransactionPlan, seconds: float | None) -> Outcome:
+        link, end, queued = self._connected(), end_of(time.monotonic(), seconds), plan.commands
+
+        def send(new: SocketLink, _first: int) -> list[Outcome]:
+            return [new.transact(TransactionPlan(queued), time_limit(None, end - time.monotonic()))]
+
+        outcome = link.transact(plan, seconds)
+        if not isinstance(outcome, ClientError):
+            return outcome
+        failover = Failover(
+            [Exec()], [outcome], self._route, now=time.monotonic(), deadline=end, queued=queued
         )
+        return fail_over(failover, link, self._connected, send)[0]
 
     def _exclusively(
         self,
@@ -322,12 +353,12 @@ class Client(ClientState[SocketLink], BlockingCommands):
         self, error: NotLeaderError, waited_seconds: float = 0.0, deadline: float = inf
     ) -> bool:
         """Redirect to the leader of a cluster; return whether a call is repeated there."""
-        is_redirected = self._route.redirects(error, waited_seconds)
-        if is_redirected or self._route.is_cut_off(error):
+        is_again = self._route.redirects(error, waited_seconds)
+        if is_again or self._route.is_cut_off(error):
             self._exclusively(
                 lambda _: self._drop("its node does not lead the cluster any more"), deadline
             )
-        return is_redirected
+        return is_again
 
     def _interrupt(self) -> None:
         """Close, and end the call that another thread may have on the connection."""
@@ -359,9 +390,7 @@ class Client(ClientState[SocketLink], BlockingCommands):
         plan = transaction.plan()
         if plan is not None:
             try:
-                transaction.take(
-                    self._exclusively(lambda seconds: self._connected().transact(plan, seconds))
-                )
+                transaction.take(self._exclusively(lambda seconds: self._transact(plan, seconds)))
             except NotLeaderError as error:
                 self._leave(error)
                 raise

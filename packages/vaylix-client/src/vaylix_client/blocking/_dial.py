@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from vaylix_client._base.forks import random_fraction
 from vaylix_client._base.logins import IS_BACKGROUND
 from vaylix_client._base.os_errors import is_from_system
-from vaylix_client._connection.leader_watch import LeaderWatch
+from vaylix_client._connection.leader_watch import BalancerWatch, LeaderWatch
 from vaylix_client._connection.route import NodeStatus, Route
 from vaylix_client._connection.search import Attempt, Search
 from vaylix_client._connection.session import Cause
@@ -112,13 +112,15 @@ def dial_leader(
 def _try(route: Route, attempt: Attempt, login: Login) -> SocketLink | None:
     """Return the connection of an attempt, or `None` if its node does not lead."""
     if route.is_single:
-        return dial(attempt.limited, login, attempt.hello_seconds, attempt.number)
+        link = dial(attempt.limited, login, attempt.hello_seconds, attempt.number)
+        watch_balancer(link, route, login)
+        return link
     link, health = dial_for_health(attempt.limited, login, attempt.number)
     status = NodeStatus.of(health)
     if not route.accepts(attempt.node, status):
         link.abort(_GIVEN_UP)
         return None
-    link.watch_leader(LeaderWatch(route, attempt.node, status, login), _health_of)
+    link.watch_leader(LeaderWatch(route, attempt.node, status, login), health_of)
     return link
 
 
@@ -134,7 +136,14 @@ def dial_for_health(settings: Settings, login: Login, number: int = 0) -> tuple[
     return link, health
 
 
-def _health_of(node: Settings, login: Login) -> Outcome:
+def watch_balancer(link: SocketLink, route: Route, login: Login) -> None:
+    """Let a connection to the only address of a cluster be given up if its node hangs."""
+    if link.recovers:
+        link.watch_leader(BalancerWatch(route, login, link.expects_prompt_reply), health_of)
+
+
+def health_of(node: Settings, login: Login) -> Outcome:
+    """Return the answer of a node to HEALTH, on a connection of its own."""
     try:
         link, health = dial_for_health(node, login)
     except ClientError as error:

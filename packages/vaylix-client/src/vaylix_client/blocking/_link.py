@@ -23,6 +23,7 @@ from vaylix_client._base.request_limit import depends_on_server
 from vaylix_client._connection.leader_watch import REPLACED
 from vaylix_client._connection.session import Cause, Session, time_limit
 from vaylix_client._connection.wire import new_connection, new_request_ids
+from vaylix_client._locks import lock_clock
 from vaylix_protocol import Health, Info
 
 if TYPE_CHECKING:
@@ -32,9 +33,10 @@ if TYPE_CHECKING:
     from vaylix_client._call import Call, Outcome
     from vaylix_client._commands.transaction import TransactionPlan
     from vaylix_client._connection.leader_watch import LeaderWatch
+    from vaylix_client._connection.lost_requests import LostRequests
     from vaylix_client._connection.session import Ticket
     from vaylix_client.errors import ClientError
-    from vaylix_protocol import Command, Reply
+    from vaylix_protocol import Command, ExecResults
 
     _AskHealth = Callable[[Settings, tuple[str, str] | None], Outcome]
 
@@ -74,13 +76,26 @@ class SocketLink:
         self._in_flight_max = settings.in_flight_max
         self._late_seconds = settings.late_reply_seconds
         self._call_seconds = settings.call_timeout_seconds
-        self._session: Session[_Slot] = Session(new_connection(settings), new_request_ids())
+        self._session: Session[_Slot] = Session(
+            new_connection(settings), new_request_ids(), lock_clock.now
+        )
         self._output = memoryview(self._session.hello())
         # Stays true when an exception from outside ends an exchange at any point.
         self._is_amid_exchange = False
         self._watch: LeaderWatch | None = None
         self._ask: _AskHealth | None = None
         self.address = settings.address
+        self.expects_prompt_reply = self._session.expects_prompt_reply
+
+    @property
+    def recovers(self) -> bool:
+        """Whether the connection has an origin. In a forked process that is the parent's."""
+        return bool(self._session.origin) and self._pid == os.getpid()
+
+    @property
+    def lost_requests(self) -> LostRequests | None:
+        """The requests to ask about, once a connection with an origin is over."""
+        return self._session.lost_requests
 
     @property
     def is_usable(self) -> bool:
@@ -165,9 +180,12 @@ class SocketLink:
         self._is_amid_exchange = False
         return outcomes
 
-    def transact(
-        self, plan: TransactionPlan, seconds: float | None
-    ) -> tuple[Reply, ...] | ClientError:
+    def ask_about(self, lost: LostRequests, latest: float) -> None:
+        """Ask what became of the requests of another connection, until that monotonic time."""
+        question = RawCommand(lost.question(self._session.hello_at))
+        lost.take(self.exchange_all([question], None, latest)[0])
+
+    def transact(self, plan: TransactionPlan, seconds: float | None) -> ExecResults | ClientError:
         """Run a transaction and return its outcome. A timeout closes the connection."""
         if depends_on_server(plan.commands) and self._session.must_probe(plan.commands):
             self._probe_server(seconds)
@@ -186,8 +204,7 @@ class SocketLink:
             if burst is not None or plan.must_close:
                 self.abort(Cause.io_error("a transaction was left in an unknown state"))
         self._is_amid_exchange = False
-        assert plan.outcome is not None, "ended without an outcome"
-        return plan.outcome
+        return plan.result()
 
     def abort(self, cause: Cause) -> None:
         """Close the connection. What is unanswered ends as interrupted."""

@@ -10,20 +10,48 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_client._base.forks import random_fraction
 from vaylix_client._base.settings import Settings
+from vaylix_client._connection.failover import FAILURES, Failover, is_redirected
+from vaylix_client._connection.leader_watch import LeaderWatch
 from vaylix_client._connection.retry import election_pause_seconds
 from vaylix_client._connection.route import NodeStatus, Route, concerns_one_node
 from vaylix_client._connection.session import Cause
 from vaylix_client.blocking import Client
-from vaylix_client.blocking._dial import dial, dial_for_health
+from vaylix_client.blocking._dial import (
+    dial,
+    dial_for_health,
+    dial_leader,
+    health_of,
+    watch_balancer,
+)
+from vaylix_client.blocking._failover import fail_over
 from vaylix_client.blocking._link import RawCommand
 from vaylix_client.contexts import reads_only
-from vaylix_client.errors import ClientError, ConnectError, InvalidCallError, server_error
+from vaylix_client.errors import (
+    ClientError,
+    ConnectError,
+    InvalidCallError,
+    ServerError,
+    server_error,
+)
 from vaylix_client.hints import DEFAULT_LOGIN_HINT, login_hint
-from vaylix_protocol import Auth, CountReply, DbSize, ErrorCode, ErrorReply, Health, Ok
+from vaylix_protocol import (
+    Auth,
+    CountReply,
+    DbSize,
+    Discard,
+    ErrorCode,
+    ErrorReply,
+    Exec,
+    Health,
+    Multi,
+    Ok,
+    Queued,
+)
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
+    from vaylix_client._call import Outcome
     from vaylix_client.blocking._link import SocketLink
     from vaylix_client.shell._flags import ShellSettings
     from vaylix_client.shell._screen import Screen
@@ -34,6 +62,8 @@ if TYPE_CHECKING:
 _LEADER_CHECK_SECONDS: Final = 1.0
 # How the commands begin that are about the node that gets them.
 _ABOUT_ONE_NODE: Final = ("maintenance", "pause", "promote", "resume")
+_INTERRUPTED: Final = Cause.io_error("interrupted")
+_NOT_REOPENED: Final = Cause.io_error("the transaction could not be opened at another node")
 
 
 def underlying_error(error: ClientError) -> ClientError:
@@ -61,6 +91,8 @@ class ShellConnection:
         # The monotonic time from which `follow_leader` asks again.
         self._next_check = 0.0
         self._login: Auth | None = None
+        # The commands of the open transaction, which a failover queues again.
+        self._queued: list[Command] | None = None
         self._is_default_password = not settings.has_password
         self.address = ""
         """Where the connection leads, or led."""
@@ -91,7 +123,7 @@ class ShellConnection:
             else:
                 self._screen.log("client.startup", "connection established")
                 self._node, self.address = settings, settings.address
-                self._next_check = 0.0
+                self._next_check, self._queued = 0.0, None
                 if is_first and settings.authenticate:
                     self._login = Auth(settings.user, settings.password)
                 return
@@ -129,22 +161,76 @@ class ShellConnection:
         is_reading = reads_only(command)
         try:
             (outcome,) = self._link.exchange_all([RawCommand(command, is_reading)], None)
+            if isinstance(outcome, FAILURES):
+                outcome = self._fail_over(self._link, command, outcome)
         except KeyboardInterrupt:
             # How far the request had come is not known. The link has ended the connection, unless
             # it was done with the exchange.
-            cause = Cause.io_error("interrupted")
+            cause = _INTERRUPTED
             self._link.abort(cause)
             raise cause.not_connected() from cause.outcome_unknown(reads_only=is_reading)
         if isinstance(outcome, InvalidCallError):
             raise outcome
+        self._follow_transaction(command, outcome)
         if isinstance(outcome, ClientError):
-            assert self._link.lost is not None, "interrupted, and still connected"
-            raise self._link.lost.not_connected() from outcome
+            # A new connection lacks the open transaction, so no further command may use it.
+            cause = Cause.of(outcome)
+            self._link.abort(cause)
+            if not isinstance(outcome, ServerError):
+                raise cause.not_connected() from outcome
+            outcome = ErrorReply(cause.code, cause.name, cause.message)
         if isinstance(command, Auth) and isinstance(outcome, Ok):
             self._is_default_password &= command == self._login
             self._login = command
             self._ask = None
+            self._link.note_login((command.username, command.password))
         return outcome
+
+    @property
+    def _credentials(self) -> tuple[str, str] | None:
+        return None if self._login is None else (self._login.username, self._login.password)
+
+    def _follow_transaction(self, command: Command, reply: Outcome) -> None:
+        if isinstance(command, Multi) and isinstance(reply, Ok):
+            self._queued = []
+        elif isinstance(command, Exec | Discard) or isinstance(reply, ClientError):
+            self._queued = None
+        elif isinstance(reply, Queued) and self._queued is not None:
+            self._queued.append(command)
+
+    def _fail_over(self, link: SocketLink, command: Command, outcome: Outcome) -> Outcome:
+        """Return the outcome of a command after a failover, if one can improve it."""
+        queued = self._queued
+        if queued is None and is_redirected(outcome, self._route):
+            return outcome
+
+        def send(new: SocketLink, _first: int) -> list[Outcome]:
+            # One at a time: no command may run outside of its transaction.
+            for each in () if queued is None else (Multi(), *queued):
+                (reply,) = new.exchange_all([RawCommand(each)], None)
+                if not isinstance(reply, Ok if isinstance(each, Multi) else Queued):
+                    new.abort(_NOT_REOPENED)
+                    break
+            return new.exchange_all([RawCommand(command, reads_only(command))], None)
+
+        failover = Failover(
+            [command],
+            [outcome],
+            self._route,
+            now=time.monotonic(),
+            deadline=inf,
+            queued=queued or (),
+        )
+        return fail_over(failover, link, self._reconnect, send)[0]
+
+    def _reconnect(self, deadline: float = inf) -> SocketLink:
+        link = self._link = dial_leader(
+            self._route, self._credentials, self.address, deadline=deadline
+        )
+        known = (each for each in self._route.nodes if each.address == link.address)
+        self._node, self.address = next(known, self._node), link.address
+        self._screen.log("client.session", f"connected again, to {link.address}")
+        return link
 
     def follow_leader(self, command: Command) -> None:
         """Before a command, move to the leader if there are several servers. Not in a transaction.
@@ -155,10 +241,21 @@ class ShellConnection:
         syntax = command.spec.syntax
         if syntax is not None and syntax.name.startswith(_ABOUT_ONE_NODE):
             self._next_check = inf
-        is_due = not self._route.is_single and time.monotonic() >= self._next_check
-        if not is_due or isinstance(command, Auth):
+        assert self._link is not None, "not connected"
+        if time.monotonic() < self._next_check or isinstance(command, Auth):
             return
-        status = NodeStatus.of(self.exchange(Health()))
+        if self._route.is_single:
+            watch_balancer(self._link, self._route, self._credentials)
+            self._next_check = inf
+            return
+        try:
+            status = NodeStatus.of(self.exchange(Health()))
+        except ConnectError:
+            if not self._link.recovers or self._link.lost == _INTERRUPTED:
+                raise
+            self._reconnect()
+            return
+        self._watch(self._link, status)
         if not status.accepts_writes and status.leader_address is not None:
             self._route.note_leader(status.leader_address)
             self._move_to_leader()
@@ -217,7 +314,6 @@ class ShellConnection:
 
     def _move_to_leader(self) -> bool:
         """Ask each other node once, and keep the connection to one that leads, if there is one."""
-        login = None if self._login is None else (self._login.username, self._login.password)
         route = self._route
         seconds = route.connect_seconds / len(route.nodes)
         for node in route.candidates(self.address):
@@ -225,7 +321,7 @@ class ShellConnection:
                 continue
             limited = replace(node, connect_timeout_seconds=seconds)
             try:
-                link, health = dial_for_health(limited, login)
+                link, health = dial_for_health(limited, self._credentials)
             except ClientError as error:
                 if not concerns_one_node(error):
                     raise
@@ -233,10 +329,17 @@ class ShellConnection:
             if route.accepts(node, NodeStatus.of(health)):
                 self.close()
                 self._link, self._node, self.address = link, node, node.address
+                self._watch(link, NodeStatus.of(health))
                 self._screen.log("client.session", f"connected to the leader, {node.address}")
                 return True
             link.abort(Cause.io_error("the node does not lead"))
         return False
+
+    def _watch(self, link: SocketLink, status: NodeStatus) -> None:
+        """Let a leader that hangs be given up, where that loses no outcome."""
+        if link.recovers:
+            watch = LeaderWatch(self._route, self._node, status, self._credentials)
+            link.watch_leader(watch, health_of)
 
     def close(self) -> None:
         """Close the connection."""

@@ -1,0 +1,77 @@
+"""Drives a `Failover` under asyncio, where the calls of one connection each have their own."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from vaylix_client._base.forks import random_fraction
+from vaylix_client.errors import ClientError
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Sequence
+
+    from vaylix_client._aio.link import Link
+    from vaylix_client._call import Outcome
+    from vaylix_client._connection.failover import Failover
+    from vaylix_client._connection.lost_requests import LostRequests
+
+
+async def fail_over(
+    failover: Failover,
+    link: Link,
+    replace: Callable[[Link, float], Awaitable[Link]],
+    send: Callable[[Link, int], Awaitable[Sequence[Outcome]]],
+) -> list[Outcome]:
+    """Return the final outcomes of calls that were sent on `link`.
+
+    `replace` returns the successor of a connection before a deadline. `send` sends the calls from
+    a position.
+    """
+    while link.recovers and failover.is_due(lost := link.lost_requests):
+        successor = None
+        with suppress(TimeoutError):
+            async with asyncio.timeout(failover.deadline - time.monotonic()):
+                successor = await _reconnect(failover, link, lost, replace)
+        if successor is None:
+            break
+        failover.resolve(lost)
+        if (first := failover.tail()) is None:
+            break
+        link = successor
+        failover.outcomes[first:] = await send(link, first)
+    return failover.outcomes
+
+
+async def _reconnect(
+    failover: Failover,
+    link: Link,
+    lost: LostRequests | None,
+    replace: Callable[[Link, float], Awaitable[Link]],
+) -> Link | None:
+    """Return a new connection, once the lost requests are decided; None if the time is over."""
+    # Outside of the lock, or the pauses of all calls would add up.
+    if not await _pause(failover):
+        return None
+    async with link.recovery_lock:
+        while True:
+            try:
+                link = await replace(link, failover.deadline)
+            except ClientError as error:
+                failover.on_dial_error(error, lost)
+            else:
+                if lost is not None and not lost.is_decided:
+                    await link.ask_about(lost)
+                if lost is None or lost.is_decided:
+                    return link
+            if not await _pause(failover):
+                return None
+
+
+async def _pause(failover: Failover) -> bool:
+    seconds = failover.pause(time.monotonic(), random_fraction())
+    if seconds:
+        await asyncio.sleep(seconds)
+    return seconds is not None

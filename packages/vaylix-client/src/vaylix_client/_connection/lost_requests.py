@@ -1,0 +1,128 @@
+"""The requests that a lost connection has left unanswered, and what became of each. Pure.
+
+A node of a cluster gives each connection an origin, and logs it with the ids of its writes. RECOVER
+closes the origin and lists the applied requests. Any other request on keys will never be applied.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from math import ceil
+from typing import TYPE_CHECKING, Final
+
+from vaylix_client.errors import ClientError, NotSentError, OutcomeUnknownError, server_error
+from vaylix_protocol import (
+    Atomic,
+    Entries,
+    ErrorCode,
+    ErrorReply,
+    Exec,
+    Multi,
+    Ping,
+    Read,
+    ReadChanges,
+    ReadPrefix,
+    Recover,
+    RemoteProtocolError,
+)
+from vaylix_protocol.recovery import entry_key, read_entry
+
+if TYPE_CHECKING:
+    from collections.abc import Sequence
+
+    from vaylix_client._call import Outcome
+    from vaylix_protocol import Command
+
+
+# The errors of a node that does not know whether a write will be committed.
+IN_DOUBT: Final = frozenset((ErrorCode.ACK_TIMEOUT.code, ErrorCode.STORAGE_IO_FAILED.code))
+_ASK_AGAIN: Final = IN_DOUBT | {ErrorCode.NOT_LEADER.code, ErrorCode.RATE_LIMITED.code}
+
+
+def is_recoverable(command: Command) -> bool:
+    """Whether a command is about keys, so that any node can execute it and tell its outcome."""
+    if command.spec.queueable:
+        return not isinstance(command, Ping)
+    return isinstance(command, Atomic | Multi | Exec | Read | ReadPrefix | ReadChanges)
+
+
+@dataclass(frozen=True, slots=True)
+class LostRequest:
+    """A recoverable request that was sent, and the error that it has ended with."""
+
+    request_id: bytes
+    command: Command
+    sent_at: float
+    error: ClientError
+
+
+class LostRequests:
+    """The lost requests of one origin, oldest first."""
+
+    def __init__(self, origin: bytes, requests: Sequence[LostRequest]) -> None:
+        self._origin = origin
+        self._requests = {request.error: request for request in requests}
+        self.is_decided = all(request.command.reads_only for request in requests)
+        """Whether no further question can tell more."""
+        # The entries of the answer; None while the outcomes are unknown.
+        self._applied: dict[bytes, bytes] | None = None
+
+    def question(self, hello_at: float) -> Recover:
+        """Return the command for a connection that has received its hello at that time."""
+        first = next(iter(self._requests.values()))
+        return Recover(
+            self._origin, first.request_id, ceil(1000 * max(0, hello_at - first.sent_at))
+        )
+
+    def take(self, answer: Outcome) -> None:
+        """Handle the outcome of the question."""
+        if isinstance(answer, Entries):
+            self._applied, self.is_decided = dict(answer.pairs), True
+        elif isinstance(answer, ErrorReply):
+            self.is_decided = answer.code not in _ASK_AGAIN
+            self.explain(server_error(answer))
+        else:
+            self.is_decided = not isinstance(answer, NotSentError | OutcomeUnknownError)
+
+    def explain(self, failure: ClientError) -> None:
+        """Record why the outcomes are still unknown."""
+        for error in self._requests:
+            error.__cause__ = failure
+
+    def has(self, outcome: Outcome) -> bool:
+        """Whether an outcome is the error of one of the requests."""
+        return isinstance(outcome, ClientError) and outcome in self._requests
+
+    def resolve(self, outcome: Outcome, queued: Sequence[Command]) -> Outcome:
+        """Return the true outcome for the error of a request, if it is known.
+
+        `queued` are the commands of the transaction that the request belongs to.
+        """
+        request = self._requests.get(outcome) if isinstance(outcome, ClientError) else None
+        if request is None:
+            return outcome
+        is_read = all(each.reads_only or type(each) is Exec for each in (request.command, *queued))
+        if self._applied is None:
+            return _not_executed(request.error) if is_read else outcome
+        # The commands behind the expiry of a transaction run on their own.
+        if any(entry_key(each.request_id) in self._applied for each in self._among(queued)):
+            return outcome
+        entry = self._applied.get(entry_key(request.request_id))
+        if entry is None:
+            return _not_executed(request.error)
+        try:
+            reply = read_entry(entry, request.command, queued)
+        except RemoteProtocolError:
+            return outcome
+        has_no_result = isinstance(reply, ErrorReply) and reply.code in IN_DOUBT
+        return _not_executed(request.error) if has_no_result and is_read else reply
+
+    def _among(self, commands: Sequence[Command]) -> list[LostRequest]:
+        wanted = set(map(id, commands))
+        requests = self._requests.values() if wanted else ()
+        return [each for each in requests if id(each.command) in wanted]
+
+
+def _not_executed(error: ClientError) -> NotSentError:
+    message = f"{error.message.removesuffix(' (outcome unknown)')} (not executed)"
+    return NotSentError(error.code, error.name, message, retryable=True)

@@ -1,0 +1,242 @@
+"""The Python clients and the shell lose their connection or their node, and get no error."""
+
+from __future__ import annotations
+
+import asyncio
+import itertools
+import signal
+import subprocess
+import sys
+from contextlib import AsyncExitStack, closing, contextmanager
+from pathlib import Path
+
+import pytest
+
+import vaylix_protocol as vtp
+from support.balancer import Balancer
+from support.client_kinds import KINDS, call, commit, kinds, opened
+from support.faults import Links
+from support.local_cluster import until
+from vaylix_client import connect
+from vaylix_client._connection.failover import LOSSES_MAX
+from vaylix_client.errors import (
+    InvalidIntegerError,
+    NotSentError,
+    OutcomeUnknownError,
+    QuotaExceededError,
+)
+from vaylix_protocol import Opcode
+from vaylix_server.testing import ClusterProcesses, free_ports
+
+pytestmark = pytest.mark.long
+
+SHELL = Path(sys.executable).with_name("vaylix-client")
+# A busy machine may need several elections.
+PATIENT = {"connect_timeout_seconds": 40.0, "call_timeout_seconds": 60.0}
+# Behind the header of a frame, the flags and the request id.
+OPCODE_AT = 14 + 1 + 16
+NUMBERS = itertools.count()
+applied = pytest.mark.parametrize("is_applied", [False, True], ids=["request", "reply"])
+
+
+@contextmanager
+def serving_cluster(directory):
+    ports = dict(zip(("n1", "n2", "n3"), free_ports(3), strict=True))
+    flags = ("--follower-mode=serve",)
+    with (
+        closing(Links(ports)) as links,
+        ClusterProcesses(directory, *flags, ports=ports, addresses=links.addresses) as cluster,
+    ):
+        cluster.ports, cluster.links = ports, links
+        settle(cluster)
+        yield cluster
+
+
+def settle(cluster) -> str:
+    leader = cluster.wait_for_leader()
+    for name in cluster.nodes.keys() - {leader}:
+        cluster.wait_until_current(name)
+    return leader
+
+
+def url_of(*ports, login="vaylix:secret") -> str:
+    return f"vaylix://{login}@" + ",".join(f"127.0.0.1:{port}" for port in ports)
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with serving_cluster(tmp_path_factory.mktemp("cluster")) as running:
+        yield running
+
+
+@pytest.fixture
+def balancer(cluster):
+    with closing(Balancer(cluster.ports)) as running:
+        running.url = url_of(running.address[1])
+        yield running
+        assert not running.losses, "a connection was not lost"
+
+
+@pytest.fixture
+def key() -> str:
+    return f"key{next(NUMBERS)}"
+
+
+def lose(balancer, opcode, is_applied) -> None:
+    """Break the connection at the next write to it that begins with such a request."""
+
+    def matches(data: bytes) -> bool:
+        # A request without metadata has no flags; a reply begins with the time in its id.
+        return len(data) > OPCODE_AT and (data[14], data[OPCODE_AT]) == (0, opcode)
+
+    balancer.losses.append((matches, is_applied))
+
+
+@kinds
+@applied
+async def test_calls_pipelines_and_transactions_get_their_results(balancer, key, kind, is_applied):
+    async with opened(kind, balancer.url, **PATIENT) as client:
+        lose(balancer, Opcode.INCR, is_applied)
+        lose(balancer, Opcode.RECOVER, is_applied)
+        assert await call(client.incr, key) == 1
+
+        lose(balancer, Opcode.GET, is_applied)
+        assert await call(client.get, key) == b"1"
+
+        lose(balancer, Opcode.GET, is_applied)
+        pipe = client.pipeline()
+        pipe.get(key), pipe.incr(key), pipe.get(key), pipe.delete(key), pipe.incr(key)
+        assert await commit(pipe) == [b"1", 2, b"2", 1, 1]
+
+        for count, opcode in enumerate((Opcode.MULTI, Opcode.INCR, Opcode.EXEC, Opcode.ATOMIC), 2):
+            tx = client.transaction()
+            if opcode is Opcode.ATOMIC:
+                tx.check(await call(client.read, key))
+            tx.incr(key), tx.delete("absent"), tx.mget(key, "absent")
+            lose(balancer, opcode, is_applied)
+            assert await commit(tx) == [count, 0, [b"%d" % count, None]]
+        assert await call(client.get, key) == b"5"
+
+
+@applied
+async def test_a_lock_is_acquired_and_released(balancer, key, is_applied):
+    async with await connect(balancer.url, **PATIENT) as client:
+        lose(balancer, Opcode.ATOMIC, is_applied)
+        async with client.lock(key, ttl=600):
+            assert await client.exists(key)
+            lose(balancer, Opcode.ATOMIC, is_applied)
+        assert not await client.exists(key)
+
+
+@applied
+async def test_concurrent_calls_of_one_connection_count_once_each(balancer, key, is_applied):
+    async with await connect(balancer.url, in_flight_max=50, **PATIENT) as client:
+        lose(balancer, Opcode.INCR, is_applied)
+        counts = await asyncio.gather(*(client.incr(key) for _ in range(200)))
+        assert sorted(counts) == list(range(1, 201))
+
+
+async def test_a_failure_is_recovered_and_nothing_is_sent_behind_its_successor(balancer, key):
+    async with await connect(balancer.url, **PATIENT) as client:
+        await client.set(key, "text")
+        lose(balancer, Opcode.INCR, is_applied=True)
+        pipe = client.pipeline()
+        failed, refused, last = pipe.incr(key), pipe.set("k" * 2000, ""), pipe.set(key, "1")
+        with pytest.raises(InvalidIntegerError):
+            await commit(pipe)
+        with pytest.raises(InvalidIntegerError):
+            failed.result()
+        # The last write may have been behind the close; then the server refuses this one again.
+        with pytest.raises((NotSentError, QuotaExceededError)):
+            refused.result()
+        last.result()
+        assert await client.get(key) == b"1"
+
+
+async def test_a_request_that_ends_each_of_its_connections_is_given_up(balancer, key):
+    async with await connect(balancer.url, **PATIENT) as client:
+        for _ in range(LOSSES_MAX):
+            lose(balancer, Opcode.INCR, is_applied=False)
+        with pytest.raises(NotSentError, match="not executed"):
+            await client.incr(key)
+        assert not await client.exists(key)
+
+
+async def test_other_commands_and_a_client_that_opts_out_are_not_recovered(balancer, key):
+    async with await connect(balancer.url, **PATIENT) as client:
+        lose(balancer, Opcode.CREATE_ROLE, is_applied=True)
+        with pytest.raises(OutcomeUnknownError):
+            await client.create_role(key)
+    async with await connect(balancer.url, recover=False) as client:
+        lose(balancer, Opcode.INCR, is_applied=True)
+        with pytest.raises(OutcomeUnknownError):
+            await client.incr(key)
+
+
+def test_a_user_who_may_not_write_closes_no_origin(cluster, key):
+    with cluster.admin(cluster.wait_for_leader()) as client:
+        assert client.ask(vtp.Recover(b"", b"", 2**64 - 1)).code == "SRV-036"
+        assert client.ask(vtp.CreateUser(key, "long-Enough-123")) == vtp.Ok()
+        client.login(key, "long-Enough-123")
+        assert client.ask(vtp.Recover(bytes(16), bytes(16), 0)).code == "SRV-017"
+
+
+@applied
+def test_a_script_of_the_shell_goes_on(balancer, key, is_applied):
+    for opcode in (Opcode.INCR, Opcode.MULTI, Opcode.DECR, Opcode.EXEC):
+        lose(balancer, opcode, is_applied)
+    script = f"incr {key}\nmulti\nadd {key} 10\ndecr {key}\nexec\nget {key}\n"
+    command = [SHELL, "--url", balancer.url]
+    done = subprocess.run(command, input=script, text=True, capture_output=True, check=False)
+    assert (done.returncode, done.stdout.splitlines().count("10")) == (0, 2), done
+
+
+async def count(client, key: str, progress: dict[str, int], is_over: asyncio.Event) -> None:
+    total = 0
+    while not is_over.is_set():
+        assert await call(client.incr, key) == total + 1
+        for batch in (client.pipeline(), client.transaction()):
+            batch.incr(key), batch.get(key), batch.decr(key), batch.incr(key)
+            total += 1
+            assert await commit(batch) == [total + 1, b"%d" % (total + 1), total, total + 1]
+        progress[key] = total = total + 1
+    assert await call(client.get, key) == b"%d" % total
+
+
+@pytest.mark.parametrize("fault", ["kill", "freeze", "cut", "stop"])
+async def test_clients_notice_no_loss_of_the_leader(tmp_path, fault):
+    progress, is_over = {}, asyncio.Event()
+
+    async def all_go_on() -> None:
+        goals = {key: total + 6 for key, total in progress.items()}
+
+        async def have_counted() -> bool:
+            return all(progress[key] >= goal for key, goal in goals.items())
+
+        await until(have_counted)
+
+    async with AsyncExitStack() as stack:
+        cluster = stack.enter_context(serving_cluster(tmp_path))
+        leader = cluster.wait_for_leader()
+        node, ports = cluster.nodes[leader], cluster.ports
+        targets = [(kind, url_of(*ports.values())) for kind in KINDS]
+        for kind in ("asyncio", "blocking"):
+            # Its first connection leads to the leader.
+            balancer = stack.enter_context(closing(Balancer({leader: ports[leader]} | ports)))
+            targets.append((kind, url_of(balancer.address[1])))
+        clients = [await stack.enter_async_context(opened(*each, **PATIENT)) for each in targets]
+        if fault in {"freeze", "cut"}:
+            stack.callback(node.kill)
+        async with asyncio.TaskGroup() as tasks:
+            for number, client in enumerate(clients):
+                progress[f"key{number}"] = 0
+                tasks.create_task(count(client, f"key{number}", progress, is_over))
+            await all_go_on()
+            if fault == "cut":
+                cluster.links.cut((leader, "in"), (leader, "out"))
+            elif fault == "freeze":
+                node.signal(signal.SIGSTOP)
+            else:
+                await asyncio.to_thread(node.kill if fault == "kill" else node.stop)
+            await all_go_on()
+            is_over.set()
