@@ -160,6 +160,10 @@ class Member(Observer):
         if isinstance(self._store.own, NewNode):
             self._bootstrap.start(self._store.own)
 
+    async def hand_over(self) -> None:
+        """Hand leadership over ahead of `stop`, and go on as a follower. May be cancelled."""
+        await self._leadership.step_down()
+
     async def stop(self) -> None:
         """Hand leadership over, and close all connections to peers. The driver still runs."""
         self._bootstrap.stop()

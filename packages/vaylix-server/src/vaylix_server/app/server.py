@@ -45,8 +45,10 @@ if TYPE_CHECKING:
     from vaylix_storage.backend import Storage
 
 
-# Shares of `--stop-timeout-seconds`: when clients that do not read their replies are cut off, and
-# when long commands and the last snapshot are given up. The rest is for closing the log.
+# Shares of `--stop-timeout-seconds`: when the stop goes on beside a handover, when clients that do
+# not read their replies are cut off, and when long commands and the last snapshot are given up.
+# The rest is for closing the log.
+HANDOVER_SHARE = 0.25
 CLIENTS_SHARE = 0.5
 WORK_SHARE = 0.9
 
@@ -232,6 +234,11 @@ class Server:
 
         self._listener.stop_accepting()
         self._housekeeping.stop()
+        if self._composition.cluster is not None:
+            # First, so that the cluster does not wait for the clients of this node.
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(seconds_left(HANDOVER_SHARE)):
+                    await self._composition.cluster.hand_over()
         # What was received before the stop is answered.
         self._tls_inbox.flush()
         self.registry.begin_stop()

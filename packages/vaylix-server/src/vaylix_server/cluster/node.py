@@ -230,6 +230,10 @@ class ClusterNode(Application):
             self._administrator.reconcile()
         self._member.start()
 
+    async def hand_over(self) -> None:
+        """Hand leadership over, and go on as a follower. May be cancelled."""
+        await self._member.hand_over()
+
     def begin_stop(self) -> None:
         """Refuse the writes that other nodes forward from now on."""
         self._forwarding.receiver.begin_stop()

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 # How often the preferred first leader asks for votes while the links of a new cluster come up.
 FIRST_CAMPAIGN_SECONDS: Final = 0.05
-_LINK_CHECK_SECONDS: Final = 0.05
+_HANDOVER_CHECK_SECONDS: Final = 0.01
 
 
 def transfer_to_best(driver: Driver, has_link: Callable[[str], object] = bool) -> str | None:
@@ -64,17 +64,30 @@ class Leadership:
             self._events.inform(f"transferring leadership to {name} at its request")
 
     async def step_down(self) -> None:
-        """Hand leadership over, so that no client waits for an election."""
+        """Hand leadership over, so that no client waits for an election.
+
+        Returns when the next leader is known, or the transfer has failed. A call that follows a
+        cancelled one waits for the same transfer.
+        """
         self._wants_first_lead = False
-        driver, now = self._driver, asyncio.get_running_loop().time
-        find_link = self._peers.connected_address
-        successor = transfer_to_best(driver, find_link)
+        status, now = self._driver.status, asyncio.get_running_loop().time
+        find_link, raft = self._peers.connected_address, status.raft
+        if raft is None or not status.is_leader:
+            return
+        successor = raft.transferee or transfer_to_best(self._driver, find_link)
         deadline = now() + self._election_seconds
         # When a whole cluster stops, the successor may end first.
-        while successor and find_link(successor) and driver.status.is_leader and now() < deadline:
-            with suppress(TimeoutError):
-                async with asyncio.timeout(_LINK_CHECK_SECONDS):
-                    await driver.is_following.wait()
+        while successor and find_link(successor) and now() < deadline:
+            if not self._is_handing_over():
+                return
+            await asyncio.sleep(_HANDOVER_CHECK_SECONDS)
+
+    def _is_handing_over(self) -> bool:
+        status = self._driver.status.raft
+        assert status is not None
+        # Until the successor leads, it may need this node's vote, and others still forward here.
+        is_open = status.transferee is not None or status.leader_id is None
+        return is_open and self._driver.status.is_running
 
     def tick(self) -> None:
         """Request the lead of a new cluster, if this node was too slow for the first election."""

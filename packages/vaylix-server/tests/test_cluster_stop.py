@@ -1,0 +1,35 @@
+"""The order in which a member of a cluster stops."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+
+from support.local_cluster import LocalCluster, until
+from vaylix_protocol import Get, Incr, Integer, Ok, Set
+
+
+async def test_a_stopping_leader_hands_over_before_it_waits_for_its_clients(tmp_path) -> None:
+    settings = {"stop_timeout_seconds": 120, "replication_ack_timeout_ms": 30_000}
+    async with LocalCluster(tmp_path, follower_mode="serve", **settings) as cluster:
+        leader, *others = await cluster.roles()
+        slow = await leader.connect()
+        assert await slow.ask(Set(b"large", os.urandom(200_000))) == Ok()
+        slow.transport.pause_reading()
+        for _ in range(100):
+            slow.send(Get(b"large"))
+        await leader.ask(Get(b"other"))
+        registry = leader.server.registry
+        stopping = asyncio.create_task(leader.server.stop())
+
+        async def has_successor() -> bool:
+            return "leader" in [(await node.health())["role"] for node in others]
+
+        try:
+            await until(has_successor)
+            assert registry.members, "the slow client is still connected"
+            assert await others[0].ask(Incr(b"count")) == Integer(1)
+        finally:
+            slow.transport.abort()
+            await stopping
+            await leader.stop()
