@@ -15,6 +15,7 @@ from vaylix_replication import (
     _output,
     _proposing,
     _read_index,
+    _sending,
 )
 from vaylix_replication._ack_modes import AckProgress
 from vaylix_replication._batch import Batch
@@ -130,6 +131,11 @@ class RaftNode:
     def campaign(self) -> None:
         """Start an election now. Raises `LeaderHeardError` while there is a leader."""
         _elections.campaign(self._state)
+
+    def announce_commit(self) -> None:
+        """Send the commit index now, not with the next append or heartbeat; only a leader does."""
+        if self._state.leading is not None:
+            _sending.announce_commit(self._state, self._state.leading)
 
     def report_committed(self, index: int, term: int) -> None:
         """Note that the batch which ends with this entry is committed, as a leader has said.

@@ -67,6 +67,16 @@ def broadcast_heartbeats(
         state.send(peer, message)
 
 
+def announce_commit(state: NodeState, leading: LeaderState) -> None:
+    """Send the commit index to the members for which no further append is due.
+
+    Not by a heartbeat, which commits only what a member has acknowledged so far.
+    """
+    for peer, progress in leading.peers.items():
+        if progress.mode is ProgressMode.REPLICATE and progress.next_index > state.log.last_index:
+            send_empty_append(state, leading, peer, progress)
+
+
 def replicate(
     state: NodeState,
     leading: LeaderState,

@@ -22,6 +22,7 @@ import vaylix_replication
 from vaylix_node._errors import NodeStoppedError, NotAppliedError
 from vaylix_node.internal.raft.chunks import INFLIGHT_CHUNKS_MAX, ChunkQueue
 from vaylix_node.internal.raft.clock import Times
+from vaylix_node.internal.raft.commit_timer import CommitTimer
 from vaylix_node.internal.raft.lead import Lead
 from vaylix_node.internal.raft.log import ReplicationLog, to_replication, to_storage
 from vaylix_node.internal.raft.read_index import ReadIndexRequests
@@ -172,6 +173,7 @@ class Driver:
         self._chunks = ChunkQueue(transfers, disk, end=self._snapshot_ended, receive=self.receive)
         self._tasks = LogTasks(disk, on_poisoned=self._fail, on_end=self._notify_capacity)
         self._read_requests = ReadIndexRequests()
+        self._commit_timer = CommitTimer(self._state.backlog, now, self._announce_commit)
 
     @property
     def _node(self) -> RaftNode:
@@ -555,7 +557,9 @@ class Driver:
     def _apply(self, node: RaftNode, ready: Ready) -> None:
         last_index = ready.committed[-1].last_index
         if self._state.lead is not None:
-            self._state.backlog.commit(last_index, self._now())
+            now = self._now()
+            self._state.backlog.commit(last_index, now)
+            self._commit_timer.on_commit(now)
         for batch in ready.committed:
             self._machine.apply(to_storage(batch))
         node.applied(last_index)
@@ -622,6 +626,11 @@ class Driver:
             for observer in self._observers:
                 observer.on_elected()
             self._notify_capacity()
+
+    def _announce_commit(self) -> None:
+        if not self._state.has_stopped:
+            self._node.announce_commit()
+            self._run_now()
 
     def _notify_capacity(self) -> None:
         for observer in self._observers:
