@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -315,3 +316,34 @@ def test_a_node_on_the_real_log_keeps_its_votes_and_commits_through_power_cuts()
         machine.propose(b"lost")
         vfs.power_cut(Survival.NOTHING, Survival.NOTHING)
     assert terms == sorted(set(terms)), "each life leads a term of its own"
+
+
+def test_old_entries_can_be_read_wherever_a_write_waits_for_the_disk() -> None:
+    written: list[Batch] = []
+    reads = []
+
+    def read_meanwhile() -> None:
+        if written:
+            reads.append(reader.submit(read_back, log, 1, 10**6).result(timeout=30))
+            assert reads[-1] in (written, [*written, batch])
+
+    class WaitingVfs(MemoryVfs):
+        def count_call(self, generation: int) -> None:
+            read_meanwhile()
+            super().count_call(generation)
+
+        def rename(self, source: Path, target: Path) -> None:
+            super().rename(source, target)
+            read_meanwhile()
+
+    vfs = WaitingVfs()
+    vfs.make_directory(DIRECTORY.parent)
+    log = open_log(vfs)
+    with ThreadPoolExecutor(1) as reader:
+        for index in range(1, 10):
+            batch = make_batch(index, 1, random.Random(index).randbytes(600))
+            log.write(Write(index=index, term=1, hard_state=HardState(term=1), batches=(batch,)))
+            written.append(batch)
+        log.maintain(read_meanwhile)
+    assert len(reads) > 2 * len(written)
+    assert len(vfs.list_directory(DIRECTORY)) > 2, "segments were sealed meanwhile"

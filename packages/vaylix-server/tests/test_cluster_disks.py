@@ -348,7 +348,7 @@ def test_old_entries_are_read_once_for_a_silent_member_and_may_be_damaged() -> N
         await write(leader, 12, size=1_000_000)
         await asyncio.sleep(1)
         await write(leader, 22, size=1_000_000)
-        # A read would wait for a sync in progress, or for a disk that hangs.
+        # A read may wait for a disk that hangs.
         flip_old_entries()
         await asyncio.sleep(5)
         assert not leader.journal.count("log_damaged")

@@ -73,6 +73,10 @@ class GroupLogPort(Protocol):
     """Further methods that the log of a cluster member needs; see `LogPort`.
 
     A leader may replace what this node has appended, and the node must not forget its vote.
+
+    A log may set `allows_concurrent_reads = True` if one thread can `read` while another appends,
+    syncs, commits a snapshot or removes older entries. Otherwise the event loop waits for these
+    when a member needs old entries.
     """
 
     @property

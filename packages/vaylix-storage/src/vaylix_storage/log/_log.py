@@ -73,8 +73,9 @@ class Log:
 
     One thread at a time may call what changes the log: `append`, `sync`, `rotate`,
     `truncate_after`, `reset`, `remove_before` and `close`. The properties, `segments`, `term_of`
-    and `read` may be used by any thread that does not overlap with these. Two logs must never be
-    open on one directory: hold its `DataDirectory`.
+    and `read` may be used by any thread that does not overlap with these. `read` may also overlap
+    with `append`, `sync`, `rotate` and `remove_before`, for entries that these do not remove. Two
+    logs must never be open on one directory: hold its `DataDirectory`.
 
     What changes the log raises LogPoisonedError after the first failed write, and LogClosedError
     after `close`. What has been read before stays readable.
@@ -95,6 +96,8 @@ class Log:
         "_terms",
         "recovery",
     )
+    # See `GroupLogPort`.
+    allows_concurrent_reads = True
 
     def __init__(
         self,
@@ -370,7 +373,7 @@ class Log:
 
         Returns their paths. A snapshot that holds all that is removed must be on the disk: from
         now on, the log opens only with it, or a later one, as its base. Iterators that `read` has
-        returned must not be used any more.
+        returned for these segments must not be used any more.
         """
         self._begin_change()
         try:
@@ -453,8 +456,8 @@ class Log:
         It ends with the batch that holds `last_index` (None: the current last entry), or once the
         payloads have reached `bytes_max` (None: no bound), whichever is first. It holds one frame
         and one read buffer in memory, never the log, but for what `open` has left there for the
-        first read. It must not be used across `truncate_after`, `reset` and `remove_before`, nor
-        across `append` for entries that the current snapshot holds.
+        first read. It must not be used across `truncate_after` and `reset`, nor for entries that
+        are removed meanwhile: by `remove_before`, or by `append` if the snapshot holds them.
         Raises CorruptionError, also from the iterator; LogOrderError when `first_index` is not in
         the log and not the one after its end.
         """

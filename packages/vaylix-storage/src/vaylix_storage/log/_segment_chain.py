@@ -11,6 +11,9 @@ not done:
 
 The first three are `SegmentFiles.start`. In the last, the directory is synced after each removal,
 so that what is left has no hole whatever the disk does.
+
+`read` and `first_index` need no lock against `append`, `rotate` and `remove_before`: a segment
+joins `sealed` before it stops being `active`, and they look at `active` first.
 """
 
 from __future__ import annotations
@@ -53,7 +56,9 @@ class SegmentChain:
     @property
     def first_index(self) -> int:
         """Index of the first entry, or that the first one would have."""
-        return self.sealed[0].first_index if self.sealed else self.active.first_index
+        active = self.active
+        oldest = self.sealed[:1]
+        return oldest[0].first_index if oldest else active.first_index
 
     @property
     def size_bytes(self) -> int:
@@ -84,11 +89,10 @@ class SegmentChain:
         """End the active segment, which has entries; all of them are on the disk then."""
         old_info, old_writer = self.active, self.writer
         old_writer.finish()
-        self.active, self.writer = self.files.start(
-            old_info, old_info.last_index + 1, hard_state, ()
-        )
-        old_writer.close()
+        info, writer = self.files.start(old_info, old_info.last_index + 1, hard_state, ())
         self.sealed.append(old_info)
+        self.active, self.writer = info, writer
+        old_writer.close()
         self.files.tidy((old_info,), (), self.active.path)
 
     def cut(self, index: int, hard_state: HardState) -> None:
@@ -151,9 +155,13 @@ class SegmentChain:
 
     def read(self, first_index: int, last_index: int) -> Iterator[Batch]:
         """Yield the batches that hold entries between two indexes of the log as it is now."""
+        active = self.active
+        live = self.sealed.copy()
+        if not live or live[-1].first_index < active.first_index:
+            live.append(active)
         infos = [
             info
-            for info in (*self.sealed, self.active)
+            for info in live
             if info.last_index >= first_index and last_index >= info.first_index
         ]
         return _read(self.files, infos, first_index, last_index)

@@ -155,12 +155,22 @@ class SegmentFiles:
             self._vfs.rename(info.path, path)
             info.path = path
 
+    def _open(self, info: SegmentInfo) -> File:
+        try:
+            return self._vfs.open(info.path)
+        except FileNotFoundError:
+            # Another thread may just have sealed the segment.
+            sealed = self._directory / sealed_name(info.first_index, info.last_index)
+            if not self._vfs.exists(sealed):
+                raise
+        return self._vfs.open(sealed)
+
     def read_frames(
         self, info: SegmentInfo, start: FramePosition, end: FramePosition
     ) -> Iterator[tuple[FramePosition, FramePosition, tuple[Batch, ...]]]:
         """Yield start, end and batches of the frames between two positions; holds one buffer."""
         try:
-            file = self._vfs.open(info.path)
+            file = self._open(info)
         except OSError as error:
             raise FileSystemError(f"cannot be read: {error}", path=info.path) from error
         try:

@@ -281,8 +281,8 @@ class Driver:
         self._run_now()
 
     def between_batches(self, work: Callable[[], _T]) -> asyncio.Future[_T]:
-        """Do `work` on the log thread while nothing else uses the log."""
-        return self._tasks.run(lambda: self._log.exclude(work))
+        """Do `work` on the log thread while nothing else changes the log."""
+        return self._tasks.run(lambda: self._log.maintain(work))
 
     def close(self) -> None:
         """Stop, and return when the log thread has ended."""

@@ -41,9 +41,12 @@ class ReplicationLog:
     `install` makes a snapshot that was received and verified the current one, durably, so that from
     then on the log opens with it as its base (`Engine.commit_snapshot(..., installed=True)`). One
     thread may write while another reads; the errors are those of the log.
+
+    The reader is the event loop, which must not wait for a sync. So the lock is held only while
+    entries are replaced, which a leader never does, unless the log allows no concurrent reads.
     """
 
-    __slots__ = ("_history", "_install", "_lock", "_log", "_released_index")
+    __slots__ = ("_history", "_install", "_is_concurrent", "_lock", "_log", "_released_index")
 
     def __init__(
         self,
@@ -56,6 +59,7 @@ class ReplicationLog:
         self._log = log
         self._install = install
         self._lock = Lock()
+        self._is_concurrent = bool(getattr(log, "allows_concurrent_reads", False))
         self._released_index = 0
 
     @property
@@ -121,8 +125,12 @@ class ReplicationLog:
 
         A crash after an install leaves the snapshot, and of the old log what agrees with it.
         """
-        # Compiled, `with` takes several times as long.
-        self._lock.acquire()
+        is_exclusive = not self._is_concurrent
+        for write in writes:
+            if write.install is not None or write.truncate_after is not None:
+                is_exclusive = True
+        if is_exclusive:
+            self._lock.acquire()
         try:
             for write in writes:
                 self._append(write)
@@ -131,7 +139,8 @@ class ReplicationLog:
                 "a buffered log vouches for nothing"
             )
         finally:
-            self._lock.release()
+            if is_exclusive:
+                self._lock.release()
 
     def check_room(self, size_bytes: int, released_index: int) -> None:
         """Raise `HistoryInTheWayError` if a write of this size needs the space of old entries.
@@ -146,8 +155,10 @@ class ReplicationLog:
             if index:
                 raise HistoryInTheWayError(index)
 
-    def exclude(self, work: Callable[[], _T]) -> _T:
-        """Do something to the log while nothing else reads or writes it."""
+    def maintain(self, work: Callable[[], _T]) -> _T:
+        """Do work between two writes; it may end a segment, and remove compacted entries."""
+        if self._is_concurrent:
+            return work()
         with self._lock:
             return work()
 
