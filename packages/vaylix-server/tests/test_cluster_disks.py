@@ -187,6 +187,67 @@ def test_a_hung_disk_that_then_fails_is_no_longer_reported_as_stalled() -> None:
     simulate(scenario)
 
 
+# Slow disks
+
+
+async def keep_writing(world, seconds: float, writers: int = 3) -> None:
+    async def run():
+        while now() < end:
+            for node in world.nodes.values():
+                if node.driver is not None and node.driver.status.is_active_leader:
+                    await node.ask(log.Incr(b"k"))
+            await asyncio.sleep(world.chance.uniform(0, 0.4))
+
+    now = asyncio.get_running_loop().time
+    end = now() + seconds
+    await asyncio.gather(*(run() for _ in range(writers)))
+
+
+@pytest.mark.parametrize(("count", "writers"), [(3, 1), (3, 3), (5, 1)])
+def test_a_leader_with_a_slow_disk_says_so_and_hands_over_to_a_quick_one(count, writers) -> None:
+    async def scenario(world):
+        old, *_ = nodes = await settle(world)
+        term = old.driver.status.term
+        for node in nodes[: count // 2]:
+            node.sync_seconds = 0.8
+        await keep_writing(world, 25, writers)
+        assert any(node.driver.status.leads_in(term + 1) for node in nodes[count // 2 :])
+        assert (reason(old), old.problems.is_serving) == ("disk_slow", True)
+        old.sync_seconds = 0
+        await keep_writing(world, 2)
+        assert not reason(old)
+
+    simulate(scenario, count=count)
+
+
+@pytest.mark.parametrize("others", [(0.8, 0.8), (0.5, 0.5), (0, 0.8), (0, HUNG)])
+def test_a_leader_with_a_slow_disk_stays_unless_a_majority_is_much_quicker(others) -> None:
+    async def scenario(world):
+        leader, *_ = nodes = await settle(world)
+        term = leader.driver.status.term
+        for node, seconds in zip(nodes, (0.8, *others), strict=True):
+            node.sync_seconds = seconds
+        await keep_writing(world, 60)
+        assert leader.driver.status.leads_in(term)
+        assert (reason(leader), leader.problems.is_serving) == ("disk_slow", True)
+        await until(lambda: not reason(leader), 65)
+
+    simulate(scenario)
+
+
+def test_a_disk_that_is_slow_for_seconds_at_a_time_causes_no_report_and_no_handover() -> None:
+    async def scenario(world):
+        leader, *_ = await settle(world)
+        term = leader.driver.status.term
+        for sync_seconds, seconds in [(0.8, 7), (0, 1)] * 4:
+            leader.sync_seconds = sync_seconds
+            await keep_writing(world, seconds)
+        assert leader.driver.status.leads_in(term)
+        assert not leader.journal.count("disk_slow")
+
+    simulate(scenario)
+
+
 # Full disks
 
 

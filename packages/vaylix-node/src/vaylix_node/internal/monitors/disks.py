@@ -1,10 +1,11 @@
-"""The faults of disks: hung, rolled back, or with a snapshot that fails."""
+"""The faults of disks: hung, slow, rolled back, or with a snapshot that fails."""
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
 from vaylix_node.internal.monitors.rollbacks import RollbackWatch
+from vaylix_node.internal.monitors.slow_disk import SlowDiskWatch
 from vaylix_node.internal.monitors.snapshots import SnapshotWatch
 from vaylix_node.internal.monitors.stalls import StallWatch
 
@@ -24,6 +25,7 @@ class DiskWatch:
     ) -> None:
         self._driver = driver
         self._stalls = StallWatch(driver, events, timeout_ticks=driver.status.election_ticks_min)
+        self._slowness = SlowDiskWatch(driver, events)
         self._rollbacks = RollbackWatch(events)
         self._snapshots = SnapshotWatch(driver, events, terms, take_snapshot)
 
@@ -32,6 +34,7 @@ class DiskWatch:
         status = self._driver.status.raft
         assert status is not None
         self._stalls.tick()
+        self._slowness.tick(status)
         self._rollbacks.tick(status)
         self._snapshots.tick(status)
 
@@ -42,5 +45,6 @@ class DiskWatch:
     def end(self) -> None:
         """End the reports: they would stand before the reason for which the node has stopped."""
         self._stalls.end()
+        self._slowness.end()
         self._rollbacks.end()
         self._snapshots.end()
