@@ -3,14 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+import ctypes
+import socket
+import struct
 
 import msgspec
+import pytest
 
+from support.nodes import until
 from vaylix_node.internal.network import peers as peers_module
+from vaylix_node.internal.network.dialer import Dialer
 from vaylix_node.internal.network.links import LINK_BYTES_MAX
 from vaylix_node.internal.network.peers import UNAUTHENTICATED_MAX, Peers
+from vaylix_node.internal.network.resolver import Resolver
 from vaylix_node.internal.network.stream import PeerStream, encode_frame
 from vaylix_node.internal.network.wire import NONCE_BYTES, Hello
+from vaylix_node.internal.options import Terms
 from vaylix_replication.messages import Heartbeat
 from vaylix_replication.testing.solo import SoloNode, make_batches
 
@@ -228,3 +236,41 @@ async def test_a_node_whose_stream_is_open_is_not_down_although_it_refuses_conne
     wire.close()
     peers.on_refused("b")
     assert down == ["b"]
+
+
+def drop_packets(sock) -> None:
+    """Let a socket receive nothing any more, as behind a firewall that has forgotten it."""
+    so_attach_filter, return_zero = 26, struct.pack("HBBI", 6, 0, 0, 0)
+    program = ctypes.create_string_buffer(return_zero)
+    option = struct.pack("HP", 1, ctypes.addressof(program))
+    sock.setsockopt(socket.SOL_SOCKET, so_attach_filter, option)
+
+
+@pytest.mark.long
+async def test_both_ends_find_an_idle_link_that_has_died_without_a_reset() -> None:
+    accepted, handler = [], PeerHandler()
+    dial = Dialer(Resolver(), lambda: None, 1000, Terms()).dial
+    near, far = Peers(PeerHandler(), dial, lambda _: None), Peers(handler, dial, lambda _: None)
+
+    class Acceptor(asyncio.Protocol):
+        def connection_made(self, transport):
+            accepted.append(transport)
+            transport.set_protocol(protocol := far.accept())
+            protocol.connection_made(transport)
+
+    server = await asyncio.get_running_loop().create_server(Acceptor, "127.0.0.1", 0)
+    async with server, asyncio.timeout(60):
+        try:
+            near.set_members({"b": f"127.0.0.1:{server.sockets[0].getsockname()[1]}"})
+            await until(lambda: near.opened_count >= 2)
+            dead = [transport for transport in accepted if not transport.is_closing()]
+            for transport in dead:
+                drop_packets(transport.get_extra_info("socket"))
+            await until(lambda: near.reconnect_count >= 2)
+            await until(lambda: all(transport.is_closing() for transport in dead))
+            near.send([("b", HEARTBEAT)])
+            await until(lambda: handler.received)
+            assert handler.received == [HEARTBEAT]
+        finally:
+            await near.close()
+            await far.close()

@@ -99,6 +99,7 @@ class Member(Observer):
             fallbacks=self._find_fallbacks,
             on_down=self._on_down,
             on_proof=credentials.on_proof,
+            user_timeout_ms=options.election_max_ms,
         )
         self.driver = driver = Driver(
             options,

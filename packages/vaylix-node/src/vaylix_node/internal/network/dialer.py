@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 import ssl
 from typing import TYPE_CHECKING, Final
 
+from vaylix_node.internal.network.keepalive import keep_alive
 from vaylix_node.internal.system.addresses import split_address
 
 if TYPE_CHECKING:
@@ -69,9 +69,7 @@ class Dialer:
             transport, _ = await asyncio.get_running_loop().create_connection(
                 make_protocol, *target, ssl=context, server_hostname=host if context else None
             )
-        transport.get_extra_info("socket").setsockopt(
-            socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, self._user_timeout_ms
-        )
+        keep_alive(transport, self._user_timeout_ms)
 
 
 def _describe_certificate_error(

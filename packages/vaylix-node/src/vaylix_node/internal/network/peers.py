@@ -15,6 +15,7 @@ from collections import deque
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, cast, get_args
 
+from vaylix_node.internal.network.keepalive import keep_alive
 from vaylix_node.internal.network.links import HANDSHAKE_TIMEOUT_SECONDS, Link
 from vaylix_node.internal.network.probe import Probe
 from vaylix_node.internal.network.stream import PeerStream, encode_frame
@@ -69,12 +70,15 @@ class Peers:
         fallbacks: Callable[[str], tuple[str, ...]] = lambda _name: (),
         on_down: Callable[[str], None] = lambda _name: None,
         on_proof: Callable[[Hello, str, bool], None] = lambda _hello, _address, _is_correct: None,
+        user_timeout_ms: int = 3000,
     ) -> None:
         """See `LinkOwner` for `fallbacks`. `on_down` gets the name of a node that has ended.
 
         `on_proof` gets a caller's hello and address, and whether its proof is correct.
+        `user_timeout_ms` is that of `Dialer`, for the connections that others have dialed.
         """
         self.dialect = dialect
+        self.user_timeout_ms = user_timeout_ms
         self._handler = handler
         self.dial = dial
         self._warn = warn
@@ -269,6 +273,9 @@ class _Receiver:
         self._transport = cast("asyncio.Transport", transport)
         if self._peers.is_closed or self._peers.unauthenticated_count >= UNAUTHENTICATED_MAX:
             self._transport.abort()
+        elif not transport.is_closing():
+            # A dead stream would keep its node from being reported as down.
+            keep_alive(transport, self._peers.user_timeout_ms)
         self._peers.add(self)
         self._timer = asyncio.get_running_loop().call_later(HANDSHAKE_TIMEOUT_SECONDS, self.abort)
 

@@ -1,0 +1,26 @@
+"""TCP keepalive for the connections between nodes.
+
+Those between followers are idle until a failover needs them. A firewall may forget one meanwhile,
+without a reset. The kernel answers the probes, so a busy or older peer keeps its connections.
+"""
+
+from __future__ import annotations
+
+import socket
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    import asyncio
+
+
+_INTERVAL_SECONDS: Final = 1
+
+
+def keep_alive(transport: asyncio.BaseTransport, timeout_ms: int) -> None:
+    """Have a TCP connection closed when its data or probes stay unacknowledged for so long."""
+    sock = transport.get_extra_info("socket")
+    if sock is not None and sock.family in (socket.AF_INET, socket.AF_INET6):
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, _INTERVAL_SECONDS)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, _INTERVAL_SECONDS)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, timeout_ms)
