@@ -467,6 +467,21 @@ def test_a_follower_refuses_a_snapshot_that_does_not_fit_until_there_is_a_smalle
     simulate(scenario)
 
 
+def test_a_transfer_is_abandoned_when_the_next_leader_sends_the_log() -> None:
+    async def scenario(world):
+        leader, behind = await leave_behind(world, keys=60, size=20_000)
+        world.drops = lambda _, one: isinstance(one, InstallSnapshot) and one.offset_bytes > 100_000
+        behind.start()
+        await until(lambda: behind.vfs.list_directory(DATA / "snapshots"))
+        leader.crash()
+        await until(lambda: behind.machine.last_applied > leader.machine.last_applied)
+        assert not behind.driver.status.raft.receives_snapshot
+        await until(lambda: not behind.vfs.list_directory(DATA / "snapshots"), 1)
+        assert not world.installed_snapshots
+
+    simulate(scenario)
+
+
 def test_a_follower_whose_disk_has_no_room_for_a_snapshot_says_so() -> None:
     async def scenario(world):
         _, behind = await leave_behind(world, keys=60)

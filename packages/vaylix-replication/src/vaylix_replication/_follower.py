@@ -124,6 +124,7 @@ def on_install_snapshot(state: NodeState, message: InstallSnapshot) -> None:
         return
     if state.incoming != meta:
         state.incoming, state.incoming_bytes = meta, 0
+    state.incoming_term = state.term
     in_order = message.offset_bytes == state.incoming_bytes
     complete = state.incoming_bytes == meta.size_bytes and meta.size_bytes > 0
     if in_order and not complete and (message.data or meta.size_bytes == 0):
@@ -145,7 +146,7 @@ def snapshot_received(state: NodeState, meta: SnapshotMeta, *, valid: bool) -> N
     """Install a snapshot that is complete and verified, or ask for it again."""
     if state.incoming != meta:
         return
-    state.incoming, state.incoming_bytes = None, 0
+    state.end_incoming()
     if not valid or is_obsolete(state, meta) or state.role is LEADER:
         return
     if _is_held(state, meta):
@@ -220,6 +221,9 @@ def _report_difference(index: int, term: int) -> None:
 
 
 def _accept(state: NodeState, message: Append | InstallSnapshot, index: int) -> None:
+    if state.incoming is not None and state.incoming_term < state.term:
+        # This leader continues the log, so the rest of its predecessor's snapshot never comes.
+        state.end_incoming()
     _send_acceptance(state, message.sender, index, message.round)
 
 

@@ -39,6 +39,7 @@ def become_leader(state: NodeState) -> None:
     assert state.writes.durable_term == state.term
     state.role = Role.LEADER
     state.leader_id = state.node_id
+    state.end_incoming()
     leading = LeaderState(state.log.last_index + 1)
     state.leading = leading
     synchronise_peers(state, leading)

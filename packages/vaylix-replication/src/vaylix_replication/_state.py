@@ -170,6 +170,7 @@ class NodeState:
         "handed_out",
         "incoming",
         "incoming_bytes",
+        "incoming_term",
         "installing",
         "is_applying",
         "joining",
@@ -265,6 +266,8 @@ class NodeState:
         self.time_ms = self.log.time_ms_at(self.log.last_index)
         self.incoming: SnapshotMeta | None = None
         self.incoming_bytes = 0
+        # The term of the leader that has last sent a part of it.
+        self.incoming_term = 0
         # A snapshot that has replaced the log here and is to be installed by the next write.
         self.installing: SnapshotMeta | None = None
         self.chunks: list[SnapshotChunk] = []
@@ -422,6 +425,10 @@ class NodeState:
         self.configurations.truncate_after(index)
         self.semantics.truncate_after(index)
         self.refresh_configuration()
+
+    def end_incoming(self) -> None:
+        """Forget the snapshot that is being received."""
+        self.incoming, self.incoming_bytes = None, 0
 
     def commit_to(self, index: int) -> None:
         """Move the commit index forward, never back."""

@@ -10,7 +10,7 @@ if TYPE_CHECKING:
 
     from vaylix_node.internal.raft.transfers import Transfers
     from vaylix_node.internal.system.log_thread import Disk
-    from vaylix_replication import SnapshotChunk, SnapshotMeta
+    from vaylix_replication import RaftNode, SnapshotChunk, SnapshotMeta
     from vaylix_replication.messages import InstallSnapshot
 
 
@@ -42,6 +42,7 @@ class ChunkQueue:
         self._end = end
         self._receive = receive
         self._count = 0
+        self._may_have_files = False
         self._deferred: list[InstallSnapshot] = []
 
     def admit(self, message: InstallSnapshot) -> bool:
@@ -58,7 +59,19 @@ class ChunkQueue:
     def add(self, chunk: SnapshotChunk) -> None:
         """Queue a chunk that the core has accepted."""
         self._count += 1
+        self._may_have_files = True
         self._disk.submit(partial(self._transfers.store, chunk), partial(self._stored, chunk))
+
+    def discard_abandoned(self, node: RaftNode) -> None:
+        """Remove the files of the transfers that the core has given up."""
+        if self._count or not self._may_have_files:
+            return
+        status = node.status()
+        # Nothing counts as durable while the write that installs a snapshot is outstanding.
+        if not status.receives_snapshot and status.durable_index:
+            self._may_have_files = False
+            # After a failure, the next snapshot or start removes the file.
+            self._disk.submit(self._transfers.discard, lambda _outcome: None)
 
     def _stored(self, chunk: SnapshotChunk, outcome: object) -> None:
         self._count -= 1

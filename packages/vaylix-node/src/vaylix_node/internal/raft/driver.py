@@ -485,6 +485,7 @@ class Driver:
         if self._state.lead is not None:
             self._begin_lead(self._state.lead)
         self._sync_role()
+        self._chunks.discard_abandoned(node)
         for observer in self._observers:
             observer.on_tick()
         # A transfer that has failed leaves no other trace.

@@ -143,9 +143,7 @@ class Transfers:
     def close(self) -> None:
         """Close all files, once the log thread has ended."""
         self.end(())
-        for incoming in (self._incoming, *self._complete.values()):
-            if incoming is not None:
-                incoming.abandon()
+        self.discard()
 
     def _describe(self, transfer: SnapshotTransfer) -> SnapshotMeta | None:
         source = self._storage.snapshots.open_current()
@@ -224,6 +222,14 @@ class Transfers:
         shortage = self.find_shortage(*measured[1:])
         if shortage is not None:
             raise NoMemoryError(shortage)
+
+    def discard(self) -> None:
+        """Remove what has arrived and was not installed."""
+        unused = (self._incoming, *self._complete.values())
+        self._incoming, self._complete = None, {}
+        for incoming in unused:
+            if incoming is not None:
+                incoming.abandon()
 
     def install(self, meta: SnapshotMeta) -> None:
         """Make a snapshot that has arrived the beginning of the log."""
