@@ -7,7 +7,8 @@ import json
 import struct
 import subprocess
 import time
-from contextlib import ExitStack, contextmanager
+from contextlib import closing, contextmanager
+from io import BytesIO
 from typing import TYPE_CHECKING, cast
 from urllib.request import Request, urlopen
 
@@ -21,38 +22,52 @@ if TYPE_CHECKING:
 
 TIMEOUT_SECONDS = 60
 # Of HTTP/2.
-_DATA, _HEADERS, _RESET, _SETTINGS, _PING, _WINDOW = 0, 1, 3, 4, 6, 8
+_DATA, _HEADERS, _RESET, _SETTINGS, _PING, _GOAWAY, _WINDOW = 0, 1, 3, 4, 6, 7, 8
 _END_STREAM, _ACK, _END_HEADERS = 1, 1, 4
 _FRAME_HEADER = struct.Struct(">BHBBI")
 _GRPC_HEADER = struct.Struct(">BI")
 
 
+class EtcdProcesses:
+    """The nodes of an etcd with its defaults, by their numbers. `ports` are those for clients."""
+
+    def __init__(self, directory: Path, count: int) -> None:
+        ports = free_ports(2 * count)
+        self.ports = ports[:count]
+        self.nodes: dict[int, subprocess.Popen[bytes]] = {}
+        self._directory = directory
+        self._peers = [f"http://127.0.0.1:{port}" for port in ports[count:]]
+
+    def start(self, number: int) -> None:
+        """Start a node, the first time or again."""
+        client, peer = f"http://127.0.0.1:{self.ports[number]}", self._peers[number]
+        flags = {
+            "name": f"e{number}",
+            "data-dir": self._directory / f"e{number}",
+            "listen-client-urls": client,
+            "advertise-client-urls": client,
+            "listen-peer-urls": peer,
+            "initial-advertise-peer-urls": peer,
+            "initial-cluster": ",".join(f"e{each}={url}" for each, url in enumerate(self._peers)),
+        }
+        command = ["etcd", *(f"--{flag}={value}" for flag, value in flags.items())]
+        with (self._directory / f"e{number}.log").open("ab") as output:
+            self.nodes[number] = subprocess.Popen(command, stdout=output, stderr=output)
+
+    def close(self) -> None:
+        for process in self.nodes.values():
+            process.kill()
+            process.wait()
+
+
 @contextmanager
 def start_etcd(directory: Path, count: int) -> Iterator[Group]:
     """Run an etcd of `count` nodes with its defaults."""
-    ports = free_ports(2 * count)
-    clients = [f"http://127.0.0.1:{port}" for port in ports[:count]]
-    peers = [f"http://127.0.0.1:{port}" for port in ports[count:]]
-    everybody = ",".join(f"e{number}={url}" for number, url in enumerate(peers))
-    nodes = []
-    with ExitStack() as ends:
-        for number, (client, peer) in enumerate(zip(clients, peers, strict=True)):
-            flags = {
-                "name": f"e{number}",
-                "data-dir": directory / f"e{number}",
-                "listen-client-urls": client,
-                "advertise-client-urls": client,
-                "listen-peer-urls": peer,
-                "initial-advertise-peer-urls": peer,
-                "initial-cluster": everybody,
-            }
-            command = ["etcd", *(f"--{flag}={value}" for flag, value in flags.items())]
-            output = ends.enter_context((directory / f"e{number}.log").open("wb"))
-            process = subprocess.Popen(command, stdout=output, stderr=output)
-            ends.callback(process.wait)
-            ends.callback(process.terminate)
-            nodes.append((ports[number], process.pid))
-        leader = find_leader(ports[:count])
+    with closing(EtcdProcesses(directory, count)) as etcd:
+        for number in range(count):
+            etcd.start(number)
+        nodes = [(port, etcd.nodes[number].pid) for number, port in enumerate(etcd.ports)]
+        leader = find_leader(etcd.ports)
         yield Group("etcd", sorted(nodes, key=lambda node: node[0] != leader))
 
 
@@ -80,6 +95,22 @@ def field(number: int, value: int | bytes) -> bytes:
     return _varint(number << 3 | 2) + _varint(len(value)) + value
 
 
+def find_number(message: bytes, *path: int) -> int:
+    """Return an integer of nested protocol buffers by the numbers of its fields; 0 if absent."""
+    stream = BytesIO(message)
+    while stream.tell() < len(message):
+        tag, value = _read_varint(stream), _read_varint(stream)
+        content = stream.read(value) if tag & 7 else b""
+        if tag >> 3 == path[0]:
+            return find_number(content, *path[1:]) if path[1:] else value
+    return 0
+
+
+def _read_varint(stream: BytesIO) -> int:
+    (digit,) = stream.read(1)
+    return digit & 0x7F | (_read_varint(stream) << 7 if digit >> 7 else 0)
+
+
 def _varint(number: int) -> bytes:
     digits = bytearray()
     while number >> 7:
@@ -103,6 +134,8 @@ class GrpcClient(asyncio.Protocol):
         self._input = bytearray()
         self._messages: asyncio.Queue[bytes | None] = asyncio.Queue()
         self._stream = -1
+        # Whether the server stops, and wants no further call on this connection.
+        self.is_going_away = False
         self._has_message = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -128,6 +161,8 @@ class GrpcClient(asyncio.Protocol):
             is_end = kind == _RESET or flags & _END_STREAM
             if kind in (_SETTINGS, _PING) and not flags & _ACK:
                 self.transport.write(_frame(kind, _ACK, 0, payload if kind == _PING else b""))
+            elif kind == _GOAWAY:
+                self.is_going_away = True
             elif stream == self._stream and kind == _DATA:
                 self._has_message = True
                 self._messages.put_nowait(payload[_GRPC_HEADER.size :])
@@ -150,7 +185,8 @@ class GrpcClient(asyncio.Protocol):
     async def receive(self) -> bytes:
         """Return the next message of the call; raises ConnectionError if it has failed."""
         if (message := await self._messages.get()) is None:
-            raise ConnectionError("etcd has refused a call")
+            what = "closed the connection" if self.transport.is_closing() else "refused a call"
+            raise ConnectionError(f"etcd has {what}")
         return message
 
     async def ask(self, method: str, message: bytes) -> bytes:
