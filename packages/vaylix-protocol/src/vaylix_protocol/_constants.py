@@ -38,12 +38,15 @@ class Compression(enum.IntEnum):
 
 
 class Capabilities(enum.IntFlag):
-    """What a client offers in its hello. ZSTD, LEADER_READS and RECOVERY have an effect.
+    """What a client offers in its hello. Of those in ALL, only ZSTD has an effect.
 
     LEADER_READS asks a node of a cluster to refuse reads while it does not lead: what it has may be
     old. It is for clients that then redirect to the leader.
 
     RECOVERY asks a node of a cluster to log the request ids of writes, for `Recover`.
+
+    HIGHEST_LIMITS asks for the highest size limits among the ports of the server, which INFO then
+    reports. It is for imports, whose values may have come through any port.
     """
 
     NONE = 0x00
@@ -53,8 +56,9 @@ class Capabilities(enum.IntFlag):
     PIPELINING = 0x08
     TRACE_CONTEXT = 0x10
     ALL = 0x1F
-    # Unknown to version 0.9, so a server never lists it among those that it accepts.
+    # Unknown to version 0.9, so a server lists none of these as accepted, except for RECOVERY.
     LEADER_READS = 0x20
+    HIGHEST_LIMITS = 0x40
     RECOVERY = 0x80
 
 

@@ -104,6 +104,8 @@ class Settings:
     # Whether no password was given.
     is_default_password: bool = False
     recover: bool = True
+    # Whether a server is to accept what any of its ports accepts.
+    asks_highest_limits: bool = False
 
     @property
     def address(self) -> str:

@@ -56,6 +56,8 @@ Address: TypeAlias = tuple[
 ]
 
 _CLIENT_NAME = "vaylix-client"
+# By its number, since vaylix-protocol 0.12 lacks the name.
+_HIGHEST_LIMITS = Capabilities(0x40)
 # A TLS server closes or resets the connection at a hello in plaintext, or answers with an alert
 # or a refusal.
 _AT_TLS_SERVER = frozenset(
@@ -93,6 +95,8 @@ def new_connection(settings: Settings) -> Connection:
     # A local socket leads to one server.
     if settings.recover and settings.socket_path is None:
         capabilities |= Capabilities.RECOVERY
+    if settings.asks_highest_limits:
+        capabilities |= _HIGHEST_LIMITS
     return Connection(
         Role.CLIENT,
         ConnectionSettings(

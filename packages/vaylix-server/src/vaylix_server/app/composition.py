@@ -122,6 +122,8 @@ class ServerBuilder:
     data_engine: DataEngine | None
     # Of all installed protocols, since other nodes may serve those that this one does not.
     highest_limits: Limits
+    # Of the protocols that this server listens for.
+    highest_port_limits: Limits
 
     @directory_errors_translated()
     def open(self, opened: AsyncExitStack) -> Composition:
@@ -275,6 +277,7 @@ class ServerBuilder:
             settings=settings,
             protocol_settings=_protocol_settings(settings, is_member=cluster is not None),
             limits=Limits.of(settings),
+            highest_port_limits=self.highest_port_limits,
             keyspace=machine.keyspace,
             access=machine.access,
             principal_of=machine.principal_of,

@@ -91,6 +91,7 @@ class Server:
             clients=self.registry.members,
             data_engine=_choose_engine(settings, plugins),
             highest_limits=self._wire.highest_limits,
+            highest_port_limits=self._wire.highest_port_limits,
         )
         self._composition: Composition | None = None
         self._listener: Listeners | None = None

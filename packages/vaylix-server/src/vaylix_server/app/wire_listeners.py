@@ -44,6 +44,8 @@ class WireListeners:
         self.highest_limits = Limits.of(settings, *self._settings.values())
         self._log = log
         self._endpoints = [(each, plugins.wire_protocol(each.name)) for each in settings.endpoints]
+        served = [self._settings[protocol.name] for _, protocol in self._endpoints]
+        self.highest_port_limits = Limits.of(settings, *served)
         self._options = plugins.wire_options(settings)
         self._running: dict[str, Service] = {}
         # By protocol and in the order of `--listen`.

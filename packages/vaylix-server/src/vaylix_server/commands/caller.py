@@ -43,7 +43,7 @@ class Caller:
 
     def __init__(self, services: Services, limits: Limits | None = None) -> None:
         self.services = services
-        # Those of its port.
+        # Those of its port, unless the hello asks for the highest.
         self.limits = limits or services.limits
         self._access = services.access
         # Set by the session: the address without its port and with it, the number of the

@@ -40,7 +40,6 @@ class Dispatcher:
         self._caller = caller
         self._services = services = caller.services
         self._has_engine = services.engine is not None
-        self._payload_bytes_max = caller.limits.request_bytes_max
         self.freshness = Freshness(caller)
         self._bucket = caller.bucket
         # Set for the readiness probe, whose login may take the only token. Anybody can claim to be
@@ -102,7 +101,7 @@ class Dispatcher:
         refusal = self._refuse_before_decoding(request)
         if refusal is not None:
             return refusal
-        if request.payload_bytes > self._payload_bytes_max:
+        if request.payload_bytes > self._caller.limits.request_bytes_max:
             return self._refuse_size(request.payload_bytes)
         services.metrics.requests += 1
         if services.settings.log_requests:
@@ -116,9 +115,10 @@ class Dispatcher:
         code = ErrorCode.QUOTA_EXCEEDED
         if self._caller.speaks_vtp2:
             return End(f"{code.code}: {payload_bytes} payload bytes")
+        limit = self._caller.limits.request_bytes_max
         # The size is that in VTP2, which the codec of a plugin cannot know.
         why = (
-            f"{payload_bytes} bytes in a request exceed the limit of {self._payload_bytes_max}; "
+            f"{payload_bytes} bytes in a request exceed the limit of {limit}; "
             "send less, or raise --max-request-payload-bytes"
         )
         return code.reply(why)

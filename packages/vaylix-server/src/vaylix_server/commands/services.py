@@ -44,6 +44,8 @@ class Services:
     settings: Settings
     protocol_settings: ConnectionSettings
     limits: Limits
+    # For a client that offers `Capabilities.HIGHEST_LIMITS`.
+    highest_port_limits: Limits
     keyspace: Keyspace
     access: AccessState
     principal_of: Callable[[str], Principal]

@@ -60,6 +60,8 @@ class Handshake:
             return answer, "refused: unsupported protocol version"
         if hello.capabilities & vtp.Capabilities.LEADER_READS:
             caller.path = services.leader_path
+        if hello.capabilities & vtp.Capabilities.HIGHEST_LIMITS:
+            caller.limits = services.highest_port_limits
         if caller.is_authenticated and not is_peer:
             self._lift_limits(session)
         return answer, ""

@@ -19,6 +19,7 @@ if TYPE_CHECKING:
     from vaylix_server.access import Rights
     from vaylix_server.access.authenticator import Authenticator
     from vaylix_server.cluster.status import ClusterStatus
+    from vaylix_server.limits.quotas import Limits
     from vaylix_server.settings import Settings
     from vaylix_server.snapshots.backups import Backups
     from vaylix_server.snapshots.snapshotter import Snapshotter
@@ -185,10 +186,16 @@ class Diagnostics:
         """Return METRICS PROM."""
         return Value(self.measured().exposition().encode())
 
-    def info(self) -> Entries:
-        """Return INFO, sorted by key; the `usage.` fields come last."""
+    def info(self, limits: Limits) -> Entries:
+        """Return INFO with the limits of a connection, sorted by key, and `usage.` fields last."""
         self.usage.start_timing()
-        return _entries(self.fields().items())
+        own: dict[str, object] = {
+            "runtime.max_request_payload_bytes": limits.request_bytes_max,
+            "runtime.max_value_bytes": limits.value_bytes_max,
+            "runtime.max_keys_per_batch": limits.batch_keys_max,
+            "runtime.max_transaction_queue_len": limits.atomic_commands_max,
+        }
+        return _entries((self.fields() | own).items())
 
     def fields(self) -> dict[str, object]:
         """Return the fields of INFO, without its effect that requests are timed."""

@@ -99,6 +99,10 @@ def health(extensions: Callable[[int], Iterable[vtp.Opcode]]) -> ServerCommand:
     return unlogged(handle, in_maintenance=True)
 
 
+def _info(caller: Caller, _: Request) -> Reply:
+    return caller.services.diagnostics.info(caller.limits)
+
+
 def _metrics(report: Callable[[Diagnostics], Reply]) -> ServerCommand:
     return unlogged(lambda caller, _: report(caller.services.diagnostics), in_maintenance=True)
 
@@ -106,7 +110,7 @@ def _metrics(report: Callable[[Diagnostics], Reply]) -> ServerCommand:
 COMMANDS: Final[Records] = {
     vtp.Auth: unlogged(_auth, names=["username"], values=["password"], in_maintenance=True),
     vtp.WhoAmI: unlogged(_whoami, in_maintenance=True),
-    vtp.Info: _metrics(Diagnostics.info),
+    vtp.Info: unlogged(_info, in_maintenance=True),
     vtp.Metrics: _metrics(Diagnostics.metrics),
     vtp.MetricsProm: _metrics(Diagnostics.exposition),
     vtp.ShowAudit: unlogged(_show_audit, in_maintenance=True),
