@@ -10,17 +10,19 @@ import re
 import shlex
 import shutil
 import signal
+import socket
 import stat
 import subprocess
 import sys
 import time
 import uuid
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 import pytest
 import redis
 import trustme
+from dotenv import dotenv_values
 
 from compat.record import export as export_release
 from compat.record import git
@@ -218,7 +220,7 @@ BAD_FILES = {
     "latin-1": (GOOD + b'{"key": "b", "value": "\xe9"}', "line 3: the text is not valid UTF-8"),
     "no mark": (GOOD.decode().encode("utf-16-le"), "NUL characters"),
     "env quote": (b'A=1\n\nB="secret\n', "line 3: expected NAME=value"),
-    "env name": (b"A=1\n\n\nsecret\n", "line 4: expected NAME=value"),
+    "env name": (b"A=1\n\n\nsecret+/\n", "line 4: expected NAME=value"),
     "comment": (b'# note\n{"key":"a","value_base64":"QQ=="}\n', "line 2: expected NAME=value"),
     "surrogate": (GOOD + b'{"key": "b\\udc80", "value": ""}', "line 3: JSON is malformed"),
     "list": (b'[\n{"key": "a", "value": "abcd"}]', "line 2: entry 1: Object missing"),
@@ -278,6 +280,12 @@ def test_the_format_can_be_named(shell, client):
     assert contents(client) == {"[a]": b"1"}
 
 
+@pytest.fixture(scope="module")
+def without_redis_port(tmp_path_factory):
+    with ServerProcess(tmp_path_factory.mktemp("data")) as process:
+        yield process
+
+
 @pytest.mark.parametrize("is_confined", [False, True])
 @pytest.mark.parametrize(
     ("record", "flag"),
@@ -288,13 +296,82 @@ def test_the_format_can_be_named(shell, client):
     ],
 )
 def test_an_entry_above_a_limit_is_found_before_the_first_write(
-    shell, client, server, record, flag, is_confined
+    shell, without_redis_port, record, flag, is_confined
 ):
-    url = confined(client, server, "a/*") if is_confined else None
-    ended = shell("import", "--prefix=a/", written([*numbered(4100), record]), url=url)
-    assert (ended.code, client.dbsize()) == (1, 0)
+    server = without_redis_port
+    with connect(url_of(server)) as client:
+        url = confined(client, server, "a/*") if is_confined else url_of(server)
+        ended = shell("import", "--prefix=a/", written([*numbered(4100), record]), url=url)
+        assert (ended.code, client.dbsize()) == (1, 0)
     assert "line 4101" in ended.err
     assert flag in ended.err
+
+
+@pytest.mark.parametrize("is_confined", [False, True])
+def test_a_dry_run_lists_all_oversized_keys_and_an_option_leaves_them_out(
+    shell, client, server, is_confined
+):
+    url = confined(client, server, "k*") if is_confined else None
+    large = {"key": "k", "value": "x" * (4 * 2**20 + 1)}
+    file = written([large, *numbered(2, "k" * 1024), *numbered(5)])
+    dry = shell("import", "--dry-run", file, url=url)
+    assert (dry.code, client.dbsize()) == (1, 0)
+    for text in ("Would import 5 keys", "too large: 3", "--max-key-bytes", "--skip-oversized"):
+        assert text in dry.err
+    real = shell("import", "--skip-oversized", file, url=url)
+    assert (real.code, client.dbsize()) == (0, 5)
+    assert "left out, since they are too large: 3" in real.out
+    for ended in (dry, real):
+        assert sorted(re.findall(r"too large: keys.jsonl, line (\d)", ended.err)) == ["1", "2", "3"]
+
+
+def test_a_string_that_no_request_holds_is_not_fetched_from_redis(shell, client, valkey):
+    with redis_at(valkey) as source:
+        source.setrange("huge", 8 * 2**20, "x")
+        source.set("small", "1")
+        url = f"redis://127.0.0.1:{valkey}"
+        assert "key 'huge': the value has 8388609 bytes" in shell("import", url).err
+        assert shell("import", "--skip-oversized", url).code == 0
+        assert source.info()["total_net_output_bytes"] < 2**20
+    assert contents(client) == {"small": b"1"}
+
+
+@pytest.mark.parametrize(
+    ("end", "file_bytes", "cause"),
+    [
+        ('"', None, "the value has 20000000 bytes"),
+        ("", None, "line 1: expected NAME=value"),
+        ("", 2**31, "does not fit into memory"),
+    ],
+)
+def test_a_huge_value_of_an_env_file_is_refused_within_bounded_memory(
+    server, tmp_path, end, file_bytes, cause
+):
+    with (tmp_path / ".env").open("w") as file:
+        file.write('A="' + "x" * 20_000_000 + end)
+        file.truncate(file_bytes)
+    command = shlex.join([str(CLIENT), "--url", url_of(server), "import", file.name])
+    output = subprocess.getoutput(f"ulimit -d 600000; {command}")
+    assert cause in output
+    assert "Traceback" not in output
+
+
+def test_an_env_file_may_have_bare_names_and_backticks(shell, client):
+    Path(".env").write_text(
+        "BARE\nA=`it's \"a\"\n#b` # note\nexport A\nB='\nC=`c`'\nD=`d`/bin\nE=`"
+    )
+    assert "a name without =: 2" in shell("import", ".env").out
+    assert contents(client) == {"A": b'it\'s "a"\n#b', "B": b"\nC=`c`", "D": b"`d`/bin", "E": b"`"}
+
+
+def test_quotes_and_escapes_of_an_env_file_are_those_of_python_dotenv(shell, client):
+    inner = ("", r"\n\t\x\\", r"\"\'", "é # b", "a\\\nB=c")
+    values = [quote + text + quote for text in inner for quote in ("", '"', "'")]
+    Path(".env").write_text(
+        "".join(f" 'K={n}' = {text} #'\n" for n, text in enumerate(values)), "utf-8"
+    )
+    assert shell("import", ".env").code == 0
+    assert contents(client) == {key: text.encode() for key, text in dotenv_values(".env").items()}
 
 
 def test_a_confined_user_works_within_limits_that_it_cannot_see(shell, tmp_path):
@@ -309,11 +386,14 @@ def test_a_confined_user_works_within_limits_that_it_cannot_see(shell, tmp_path)
         assert "the key 'b'" in denied.err
 
 
-def test_values_of_four_mebibytes_are_exported(shell, redis_port):
+def test_the_largest_values_of_the_redis_port_are_exported_and_imported(shell, client, redis_port):
     records = [{"key": key, "value": key * 4 * 2**20} for key in "abc"]
     with redis_at(redis_port, password="vaylix") as port:
         for record in records:
             port.set(record["key"], record["value"])
+    assert shell("export", "out").code == 0
+    client.clear()
+    assert shell("import", "out").code == 0
     assert exported(shell("export")) == records
 
 
@@ -393,6 +473,78 @@ def test_an_application_finds_its_redis_keys_on_the_redis_port(shell, valkey, re
         assert target.pexpiretime("plain") == LATER_MS
     for remark in ("of type hash: 1", "of type list: 1", "in database 5 (URL with /5): 1"):
         assert remark in ended.out
+
+
+def test_hyperloglogs_and_databases_that_vaylix_lacks_are_pointed_out(shell, tmp_path):
+    with valkey_on(tmp_path, "--databases", "32") as port:
+        with redis_at(port) as source, redis_at(port, db=20) as other:
+            source.pfadd("visitors", "ann")
+            source.set("text", "HYLL is how they begin")
+            other.set("a", "1")
+        ended = shell("import", f"redis://127.0.0.1:{port}")
+    assert re.search("HyperLogLogs, of no use .*: 1", ended.out)
+    assert "database 20 (Vaylix has 0 to 15; first move" in ended.out
+
+
+def before_the_first_write(monkeypatch, action):
+    waiting, write = [action], Server.write
+
+    def write_after_it(*arguments, **options):
+        while waiting:
+            waiting.pop()()
+        return write(*arguments, **options)
+
+    monkeypatch.setattr(Server, "write", write_after_it)
+
+
+def test_an_import_fails_if_redis_restarts_and_can_be_repeated(
+    shell, client, tmp_path, monkeypatch
+):
+    with ExitStack() as running:
+        port = running.enter_context(valkey_on(tmp_path))
+        with redis_at(port) as source:
+            source.mset(dict.fromkeys(range(7000), ""))
+            source.save()
+
+        def restart():
+            running.close()
+            running.enter_context(valkey_on(tmp_path, "--port", str(port)))
+
+        before_the_first_write(monkeypatch, restart)
+        ended = shell("import", f"redis://127.0.0.1:{port}")
+        assert ended.code == 1
+        assert "has restarted or failed over" in ended.err
+        assert (shell("import", f"redis://127.0.0.1:{port}").code, client.dbsize()) == (0, 7000)
+
+
+@pytest.mark.parametrize(("denied", "code"), [("-strlen", 0), ("-info", 1)])
+def test_an_import_goes_on_after_a_disconnect_only_if_redis_is_known_to_be_the_same(
+    shell, client, valkey, monkeypatch, denied, code
+):
+    with redis_at(valkey) as source:
+        source.mset(dict.fromkeys(range(7000), ""))
+        source.execute_command("ACL", "SETUSER", "default", denied)
+        before_the_first_write(monkeypatch, lambda: source.client_kill_filter(_type="normal"))
+        ended = shell("import", f"redis://127.0.0.1:{valkey}")
+    assert ended.code == code
+    assert ("may have restarted" in ended.err) if code else (client.dbsize() == 7000)
+
+
+def test_a_replica_without_its_primary_is_imported_only_on_demand(
+    shell, client, valkey, monkeypatch
+):
+    url = f"redis://127.0.0.1:{valkey}"
+    with redis_at(valkey) as source, socket.create_server(("127.0.0.1", 0)) as silent:
+        source.mset(dict.fromkeys(range(4200), ""))
+        before_the_first_write(monkeypatch, lambda: source.replicaof(*silent.getsockname()))
+        # The link is lost during the first import, and before the second.
+        for count in (4096, 0):
+            ended = shell("import", url)
+            assert (ended.code, client.dbsize()) == (1, count)
+            assert "--allow-stale-replica" in ended.err
+            client.clear()
+        assert "may lack keys" in shell("import", "--allow-stale-replica", url).out
+    assert client.dbsize() == 4200
 
 
 def test_an_older_redis_cluster_node_is_imported_and_named(shell, client, tmp_path):
@@ -495,6 +647,15 @@ def test_an_interrupted_export_leaves_no_file(shell, monkeypatch, tmp_path, numb
     finally:
         signal.signal(signal.SIGINT, previous)
     assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize("target", ["/dev/stdout >>log", "/dev/fd/7 7>>log"])
+def test_an_export_to_a_descriptor_keeps_what_its_file_holds(server, client, tmp_path, target):
+    client.set("a", "1")
+    (tmp_path / "log").write_text("earlier\n")
+    command = shlex.join([str(CLIENT), "--url", url_of(server), "export"])
+    subprocess.run(f"{command} {target}", shell=True, cwd=tmp_path, check=True)
+    assert (tmp_path / "log").read_text() == 'earlier\n{"key":"a","value":"1"}\n'
 
 
 def test_an_export_into_a_closed_pipe_ends_quietly(server, client):

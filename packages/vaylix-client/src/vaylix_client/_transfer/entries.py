@@ -11,12 +11,19 @@ import msgspec
 from vaylix_client.errors import configuration_error
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Sequence
+    from collections.abc import Callable, Iterable, Sequence
 
     from vaylix_client.errors import ConfigurationError
 
 
 _SHOWN_CHARACTERS: Final = 80
+
+
+class FormatError(ValueError):
+    """A line of a file breaks the rules of its format."""
+
+    def __init__(self, line: int, why: str) -> None:
+        super().__init__(f"line {line}: {why}")
 
 
 class Entry(msgspec.Struct, frozen=True, gc=False):
@@ -26,6 +33,21 @@ class Entry(msgspec.Struct, frozen=True, gc=False):
     value: bytes
     expires_at_ms: int = 0
     line: int = 0
+    unread_bytes: int = 0
+    """The size of a value that was not fetched, since no request holds it. `value` is empty."""
+
+    @property
+    def value_bytes(self) -> int:
+        """The size of the value in the source."""
+        return self.unread_bytes or len(self.value)
+
+
+# What the limits of a server apply to: key, value and request.
+SIZES: Final[Sequence[Callable[[Entry], int]]] = (
+    lambda entry: len(entry.key),
+    lambda entry: entry.value_bytes,
+    lambda entry: 3 * len(entry.key) + entry.value_bytes,
+)
 
 
 @dataclass(kw_only=True)
@@ -46,13 +68,7 @@ class Source:
 
 def largest_of(entries: Sequence[Entry]) -> list[Entry]:
     """Return the entries with the longest key, the longest value, and the largest request."""
-    if not entries:
-        return []
-    return [
-        max(entries, key=lambda entry: len(entry.key)),
-        max(entries, key=lambda entry: len(entry.value)),
-        max(entries, key=lambda entry: 3 * len(entry.key) + len(entry.value)),
-    ]
+    return list(dict.fromkeys(max(entries, key=size) for size in SIZES)) if entries else []
 
 
 def shown_key(key: bytes) -> str:

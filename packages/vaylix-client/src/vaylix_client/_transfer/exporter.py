@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import tempfile
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, BinaryIO
+from typing import TYPE_CHECKING, BinaryIO, Final
 
 import msgspec
 
@@ -16,6 +17,9 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
     from vaylix_client._transfer.server import Server
+
+
+_LINKS_MAX: Final = 40
 
 
 def export(server: Server, prefix: bytes, out: BinaryIO, advance: Callable[[int], None]) -> int:
@@ -43,8 +47,12 @@ def export(server: Server, prefix: bytes, out: BinaryIO, advance: Callable[[int]
 def replacing(path: Path) -> Iterator[BinaryIO]:
     """Yield a file that only its owner can read. It gets the name once it is whole and durable.
 
-    A device or a pipe is written directly. Raise `OSError`.
+    A device, a pipe, or a descriptor such as /dev/stdout is written directly. Raise `OSError`.
     """
+    if (inherited := _descriptor_of(path)) is not None:
+        with open(inherited, "wb", closefd=False) as file:
+            yield file
+        return
     if path.exists() and not path.is_file():
         with path.open("wb") as file:
             yield file
@@ -64,3 +72,17 @@ def replacing(path: Path) -> Iterator[BinaryIO]:
         os.fsync(directory)
     finally:
         os.close(directory)
+
+
+def _descriptor_of(path: Path) -> int | None:
+    """Return the file descriptor that a path names, also through symbolic links."""
+    for _ in range(_LINKS_MAX):
+        if os.path.realpath(path.parent) == os.path.realpath("/dev/fd") and path.name.isdecimal():
+            # Any other descriptor belongs to this program, such as its connection.
+            if not (path.exists() and os.get_inheritable(int(path.name))):
+                raise OSError(errno.EBADF, os.strerror(errno.EBADF))
+            return int(path.name)
+        if not path.is_symlink():
+            break
+        path = path.parent / path.readlink()
+    return None

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, BinaryIO, Final
 
 from vaylix_client._base.os_errors import describe_os_error
 from vaylix_client._transfer import formats
-from vaylix_client._transfer.entries import Entry, Source, largest_of
+from vaylix_client._transfer.entries import Entry, FormatError, Source, largest_of
 from vaylix_client.errors import invalid_file, unusable_file
 from vaylix_protocol import FRAME_BYTES_MAX
 from vaylix_protocol.text_files import TextFileError, decode_text, marked_encoding
@@ -72,12 +72,15 @@ def open_file(
 def _reported(name: str) -> Iterator[None]:
     try:
         yield
-    except formats.FormatError as error:
+    except FormatError as error:
         raise invalid_file(f"{name}, {error}") from None
     except TextFileError as error:
         raise invalid_file(str(error)) from None
     except OSError as error:
         raise unusable_file(f"{name}: {describe_os_error(error)}") from error
+    except MemoryError:
+        remedy = "split it, or convert it to JSON lines, which are read one at a time"
+        raise unusable_file(f"{name} does not fit into memory", remedy) from None
     except sqlite3.Error as error:
         raise unusable_file(f"a temporary list of the keys: {error}", _TEMPORARY_REMEDY) from error
 
@@ -128,9 +131,9 @@ def _lines(file: BinaryIO, encoding: str) -> Iterator[str]:
             try:
                 line = read_line()
             except UnicodeDecodeError:
-                raise formats.FormatError(number, "the file ends within a character") from None
+                raise FormatError(number, "the file ends within a character") from None
             if len(line) == _LINE_CHARACTERS_MAX:
-                raise formats.FormatError(number, "the line is longer than any request can be")
+                raise FormatError(number, "the line is longer than any request can be")
             if not line:
                 return
             yield line

@@ -5,13 +5,13 @@ Readers raise `FormatError`. Its message may name a key, and never holds a value
 
 from __future__ import annotations
 
-import io
 import re
 from typing import TYPE_CHECKING, Annotated, Final, TypeVar
 
 import msgspec
 
-from vaylix_client._transfer.entries import Entry, missing_extra
+from vaylix_client._transfer.entries import Entry, FormatError
+from vaylix_client._transfer.env_file import read_env
 from vaylix_protocol.redis_keys import escaped
 
 if TYPE_CHECKING:
@@ -39,13 +39,6 @@ _FIRST_FIELDS: Final = {
 }
 # As milliseconds these times are in 1970, so every such key would be left out as expired.
 _UNIX_SECONDS: Final = range(10**9, 10**10)
-
-
-class FormatError(ValueError):
-    """A line of a file breaks the rules of its format."""
-
-    def __init__(self, line: int, why: str) -> None:
-        super().__init__(f"line {line}: {why}")
 
 
 class _Record(msgspec.Struct, omit_defaults=True, gc=False):
@@ -171,27 +164,6 @@ def _read_consul(text: str, prefix: bytes, source: Source) -> Iterator[Entry]:
         yield Entry(prefix + pair.key.encode(), pair.value or b"", 0, line)
 
 
-def _read_env(text: str, prefix: bytes, source: Source) -> Iterator[Entry]:
-    try:
-        from dotenv.parser import parse_stream  # noqa: PLC0415 - an optional dependency
-    except ImportError:
-        raise missing_extra("a .env file", "python-dotenv") from None
-    # Files that were joined have a byte order mark each.
-    for binding in parse_stream(io.StringIO(text.replace("\n\ufeff", "\n"), newline=None)):
-        # The parser counts the blank lines before a binding as its part.
-        original = binding.original.string
-        line = binding.original.line + original[: -len(original.lstrip())].count("\n")
-        # The parser takes any line with `=` for a binding, also JSON with padded base64.
-        is_bad = binding.key is not None and (binding.value is None or '"' in binding.key)
-        if binding.error or is_bad:
-            why = "expected NAME=value with balanced quotes, as in a .env file"
-            raise FormatError(line, f"{why}; `vaylix-client help import` lists the other formats")
-        if binding.key is not None and binding.value is not None:
-            if "${" in binding.value:
-                source.remarks["values with ${...}, which is not expanded"] += 1
-            yield Entry(prefix + binding.key.encode(), binding.value.encode(), 0, line)
-
-
 def _decode(text: str, kind: type[T], expected: str) -> T:
     try:
         return msgspec.json.decode(text, type=kind)
@@ -223,5 +195,5 @@ DOCUMENT_READERS: Final[Mapping[str, Callable[[str, bytes, Source], Iterator[Ent
     "backup": _read_backup,
     "etcd": _read_etcd,
     "consul": _read_consul,
-    "env": _read_env,
+    "env": read_env,
 }

@@ -10,7 +10,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final
 
-from vaylix_client._transfer.entries import largest_of, shown_key
+from vaylix_client._transfer.entries import SIZES, largest_of, shown_key
 from vaylix_client.errors import ConflictError, QuotaExceededError
 from vaylix_protocol import ErrorCode
 
@@ -36,41 +36,78 @@ class Tally:
     other_expiry: int = 0
     conflicts: int = 0
     expired: int = 0
+    oversized: int = 0
     is_exact: bool = True
     """False if the import ended with writes under way, which may have been applied."""
 
 
 class Importer:
-    """One import. `on_conflict` is `fail`, `skip` or `replace`."""
+    """One import. `on_conflict` is `fail`, `skip` or `replace`.
 
-    def __init__(self, server: Server, source: Source, on_conflict: str, *, is_dry: bool) -> None:
+    `report` gets a line for each oversized entry that does not stop the import.
+    """
+
+    def __init__(
+        self,
+        server: Server,
+        source: Source,
+        on_conflict: str,
+        report: Callable[[str], None],
+        *,
+        is_dry: bool,
+        skips_oversized: bool,
+    ) -> None:
         self._server = server
         self._source = source
         self._on_conflict = on_conflict
+        self._report = report
         self._is_dry = is_dry
+        self._skips_oversized = skips_oversized
+        self._largest_oversized: list[Entry] = []
         self._first_conflict: ConflictError | None = None
         self.tally = Tally()
 
     def run(self, advance: Callable[[int], None]) -> None:
         """Import all entries, and tell `advance` the size of each window. Raise `ClientError`.
 
-        A dry run counts all conflicts before it fails.
+        A dry run finds all conflicts and oversized entries before it fails.
         """
-        self._check_sizes(self._source.largest)
+        all_fit = bool(self._source.largest) and not self._oversized(self._source.largest)
         for window in _windows(self._source.entries):
-            if not self._source.largest:
-                self._check_sizes(largest_of(window))
-            self._store(window)
+            self._store(window if all_fit else self._fitting(window))
             advance(len(window))
+        if self._largest_oversized and not self._skips_oversized:
+            raise self._size_error(self._oversized(self._largest_oversized))
         if self._first_conflict is not None:
             raise self._first_conflict
 
-    def _check_sizes(self, entries: Sequence[Entry]) -> None:
-        for entry in dict.fromkeys(entries):
-            if (why := self._server.refusal_of(entry)) is not None:
-                raise QuotaExceededError.of(
-                    ErrorCode.QUOTA_EXCEEDED, f"{self._place(entry)}: {why}"
-                )
+    def _fitting(self, entries: list[Entry]) -> list[Entry]:
+        """Return the entries within the limits, and report the others."""
+        if not (oversized := self._oversized(entries)):
+            return entries
+        for entry, why in oversized.items():
+            self._report(f"too large: {self._place(entry)}: {why}")
+        self.tally.oversized += len(oversized)
+        self._largest_oversized = largest_of([*self._largest_oversized, *oversized])
+        return [entry for entry in entries if entry not in oversized]
+
+    def _oversized(self, entries: Sequence[Entry]) -> dict[Entry, str]:
+        """Return the entries above a limit with the reasons, or raise if one stops the import."""
+        found: dict[Entry, str] = {}
+        for size in SIZES:
+            # From the largest to the first that fits, since a check can cost a request.
+            for entry in sorted(entries, key=size, reverse=True):
+                if (why := found.get(entry) or self._server.refusal_of(entry)) is None:
+                    break
+                found[entry] = why
+                if not (self._is_dry or self._skips_oversized):
+                    raise self._size_error(found)
+        return found
+
+    def _size_error(self, oversized: dict[Entry, str]) -> QuotaExceededError:
+        reasons = [f"{self._place(entry)}: {why}" for entry, why in oversized.items()]
+        message = "; ".join([*reasons, "--skip-oversized leaves such keys out"])
+        return QuotaExceededError.of(ErrorCode.QUOTA_EXCEEDED, message)
 
     def _store(self, entries: list[Entry]) -> None:
         overwrites = self._on_conflict == "replace"

@@ -2,6 +2,9 @@
 
 Keys are mapped as the Redis port maps them, so an application finds them there. No message holds
 the URL, since a password with a reserved character can end up in any part of it.
+
+A SCAN cursor holds only in the process that gave it, so the import fails if another one answers.
+It does not begin again by itself: a Redis that has restarted may have lost its keys.
 """
 
 from __future__ import annotations
@@ -20,7 +23,7 @@ from vaylix_client.errors import (
     configuration_error,
     connect_error,
 )
-from vaylix_protocol import ErrorCode
+from vaylix_protocol import FRAME_BYTES_MAX, ErrorCode
 from vaylix_protocol.redis_keys import DATABASE_COUNT, PREFIXES, stored_key
 
 try:
@@ -33,9 +36,12 @@ if TYPE_CHECKING:
 
 
 _TIMEOUT_SECONDS: Final = 30
-_PAGE_KEYS_MAX: Final = 1000
-# Redis does not tell sizes in advance, so each page is sized by the values of the last one.
-_PAGE_BYTES: Final = 4 * 1024 * 1024
+_PAGE_KEYS: Final = 1000
+_FETCH_BYTES: Final = 4 * 1024 * 1024
+# For a user who may not run STRLEN.
+_ASSUMED_VALUE_BYTES: Final = 64 * 1024
+# The header: magic, encoding, three unused bytes and the cached cardinality.
+_HYPERLOGLOG: Final = re.compile(rb"HYLL[\0\1]\0{3}.{8}", re.DOTALL)
 _TLS_OPTIONS: Final = ("ssl_ca_certs", "ssl_certfile", "ssl_keyfile")
 _GONE: Final = "left out, since they expired or were deleted during the import"
 # What PTTL and PEXPIRETIME answer.
@@ -43,21 +49,80 @@ _NO_EXPIRY, _NO_KEY = -1, -2
 
 
 @contextmanager
-def open_redis(url: str, password: str | None, prefix: bytes) -> Iterator[Source]:
+def open_redis(
+    url: str, password: str | None, prefix: bytes, *, allows_stale: bool
+) -> Iterator[Source]:
     """Connect and yield the source. A password in the URL wins. Raise `ClientError`."""
     address, database = _parse(url)
     source = Source(name=f"the Redis at {address}")
+    check = _SourceCheck(source, allows_stale=allows_stale)
     client = redis.Redis.from_url(
         url,
         password=password,
         protocol=2,
+        redis_connect_func=check.on_connect,
         socket_timeout=_TIMEOUT_SECONDS,
         socket_connect_timeout=_TIMEOUT_SECONDS,
     )
     with _reported(source.name), client:
         _describe(client, database, source)
-        source.entries = _entries(client, database, prefix, source)
+        source.entries = _entries(client, database, prefix, source, check)
         yield source
+
+
+class _SourceCheck:
+    """Raises `ServerError` if the source is another process than at first, or a stale replica."""
+
+    def __init__(self, source: Source, *, allows_stale: bool) -> None:
+        self._source = source
+        self._allows_stale = allows_stale
+        self._has_connected = False
+        self._run_id: bytes | None = None
+
+    def on_connect(self, connection: Any) -> None:  # noqa: ANN401 - its methods have no types
+        """Log in and check. redis-py replaces a closed connection without raising an error."""
+        connection.on_connect()
+        info = _info(connection)
+        if not self._has_connected:
+            self._has_connected, self._run_id = True, info.get(b"run_id")
+        elif self._run_id is None:
+            raise self._interrupted("has closed the connection, and may have restarted")
+        self._check(info)
+
+    def at_end(self, client: redis.Redis) -> None:
+        """Check again: a proxy can fail over, and a replica lose its link, on one connection."""
+        with _connection_of(client) as connection:
+            self._check(_info(connection))
+
+    def _check(self, info: dict[bytes, bytes]) -> None:
+        if info.get(b"run_id") != self._run_id:
+            raise self._interrupted("has restarted or failed over")
+        if info.get(b"master_link_status", b"up") == b"up":
+            return
+        why = f"{self._source.name} is a replica without a link to its primary, and may lack keys"
+        if not self._allows_stale:
+            raise _failure(f"{why}; import the primary, or use --allow-stale-replica")
+        if why not in self._source.warnings:
+            self._source.warnings.append(why)
+
+    def _interrupted(self, what: str) -> ServerError:
+        return _failure(
+            f"{self._source.name} {what} during the import, so keys may be missing; "
+            "check that it still has its data, and repeat the import"
+        )
+
+
+def _info(connection: Any) -> dict[bytes, bytes]:  # noqa: ANN401 - its methods have no types
+    """Return the fields of INFO; none if it is refused."""
+    connection.send_command("INFO")
+    try:
+        return dict(re.findall(rb"(?m)^(\w+):(\S*)", connection.read_response()))
+    except redis.ResponseError:
+        return {}
+
+
+def _failure(message: str) -> ServerError:
+    return ServerError(ErrorCode.CLIENT_IO_FAILED.code, "Source Failure", message)
 
 
 def _parse(url: str) -> tuple[str, int]:
@@ -97,8 +162,7 @@ def _reported(name: str) -> Iterator[None]:
     except redis.ResponseError as error:
         # The answer to an unknown command repeats its arguments, also those of AUTH.
         answer = str(error).partition(", with args")[0]
-        code = ErrorCode.CLIENT_IO_FAILED.code
-        raise ServerError(code, "Source Failure", f"{name} answers: {answer}") from None
+        raise _failure(f"{name} answers: {answer}") from None
     except redis.RedisError as error:
         remedy = (
             "check its address, and whether it needs redis:// or rediss:// "
@@ -117,7 +181,10 @@ def _describe(client: redis.Redis, database: int, source: Source) -> None:
     try:
         info: Any = client.info()
     except redis.ResponseError:
-        source.warnings.append("INFO was refused, so other databases or nodes may have more keys")
+        source.warnings.append(
+            "INFO was refused, so other databases or nodes may have more keys, "
+            "and the source may be a stale replica"
+        )
         return
     source.count = info.get(f"db{database}", {}).get("keys")
     if info.get("cluster_enabled"):
@@ -126,38 +193,75 @@ def _describe(client: redis.Redis, database: int, source: Source) -> None:
         )
     for name, facts in info.items():
         if re.fullmatch(r"db\d+", name) and name != f"db{database}":
-            remark = f"left out, since they are in database {name[2:]} (URL with /{name[2:]})"
+            number = int(name[2:])
+            remedy = f"URL with /{number}"
+            if number >= DATABASE_COUNT:
+                remedy = f"Vaylix has 0 to {DATABASE_COUNT - 1}; first move them there with SWAPDB"
+            remark = f"left out, since they are in database {number} ({remedy})"
             source.remarks[remark] = facts["keys"]
 
 
-def _entries(client: redis.Redis, database: int, prefix: bytes, source: Source) -> Iterator[Entry]:
+def _entries(
+    client: redis.Redis, database: int, prefix: bytes, source: Source, check: _SourceCheck
+) -> Iterator[Entry]:
     try:
         client.execute_command("PEXPIRETIME", "")  # type: ignore[no-untyped-call]
         is_absolute = True
     except redis.ResponseError:
         # Before Redis 7.
         is_absolute = False
-    cursor, page_keys = 0, 1
+    cursor = 0
     while True:
-        page: Any = client.scan(cursor, count=page_keys)
+        page: Any = client.scan(cursor, count=_PAGE_KEYS)
         cursor, keys = page
-        values = _values(client, keys)
-        base_ms = 0 if is_absolute else time.time_ns() // 1_000_000
-        times = _each(client, b"PEXPIRETIME" if is_absolute else b"PTTL", keys)
-        for key, value, ms in zip(keys, values, times, strict=True):
-            if value is not None and ms == _NO_KEY:
-                source.remarks[_GONE] += 1
-            elif value is not None:
-                expires_at_ms = 0 if ms == _NO_EXPIRY else base_ms + ms
-                yield Entry(stored_key(database, prefix + key), value, expires_at_ms)
-        others = [key for key, value in zip(keys, values, strict=True) if value is None]
-        for kind in _each(client, b"TYPE", others):
-            is_gone = kind in {b"none", b"string"}
-            source.remarks[_GONE if is_gone else f"left out, of type {kind.decode()}"] += 1
+        groups, oversized = _by_size(client, keys)
+        for key, size in oversized.items():
+            yield Entry(stored_key(database, prefix + key), b"", unread_bytes=size)
+        for group in groups:
+            for key, value, expiry in _strings(client, group, source, is_absolute=is_absolute):
+                yield Entry(stored_key(database, prefix + key), value, expiry)
         if not cursor:
+            check.at_end(client)
             return
-        fitting = _PAGE_BYTES * page_keys // (1 + sum(map(len, filter(None, values))))
-        page_keys = max(1, min(fitting, 2 * page_keys, _PAGE_KEYS_MAX))
+
+
+def _by_size(client: redis.Redis, keys: list[bytes]) -> tuple[list[list[bytes]], dict[bytes, int]]:
+    """Return groups of keys to fetch at once, and the sizes of values that no request holds."""
+    groups: list[list[bytes]] = [[]]
+    oversized, total = {}, 0
+    for key, reply in zip(keys, _each(client, b"STRLEN", keys, raises=False), strict=True):
+        size = reply
+        if isinstance(reply, Exception):
+            size = 0 if "WRONGTYPE" in str(reply) else _ASSUMED_VALUE_BYTES
+        if size > FRAME_BYTES_MAX:
+            oversized[key] = size
+            continue
+        if total >= _FETCH_BYTES:
+            groups.append([])
+            total = 0
+        groups[-1].append(key)
+        total += size
+    return groups, oversized
+
+
+def _strings(
+    client: redis.Redis, keys: list[bytes], source: Source, *, is_absolute: bool
+) -> Iterator[tuple[bytes, bytes, int]]:
+    """Yield key, value and expiry of the strings among the keys, and count the others."""
+    values = _values(client, keys)
+    base_ms = 0 if is_absolute else time.time_ns() // 1_000_000
+    times = _each(client, b"PEXPIRETIME" if is_absolute else b"PTTL", keys)
+    for key, value, ms in zip(keys, values, times, strict=True):
+        if value is not None and ms == _NO_KEY:
+            source.remarks[_GONE] += 1
+        elif value is not None:
+            if _HYPERLOGLOG.match(value):
+                source.remarks["HyperLogLogs, of no use here without PFADD and PFCOUNT"] += 1
+            yield key, value, 0 if ms == _NO_EXPIRY else base_ms + ms
+    others = [key for key, value in zip(keys, values, strict=True) if value is None]
+    for kind in _each(client, b"TYPE", others):
+        is_gone = kind in {b"none", b"string"}
+        source.remarks[_GONE if is_gone else f"left out, of type {kind.decode()}"] += 1
 
 
 def _values(client: redis.Redis, keys: list[bytes]) -> list[bytes | None]:
@@ -169,9 +273,31 @@ def _values(client: redis.Redis, keys: list[bytes]) -> list[bytes | None]:
     return list(values)
 
 
-def _each(client: redis.Redis, command: bytes, keys: list[bytes]) -> list[Any]:
+def _each(
+    client: redis.Redis, command: bytes, keys: list[bytes], *, raises: bool = True
+) -> list[Any]:
     """Return the reply to a command for each key, all in one round trip."""
-    pipeline = client.pipeline(transaction=False)
-    for key in keys:
-        pipeline.execute_command(command, key)  # type: ignore[no-untyped-call]
-    return pipeline.execute()
+    # A pipeline of redis-py takes longer to encode a command than to read its reply.
+    start = b"*2\r\n$%d\r\n%b\r\n" % (len(command), command)
+    request = b"".join([b"%b$%d\r\n%b\r\n" % (start, len(key), key) for key in keys])
+    replies = []
+    with _connection_of(client) as connection:
+        connection.send_packed_command([request])
+        for _ in keys:
+            try:
+                replies.append(connection.read_response())
+            except redis.ResponseError as error:
+                replies.append(error)
+    if raises and (errors := [each for each in replies if isinstance(each, Exception)]):
+        raise errors[0]
+    return replies
+
+
+@contextmanager
+def _connection_of(client: redis.Redis) -> Iterator[Any]:
+    pool: Any = client.connection_pool
+    connection = pool.get_connection()
+    try:
+        yield connection
+    finally:
+        pool.release(connection)

@@ -119,14 +119,14 @@ class Server:
         """Return why the server would refuse an entry for its size, and the remedy; or None."""
         sizes = {
             "key_bytes": ("the key has", len(entry.key)),
-            "value_bytes": ("the value has", len(entry.value)),
+            "value_bytes": ("the value has", entry.value_bytes),
             "request_payload_bytes": (
                 "the request needs",
                 _bytes_of(entry) + _REQUEST_OVERHEAD_BYTES,
             ),
         }
         if sizes["request_payload_bytes"][1] > vtp.FRAME_BYTES_MAX:
-            return f"the value has {len(entry.value)} bytes, more than any request holds; split it"
+            return f"the value has {entry.value_bytes} bytes, more than any request holds; split it"
         excesses = [
             f"{what} {size} bytes and the server allows {self._limits[name]}, "
             f"so raise its --max-{name.replace('_', '-')}"
@@ -248,4 +248,4 @@ def _accepted(reply: vtp.Reply) -> vtp.Reply:
 
 def _bytes_of(entry: Entry) -> int:
     """Return the most that an entry adds to a request: guard, pair and expiry each name the key."""
-    return 3 * len(entry.key) + len(entry.value) + _ENTRY_OVERHEAD_BYTES
+    return 3 * len(entry.key) + entry.value_bytes + _ENTRY_OVERHEAD_BYTES

@@ -68,6 +68,8 @@ watch {WATCH_OPERANDS}
     --prefix <prefix>       put this before each key
     --on-conflict <action>  for a key with another value: fail (default), skip or replace
     --dry-run               report, and write nothing
+    --skip-oversized        list and leave out the keys that exceed a limit of the server
+    --allow-stale-replica   accept a Redis replica that has no link to its primary
     --format <format>       {", ".join(_FORMATS)}; default: by the content
     --source-password-file <path>  the password of Redis; or set VAYLIX_SOURCE_PASSWORD
   Example: vaylix-client import --dry-run redis://127.0.0.1:6379/0""",
@@ -115,6 +117,8 @@ class ImportRequest:
     prefix: bytes
     on_conflict: str
     is_dry: bool
+    skips_oversized: bool
+    allows_stale: bool
     format_name: str | None
     password_file: str | None
 
@@ -163,6 +167,8 @@ def parse_transfer(words: Sequence[str]) -> ExportRequest | ImportRequest | None
         prefix,
         click.Option(["--on-conflict"], type=actions, default="fail"),
         click.Option(["--dry-run", "is_dry"], is_flag=True),
+        click.Option(["--skip-oversized", "skips_oversized"], is_flag=True),
+        click.Option(["--allow-stale-replica", "allows_stale"], is_flag=True),
         click.Option(["--format", "format_name"], type=click.Choice(_FORMATS)),
         click.Option(["--source-password-file", "password_file"]),
     ]

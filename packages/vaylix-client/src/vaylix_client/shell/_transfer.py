@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import replace
 from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
@@ -51,6 +52,8 @@ def run_transfer(
     if settings.read_only and not (isinstance(request, ExportRequest) or request.is_dry):
         screen.refuse(f"the context {settings.name} is read_only; nothing was sent")
         return DENIED
+    nodes = tuple(replace(each, asks_highest_limits=True) for each in settings.connections)
+    settings = replace(settings, connections=nodes)
     with ShellConnection(settings, screen, ask).log_in_client() as client, exit_on_termination():
         if isinstance(request, ExportRequest):
             _export(client, request)
@@ -85,7 +88,14 @@ def _export(client: Client, request: ExportRequest) -> None:
 def _import(client: Client, request: ImportRequest, screen: Screen) -> None:
     with ExitStack() as stack:
         source = _open_source(request, stack)
-        importer = Importer(Server(client), source, request.on_conflict, is_dry=request.is_dry)
+        importer = Importer(
+            Server(client),
+            source,
+            request.on_conflict,
+            complain,
+            is_dry=request.is_dry,
+            skips_oversized=request.skips_oversized,
+        )
         try:
             with _progress("Comparing" if request.is_dry else "Importing", source.count) as advance:
                 importer.run(advance)
@@ -110,16 +120,20 @@ def _open_source(request: ImportRequest, stack: ExitStack) -> Source:
     password = os.environ.get(_PASSWORD_VARIABLE) or None
     if request.password_file is not None:
         password = secret_in(Path(request.password_file))
-    return stack.enter_context(open_redis(request.source, password, request.prefix))
+    return stack.enter_context(
+        open_redis(request.source, password, request.prefix, allows_stale=request.allows_stale)
+    )
 
 
 def _summary(verb: str, tally: Tally, source: Source, request: ImportRequest) -> str:
     conflict = _CONFLICT_OUTCOMES[request.on_conflict]
+    oversized = "left out" if request.skips_oversized else "refused"
     counts = {
         "already there with the same value": tally.unchanged,
         "already there with another expiry (--on-conflict replace changes it)": tally.other_expiry,
         f"{conflict}, since they exist with another value": tally.conflicts,
         "left out, since they have expired": tally.expired,
+        f"{oversized}, since they are too large": tally.oversized,
         **source.remarks,
     }
     if request.is_dry:
