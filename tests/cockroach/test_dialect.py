@@ -2,12 +2,14 @@
 
 import asyncio
 import os
+import re
 from contextlib import asynccontextmanager
 
+import psycopg
 import pytest
 
 from vaylix_postgres import PostgresStore, _cockroach, vaylix_data_engines
-from vaylix_server.interfaces import EngineKeys
+from vaylix_server.interfaces import EngineKeys, EngineUnavailableError, TrackedChange
 from vaylix_server.testing import ENGINE_CHECKS, EngineUnderTest
 from vaylix_storage import Entry, make_entry
 
@@ -38,6 +40,12 @@ async def write(store, value, expires_at_ms=0):
     return used[0]
 
 
+def retention_seconds(cockroach, database):
+    query = "SHOW ZONE CONFIGURATION FOR TABLE vaylix_"
+    zones = [cockroach.sql(query + table, database)[0][1] for table in ("entries", "due")]
+    return [int(re.search(r"gc.ttlseconds = (\d+)", zone)[1]) for zone in zones]
+
+
 @pytest.mark.parametrize("check", ENGINE_CHECKS)
 async def test_it_passes_the_engine_checks_at_different_nodes(check, cockroach):
     database, (engine,) = cockroach.new_database(), vaylix_data_engines()
@@ -56,8 +64,83 @@ async def test_several_servers_create_the_tables_at_once(cockroach):
             await write(store, b"")
 
     await asyncio.gather(*map(start, (0, 1, 2, 0)))
-    ((_, zone),) = cockroach.sql("SHOW ZONE CONFIGURATION FOR TABLE vaylix_entries", database)
-    assert "gc.ttlseconds = 60," in zone
+    assert retention_seconds(cockroach, database) == [60, 60]
+
+
+async def test_existing_tables_get_the_short_retention_unless_another_was_chosen(cockroach):
+    database = cockroach.new_database()
+
+    async def start_after(**zones):
+        for table, zone in zones.items():
+            cockroach.sql(f"ALTER TABLE vaylix_{table} CONFIGURE ZONE {zone}", database)
+        async with store_at(cockroach.url(database)) as store:
+            await store.tend()
+        return retention_seconds(cockroach, database)
+
+    assert await start_after() == [60, 60]
+    assert await start_after(due="DISCARD") == [60, 60]
+    assert await start_after(entries="DISCARD", due="DISCARD") == [60, 60]
+    assert await start_after(entries="USING gc.ttlseconds = 700", due="DISCARD") == [700, 700]
+    assert await start_after(due="USING gc.ttlseconds = 800") == [700, 800]
+
+
+async def test_a_server_that_freezes_before_its_commit_holds_no_lock(cockroach):
+    database, seen = cockroach.new_database(), []
+    url = cockroach.url(database)
+
+    class Freezing(TrackedChange):
+        def mark_committing(self):
+            with psycopg.connect(url, autocommit=True, client_encoding="utf8") as other:
+                other.execute("SET statement_timeout = '30s'")
+                seen.append(other.execute("SELECT value FROM vaylix_entries").fetchall())
+            super().mark_committing()
+
+    async with store_at(url) as store:
+        await write(store, b"old")
+        await store.transact([KEY], Freezing(lambda _: {KEY: Entry(b"new", 2, 0)}))
+        assert seen[0] == [(b"old",)]
+        assert (await store.read([KEY])).entries[KEY].value == b"new"
+
+
+async def test_a_server_that_freezes_within_its_writes_costs_the_others_one_timeout(cockroach):
+    url = cockroach.url(cockroach.new_database())
+    async with store_at(url) as store:
+        await write(store, b"old")
+        with psycopg.connect(url, client_encoding="utf8") as frozen:
+            frozen.execute("UPDATE vaylix_entries SET value = 'frozen' WHERE true")
+            # The read waits until the write has taken its lock.
+            frozen.execute("SELECT value FROM vaylix_entries")
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(write(store, b"blocked"), 1)
+            assert (await store.read([KEY])).entries[KEY].value == b"old"
+            await write(store, b"new")
+            with pytest.raises(psycopg.errors.SerializationFailure):
+                frozen.commit()
+        assert (await store.read([KEY])).entries[KEY].value == b"new"
+
+
+async def test_a_refused_write_is_known_to_have_changed_nothing(cockroach):
+    database = cockroach.new_database()
+    async with store_at(cockroach.url(database)) as store:
+        await write(store, b"old")
+        cockroach.sql("DROP TABLE vaylix_due", database)
+        with pytest.raises(EngineUnavailableError, match="vaylix_due"):
+            await write(store, None)
+    assert cockroach.sql("SELECT value FROM vaylix_entries", database) == [(b"old",)]
+
+
+async def test_a_transaction_rewrites_64_mebibytes(cockroach):
+    database, value = cockroach.new_database(), bytes(256 * 1024)
+    keys = EngineKeys(
+        [b"%d" % each for each in range(256)], without_value=[], value_bytes_max=2**26
+    )
+    async with store_at(cockroach.url(database)) as store:
+        await store.transact(keys, lambda _: dict.fromkeys(keys, Entry(value, 1, 0)))
+        await store.transact(
+            keys, lambda view: {key: Entry(old.value, 2, 0) for key, old in view.entries.items()}
+        )
+    query = "SELECT sum(length(value)) FROM vaylix_entries WHERE version = 2"
+    assert cockroach.sql(query, database) == [(2**26,)]
 
 
 async def test_a_user_who_may_not_configure_zones_gets_working_tables(cockroach):

@@ -175,6 +175,27 @@ async def test_a_connection_that_breaks_in_the_commit_leaves_the_outcome_unknown
         assert await client.ask(vtp.Get(b"a")) == vtp.Value(b"1")
 
 
+@pytest.mark.parametrize(
+    ("sqlstate", "code"),
+    [("08006", "SRV-005"), ("40003", "SRV-005"), ("XX000", "SRV-005"), ("23505", "SRV-003")],
+)
+async def test_only_a_certain_rollback_of_a_commit_tells_the_client_to_try_again(
+    postgres: Postgres, tmp_path: Path, sqlstate: str, code: str
+) -> None:
+    url = postgres.new_database()
+    async with serve_in_memory(tmp_path, settings_for(url)) as server:
+        client = await server.login()
+        assert await client.ask(vtp.Set(b"a", b"1")) == vtp.Ok()
+        postgres.execute(
+            "CREATE FUNCTION fail() RETURNS trigger LANGUAGE plpgsql AS "
+            f"$$ BEGIN RAISE SQLSTATE '{sqlstate}'; END $$",
+            "CREATE CONSTRAINT TRIGGER fail AFTER INSERT OR UPDATE ON vaylix_entries "
+            "DEFERRABLE INITIALLY DEFERRED FOR EACH ROW EXECUTE FUNCTION fail()",
+            url=url,
+        )
+        assert (await client.ask(vtp.Set(b"a", b"2"))).code == code
+
+
 async def test_a_cancelled_call_leaves_no_transaction_behind(postgres: Postgres) -> None:
     url = postgres.new_database()
     store = PostgresStore(url)

@@ -11,6 +11,8 @@ revision. A node whose clock is behind then does no harm.
 from __future__ import annotations
 
 import random
+import re
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from vaylix_postgres._arrays import bigint, bigint_array, bytea_array
@@ -19,7 +21,7 @@ from vaylix_postgres._dialect import COMMIT, Dialect, Row, number_of
 from vaylix_storage import position_of
 
 if TYPE_CHECKING:
-    from collections.abc import Collection, Mapping
+    from collections.abc import Collection, Iterator, Mapping
 
     from psycopg.pq.abc import PGresult
 
@@ -34,8 +36,10 @@ _REVISIONS_PER_MS: Final = 1024
 # New rows of `vaylix_due` would otherwise all go to the end of one range.
 _BUCKETS: Final = 16
 _SWEPT_MAX: Final = 256
+# A message may have 16 MiB. A statement ends with the row that reaches this size, at most 8 MiB.
+_STATEMENT_BYTES: Final = 4 * 1024 * 1024
+_ROW_OVERHEAD_BYTES: Final = 64
 _NO_TABLE: Final = "42P01"
-_NO_PRIVILEGE: Final = "42501"
 _ALREADY_EXISTS: Final = "42P07"
 
 # `id` is the position of a SCAN in 8 bytes, then the key. That is a hash, so it spreads the load.
@@ -48,11 +52,14 @@ CREATE TABLE IF NOT EXISTS vaylix_entries (
     revision INT8 NOT NULL
 )"""
 # Old values of a key stay in its range for this time, and a range of one key cannot be split.
-_CONFIGURE: Final = b"""
+_CONFIGURE_ENTRIES: Final = b"""
 ALTER TABLE vaylix_entries CONFIGURE ZONE USING
     gc.ttlseconds = 60, range_min_bytes = 134217728, range_max_bytes = 536870912"""
 # `due` is a bucket in 1 byte, the time from which the row may be swept in 8 bytes, and its `id`.
 _CREATE_DUE: Final = b"CREATE TABLE IF NOT EXISTS vaylix_due (due BYTES PRIMARY KEY)"
+# A sweep has to pass over the removed rows until they are collected.
+_CONFIGURE_DUE: Final = b"ALTER TABLE vaylix_due CONFIGURE ZONE USING gc.ttlseconds = %b"
+_ZONE: Final = b"SELECT raw_config_sql FROM [SHOW ZONE CONFIGURATION FOR TABLE %b]"
 _DUE_HEAD_BYTES: Final = 9
 # `vaylix_due` is created last.
 _PROBE_SCHEMA: Final = b"SELECT due FROM vaylix_due WHERE false"
@@ -90,6 +97,8 @@ class Cockroach(Dialect):
     """See `Dialect`."""
 
     begin_read = begin_write = (_BEGIN,)
+    has_idle_timeout = False
+    raise_priority = (Statement(b"SET TRANSACTION PRIORITY HIGH"),)
     clock = Statement(b"SELECT (clock_timestamp()::DECIMAL * 1000)::INT8")
     read_values = _SELECT % (b"value", _NAMED)
     read_no_values = _SELECT % (b"''::BYTES", _NAMED)
@@ -102,11 +111,12 @@ class Cockroach(Dialect):
         return stored[8:]
 
     async def ensure_schema(self, connection: Connection) -> None:
-        if not await _succeeds(connection, _PROBE_SCHEMA, _NO_TABLE):
+        if is_new := not await _succeeds(connection, _PROBE_SCHEMA, _NO_TABLE):
             await _succeeds(connection, _CREATE_ENTRIES, _ALREADY_EXISTS)
-            # The table works without it; the README gives the statement to administrators.
-            await _succeeds(connection, _CONFIGURE, _NO_PRIVILEGE)
             await _succeeds(connection, _CREATE_DUE, _ALREADY_EXISTS)
+        # The tables work without it; the README gives the statements to administrators.
+        with suppress(StatementError):
+            await _configure_zones(connection, is_new=is_new)
 
     def named(self, keys: Collection[bytes]) -> tuple[bytes, ...]:
         return (bytea_array([self.stored_key(key) for key in keys]),)
@@ -131,11 +141,13 @@ class Cockroach(Dialect):
             key: Row(new.value, new.version, new.expires_at_ms, new.revision) if new else tombstone
             for key, new in changes.items()
         }
-        values, *numbers = zip(*written.values(), strict=True)
-        columns = (*self.named(written), bytea_array(values), *map(bigint_array, numbers))
+        statements = []
+        for part in _parts(written):
+            values, *numbers = zip(*part.values(), strict=True)
+            columns = (*self.named(part), bytea_array(values), *map(bigint_array, numbers))
+            statements.append(Statement(_WRITE, columns))
         before = self._dues({key: rows[key] for key in written if key in rows})
         after = self._dues(written)
-        statements = [Statement(_WRITE, columns)]
         for sql, dues in ((_REMOVE_DUE, before - after), (_ADD_DUE, after - before)):
             if dues:
                 statements.append(Statement(sql, (bytea_array(dues),)))
@@ -178,15 +190,50 @@ def _floor(rows: Mapping[bytes, Row], now_ms: int) -> int:
     return max([now_ms * _REVISIONS_PER_MS, *(row.revision for row in rows.values())])
 
 
+def _parts(rows: Mapping[bytes, Row]) -> Iterator[dict[bytes, Row]]:
+    """Split the rows into those of one statement each."""
+    part, size = {}, 0
+    for key, row in rows.items():
+        part[key] = row
+        size += len(key) + len(row.value) + _ROW_OVERHEAD_BYTES
+        if size >= _STATEMENT_BYTES:
+            yield part
+            part, size = {}, 0
+    if part:
+        yield part
+
+
+async def _configure_zones(connection: Connection, *, is_new: bool) -> None:
+    """Shorten the retention of both tables, but keep what an administrator has chosen."""
+
+    async def zone_of(table: bytes) -> bytes:
+        return (await _run(connection, _ZONE % table)).get_value(0, 0) or b""
+
+    if not is_new and (await zone_of(b"vaylix_due")).startswith(b"ALTER TABLE"):
+        return
+    if is_new or (await zone_of(b"vaylix_entries")).startswith(b"ALTER RANGE"):
+        await _run(connection, _CONFIGURE_ENTRIES)
+    # A backup that relies on a longer retention needs it for both tables.
+    if seconds := re.search(rb"gc\.ttlseconds = (\d+)", await zone_of(b"vaylix_entries")):
+        await _run(connection, _CONFIGURE_DUE % seconds[1])
+
+
 async def _succeeds(connection: Connection, sql: bytes, expected: str) -> bool:
-    """Run a statement, again after a conflict; return False for the error with this code."""
+    """Run a statement; return False for the error with this code."""
+    try:
+        await _run(connection, sql)
+    except StatementError as error:
+        if error.sqlstate != expected:
+            raise
+        return False
+    return True
+
+
+async def _run(connection: Connection, sql: bytes) -> PGresult:
+    """Run a statement, again after a conflict."""
     while True:
         try:
-            await connection.run(Statement(sql))
+            return (await connection.run(Statement(sql)))[0]
         except StatementError as error:
-            if error.sqlstate == expected:
-                return False
             if not error.is_conflict:
                 raise
-        else:
-            return True

@@ -34,8 +34,10 @@ class Statement(NamedTuple):
 class StatementError(psycopg.Error):
     """The database has rejected a statement, and the connection is still usable."""
 
-    def __init__(self, result: PGresult) -> None:
+    def __init__(self, result: PGresult, position: int) -> None:
         super().__init__(_message_of(result))
+        # Among the statements that were sent together. The database has skipped the later ones.
+        self.position = position
         self.sqlstate = (result.error_field(DiagnosticField.SQLSTATE) or b"").decode()
 
     @property
@@ -88,7 +90,7 @@ class Connection:
                 raise psycopg.OperationalError(_message_of(failed)) from None
             raise
         if (failed := _first_failure(results)) is not None:
-            raise StatementError(failed)
+            raise StatementError(failed, results.index(failed))
         return results
 
     async def roll_back(self) -> None:

@@ -35,6 +35,10 @@ class Dialect(ABC):
 
     begin_read: ClassVar[tuple[Statement, ...]]
     begin_write: ClassVar[tuple[Statement, ...]]
+    # Whether the database ends a transaction whose client has frozen. If not, COMMIT is sent with
+    # the writes, and `raise_priority` lets a transaction abort one that still holds locks.
+    has_idle_timeout: ClassVar[bool] = True
+    raise_priority: ClassVar[tuple[Statement, ...]] = ()
     # Its first column is the Unix time in ms.
     clock: ClassVar[Statement]
     # These take the parameters of `named`; the last one also the keys without value, and a limit.

@@ -8,12 +8,17 @@ behind a connection pooler the next one runs in another session.
 
 A read takes one round trip, and a write three: read, write, commit. COMMIT is sent on its own, so
 that a write that times out while it waits for a lock is known to have changed nothing.
+
+A database without a timeout for idle transactions would keep the locks of a frozen server, so it
+gets write and COMMIT together. A server can still freeze while it sends a large write. Therefore
+transactions have a high priority for a while after a timeout, and abort the one that blocks them.
 """
 
 from __future__ import annotations
 
 import asyncio
 import random
+import time
 from functools import partial
 from typing import TYPE_CHECKING, Final, TypeVar
 
@@ -36,7 +41,10 @@ if TYPE_CHECKING:
     from vaylix_server.interfaces import Change, EngineView
 
 
-_COMPLETION_UNKNOWN: Final = "40003"
+# The SQLSTATEs and classes by which COMMIT reports a rollback: conflicts, constraints, and the
+# state of the transaction. After any other, such as 40003 or 08006, it may have committed.
+_ROLLED_BACK: Final = ("40000", "40001", "40002", "40P01", "23", "25")
+_PRIORITY_SECONDS: Final = 30
 
 # A conflict shows when the winner commits, and that is the best moment to start again: a loser
 # that pauses finds the winner's next transaction under way, and starves.
@@ -55,11 +63,12 @@ class PostgresStore:
     def __init__(self, url: str) -> None:
         """Accept a URL or a libpq keyword string; ValueError for anything else."""
         self._pool = Pool(conninfo_of(url))
+        self._priority_until = 0.0
 
     async def read(self, keys: Sequence[bytes]) -> EngineView:
         """Return the entries that exist under `keys`, from one snapshot."""
         revisions = () if isinstance(keys, EngineKeys) and keys.with_revisions else None
-        return await self._run(partial(_query, lambda dialect: dialect.read(keys), revisions))
+        return await self._run(partial(self._query, lambda dialect: dialect.read(keys), revisions))
 
     async def transact(self, keys: Sequence[bytes], change: Change) -> None:
         """Read, change, write and commit; retry on a conflict."""
@@ -70,21 +79,26 @@ class PostgresStore:
 
         async def attempt(connection: Connection, dialect: Dialect) -> None:
             then = dialect.clock if count is None else dialect.reserve(count)
-            *_, found, clock = await connection.run(*dialect.begin_write, dialect.read(keys), then)
+            begin = (*dialect.begin_write, *self._priority(dialect))
+            *_, found, clock = await connection.run(*begin, dialect.read(keys), then)
             rows = dialect.rows_of(found)
             revisions = None if count is None else dialect.revisions_of(clock, rows, count)
             view = view_of(rows, clock, revisions)
             changes = tracked(view)
             tracked.mark_uncommitted()
-            if changes:
-                await connection.run(*dialect.write(changes, rows, view))
-            await _commit(connection, dialect, tracked)
+            writes = dialect.write(changes, rows, view) if changes else []
+            if writes and dialect.has_idle_timeout:
+                await connection.run(*writes)
+                writes = []
+            await _commit(connection, dialect, tracked, writes)
 
         await self._run(attempt)
 
     async def scan(self, position: int, count: int) -> EngineView:
         """Return the next entries from a position on, without their values."""
-        return await self._run(partial(_query, lambda dialect: dialect.scan(position, count), None))
+        return await self._run(
+            partial(self._query, lambda dialect: dialect.scan(position, count), None)
+        )
 
     async def tend(self) -> int:
         """Run maintenance: probe that writes work, and remove some expired entries.
@@ -97,6 +111,21 @@ class PostgresStore:
         """Close all connections."""
         await self._pool.close()
 
+    def _priority(self, dialect: Dialect) -> tuple[Statement, ...]:
+        return dialect.raise_priority if time.monotonic() < self._priority_until else ()
+
+    async def _query(
+        self,
+        query: Callable[[Dialect], Statement],
+        revisions: Sequence[int] | None,
+        connection: Connection,
+        dialect: Dialect,
+    ) -> EngineView:
+        *_, found, clock, _ = await connection.run(
+            *dialect.begin_read, *self._priority(dialect), query(dialect), dialect.clock, COMMIT
+        )
+        return view_of(dialect.rows_of(found), clock, revisions)
+
     async def _run(self, attempt: Callable[[Connection, Dialect], Awaitable[_T]]) -> _T:
         """Run `attempt` on a pooled connection, which is closed if it has failed."""
         try:
@@ -104,6 +133,8 @@ class PostgresStore:
             try:
                 result = await _retry_conflicts(partial(attempt, connection, dialect), connection)
             except BaseException as error:
+                if isinstance(error, asyncio.CancelledError):
+                    self._priority_until = time.monotonic() + _PRIORITY_SECONDS
                 is_fault = isinstance(error, psycopg.Error | OutcomeUnknownError)
                 if is_fault or not connection.is_idle:
                     await self._pool.discard(connection)
@@ -136,18 +167,6 @@ async def _retry_conflicts(attempt: Callable[[], Awaitable[_T]], connection: Con
             await asyncio.sleep(random.uniform(0, _BACKOFF_SECONDS_MAX))  # noqa: S311
 
 
-async def _query(
-    query: Callable[[Dialect], Statement],
-    revisions: Sequence[int] | None,
-    connection: Connection,
-    dialect: Dialect,
-) -> EngineView:
-    *_, found, clock, _ = await connection.run(
-        *dialect.begin_read, query(dialect), dialect.clock, COMMIT
-    )
-    return view_of(dialect.rows_of(found), clock, revisions)
-
-
 async def _sweep(connection: Connection, dialect: Dialect) -> int:
     try:
         return await dialect.sweep(connection)
@@ -158,17 +177,20 @@ async def _sweep(connection: Connection, dialect: Dialect) -> int:
         return 0
 
 
-async def _commit(connection: Connection, dialect: Dialect, change: TrackedChange) -> None:
-    """Commit; an error leaves the outcome unknown unless the database has rolled back."""
+async def _commit(
+    connection: Connection, dialect: Dialect, change: TrackedChange, writes: Sequence[Statement]
+) -> None:
+    """Write and commit; an error leaves the outcome unknown unless a rollback is certain."""
     if connection.is_disconnected:
         # This raises the reason, such as the timeout of an idle transaction, and commits nothing.
         await connection.run(dialect.clock)
     change.mark_committing()
     try:
-        await connection.run(COMMIT)
+        await connection.run(*writes, COMMIT)
     except psycopg.Error as error:
-        is_decided = isinstance(error, StatementError) and connection.is_idle
-        if is_decided and error.sqlstate != _COMPLETION_UNKNOWN:
+        if isinstance(error, StatementError) and (
+            error.position < len(writes) or (error.sqlstate or "").startswith(_ROLLED_BACK)
+        ):
             change.mark_uncommitted()
             raise
         raise OutcomeUnknownError(f"during the commit: {text_of(error)}") from error
