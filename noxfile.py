@@ -193,7 +193,13 @@ def cluster(session: nox.Session) -> None:
             server.wait(30)
 
 
-def _test(session: nox.Session, *selection: str, pure: bool = False, waiting: int = 4) -> None:
+def _test(
+    session: nox.Session,
+    *selection: str,
+    pure: bool = False,
+    waiting: int = 4,
+    runner: tuple[str, ...] = ("pytest",),
+) -> None:
     """Run pytest in parallel, with the arguments of the session or else the given ones.
 
     Many tests wait for timers, disks and processes, so there are `waiting` more workers than cores.
@@ -201,7 +207,7 @@ def _test(session: nox.Session, *selection: str, pure: bool = False, waiting: in
     workers = (f"--numprocesses={(os.cpu_count() or 1) + waiting}", "--dist=worksteal")
     # Tests start a thousand programs; without cached bytecode each would compile its imports.
     env = {"PYTHONDONTWRITEBYTECODE": None} | ({"VAYLIX_PURE": "1"} if pure else {})
-    session.run("pytest", *workers, "--durations=10", *(session.posargs or selection), env=env)
+    session.run(*runner, *workers, "--durations=10", *(session.posargs or selection), env=env)
 
 
 def _test_quick(session: nox.Session) -> None:
@@ -297,6 +303,13 @@ def pythons(session: nox.Session, version: str) -> None:
         session.error(f"install Python {version}")
     _sync_native(session, python)
     _test(session, "-m", "not long", *LIBRARY_TESTS, *NATIVE_TESTS)
+
+
+@nox.session(default=False)
+def released(session: nox.Session) -> None:
+    """Run the newest release's own tests of client, Redis port and node against this code."""
+    _sync_native(session)
+    _test(session, waiting=2, runner=("python", "tests/compat/released_tests.py"))
 
 
 @nox.session(default=False)
