@@ -17,8 +17,8 @@ from vaylix_server.cluster.forwarding.codec import (
     decode_result,
     decode_run,
     encode_result,
-    encode_run,
 )
+from vaylix_server.cluster.forwarding.sender import encode_run
 from vaylix_server.state.machine import Outcome
 from vaylix_server.write.run import Run
 from vaylix_storage import Answer, ExecResult, Sum

@@ -1,4 +1,4 @@
-"""Encodes the runs that a follower forwards, and the results that the leader returns. Pure.
+"""The form of the runs that a follower forwards, and of the results that the leader returns. Pure.
 
 Commands are encoded as in the log, so writes of the native path stay bytes all the way. Results
 have no encoding of their own, so it derives from the `Outcome` union, in MessagePack:
@@ -14,19 +14,14 @@ These names and the order of fields are part of the peer protocol. A field may b
 from __future__ import annotations
 
 from enum import Enum
-from typing import TYPE_CHECKING, Final, cast, get_args, get_type_hints
+from typing import Final, cast, get_args, get_type_hints
 
 import msgspec
 
 from vaylix_server.access import Principal, UserCommand
-from vaylix_server.state.keyspace_payload import array_start
 from vaylix_server.state.machine import Outcome
 from vaylix_server.write.origins import Origin
 from vaylix_storage.commands import Command
-
-if TYPE_CHECKING:
-    from vaylix_server.write.run import Run
-
 
 _TUPLE: Final = 0
 _LIST: Final = 1
@@ -69,27 +64,6 @@ _ENCODE: Final = msgspec.msgpack.Encoder().encode
 # Decodes a run, but for its commands; raises `msgspec.MsgspecError`.
 decode_run: Final = msgspec.msgpack.Decoder(ForwardedRun).decode
 _DECODE_COMMANDS: Final = msgspec.msgpack.Decoder(list[Command]).decode
-
-
-def encode_run(run: Run) -> bytes:
-    """Encode a run; one with reads is spelled out for that."""
-    count = run.count
-    has_reads = run.logged_count < count
-    if has_reads:
-        run.spell_out()
-    span = run.span
-    commands = run.commands if span is None else msgspec.Raw(array_start(count) + span.logged())
-    return _ENCODE(
-        (
-            run.principal,
-            run.access_revision,
-            commands,
-            has_reads,
-            run.change,
-            run.reservation_id,
-            run.origin,
-        )
-    )
 
 
 def stream_id(source: int, serial: int) -> int:

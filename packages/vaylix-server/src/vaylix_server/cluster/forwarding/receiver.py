@@ -47,6 +47,9 @@ PENDING_RUNS_MAX = 65_536
 SOURCES_MAX = 1024
 # A reply is cut after the result that exceeds this.
 _REPLY_BYTES: Final = 1024 * 1024
+# The results of a single SET, the most frequent run, as bytes and decoded.
+_ONE_OK: Final = b"\0"
+_ALL_OK: Final[Sequence[Outcome]] = (Answer.OK,)
 
 
 class _Accepted:
@@ -81,7 +84,9 @@ class _Stream:
     def settle(self, run: Run, results: Sequence[Outcome]) -> None:
         """Take the results of the commands that were submitted."""
         accepted = self.submitted.pop(run)
-        if run.encoded_results:
+        if run.encoded_results == _ONE_OK:
+            results = _ALL_OK
+        elif run.encoded_results:
             results = decode_results(run.encoded_results)
         elif accepted.refusals:
             results = list(results)
@@ -262,7 +267,7 @@ class Receiver:
                 break
             if isinstance(outcome, ErrorReply):
                 parts.append(RunResults(number, error=encode_result(outcome)))
-            elif outcome.count(Answer.OK) == len(outcome):
+            elif outcome is _ALL_OK or outcome.count(Answer.OK) == len(outcome):
                 parts.append(RunResults(number))
             else:
                 encoded: list[bytes] = []

@@ -15,10 +15,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+import msgspec
+
 from vaylix_protocol import ErrorCode, ErrorReply
-from vaylix_server.cluster.forwarding.codec import decode_result, encode_run, stream_id
+from vaylix_server.cluster.forwarding.codec import decode_result, stream_id
 from vaylix_server.cluster.forwarding.queues import State
 from vaylix_server.cluster.messages import FORWARD_BYTES_MAX, Forward
+from vaylix_server.state.keyspace_payload import array_start
 from vaylix_server.state.machine import SOURCES_VERSION
 from vaylix_server.write.not_executed import not_executed
 from vaylix_server.write.origins import ORIGIN_CLOSED
@@ -32,6 +35,7 @@ if TYPE_CHECKING:
     from vaylix_server.state.keyspace_payload import Source
     from vaylix_server.state.machine import Outcome, StateMachine
     from vaylix_server.telemetry.metrics import Metrics
+    from vaylix_server.write.run import Run
 
 
 # Not Final: tests lower these. What may be sent and unanswered; the last run may exceed it.
@@ -46,6 +50,10 @@ _TOO_LARGE: Final = ErrorCode.QUOTA_EXCEEDED.reply(
 # The errors of a leader that does not know whether a run will be committed.
 _IN_DOUBT: Final = frozenset((ErrorCode.ACK_TIMEOUT.code, ErrorCode.STORAGE_IO_FAILED.code))
 _NOT_LOGGED: Final = not_executed("its reply was lost with the leader; send it again")
+# Compiled code need not look up a name that is final.
+_OK: Final[Outcome] = Answer.OK
+_RAW: Final[Callable[[bytes], object]] = msgspec.Raw
+_ENCODE: Final = msgspec.msgpack.Encoder().encode
 
 
 class Stream:
@@ -275,7 +283,7 @@ class ForwardSender:
             self._give_up(stream, pending, f"the leader has returned {unknown}")
             return
         if error is None and part.encoded is None:
-            results = [Answer.OK] * count
+            results = [_OK] * count
             if pending.run.span is not None:
                 # The native codec makes the replies; for it a zero byte is OK.
                 pending.run.encoded_results = bytes(count)
@@ -304,4 +312,25 @@ def _unknown(stream: Stream, why: str) -> ErrorReply:
     return ErrorCode.ACK_TIMEOUT.reply(
         f"the write was forwarded to {stream.leader}, and its outcome is unknown: {why}; "
         "find out whether it has happened before you repeat it"
+    )
+
+
+def encode_run(run: Run) -> bytes:
+    """Encode a `ForwardedRun`; one with reads is spelled out for that."""
+    count = run.count
+    has_reads = run.logged_count < count
+    if has_reads:
+        run.spell_out()
+    span = run.span
+    commands = run.commands if span is None else _RAW(array_start(count) + span.logged())
+    return _ENCODE(
+        (
+            run.principal,
+            run.access_revision,
+            commands,
+            has_reads,
+            run.change,
+            run.reservation_id,
+            run.origin,
+        )
     )
