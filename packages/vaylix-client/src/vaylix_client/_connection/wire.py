@@ -56,8 +56,6 @@ Address: TypeAlias = tuple[
 ]
 
 _CLIENT_NAME = "vaylix-client"
-# By its number, since vaylix-protocol 0.12 lacks the name.
-_HIGHEST_LIMITS = Capabilities(0x40)
 # A TLS server closes or resets the connection at a hello in plaintext, or answers with an alert
 # or a refusal.
 _AT_TLS_SERVER = frozenset(
@@ -96,7 +94,7 @@ def new_connection(settings: Settings) -> Connection:
     if settings.recover and settings.socket_path is None:
         capabilities |= Capabilities.RECOVERY
     if settings.asks_highest_limits:
-        capabilities |= _HIGHEST_LIMITS
+        capabilities |= Capabilities.HIGHEST_LIMITS
     return Connection(
         Role.CLIENT,
         ConnectionSettings(
