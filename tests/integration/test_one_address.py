@@ -342,8 +342,7 @@ def test_a_client_leaves_a_node_that_cannot_serve_and_stays_with_one_that_can(
 ) -> None:
     async def use_asyncio(url: str) -> None:
         async with await aio.connect(url) as client:
-            with pytest.raises(NotLeaderError, match="paused"):
-                await client.incr("k")
+            assert balancer.latest == paused
             assert await client.incr("k") == 2
 
     with ClusterProcesses(tmp_path, "--follower-mode=serve") as cluster:
@@ -355,7 +354,7 @@ def test_a_client_leaves_a_node_that_cannot_serve_and_stays_with_one_that_can(
         with cluster.admin(paused) as operator, closing(Balancer(ports)) as balancer:
             assert operator.ask(vtp.PauseReplication()) == Ok()
             url = f"vaylix://vaylix:{cluster.password}@127.0.0.1:{balancer.address[1]}"
-            with blocking.connect(url) as client:
+            with blocking.connect(url, recover=False) as client:
                 with pytest.raises(NotLeaderError, match="paused"):
                     client.incr("k")
                 assert client.incr("k") == 1
