@@ -1,8 +1,10 @@
 """Membership changes: operators add and remove nodes, through the log and one at a time.
 
-join      the leader dials the new node -> handshake -> log -> the node receives the cluster state
-          and the log, and becomes a voter once it has caught up
-remove    is a majority of the others reachable? -> log -> the node is notified
+join      the leader dials the new node -> handshake -> log -> commit -> the node receives the
+          cluster state and the log, and becomes a voter once it has caught up
+          Until the commit the node stores nothing, so a join that is overwritten can be repeated.
+remove    do the new members vote? -> is a majority of the others reachable? -> log -> the node is
+          notified
           A leader that is to be removed transfers leadership first, and asks its successor.
 
 Every node follows the members that its log names: it dials those, and accepts those.
@@ -45,13 +47,16 @@ class _Pending:
     """A join or a removal that an operator waits for."""
 
     def __init__(
-        self, name: str, address: str | None, answer: Answer, timer: asyncio.Handle
+        self, name: str, address: str | None, answer: Answer, timer: asyncio.Handle, term: int
     ) -> None:
         self.name = name
         # None to remove the node.
         self.address = address
         self.answer = answer
         self.timer = timer
+        self.term = term
+        # The new member for whose vote a removal waits.
+        self.awaited_voter: str | None = None
         # Why it has not happened yet.
         self.obstacle = ""
         # Another leader may commit the entry then, even after it was overwritten here.
@@ -80,7 +85,7 @@ class Membership:
         self._terms = options.terms
         self._pending: _Pending | None = None
         self.is_member = True
-        # The directories that the log has named since its members were last committed, with those.
+        # The directories whose join is known to be committed, until their removal is.
         self._directory_ids: set[str] = set()
         # Nodes whose log was newer at their handshake: their own address is the more recent one.
         self._ahead: dict[str, Hello] = {}
@@ -100,6 +105,7 @@ class Membership:
         if self._begin(name, address, answer):
             if self._find(name) is None:
                 # Its hello says which directory it has; see `on_authenticated`.
+                self._peers.restart(name)
                 self.update_links()
             else:
                 self._propose(Join(name, address))
@@ -116,8 +122,12 @@ class Membership:
         driver, name = self._driver, pending.name
         waited_ticks = driver.status.tick_count - asked_tick
         danger = self._danger_without(name, waited_ticks)
+        pending.awaited_voter = self._find_awaited_voter(name)
         if not driver.status.is_leader:
             self._end(NotLeaderError("this node does not lead any more"))
+        elif pending.awaited_voter is not None:
+            tick = driver.status.tick_count
+            self._loop.call_later(RETRY_SECONDS, self._remove_when_safe, pending, tick)
         elif (
             danger is not None and waited_ticks * driver.status.tick_ms <= self._contact_timeout_ms
         ):
@@ -129,6 +139,21 @@ class Membership:
             self._ask_successor()
         else:
             self._propose(RemoveMember(name))
+
+    def _find_awaited_voter(self, name: str) -> str | None:
+        """Return a new member that must vote before this one is removed.
+
+        The removal of a voter that is down costs no fault tolerance, so it does not wait.
+        """
+        driver = self._driver.status
+        status = driver.raft
+        assert status is not None
+        idle_ticks = next((peer.contact_ticks for peer in status.peers if peer.node_id == name), 0)
+        is_down = idle_ticks * driver.tick_ms > self._contact_timeout_ms
+        if is_down or name not in status.configuration.voters:
+            return None
+        members = status.configuration.members
+        return next((each.node_id for each in members if each.kind is MemberKind.JOINING), None)
 
     def _danger_without(self, name: str, waited_ticks: int) -> str | None:
         """Return why the cluster could not continue without a member, None if it could."""
@@ -152,19 +177,27 @@ class Membership:
         )
 
     def _begin(self, name: str, address: str | None, answer: Answer) -> bool:
+        term = self._driver.status.term
+        if self._driver.status.is_leader and self._pending and self._pending.term < term:
+            self._end_unknown("an election has interrupted the change")
         if not self._driver.status.is_leader:
             answer(NotLeaderError("this node does not lead"))
         elif self._pending is not None:
             answer(NotAppliedError(f"{self._pending.name} is being added or removed; try again"))
         else:
             timer = self._loop.call_later(CHANGE_TIMEOUT_SECONDS, self._time_out)
-            self._pending = _Pending(name, address, answer, timer)
+            self._pending = _Pending(name, address, answer, timer, term)
             return True
         return False
 
     def _time_out(self) -> None:
         pending = self._pending
         assert pending is not None
+        if (joining := pending.awaited_voter) is not None:
+            cause = f"{pending.name} is still needed, since {joining} does not vote yet"
+            remedy = f"try again when {joining} has caught up, or remove {joining} first"
+            self._end(NotAppliedError(f"{cause}; {remedy}"))
+            return
         reason = pending.obstacle or self._peers.failure(pending.name)
         if self.invited is not None and not pending.obstacle and not pending.was_logged:
             missing = f"{pending.name} was not found at {pending.address}: {reason or 'no answer'}"
@@ -226,8 +259,9 @@ class Membership:
                 self.update_links(keep_former=True)
             if name in state.awaited and state.has(hello):
                 self._store.update(state.without_awaited(name))
-        elif state.find(name) is not None:
-            return state.initial_state_for(name) if dialed else None
+        elif (member := state.find(name)) is not None:
+            is_committed = member.voter or member.directory_id in self._directory_ids
+            return state.initial_state_for(name) if dialed and is_committed else None
         elif dialed and pending and pending.address is not None and pending.name == name:
             self._propose(Join(name, pending.address, hello.directory_id))
         return None
@@ -303,11 +337,12 @@ class Membership:
         state = self._store.state
         assert state is not None
         updated = state.with_members(configuration)
-        named = {member.identity for member in configuration.members}
-        self._directory_ids |= named
+        # A member is promoted only after its join is committed.
+        self._directory_ids |= {
+            member.identity for member in configuration.members if member.kind is MemberKind.VOTER
+        }
         if is_committed:
-            updated = with_removals(updated, self._directory_ids - named - {""})
-            self._directory_ids = named
+            updated = self._on_committed(updated, configuration)
         if updated is not state:
             self._store.update(updated)
             for member in updated.members:
@@ -320,6 +355,15 @@ class Membership:
         if is_committed or updated is not state:
             self.update_links(keep_former=not is_committed)
         self._answer_if_committed()
+
+    def _on_committed(self, state: ClusterState, configuration: Configuration) -> ClusterState:
+        """Dial new members again, to send them the state; return it with the removed ones."""
+        known, members = self._directory_ids, configuration.members
+        self._directory_ids = {member.identity for member in members}
+        for member in members:
+            if member.identity not in known and member.node_id in state.awaited:
+                self._peers.restart(member.node_id)
+        return with_removals(state, known - self._directory_ids - {""})
 
     def update_links(self, *, keep_former: bool = False) -> None:
         """Dial all members, and the node that is being added."""
