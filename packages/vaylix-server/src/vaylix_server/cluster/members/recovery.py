@@ -1,10 +1,4 @@
-"""Recovery: makes a new cluster from the data of one node, after the majority is lost for good.
-
-No quorum can say any more what was committed. So the log of this node counts as it is, and a
-configuration of only this node is its next entry. The new cluster has its own id and secret, so it
-and the members of the old one refuse each other. Those that dial it get a notice, and stop serving.
-It never dials them: a drill on a copy must not stop the original cluster.
-"""
+"""Recovery of a server from a lost majority; see `vaylix_node.internal.members.recovery`."""
 
 from __future__ import annotations
 
@@ -14,20 +8,13 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from vaylix_node.internal.members.bootstrap import log_members
-from vaylix_node.internal.members.notices import with_former_cluster
-from vaylix_node.internal.members.state import (
-    SECRET_BYTES,
-    ClusterState,
-    StoredMember,
-    new_cluster_id,
-)
-from vaylix_replication import Configuration
+from vaylix_node.internal.members.recovery import recover_cluster
+from vaylix_node.internal.members.state import SECRET_BYTES, ClusterState
 from vaylix_server.cluster.members.secret import with_secret
 from vaylix_server.errors import StartupError
 from vaylix_server.state.machine import StateMachine
 from vaylix_server.state.sections import KEYSPACE, StateLoader
-from vaylix_storage import Engine, replace_file_durably
+from vaylix_storage import Engine
 from vaylix_storage.backend import wal_storage
 
 if TYPE_CHECKING:
@@ -81,22 +68,9 @@ def recover(
     """Make the new cluster; this can be repeated after a crash. Raises StorageError."""
     engine = Engine.open(directory, vfs=vfs, provider=provider, now_ms=now_ms)
     try:
-        own = state.own_member
-        single = Configuration((own.as_voter(),))
-        state = msgspec.structs.replace(
-            with_former_cluster(_with_old_secret(state, wal_storage(engine))).with_members(single),
-            cluster_id=new_cluster_id(state.cluster_name),
-            secret=secrets.token_bytes(SECRET_BYTES),
-            is_secret_logged=False,
-            other_secrets=(),
-            members=(StoredMember(own.node_id, own.advertise_addr, own.directory_id),),
-            awaited=(),
-            began_empty=False,
-        )
-        # First, so that the old members never accept a log that continues without them.
-        replace_file_durably(vfs, state_path, state.encode())
-        current = engine.manifest.current
-        log_members(engine.log, None if current is None else current.meta, single)
+        storage, secret = wal_storage(engine), secrets.token_bytes(SECRET_BYTES)
+        state = _with_old_secret(state, storage)
+        state = recover_cluster(storage, state_path, state, secret=secret, vfs=vfs)
         engine.close()
     finally:
         engine.abandon()
