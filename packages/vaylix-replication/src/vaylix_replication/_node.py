@@ -163,6 +163,10 @@ class RaftNode:
         """Hand out committed batches again. A leader answers no reads without that."""
         self._state.is_applying = True
 
+    def store_commit(self) -> None:
+        """Hand out a `Write` even without new entries, so that a restart knows the commit index."""
+        self._state.writes.is_requested = True
+
     def abstain(self, *, abstains: bool) -> None:
         """Start no election from now on, or do so again. It still votes, and a leader stays."""
         self._state.abstains = bool(abstains)

@@ -79,6 +79,7 @@ def _needs_write(state: NodeState) -> bool:
         or state.vote != writes.handed_vote
         or log.pending_truncation is not None
         or state.installing is not None
+        or writes.is_requested
     )
 
 
@@ -94,6 +95,7 @@ def _next_write(state: NodeState) -> Write:
     )
     log.pending_truncation = None
     state.installing = None
+    state.writes.is_requested = False
     state.writes.add(write)
     return write
 

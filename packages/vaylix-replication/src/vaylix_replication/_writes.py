@@ -29,12 +29,21 @@ if TYPE_CHECKING:
 class Writes:
     """The outstanding writes, oldest first, and the term and vote known to be durable."""
 
-    __slots__ = ("_outstanding", "durable_term", "durable_vote", "handed_term", "handed_vote")
+    __slots__ = (
+        "_outstanding",
+        "durable_term",
+        "durable_vote",
+        "handed_term",
+        "handed_vote",
+        "is_requested",
+    )
 
     def __init__(self, term: int, vote: str | None) -> None:
         self.durable_term = self.handed_term = term
         self.durable_vote = self.handed_vote = vote
         self._outstanding: deque[Write] = deque()
+        # Whether the driver has asked for a write, to store the commit index.
+        self.is_requested = False
 
     def add(self, write: Write) -> None:
         """Remember a write that was handed to the driver."""

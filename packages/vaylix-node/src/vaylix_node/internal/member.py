@@ -23,6 +23,7 @@ from vaylix_node.internal.members.joins import Joins
 from vaylix_node.internal.members.leadership import Leadership
 from vaylix_node.internal.members.membership import Membership
 from vaylix_node.internal.members.state import ClusterState, NewNode
+from vaylix_node.internal.monitors.commits import CommitWatch
 from vaylix_node.internal.monitors.disks import DiskWatch
 from vaylix_node.internal.monitors.election_log import ElectionLog
 from vaylix_node.internal.network.peers import Peers
@@ -144,7 +145,9 @@ class Member(Observer):
         )
         self._disks = DiskWatch(driver, events, options.terms, take_snapshot)
         self._election_log = ElectionLog(options, driver.status, events)
-        self._min_match_index = 0
+        self._commits = CommitWatch(driver)
+        # The last entry that every member is known to have.
+        self.min_match_index = 0
 
     # Called by the application
 
@@ -173,6 +176,7 @@ class Member(Observer):
         self.joins.stop()
         await self._leadership.step_down()
         await self.peers.close()
+        await self._commits.flush()
 
     def maintain(self) -> None:
         """Do the periodic work; to be called about once a second."""
@@ -275,9 +279,10 @@ class Member(Observer):
     # Called by the driver, before the application
 
     def on_tick(self) -> None:
-        """Look for faults of the disk, and log elections."""
+        """Look for faults of the disk, log elections, and store the commit index."""
         self._disks.tick()
         self._election_log.tick()
+        self._commits.tick()
 
     def on_elected(self) -> None:
         """Record the election."""
@@ -324,7 +329,7 @@ class Member(Observer):
 
     def _broadcast_min_match_index(self) -> None:
         index, state = self.driver.status.min_match_index, self._store.state
-        if state is not None and index > self._min_match_index:
+        if state is not None and index > self.min_match_index:
             self._release_log_before(index)
             for member in state.members:
                 self.peers.request(member.node_id, MinMatchIndex(index))
@@ -334,6 +339,6 @@ class Member(Observer):
 
         The entry itself stays: the consistency check of the next append refers to it.
         """
-        self._min_match_index = max(self._min_match_index, index)
+        self.min_match_index = max(self.min_match_index, index)
         if self._storage.keep_log_from is not None:
-            self._storage.keep_log_from(self._min_match_index)
+            self._storage.keep_log_from(self.min_match_index)

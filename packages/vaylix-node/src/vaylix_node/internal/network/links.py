@@ -77,6 +77,11 @@ class Link:
         """The hello of the other node, while frames can be sent to it."""
         return None if self._sender is None else self._sender.peer
 
+    @property
+    def transport(self) -> asyncio.Transport | None:
+        """The connection, while there is one."""
+        return None if self._sender is None else self._sender.transport
+
     def send(self, frame: bytes, waiting_bytes_max: int | None = None) -> bool:
         """Send a frame, or drop it and return False; also if more than that waits already."""
         sender = self._sender
@@ -185,6 +190,11 @@ class PeerWriter:
     def waiting_bytes(self) -> int:
         """How much waits for the network."""
         return 0 if self._transport is None else self._transport.get_write_buffer_size()
+
+    @property
+    def transport(self) -> asyncio.Transport | None:
+        """The connection, while there is one."""
+        return self._transport
 
     async def connect(self, address: str) -> None:
         """Dial, and return once the other node is authenticated; raises OSError."""

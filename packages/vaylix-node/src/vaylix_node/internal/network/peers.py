@@ -121,6 +121,12 @@ class Peers:
         """The address of each node that is dialed."""
         return {name: links[0].address for name, links in self._links.items()}
 
+    def transports(self) -> list[asyncio.Transport]:
+        """Return the open connections of all links and streams."""
+        found = [link.transport for pair in self._links.values() for link in pair]
+        found += [stream.transport for stream in self._streams]
+        return [each for each in found if each is not None and not each.is_closing()]
+
     def connected_address(self, name: str) -> str | None:
         """Return where a node has answered, None without a link to it."""
         links = self._links.get(name)
@@ -261,6 +267,11 @@ class _Receiver:
         )
         self._is_authenticated = False
         self._timer: asyncio.TimerHandle | None = None
+
+    @property
+    def transport(self) -> asyncio.Transport | None:
+        """The connection, while there is one."""
+        return self._transport
 
     @property
     def peer_name(self) -> str | None:

@@ -42,7 +42,7 @@ from vaylix_replication.messages import (
 from vaylix_storage.errors import StorageError
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterator, Sequence
 
     from vaylix_node.internal.options import Options
     from vaylix_node.internal.raft.clock import ClusterClock
@@ -158,6 +158,8 @@ class Driver:
         # Whether `_run` is scheduled or under way.
         self._is_due = False
         self._log_damage: Failure | None = None
+        # Committed batches that wait for the next turn; the first may be applied in part.
+        self._unapplied: Sequence[vaylix_replication.Batch] = ()
         # Set while this node does not lead.
         self.is_following = asyncio.Event()
         self.is_following.set()
@@ -383,6 +385,17 @@ class Driver:
             self._node.resume_applying()
             self._wake()
 
+    @property
+    def is_applying(self) -> bool:
+        """Whether the state machine has yielded within its batches; a hold begins after those."""
+        return bool(self._unapplied)
+
+    def store_commit(self) -> None:
+        """Write the commit index, which otherwise reaches the disk only with the next entry."""
+        if self.status.is_running and self._node.commit > self._log.hard_state.commit:
+            self._node.store_commit()
+            self._wake()
+
     def transfer_to(self, name: str) -> None:
         """Hand leadership to another voter; raises `RefusedError`."""
         self._node.transfer_leadership(name)
@@ -507,6 +520,8 @@ class Driver:
         node = self._node
         began = self._now()
         try:
+            if self._unapplied and not self._state.has_stopped:
+                self._apply_batches(node, self._unapplied)
             while not self._state.has_stopped and node.has_ready:
                 self._handle(node, node.ready())
                 if self._now() - began >= TURN_SECONDS:
@@ -525,7 +540,7 @@ class Driver:
         finally:
             self._is_due = False
             # The time is over, or the observer has asked for more.
-            if node.has_ready:
+            if node.has_ready or self._unapplied:
                 self._wake()
 
     def _notify(self, node: RaftNode) -> None:
@@ -561,9 +576,15 @@ class Driver:
             now = self._now()
             self._state.backlog.commit(last_index, now)
             self._commit_timer.on_commit(now)
-        for batch in ready.committed:
-            self._machine.apply(to_storage(batch))
-        node.applied(last_index)
+        self._apply_batches(node, ready.committed)
+
+    def _apply_batches(self, node: RaftNode, batches: Sequence[vaylix_replication.Batch]) -> None:
+        self._unapplied = ()
+        for position, batch in enumerate(batches):
+            if self._machine.apply(to_storage(batch)):
+                self._unapplied = batches[position:]
+                return
+        node.applied(batches[-1].last_index)
 
     def _persisted(self, write: Write, messages: Outgoing) -> None:
         self._node.persisted(write.index, write.term)
@@ -583,6 +604,7 @@ class Driver:
 
     def _restore(self, done: Callable[[], None]) -> None:
         """Continue from the state of an installed snapshot; clients are served meanwhile."""
+        self._unapplied = ()
         if self._state.is_paused:
             self._state.is_state_outdated = True
             done()

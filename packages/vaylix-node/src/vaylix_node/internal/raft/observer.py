@@ -14,8 +14,12 @@ if TYPE_CHECKING:
 class Machine(Protocol):
     """The replicated state. Called on the loop's thread; an exception stops the node."""
 
-    def apply(self, batch: Batch) -> None:
-        """Apply the next committed batch, of any kind."""
+    def apply(self, batch: Batch) -> bool | None:
+        """Apply the next committed batch, of any kind.
+
+        Return True to let the event loop run first. The next call then has the same batch, unless
+        `restore` comes before it.
+        """
 
     def restore(self) -> Iterator[None]:
         """Replace the state with the newest snapshot; the event loop runs between two steps."""
