@@ -312,6 +312,8 @@ async def write_with_nodes(root: Path) -> None:
         await start_all(stack)
         await nodes["n2"].propose(b"restarted")
         await asyncio.sleep(3)
+        if hasattr(Node, "take_snapshot"):
+            await asyncio.gather(*(node.take_snapshot() for node in nodes.values()))
         while not all(is_compacted(root / name) for name in nodes):
             await nodes["n2"].propose(b"more")
             await asyncio.sleep(0.05)

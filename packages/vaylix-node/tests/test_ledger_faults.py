@@ -1,4 +1,4 @@
-"""The ledger of examples/ as three processes, under kills, pauses and partitions.
+"""The ledger of examples/ as three processes, under kills, pauses, partitions and a replacement.
 
 No transfer is ever sent twice, so the column `repeats` counts those that were applied twice.
 """
@@ -7,14 +7,19 @@ import asyncio
 import itertools
 import json
 import os
+import pty
+import shutil
 import signal
+import sqlite3
+import subprocess
 import sys
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
 
 from support.nodes import MIB, SECRET, Network, until, until_compacted
+from vaylix_server.testing import free_ports
 
 LEDGER = Path(__file__).resolve().parents[3] / "examples" / "ledger" / "ledger.py"
 NAMES = ("n1", "n2", "n3")
@@ -89,6 +94,10 @@ class Ledgers:
             await asyncio.sleep(0.05)
         return answer
 
+    async def change(self, name: str, *words: str) -> None:
+        while (await self.ask(name, *words)).startswith(("failed", "unknown")):
+            await asyncio.sleep(0.05)
+
     async def answered(self, outcome: str, *names: str) -> None:
         """Wait until each node has answered so to a transfer that begins after now."""
         first = len(self.outcomes)
@@ -139,6 +148,17 @@ async def inject_faults(ledgers: Ledgers) -> None:
     await ledgers.leader()
     assert "installed the leader's snapshot" in ledgers.log(leader)
 
+    # The leader loses its disk, and is replaced.
+    leader, followers = await ledgers.leader()
+    await ledgers.kill(leader)
+    shutil.rmtree(ledgers.path / f"ledger-{leader}")
+    for path in ledgers.path.glob(f"ledger-{leader}.sqlite*"):
+        path.unlink()
+    await ledgers.change(followers[0], "remove", leader)
+    await ledgers.start(leader)
+    await ledgers.change(followers[0], "add", leader, network.addresses[leader])
+    await ledgers.leader()
+
     await ledgers.kill(*NAMES)
     for name in NAMES:
         await ledgers.start(name)
@@ -178,3 +198,65 @@ async def test_no_acknowledged_transfer_is_lost_or_applied_twice(tmp_path) -> No
         assert numbers == sorted(numbers)
         assert accounts[name] == len(numbers)
         assert "Traceback" not in ledgers.log(name)
+
+
+def start_alone(path: Path, port: int, *program, **streams) -> subprocess.Popen:
+    command = [sys.executable, *program, "a", f"a=127.0.0.1:{port}", "--timeout=60"]
+    return subprocess.Popen(
+        command, cwd=path, env=os.environ | {"LEDGER_SECRET": SECRET}, **streams
+    )
+
+
+# Runs the ledger, and ends it when `apply` has committed t2, before the node gets the result.
+CUT_OFF = f"""
+import os, runpy, sys
+
+def trace(frame, event, _argument):
+    if frame.f_code.co_qualname != "Ledger.apply":
+        return None
+    if event == "return" and frame.f_locals["transfer_id"] == "t2":
+        os._exit(9)
+    return trace
+
+import vaylix_node._node
+sys.settrace(trace)
+runpy.run_path({str(LEDGER)!r}, run_name="__main__")
+"""
+
+
+@pytest.mark.long
+def test_a_crash_right_after_the_commit_of_the_ledger_repeats_no_transfer(tmp_path) -> None:
+    (port,), pipes = free_ports(1), {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with start_alone(tmp_path, port, "-c", CUT_OFF, **pipes) as ledger:
+        ledger.communicate(b"".join(b"transfer t%d bank alice 1\n" % each for each in (1, 2, 3)))
+    assert ledger.returncode == 9
+    with closing(sqlite3.connect(tmp_path / "ledger-a.sqlite")) as database:
+        assert database.execute("SELECT count(*) FROM transfers").fetchone() == (2,)
+    with start_alone(tmp_path, port, LEDGER, **pipes) as ledger:
+        rows = json.loads(ledger.communicate(b"show transfers\n")[0].partition(b": ")[2])
+    assert [(row[0], row[-1]) for row in rows] == [("t1", 0), ("t2", 0), ("t3", 0)]
+
+
+@pytest.mark.long
+def test_a_terminal_gets_a_long_answer_and_stays_blocking(tmp_path) -> None:
+    screen, terminal = pty.openpty()
+
+    def ask(line: bytes, end: bytes) -> bytes:
+        os.write(screen, line + b"\n")
+        text = b""
+        while end not in text:
+            text += os.read(screen, 256)
+        return text
+
+    with start_alone(tmp_path, *free_ports(1), LEDGER, stdin=terminal, stdout=terminal) as ledger:
+        try:
+            for number in range(40):
+                ask(b"transfer t%d bank %s 1" % (number, b"x" * 2000), b"done")
+            assert os.get_blocking(terminal)
+            assert ask(b"show transfers", b"]]").count(b"bank") == 40
+            os.write(screen, b"\x04")
+            assert ledger.wait() == 0
+        finally:
+            ledger.kill()
+            os.close(screen)
+            os.close(terminal)

@@ -34,7 +34,7 @@ async def test_a_follower_adds_a_node_which_gets_the_state_and_removes_the_leade
 
 
 @pytest.mark.long
-async def test_a_join_that_the_leader_has_logged_and_lost_has_an_unknown_outcome(
+async def test_a_join_that_the_leader_has_logged_and_lost_is_unknown_and_can_be_repeated(
     tmp_path, monkeypatch
 ):
     monkeypatch.setattr(membership, "CHANGE_TIMEOUT_SECONDS", 10.0)
@@ -57,6 +57,45 @@ async def test_a_join_that_the_leader_has_logged_and_lost_has_an_unknown_outcome
         cluster.network.heal(loses=True)
         with pytest.raises(OutcomeUnknownError):
             await adding
+        await follower.add_member("n4", cluster.network.addresses["n4"], wait_for_vote=True)
+        await cluster.nodes["n4"].propose(b"joined")
+        assert await cluster.words() == [b"joined"]
+
+
+@pytest.mark.long
+async def test_a_running_voter_is_removed_only_when_the_new_member_votes(tmp_path, monkeypatch):
+    async with Cluster(tmp_path, election_timeout_seconds=3600) as cluster:
+        leader, old, other = await cluster.start_all()
+        new = await cluster.start("n4")
+        address = cluster.network.addresses["n4"]
+        cluster.network.hold(lambda _source, target: target == "n4" and "n4" in leader.members)
+        await leader.add_member("n4", address)
+        assert (new.status.role, leader.status.voters) == ("joining", ("n1", "n2", "n3"))
+        with monkeypatch.context() as patch:
+            patch.setattr(membership, "CHANGE_TIMEOUT_SECONDS", 0.5)
+            with pytest.raises(NotAppliedError, match="n4 does not vote yet; try again"):
+                await other.remove_member(old.node_id)
+        removal = asyncio.create_task(leader.remove_member(old.node_id))
+        assert not (await asyncio.wait([removal], timeout=0.5))[0]
+        cluster.network.heal()
+        await removal
+        await cluster.stop(other.node_id)
+        assert await new.propose(b"") == 1
+
+
+@pytest.mark.long
+async def test_a_caller_can_wait_for_the_vote_and_remove_a_member_that_gets_none(tmp_path):
+    async with Cluster(tmp_path, 1, election_timeout_seconds=1) as cluster:
+        (leader,) = await cluster.start_all()
+        await asyncio.gather(cluster.start("n2"), cluster.start("n3"))
+        addresses = cluster.network.addresses
+        cluster.network.hold(lambda source, _target: source == "n2")
+        with pytest.raises(OutcomeUnknownError):
+            await leader.add_member("n2", addresses["n2"], wait_for_vote=True, timeout_seconds=1)
+        await until(lambda: cluster.nodes["n2"].status.leader)
+        await leader.remove_member("n2")
+        await leader.add_member("n3", addresses["n3"], wait_for_vote=True)
+        assert leader.status.voters == ("n1", "n3")
 
 
 async def test_a_follower_and_a_leader_remove_themselves_but_the_last_member_stays(tmp_path):

@@ -7,7 +7,7 @@ import time
 import pytest
 
 from support.nodes import MIB, Cluster, Journal, until
-from vaylix_node import NodeStoppedError, OutcomeUnknownError, _snapshots
+from vaylix_node import NodeError, NodeStoppedError, OutcomeUnknownError, _snapshots
 
 
 class Fixed(Journal):
@@ -99,6 +99,7 @@ async def test_a_node_that_lags_gets_a_snapshot_which_ends_its_own_and_its_propo
         leader, other = await cluster.start("n1"), await cluster.start("n2")
         lagging = await cluster.start("n3", machine := Endless())
         await lagging.propose(b"first".ljust(4 * MIB))
+        await leader.propose(b" " * 3 * MIB)
         await until(lambda: machine.is_iterating)
         cluster.network.hold(lambda _source, target: target == "n3")
         unknown = asyncio.create_task(lagging.propose(b"unknown", timeout_seconds=100))
@@ -183,3 +184,90 @@ async def test_an_exception_in_restore_fails_the_start_and_loses_nothing(tmp_pat
             await cluster.start(machine=broken)
         await cluster.start()
         assert await cluster.words() == [b"kept"]
+
+
+async def test_a_requested_snapshot_is_restored_and_replaces_the_log_on_every_member(tmp_path):
+    async with Cluster(tmp_path, election_timeout_seconds=10) as cluster:
+        nodes = await cluster.start_all()
+        await nodes[0].propose(b"kept")
+        await cluster.words()
+        await asyncio.gather(*(node.take_snapshot() for node in nodes * 2))
+        await until(lambda: len(list(tmp_path.glob("n?/wal/*.wal"))) == len(nodes))
+        await cluster.stop()
+        await cluster.start(machine=(machine := Journal()))
+        assert (machine.words, machine.restore_count) == ([b"kept"], 1)
+        await cluster.nodes["n1"].propose(b"next")
+        assert await cluster.words() == [b"kept", b"next"]
+
+
+async def test_a_requested_snapshot_reports_its_failure_and_its_timeout(tmp_path) -> None:
+    async with Cluster(tmp_path, 1) as cluster:
+        node = await cluster.start(machine=(machine := Endless()))
+        await node.propose(b"")
+        machine.words = ["text"]
+        with pytest.raises(NodeError, match="snapshot has failed") as raised:
+            await node.take_snapshot()
+        assert isinstance(raised.value.__cause__, TypeError)
+        machine.words = []
+        with pytest.raises(OutcomeUnknownError, match="not finished"):
+            await node.take_snapshot(timeout_seconds=0.05)
+        machine.lingers = False
+        await node.take_snapshot()
+
+
+async def test_members_take_their_snapshots_at_different_sizes_of_the_log(tmp_path) -> None:
+    async with Cluster(tmp_path, machine=lambda: Fixed(b"")) as cluster:
+        leader, *_ = await cluster.start_all()
+        for count, size in enumerate((4 * MIB, 3 * MIB // 2, MIB), start=1):
+            await leader.propose(bytes(size))
+            await until(lambda: any(tmp_path.glob(f"n{count}/snapshots/*.snapshot")))  # noqa: B023
+            await cluster.words()
+            assert sum(machine.snapshot_count for machine in cluster.machines.values()) == count
+
+
+class Slow(Journal):
+    """Counts the commands that are applied without a turn of the event loop."""
+
+    in_a_row = most = 0
+
+    def apply(self, command):
+        time.sleep(0.002)
+        self.in_a_row += 1
+        self.most = max(self.most, self.in_a_row)
+        asyncio.get_running_loop().call_soon(setattr, self, "in_a_row", 0)
+        return super().apply(command)
+
+
+async def test_slow_commands_let_other_tasks_run_and_no_snapshot_splits_a_batch(tmp_path) -> None:
+    words = [b"%d" % number for number in range(100)]
+    async with Cluster(tmp_path, 1) as cluster:
+        node = await cluster.start(machine=(machine := Slow()))
+        calls = [asyncio.create_task(node.propose(word)) for word in words]
+        await calls[0]
+        assert len(machine.words) < len(words)
+        await node.take_snapshot()
+        assert await asyncio.gather(*calls, *map(node.propose, words)) == list(range(1, 201))
+        await cluster.stop()
+        await cluster.start(machine=(restarted := Slow()))
+        assert restarted.words == words * 2
+        assert max(machine.most, restarted.most) < 20
+
+
+@pytest.mark.long
+async def test_a_snapshot_of_the_leader_replaces_a_batch_that_is_applied_in_part(tmp_path) -> None:
+    class SlowUntilRestored(Journal):
+        def apply(self, command):
+            time.sleep(0 if self.restore_count else 0.005)
+            return super().apply(command)
+
+    async with Cluster(tmp_path, election_timeout_seconds=2) as cluster:
+        leader, other = await cluster.start("n1"), await cluster.start("n2")
+        await cluster.start("n3", machine := SlowUntilRestored())
+        await asyncio.gather(*(leader.propose(b"word") for _ in range(4000)))
+        await until(lambda: machine.words)
+        cluster.network.hold(lambda _source, target: target == "n3")
+        await cluster.compact(leader, other)
+        cluster.network.heal(loses=True)
+        await leader.propose(b"last")
+        assert await cluster.words() == [b"word"] * 4000 + [b"last"]
+        assert machine.restore_count

@@ -21,14 +21,23 @@ from vaylix_node._errors import (
 )
 
 if TYPE_CHECKING:
+    from vaylix_node._blocking import BlockingNode
+    from vaylix_node._machine import PersistentStateMachine, StateMachine
     from vaylix_node._node import Node
-    from vaylix_node._replica import StateMachine
+    from vaylix_node._recovery import Recovery, recover
     from vaylix_node._settings import Tls
+    from vaylix_node._status import Role, Status
 
 __all__ = [  # noqa: RUF022 - in the order of the reference
     "Node",
+    "BlockingNode",
     "StateMachine",
+    "PersistentStateMachine",
     "Tls",
+    "Status",
+    "Role",
+    "recover",
+    "Recovery",
     "NodeError",
     "NotAppliedError",
     "NodeStoppedError",
@@ -38,7 +47,17 @@ __all__ = [  # noqa: RUF022 - in the order of the reference
 ]
 
 # The command line of the server uses parts of `internal`, and must start without asyncio.
-_LAZY_EXPORTS = {"Node": "_node", "StateMachine": "_replica", "Tls": "_settings"}
+_LAZY_EXPORTS = {
+    "Node": "_node",
+    "BlockingNode": "_blocking",
+    "StateMachine": "_machine",
+    "PersistentStateMachine": "_machine",
+    "Status": "_status",
+    "Role": "_status",
+    "recover": "_recovery",
+    "Recovery": "_recovery",
+    "Tls": "_settings",
+}
 
 
 def __getattr__(name: str) -> object:

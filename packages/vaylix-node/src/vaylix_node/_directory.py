@@ -13,11 +13,12 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from vaylix_node._errors import DirectoryError
+from vaylix_node._forks import ForkSafeVfs
 from vaylix_node.internal.members.state import STATE_NAME, NewNode, read_state
 from vaylix_node.internal.system.system_time import wall_ms
 from vaylix_storage import Engine, EngineOptions, EnvKeyProvider, RealVfs, RetentionPolicy
 from vaylix_storage.backend import wal_storage
-from vaylix_storage.errors import CorruptionError, KeyringError, StorageError
+from vaylix_storage.errors import CorruptionError, DirectoryLockedError, KeyringError, StorageError
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -77,19 +78,25 @@ def open_directory(
     """Return the locked storage, and what the node starts as. Blocks; raises `DirectoryError`."""
     # It is slow, and the handshake needs it on the event loop.
     credentials.configured_key()
-    path, options = settings.directory, EngineOptions(retention=_RETENTION)
-    try:
-        provider = _SecretKeyProvider(settings.secret, path)
-        storage = wal_storage(
-            Engine.open(path, provider=provider, options=options, now_ms=wall_ms())
-        )
-    except StorageError as error:
-        raise translate(error, path) from error
+    storage = open_storage(settings.directory, settings.secret)
     try:
         return storage, _identify(settings, storage, credentials)
     except BaseException:
         storage.abandon()
         raise
+
+
+def open_storage(path: Path, secret: bytes) -> Storage:
+    """Lock and open a directory, or make it. Blocks; raises `DirectoryError`."""
+    provider, options = _SecretKeyProvider(secret, path), EngineOptions(retention=_RETENTION)
+    try:
+        return wal_storage(
+            Engine.open(
+                path, vfs=ForkSafeVfs(), provider=provider, options=options, now_ms=wall_ms()
+            )
+        )
+    except StorageError as error:
+        raise translate(error, path) from error
 
 
 def close_directory(storage: Storage) -> None:
@@ -111,21 +118,32 @@ def translate(error: StorageError, directory: Path) -> DirectoryError:
         cause = f"{directory} belongs to a Vaylix server or store, not to a `Node`"
         return DirectoryError(cause, "choose another directory")
     cause = str(error).removesuffix(f" ({error.remedy})")
+    if isinstance(error, DirectoryLockedError):
+        advice = "a node runs in one process, and `directory_timeout_seconds` waits for the last"
+        return DirectoryError(cause, f"{error.remedy}; {advice}")
     if isinstance(error, CorruptionError | KeyringError):
         return DirectoryError(f"the directory is damaged: {cause}", _REPLACE)
     return DirectoryError(cause, error.remedy or "check the path, its permissions and its disk")
 
 
-def _identify(
-    settings: Settings, storage: Storage, credentials: Credentials
-) -> NewNode | ClusterState:
-    path = settings.directory
+def read_own_state(path: Path, storage: Storage) -> ClusterState | None:
+    """Return the cluster state of an open directory, if it has one; raises `DirectoryError`."""
     try:
         stored = read_state(path, RealVfs())
     except OSError as error:
         raise DirectoryError(f"{path / STATE_NAME}: {error}", "check its permissions") from error
     except DirectoryError as error:
         raise DirectoryError(error.cause, _REPLACE) from error
+    if stored is not None and stored.directory_id != storage.node_id:
+        raise DirectoryError(f"{path / STATE_NAME} is from another directory", _REPLACE)
+    return stored
+
+
+def _identify(
+    settings: Settings, storage: Storage, credentials: Credentials
+) -> NewNode | ClusterState:
+    path = settings.directory
+    stored = read_own_state(path, storage)
     if stored is None:
         assert storage.group_log is not None
         if storage.log.last_index or storage.group_log.hard_state.term:
@@ -136,8 +154,6 @@ def _identify(
             directory_id=storage.node_id,
             initial_members=settings.peers,
         )
-    if stored.directory_id != storage.node_id:
-        raise DirectoryError(f"{path / STATE_NAME} is from another directory", _REPLACE)
     if stored.node_id != settings.node_id:
         raise DirectoryError(
             f"{path} is the directory of the node {stored.node_id!r}, not of {settings.node_id!r}",

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 from vaylix_node._changes import Changes
 from vaylix_node._directory import with_derived_secret
 from vaylix_node._errors import NodeError, NodeStoppedError, OutcomeUnknownError
+from vaylix_node._forks import drop_sockets
 from vaylix_node._logging import LOGGER, EventLog
 from vaylix_node._messages import DIALECT, Change, Changed, Committed, Missing, Submit
 from vaylix_node._proposer import Proposer
@@ -30,7 +31,7 @@ if TYPE_CHECKING:
     import ssl
     from collections.abc import Iterator
 
-    from vaylix_node._replica import StateMachine
+    from vaylix_node._machine import PersistentStateMachine, StateMachine
     from vaylix_node._settings import Settings
     from vaylix_node.internal.members.credentials import Credentials
     from vaylix_node.internal.members.fence import Fence
@@ -51,7 +52,7 @@ class Runtime(Application):
 
     def __init__(
         self,
-        machine: StateMachine[object],
+        machine: StateMachine[object] | PersistentStateMachine[object],
         settings: Settings,
         *,
         storage: Storage,
@@ -63,7 +64,7 @@ class Runtime(Application):
         self._credentials = credentials
         self._events = events = EventLog(own.node_id)
         self.store = StateStore(own, settings.directory, RealVfs(), events.warn)
-        self._replica = replica = Replica(machine, storage.snapshots)
+        self._replica = replica = Replica(machine, storage)
         restored_entry = replica.restore()
         self.member = member = Member(
             options,
@@ -76,14 +77,14 @@ class Runtime(Application):
             credentials=credentials,
             dialect=DIALECT,
             dial=Dialer(Resolver(), lambda: dialing, options.election_max_ms, options.terms).dial,
-            take_snapshot=lambda: self._snapshotter.begin(),  # noqa: PLW0108 - it is made below
+            take_snapshot=lambda: self.snapshotter.begin(),  # noqa: PLW0108 - it is made below
         )
         self.driver = driver = member.driver
         self.proposer = Proposer(lambda: None if self._lags else self.find_leader(), self._send)
         self.changes = Changes(member, self._send)
         self.barrier: ReadBarrier[str] = ReadBarrier(self, driver.read_index, "unconfirmed")
         self._sequencer = Sequencer(driver, self._send)
-        self._snapshotter: Snapshotter = Snapshotter(replica, storage, driver)
+        self.snapshotter: Snapshotter = Snapshotter(replica, storage, driver)
         self._leader: tuple[str, int] | None = None
         # From a change of the leader until a read barrier. Proposals are not sent meanwhile, since
         # this node may catch up by a snapshot, which would leave their outcome unknown.
@@ -92,6 +93,11 @@ class Runtime(Application):
         self.refusal: str | None = None
         self.cause: BaseException | None = None
         self.has_stopped = asyncio.Event()
+        # Set once the entries are applied that the directory knows as committed, or at a stop.
+        self.has_replayed = asyncio.Event()
+        assert storage.group_log is not None
+        self._replay_index = storage.group_log.hard_state.commit
+        self._changed = asyncio.Event()
 
     # Called by `Node`
 
@@ -107,6 +113,21 @@ class Runtime(Application):
                 "a free address of this machine"
             ) from error
 
+    def drop_sockets(self, listener: asyncio.Server) -> None:
+        """Give up port and connections in a forked child."""
+        sockets = [each.get_extra_info("socket") for each in self.member.peers.transports()]
+        sockets += listener.sockets or ()
+        drop_sockets(each.fileno() for each in sockets if each is not None)
+
+    async def wait_for_change(self) -> None:
+        """Return when the status may have changed, at the latest after a tick."""
+        if self.refusal is None:
+            await self._changed.wait()
+
+    def _notify_change(self) -> None:
+        self._changed.set()
+        self._changed.clear()
+
     def start(self) -> None:
         """Take part in the cluster; raises `NodeStoppedError` on a node that was removed."""
         if (fence := self.member.identity.fence) is not None:
@@ -114,6 +135,8 @@ class Runtime(Application):
         if self.refusal is not None:
             raise self.make_error()
         self.member.start()
+        if self._replica.index >= self._replay_index:
+            self.has_replayed.set()
         self._tick(1)
 
     def stop(self, reason: str, cause: BaseException | None = None) -> None:
@@ -124,6 +147,8 @@ class Runtime(Application):
             self.changes.stop(f"the change may still happen; {reason}")
             self.barrier.end_retries()
             self.has_stopped.set()
+            self.has_replayed.set()
+            self._notify_change()
 
     async def close(self) -> None:
         """Hand leadership over, and end all connections, threads and writes."""
@@ -131,7 +156,7 @@ class Runtime(Application):
             await self.member.stop()
         finally:
             self.driver.stop()
-            await self._snapshotter.close()
+            await self.snapshotter.close()
             self.driver.close()
             self.driver.transfers.close()
             await self.store.flush()
@@ -153,6 +178,13 @@ class Runtime(Application):
             return None
         return name, driver.status.term
 
+    def is_committed_voter(self, name: str) -> bool:
+        """Return whether a member votes, and no election can undo that."""
+        raft = self.driver.status.raft
+        if raft is None or raft.configuration_index > raft.commit:
+            return False
+        return name in raft.configuration.voters
+
     def explain(self) -> str:
         """Return why a call may have timed out."""
         own = self.store.own
@@ -173,8 +205,10 @@ class Runtime(Application):
         asyncio.get_running_loop().call_later(TICK_SECONDS, self._tick, count + 1)
         self.proposer.tick(self.explain)
         self.barrier.tick()
+        self._notify_change()
         if count % _TICKS_PER_SECOND == 0:
             self.member.maintain()
+            self.snapshotter.prune(self.member.min_match_index)
         if count == START_TICKS:
             self._end_start()
 
@@ -198,15 +232,15 @@ class Runtime(Application):
 
     # The state machine
 
-    def apply(self, batch: Batch) -> None:
+    def apply(self, batch: Batch) -> bool:
         """Apply a committed batch, and give the callers on this node their results."""
         self._sequencer.on_committed(batch)
         self.proposer.on_term(batch.term)
-        self._replica.apply(batch, self.proposer.on_applied)
+        return self._replica.apply(batch, self.proposer.on_applied)
 
     def restore(self) -> Iterator[None]:
         """Continue from the state of an installed snapshot, in one step."""
-        self._snapshotter.interrupt()
+        self.snapshotter.interrupt()
         self._replica.restore()
         self.proposer.on_restored(self._replica.term)
         self._events.inform(f"installed the leader's snapshot of entry {self._replica.index}")
@@ -221,6 +255,7 @@ class Runtime(Application):
         """Pass on what waits for a leader, a commit or a snapshot."""
         if (leader := self.find_leader()) != self._leader:
             self._leader = leader
+            self._notify_change()
             if leader is not None:
                 self._events.warnings.clear()
                 self.barrier.retry_now()
@@ -229,7 +264,10 @@ class Runtime(Application):
                 self.barrier.wait(self._on_caught_up, timeout_seconds=inf, retry=True)
         self._sequencer.flush()
         self.proposer.flush_soon()
-        self._snapshotter.poll()
+        if self.has_replayed.is_set():
+            self.snapshotter.poll()
+        elif self._replica.index >= self._replay_index:
+            self.has_replayed.set()
 
     def _on_caught_up(self, _confirmation: int | str) -> None:
         self._lags = False
@@ -244,13 +282,15 @@ class Runtime(Application):
         self._sequencer.clear()
 
     def on_configuration(self, configuration: Configuration, *, is_committed: bool) -> None:
-        """Answer the removals that have happened."""
+        """Follow the members, and answer the removals that have happened."""
+        self.snapshotter.stagger(configuration)
+        self._notify_change()
         if is_committed:
             self.changes.on_removed(lambda name: configuration.find(name) is None)
 
     def on_stopped(self, failure: Exception | None) -> None:
         """Stop because the state machine or the log has failed."""
-        self._snapshotter.interrupt()
+        self.snapshotter.interrupt()
         if failure is not None:
             reason, cause = str(failure), failure.__cause__
             if not isinstance(failure, NodeStoppedError):

@@ -5,11 +5,12 @@ from __future__ import annotations
 import ssl
 from dataclasses import dataclass, field
 from importlib.metadata import version
-from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction
+from inspect import isasyncgenfunction, iscoroutinefunction, isgeneratorfunction, signature
 from math import inf
 from typing import TYPE_CHECKING, Final
 
 from vaylix_node._errors import NodeError
+from vaylix_node._machine import PersistentStateMachine
 from vaylix_node.internal.options import Options, Terms
 from vaylix_node.internal.system.addresses import is_wildcard, split_address
 from vaylix_node.internal.system.constants import NODE_ID_BYTES_MAX
@@ -48,6 +49,7 @@ class Settings:
     listen: str | None
     tls: Tls | None
     election_timeout_seconds: float
+    directory_timeout_seconds: float
 
     def __post_init__(self) -> None:
         check_member(self.node_id, None)
@@ -66,6 +68,8 @@ class Settings:
             )
         if not 0.05 <= self.election_timeout_seconds <= 3600:
             raise ValueError("election_timeout_seconds must be from 0.05 to 3600")
+        if not 0 <= self.directory_timeout_seconds < inf:
+            raise ValueError("directory_timeout_seconds must be finite, and 0 or more")
         if not isinstance(self.tls, Tls | None):
             raise TypeError(f"tls must be a `Tls`, not {type(self.tls).__name__}")
 
@@ -105,6 +109,13 @@ class Settings:
             ) from error
 
 
+def encode_secret(secret: object) -> bytes:
+    """Return the secret as bytes; raises `TypeError`."""
+    if not isinstance(secret, str | bytes):
+        raise TypeError(f"secret must be str or bytes, not {type(secret).__name__}")
+    return secret.encode() if isinstance(secret, str) else secret
+
+
 def check_machine(machine: object) -> None:
     """Raise `TypeError` unless this is a `StateMachine`."""
     if isinstance(machine, type):
@@ -115,6 +126,15 @@ def check_machine(machine: object) -> None:
             raise TypeError(f"the state machine needs a method `{name}` that is not `async`")
         if name != "snapshot" and isgeneratorfunction(method):
             raise TypeError(f"`{name}` must not yield, since its body would never run")
+    if isinstance(machine, PersistentStateMachine):
+        # A wrong `restore` would otherwise fail only when this node lags.
+        for method in (machine.apply, machine.restore):
+            try:
+                signature(method).bind(b"", 0)
+            except TypeError:
+                raise TypeError(
+                    "`apply` and `restore` of a `PersistentStateMachine` take the index, too"
+                ) from None
 
 
 def check_member(node_id: object, address: str | None) -> None:

@@ -1,6 +1,6 @@
 """How the snapshot of a state machine is laid out in a snapshot file of `vaylix_storage`.
 
-    section "entry"   one block: `Driver.describe_entry`
+    section "entry"   one block: `Driver.describe_entry`, with the index of the last command as id
     section "state"   form u8 (0: one `bytes`, 1: chunks), then for each chunk: length u64 | chunk
 
 The state is cut into blocks without regard to its chunks, which may be tiny or huge.
@@ -10,6 +10,11 @@ from __future__ import annotations
 
 from itertools import chain
 from typing import TYPE_CHECKING, Final
+
+import msgspec
+from msgspec.structs import replace
+
+from vaylix_replication import SnapshotMeta
 
 if TYPE_CHECKING:
     from collections.abc import Generator, Iterable, Iterator
@@ -32,11 +37,24 @@ def encode_state(snapshot: bytes | Iterable[bytes]) -> Generator[bytes, None, No
         yield bytes(chunk)
 
 
-def read_snapshot(blocks: Iterator[bytes]) -> tuple[bytes, bytes | Iterator[bytes]]:
-    """Return the entry, and the argument for `StateMachine.restore`."""
-    entry, first = next(blocks), next(blocks)
+def with_command_index(entry: bytes, index: int) -> bytes:
+    """Return the block of the section "entry"."""
+    meta = msgspec.msgpack.decode(entry, type=SnapshotMeta)
+    # Version 0.1 accepts no further field, and ignores this one: a transfer sets its own id.
+    return msgspec.msgpack.encode(replace(meta, snapshot_id=index.to_bytes(_LENGTH_BYTES)))
+
+
+def read_command_index(entry: bytes, default: int) -> int:
+    """Return the index of the last command; a snapshot of version 0.1 does not have it."""
+    stored = msgspec.msgpack.decode(entry, type=SnapshotMeta).snapshot_id
+    return int.from_bytes(stored) if stored else default
+
+
+def read_state(blocks: Iterator[bytes]) -> bytes | Iterator[bytes]:
+    """Return the argument for `StateMachine.restore`, from the blocks of the section `STATE`."""
+    first = next(blocks)
     chunks = _split(chain((first[1:],), blocks))
-    return entry, b"".join(chunks) if first[:1] == _WHOLE else chunks
+    return b"".join(chunks) if first[:1] == _WHOLE else chunks
 
 
 def _split(blocks: Iterable[bytes]) -> Iterator[bytes]:

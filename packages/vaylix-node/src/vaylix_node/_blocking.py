@@ -1,0 +1,270 @@
+"""`BlockingNode`: a `Node` on an event loop in a thread of its own."""
+
+from __future__ import annotations
+
+import asyncio
+import atexit
+import os
+import threading
+from concurrent.futures import Future, ThreadPoolExecutor
+from typing import TYPE_CHECKING, Generic, ParamSpec, Self, TypeVar
+
+from vaylix_node._errors import NodeStoppedError, NotAppliedError
+from vaylix_node._forks import refuse_in_child
+from vaylix_node._node import Node
+from vaylix_node._status import Role, Status
+
+if TYPE_CHECKING:
+    from collections.abc import Awaitable, Callable, Iterator, Mapping
+
+    from vaylix_node._machine import PersistentStateMachine, StateMachine
+    from vaylix_node._settings import Tls
+
+_Result = TypeVar("_Result")
+_T = TypeVar("_T")
+_P = ParamSpec("_P")
+
+
+class BlockingNode(Generic[_Result]):
+    """A `Node` for programs without asyncio, with the same arguments, guarantees and errors.
+
+    It runs once: inside `with`, or from `start` until `close` or the exit of the program. Any
+    thread may call it. The state machine runs in the node's thread, so look at it only by `read`.
+    """
+
+    def __init__(  # noqa: PLR0913 - the settings of a node
+        self,
+        machine: StateMachine[_Result] | PersistentStateMachine[_Result],
+        *,
+        directory: str | os.PathLike[str],
+        node_id: str,
+        secret: str | bytes,
+        peers: Mapping[str, str] | None = None,
+        listen: str | None = None,
+        tls: Tls | None = None,
+        election_timeout_seconds: float = 1.0,
+        directory_timeout_seconds: float = 0.0,
+    ) -> None:
+        self._node: Node[_Result] = Node(
+            machine,
+            directory=directory,
+            node_id=node_id,
+            secret=secret,
+            peers=peers,
+            listen=listen,
+            tls=tls,
+            election_timeout_seconds=election_timeout_seconds,
+            directory_timeout_seconds=directory_timeout_seconds,
+        )
+        self._process_id = 0
+        self._thread: threading.Thread | None = None
+        # The task that runs the node, while its loop accepts calls. The lock guards it.
+        self._task: asyncio.Task[None] | None = None
+        self._lock = threading.RLock()
+
+    def __enter__(self) -> Self:
+        return self.start()
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def start(self) -> Self:
+        """Start the node, as entering a `Node` does, and return it."""
+        self._check_caller()
+        started: Future[None] = Future()
+        with self._lock:
+            if self._thread is not None:
+                raise NodeStoppedError("a node runs once; make a new one, with a new state machine")
+            loop = asyncio.new_event_loop()
+            self._task = task = loop.create_task(self._serve(started))
+            self._process_id = os.getpid()
+            self._thread = threading.Thread(
+                target=_run_loop, args=(task,), name="vaylix-node", daemon=True
+            )
+            self._thread.start()
+        atexit.register(self.close)
+        try:
+            started.result()
+        except BaseException:
+            self.close()
+            raise
+        return self
+
+    def close(self) -> None:
+        """End all calls, and release port and directory. Does nothing in a forked child."""
+        if self._thread is None or os.getpid() != self._process_id:
+            return
+        self._check_caller()
+        with self._lock:
+            task, self._task = self._task, None
+            if task is not None:
+                task.get_loop().call_soon_threadsafe(task.cancel)
+        self._thread.join()
+        atexit.unregister(self.close)
+
+    @property
+    def node_id(self) -> str:
+        """The name of this node."""
+        return self._node.node_id
+
+    @property
+    def leader(self) -> str | None:
+        """See `Node.leader`."""
+        return self.status.leader
+
+    @property
+    def members(self) -> dict[str, str]:
+        """See `Node.members`. Raises `NodeStoppedError` before `start` and after `close`."""
+        return self.read(lambda: self._node.members, stale=True)
+
+    @property
+    def status(self) -> Status:
+        """See `Node.status`."""
+        try:
+            return self.read(lambda: self._node.status, stale=True)
+        except NodeStoppedError:
+            return Status(role=Role.STOPPED)
+
+    def watch_status(self) -> Iterator[Status]:
+        """See `Node.watch_status`."""
+        changes = self._node.watch_status()
+        status = self._call(lambda: anext(changes))
+        while status.role is not Role.STOPPED:
+            yield status
+            try:
+                status = self._call(lambda: anext(changes))
+            except NodeStoppedError:
+                status = Status(role=Role.STOPPED)
+        yield status
+
+    def propose(self, command: bytes, *, timeout_seconds: float = 30.0) -> _Result:
+        """See `Node.propose`. `apply` must return no part of the state that changes later."""
+        return self._call(lambda: self._node.propose(command, timeout_seconds=timeout_seconds))
+
+    def read(
+        self, function: Callable[[], _T], *, stale: bool = False, timeout_seconds: float = 30.0
+    ) -> _T:
+        """Return `function()`, which runs in the node's thread while no command is applied.
+
+        The read is linearizable, and raises as `Node.read_barrier`. With `stale` it needs no
+        majority. The function must be quick, and return a copy of any mutable state.
+        """
+
+        async def read() -> Future[_T]:
+            if not stale:
+                await self._node.read_barrier(timeout_seconds=timeout_seconds)
+            return _call_now(function)
+
+        return self._call(read).result()
+
+    def add_member(
+        self,
+        node_id: str,
+        address: str,
+        *,
+        wait_for_vote: bool = False,
+        timeout_seconds: float = 30.0,
+    ) -> None:
+        """See `Node.add_member`."""
+        self._call(
+            lambda: self._node.add_member(
+                node_id, address, wait_for_vote=wait_for_vote, timeout_seconds=timeout_seconds
+            )
+        )
+
+    def remove_member(self, node_id: str, *, timeout_seconds: float = 30.0) -> None:
+        """See `Node.remove_member`."""
+        self._call(lambda: self._node.remove_member(node_id, timeout_seconds=timeout_seconds))
+
+    def transfer_leadership(
+        self, node_id: str | None = None, *, timeout_seconds: float = 30.0
+    ) -> None:
+        """See `Node.transfer_leadership`."""
+        self._call(lambda: self._node.transfer_leadership(node_id, timeout_seconds=timeout_seconds))
+
+    def take_snapshot(self, *, timeout_seconds: float = 30.0) -> None:
+        """See `Node.take_snapshot`."""
+        self._call(lambda: self._node.take_snapshot(timeout_seconds=timeout_seconds))
+
+    def wait_stopped(self) -> None:
+        """See `Node.wait_stopped`."""
+        try:
+            self._call(self._node.wait_stopped)
+        except NodeStoppedError:
+            # Another thread may have closed the node before this call.
+            if self._thread is None or self._task is not None:
+                raise
+
+    def _check_caller(self) -> None:
+        if self._thread is not None and os.getpid() != self._process_id:
+            refuse_in_child()
+        if threading.current_thread() is self._thread:
+            raise NotAppliedError(
+                "the node would wait for itself; call it outside of the state machine and `read`"
+            )
+
+    def _call(self, begin: Callable[[], Awaitable[_T]]) -> _T:
+        async def run() -> _T:
+            return await begin()
+
+        self._check_caller()
+        with self._lock:
+            if self._task is None:
+                raise NodeStoppedError("this node does not run; use it between `start` and `close`")
+            future = asyncio.run_coroutine_threadsafe(run(), self._task.get_loop())
+        try:
+            return future.result()
+        finally:
+            # After a `KeyboardInterrupt`, this withdraws a proposal that was not sent yet.
+            future.cancel()
+
+    async def _serve(self, started: Future[None]) -> None:
+        """Run until `close` cancels this, also after a failed start."""
+        closed = asyncio.get_running_loop().create_future()
+        try:
+            async with self._node:
+                started.set_result(None)
+                await closed
+        except Exception as error:
+            if started.done():
+                raise
+            started.set_exception(error)
+            await closed
+        finally:
+            if not started.done():
+                started.set_exception(NodeStoppedError("this node was closed"))
+
+
+def _run_loop(task: asyncio.Task[None]) -> None:
+    loop = task.get_loop()
+    loop.set_default_executor(_Executor(thread_name_prefix="vaylix-node"))
+    try:
+        # The other tasks are calls, which end when the node has stopped.
+        while tasks := asyncio.all_tasks(loop):
+            loop.run_until_complete(asyncio.wait(tasks))
+        loop.run_until_complete(loop.shutdown_asyncgens())
+    finally:
+        loop.close()
+
+
+class _Executor(ThreadPoolExecutor):
+    """Works in the calling thread after the main thread has ended, when a pool refuses work."""
+
+    def submit(self, fn: Callable[_P, _T], /, *args: _P.args, **kwargs: _P.kwargs) -> Future[_T]:
+        try:
+            return super().submit(fn, *args, **kwargs)
+        except RuntimeError as error:
+            # Without a free thread the pool raises, too, but has queued the work.
+            if "shutdown" not in str(error):
+                raise
+            return _call_now(lambda: fn(*args, **kwargs))
+
+
+def _call_now(function: Callable[[], _T]) -> Future[_T]:
+    """Return the outcome; a task could pass on neither `StopIteration` nor `SystemExit`."""
+    outcome: Future[_T] = Future()
+    try:
+        outcome.set_result(function())
+    except BaseException as error:  # noqa: BLE001 - it belongs to the caller.
+        outcome.set_exception(error)
+    return outcome

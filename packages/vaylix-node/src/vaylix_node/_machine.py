@@ -1,0 +1,60 @@
+"""The two kinds of state machines that a user can write."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from typing import TYPE_CHECKING, Any, Generic, Protocol, TypeVar
+
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+
+_Result_co = TypeVar("_Result_co", covariant=True)
+
+
+class StateMachine(Protocol[_Result_co]):
+    """The object that is replicated. Its methods are called on the event loop, one at a time.
+
+    It must be empty when its node starts: the node restores the newest snapshot, if there is one,
+    and applies the commands after it. Nothing but `apply` and `restore` may change it.
+    """
+
+    def apply(self, command: bytes, /) -> _Result_co:
+        """Execute a committed command; the node that has proposed it returns the result.
+
+        The change must depend only on the state and the command, not on a clock or on chance.
+        An exception stops the node. To reject a command, return a value that says so.
+        """
+
+    def snapshot(self) -> bytes | Iterable[bytes]:
+        """Return the whole state, as one `bytes` or as chunks of any size.
+
+        Between two chunks other tasks run, and may read the state. Neither `apply` nor `restore`
+        is called until the iterator is exhausted or closed.
+        """
+
+    def restore(self, snapshot: Any, /) -> None:  # noqa: ANN401 - whichever `snapshot` returns
+        """Replace the whole state by the `bytes` of `snapshot`, or an iterator of its chunks."""
+
+
+class PersistentStateMachine(ABC, Generic[_Result_co]):
+    """The base of a state machine that keeps its state across starts, such as in a database.
+
+    It stores the log index in the same transaction as each change. It need not sync: the node
+    applies lost commands again. The other rules are those of `StateMachine`.
+    """
+
+    @abstractmethod
+    def applied_index(self) -> int:
+        """Return the stored index, or 0 for an empty state. Called once, at the start."""
+
+    @abstractmethod
+    def apply(self, command: bytes, index: int, /) -> _Result_co:
+        """Execute a command, and store its index. Indexes rise with gaps, alike on all nodes."""
+
+    @abstractmethod
+    def snapshot(self) -> bytes | Iterable[bytes]:
+        """Return the whole state, as `StateMachine.snapshot` does."""
+
+    @abstractmethod
+    def restore(self, snapshot: Any, index: int, /) -> None:  # noqa: ANN401 - as above
+        """Replace the whole state and the stored index, in one transaction."""
