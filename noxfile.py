@@ -515,7 +515,7 @@ def redis_clients(session: nox.Session) -> None:
 
 @nox.session(default=False)
 def deployments(session: nox.Session) -> None:
-    """Run the client in gunicorn, uWSGI, gevent and eventlet, and behind HAProxy."""
+    """Run the client and vaylix-node in real web servers, and the client behind HAProxy."""
     # uWSGI comes as source code.
     _require_compiler(session)
     _sync(session, "deployments")

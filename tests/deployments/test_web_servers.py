@@ -2,18 +2,13 @@
 
 import http.client
 import itertools
-import os
-import signal
-import socket
-import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, contextmanager
-from pathlib import Path
+from contextlib import closing
 
 import pytest
 
-from support.resp_process import program
+from support.web_servers import web_server
 from vaylix_client import blocking
 from vaylix_server.testing import ServerProcess
 
@@ -28,27 +23,6 @@ COMMANDS = {
     "uwsgi": (*_UWSGI, "--module=application"),
     "uwsgi with threads": (*_UWSGI, "--threads=2", "--module=application"),
 }
-
-
-@contextmanager
-def web_server(command, url):
-    """Yield the port of a web server. Requests wait in its socket until it has started."""
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        name, *arguments = (part.format(fd=listener.fileno()) for part in command)
-        port = listener.getsockname()[1]
-        process = subprocess.Popen(
-            [program(name), *arguments],
-            cwd=Path(__file__).parent,
-            env={**os.environ, "VAYLIX_URL": url},
-            stdin=subprocess.DEVNULL,
-            pass_fds=[listener.fileno()],
-            process_group=0,
-        )
-    try:
-        yield port
-    finally:
-        os.killpg(process.pid, signal.SIGKILL)
-        process.wait()
 
 
 def request(port, task, name):
@@ -67,7 +41,7 @@ def test_each_worker_gets_its_own_values_locks_and_watches(tmp_path, kind):
         with (
             blocking.connect(url) as client,
             ThreadPoolExecutor(len(NAMES)) as browsers,
-            web_server(COMMANDS[kind], url) as port,
+            web_server(COMMANDS[kind], VAYLIX_URL=url) as (port, _),
         ):
             client.mset({f"values/{name}": f"value of {name}" for name in NAMES})
 
