@@ -22,7 +22,7 @@ from vaylix_replication._batch import Batch
 from vaylix_replication._configuration import Configuration, MembershipChange
 from vaylix_replication._progress import Progress
 from vaylix_replication._ready import Ready
-from vaylix_replication._settings import Restored, Settings
+from vaylix_replication._settings import Restored, Settings, with_exact_types
 from vaylix_replication._state import NodeState
 from vaylix_replication._status import PeerStatus, Role, Status
 from vaylix_replication.errors import SettingsError
@@ -52,7 +52,7 @@ class RaftNode:
         snapshots: SnapshotReader,
         draw: Callable[[int, int], int],
     ) -> None:
-        self._state = NodeState(settings, restored, log, snapshots, draw)
+        self._state = NodeState(with_exact_types(settings), restored, log, snapshots, draw)
 
     # -- Input --------------------------------------------------------------------------------
 

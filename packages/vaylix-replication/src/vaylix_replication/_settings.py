@@ -1,5 +1,6 @@
 """Settings and restored state of a node."""
 
+import sys
 from typing import Self
 
 import msgspec
@@ -80,6 +81,20 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             raise SettingsError(f"chunk_bytes_max must be at most {CHUNK_BYTES_MAX}")
         if self.semantics_version_max > SEMANTICS_VERSION_MAX:
             raise SettingsError(f"semantics_version_max must be at most {SEMANTICS_VERSION_MAX}")
+
+
+def with_exact_types(settings: Settings) -> Settings:
+    """Return valid settings with the annotated types, which compiled code insists on.
+
+    A bound such as 1e6 is rounded down, and an infinite one becomes the largest integer.
+    """
+    settings.validate()
+    exact: dict[str, object] = {}
+    for name in settings.__struct_fields__:
+        if not isinstance(getattr(settings, name), int | str | None):
+            exact[name] = int(min(sys.maxsize, getattr(settings, name)))
+    exact["allows_leases"] = bool(settings.allows_leases)
+    return msgspec.structs.replace(settings, **exact)
 
 
 class Restored(msgspec.Struct, frozen=True, kw_only=True):
