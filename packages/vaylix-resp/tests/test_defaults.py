@@ -3,7 +3,9 @@
 import asyncio
 import json
 import os
+from dataclasses import asdict, replace
 
+import msgspec
 import pytest
 
 import vaylix_protocol as vtp
@@ -52,6 +54,28 @@ async def test_a_flag_holds_on_the_port_even_with_the_default_of_vtp2(tmp_path):
         redis = await server.login()
         assert "--max-value-bytes" in (await redis.ask(["SET", "k", bytes(256 * 1024 + 1)])).text
         assert await redis.ask(["DEL", *KEYS]) == 0
+
+
+async def test_raising_a_limit_of_vtp2_does_not_lower_that_of_the_port(tmp_path):
+    raised = {"max_request_payload_bytes": 2 * 1024**2, "max_keys_per_batch": 300}
+    async with serve_resp(tmp_path, max_value_bytes=300_000, **raised) as server:
+        redis, own = await server.login(), await server.memory.login()
+        assert await redis.ask_all(["SET", "page", LARGEST], ["DEL", *KEYS]) == ["OK", 0]
+        assert await own.ask(vtp.Set(b"page", bytes(300_000))) == vtp.Ok()
+        assert (await own.ask(vtp.Set(b"page", bytes(300_001)))).code == "SRV-013"
+
+
+@pytest.mark.parametrize(("given", "expected"), [(255, 255), (257, 1000), (1001, 1001)])
+def test_a_limit_that_is_replaced_counts_as_set(given, expected):
+    settings = replace(Settings(), max_keys_per_batch=given)
+    assert settings.with_defaults({"max_keys_per_batch": 1000}).max_keys_per_batch == expected
+
+
+def test_limits_are_plain_integers():
+    settings = asdict(Settings(max_memory_bytes=1e9))
+    limits = [value for name, value in settings.items() if name.startswith("max_")]
+    assert set(map(type, limits)) == {int}
+    assert msgspec.msgpack.decode(msgspec.msgpack.encode(limits)) == limits
 
 
 async def test_a_leader_takes_the_large_writes_of_a_followers_port(tmp_path):

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field, fields, replace
-from typing import TYPE_CHECKING, Self
+from dataclasses import InitVar, dataclass, field, fields, replace
+from typing import TYPE_CHECKING, Final, Self
 
 from vaylix_server.errors import SettingsError
 from vaylix_server.settings.kinds import (
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 
 class _Default(int):
-    """A limit that the operator has not set. A wire protocol may have another on its port."""
+    """Tells the constructor that a limit was not given. No instance of the settings holds one."""
 
     __slots__ = ()
 
@@ -76,6 +76,23 @@ class Limits:
             Number(1, U32), "Burst size of the rate limit, in requests; unset means twice the rate."
         ),
     )
+    # The limits that the operator has not set. It is no setting, and `replace` passes it on.
+    _unset: InitVar[frozenset[str]] = frozenset()
+
+    def __post_init__(self, _unset: frozenset[str] = frozenset()) -> None:
+        """Note the limits that are not set, and make all whole numbers plain integers."""
+        unset = frozenset(
+            name
+            for name, default in _PORT_DEFAULTS.items()
+            if (value := getattr(self, name)) is default or (name in _unset and value == default)
+        )
+        object.__setattr__(self, "_unset", unset)
+        # Compiled code refuses 1e6 for an integer, and msgspec refuses a subclass.
+        for one in fields(self):
+            value = getattr(self, one.name)
+            is_whole = isinstance(value, int) or (isinstance(value, float) and value.is_integer())
+            if is_whole and isinstance(one.metadata.get("kind"), Number):
+                object.__setattr__(self, one.name, int(value))
 
     @property
     def burst(self) -> int:
@@ -83,9 +100,18 @@ class Limits:
         return self.request_burst or 2 * (self.requests_per_second or 1)
 
     def with_defaults(self, limits: Mapping[str, int]) -> Self:
-        """Return the settings with these limits in place of those that the operator has not set."""
-        unset = {name: limits[name] for name in limits if type(getattr(self, name)) is _Default}
-        return replace(self, **unset)
+        """Return the settings of a port whose protocol has these default limits.
+
+        A limit that the operator has set holds there, too. One that was raised never lowers the
+        default of the port.
+        """
+        own = {
+            name: limit
+            for name, limit in limits.items()
+            if name in vars(self)["_unset"]
+            or _PORT_DEFAULTS.get(name, limit) < getattr(self, name) < limit
+        }
+        return replace(self, _unset=vars(self)["_unset"], **own)
 
     def check(self) -> None:
         """Refuse settings that contradict each other."""
@@ -93,10 +119,16 @@ class Limits:
             raise SettingsError("--request-burst requires --requests-per-second")
 
 
+# The limits for which a wire protocol may have other defaults, with those of VTP2.
+_PORT_DEFAULTS: Final[Mapping[str, int]] = {
+    one.name: one.default for one in fields(Limits) if isinstance(one.default, _Default)
+}
+
+
 def check_default_limits(limits: Mapping[str, int]) -> None:
     """Raise ValueError unless a wire protocol may have these defaults."""
     kinds = {
-        one.name: one.metadata["kind"] for one in fields(Limits) if type(one.default) is _Default
+        one.name: one.metadata["kind"] for one in fields(Limits) if one.name in _PORT_DEFAULTS
     }
     for name, limit in limits.items():
         if name not in kinds:
