@@ -22,7 +22,7 @@ from vaylix_server.settings.tls import Tls
 class Settings(Operations, Audit, Replication, Limits, Security, Storage, Tls, Network):
     """A complete, validated configuration. Raises `SettingsError` for one that cannot work."""
 
-    def __post_init__(self, _unset: frozenset[str] = frozenset()) -> None:
+    def __post_init__(self, _unset: frozenset[str]) -> None:
         """Refuse settings that contradict each other."""
         Limits.__post_init__(self, _unset)
         Storage.check(self)

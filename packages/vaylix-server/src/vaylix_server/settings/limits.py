@@ -79,7 +79,7 @@ class Limits:
     # The limits that the operator has not set. It is no setting, and `replace` passes it on.
     _unset: InitVar[frozenset[str]] = frozenset()
 
-    def __post_init__(self, _unset: frozenset[str] = frozenset()) -> None:
+    def __post_init__(self, _unset: frozenset[str]) -> None:
         """Note the limits that are not set, and make all whole numbers plain integers."""
         unset = frozenset(
             name
@@ -127,9 +127,7 @@ _PORT_DEFAULTS: Final[Mapping[str, int]] = {
 
 def check_default_limits(limits: Mapping[str, int]) -> None:
     """Raise ValueError unless a wire protocol may have these defaults."""
-    kinds = {
-        one.name: one.metadata["kind"] for one in fields(Limits) if one.name in _PORT_DEFAULTS
-    }
+    kinds = {one.name: one.metadata["kind"] for one in fields(Limits) if one.name in _PORT_DEFAULTS}
     for name, limit in limits.items():
         if name not in kinds:
             raise ValueError(f"default_limits names {name}, and may name {', '.join(kinds)}")
