@@ -630,7 +630,7 @@ async def test_a_lock_is_acquired_and_released_without_a_block(kind):
 @pytest.mark.parametrize("kind", ["client", "pool"])
 async def test_a_task_that_asks_for_its_own_lock_is_told_so_and_its_child_waits(kind):
     async with running(kind) as (_, driver):
-        async with driver.lock() as lock:
+        async with driver.client.lock("job") as lock:
             child = await queued(driver, driver.token())
             for nested in (lock, driver.client.lock("job")):
                 with pytest.raises(errors.LockTimeoutError, match="already holds it") as raised:
@@ -655,6 +655,45 @@ def test_a_thread_that_asks_for_its_own_lock_is_told_so_and_other_callers_wait(m
         pool.submit(copy_context().run, lock.acquire).result()
         pool.submit(copy_context().run, other).result()
         lock.release()
+
+
+async def test_a_task_waits_for_a_lock_that_it_has_handed_on_and_is_warned(monkeypatch, caplog):
+    async def release(lock):
+        await until(lambda: "not reentrant" in caplog.text)
+        await lock.release()
+
+    async with running("client") as (_, driver):
+        first = await driver.client.lock("job").__aenter__()
+        with pytest.raises(errors.LockTimeoutError, match="nobody released it"):
+            await driver.client.lock("job", wait=0).acquire()
+        monkeypatch.setattr("vaylix_client._locks.nesting.WARNING_SECONDS", 0)
+        releasing = asyncio.create_task(release(first))
+        async with driver.client.lock("job") as second:
+            assert second.token > first.token
+        await releasing
+
+
+def test_an_explicit_call_of_enter_is_no_block():
+    with toy_server_thread() as server, blocking.connect(server.url) as client:
+        lock = client.lock("job").__enter__()
+        with pytest.raises(errors.LockTimeoutError, match="nobody released it"):
+            client.lock("job", wait=0).acquire()
+        lock.release()
+
+
+async def test_requests_that_share_a_thread_wait_for_each_other(monkeypatch, caplog):
+    monkeypatch.setattr("vaylix_client._locks.nesting.WARNING_SECONDS", 0)
+    with (
+        ThreadPoolExecutor(1) as pool,
+        toy_server_thread() as server,
+        blocking.connect(server.url) as client,
+    ):
+        first = pool.submit(client.lock("job").__enter__).result()
+        second = pool.submit(client.lock("job").__enter__)
+        await until(lambda: second.done() or "not reentrant" in caplog.text)
+        first.release()
+        assert second.result().token > first.token
+        second.result().release()
 
 
 async def test_a_new_value_keeps_token_checks_renewals_and_the_release(kind, clock):

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Self
 
 from vaylix_client._base.arguments import to_bytes
 from vaylix_client._locks import lock_clock as clock
+from vaylix_client._locks import nesting
 from vaylix_client._locks.lock_base import LockBase
 from vaylix_client._locks.lock_steps import Acquisition, abandon, change_value, release, renew
 
@@ -69,12 +70,17 @@ class Lock(LockBase):
         """Wait for the lock, and hold it until `release`. A cancellation leaves no lock behind.
 
         Raise `NotALockError`, the errors of any call, and `LockTimeoutError`: after `wait`, or at
-        once if this task holds the lock already.
+        once within an `async with` block of the same lock.
         """
         lease = self._new_lease(asyncio.current_task())
         has_turn, queue = False, self._keeper.join(lease)
+        warning = None
         try:
             acquisition = Acquisition(self._runtime, lease, queue, self._wait_seconds)
+            if acquisition.may_be_nested:
+                warning = asyncio.get_running_loop().call_later(
+                    nesting.WARNING_SECONDS, nesting.warn_if_waiting, acquisition, self.name
+                )
             with suppress(TimeoutError):
                 async with asyncio.timeout(acquisition.queue_seconds):
                     has_turn = await queue.turn.acquire()
@@ -83,6 +89,8 @@ class Lock(LockBase):
             self._end(lease)
             raise
         finally:
+            if warning is not None:
+                warning.cancel()
             if has_turn:
                 queue.turn.release()
         self._lease, self._lost = lease, _LostEvent(lease)
@@ -108,7 +116,10 @@ class Lock(LockBase):
         await self._run(change_value(self._runtime, self._held_here(), to_bytes(value)))
 
     async def __aenter__(self) -> Self:
-        return await self.acquire()
+        block = nesting.Block()
+        await self.acquire()
+        self._acquired().encloses_caller = block.encloses_caller
+        return self
 
     async def __aexit__(
         self,
@@ -118,6 +129,7 @@ class Lock(LockBase):
     ) -> None:
         lease = self._acquired()
         was_released, lease.is_ended = lease.is_ended, True
+        lease.encloses_caller = None
         if was_released or self._is_inherited:
             return
         self._keeper.remove(lease)

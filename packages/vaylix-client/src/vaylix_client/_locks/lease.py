@@ -32,7 +32,7 @@ from vaylix_protocol import (
 )
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable
+    from collections.abc import Callable, Iterable
 
     from vaylix_client._call import Call, Outcome
     from vaylix_protocol import AtomicResult
@@ -65,6 +65,8 @@ class Lease:
     def __init__(self, key: bytes, owner: str, value: bytes, ttl_ms: int, caller: object) -> None:
         self.key = key
         self.caller = caller
+        # Set while a block holds it: whether the present call comes from within that block.
+        self.encloses_caller: Callable[[], bool] | None = None
         self._prefix = owner.encode() + b":"
         self.stored = _Stored(0, self._prefix + value)
         self.ttl_seconds = ttl_ms / 1000

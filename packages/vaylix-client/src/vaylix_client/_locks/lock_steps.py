@@ -47,6 +47,7 @@ _OVERTAKEN_SECONDS: Final = 0.05
 # Without that, a process that is farther from the server would lose every race for it.
 _LOCAL_SECONDS_MAX: Final = 1.0
 _YIELD_SECONDS: Final = 0.05
+_NOT_RELEASED: Final = "the caller already holds it and nobody released it; locks are not reentrant"
 _TOO_SLOW: Final = "the server takes longer to answer than the lock lives; raise its ttl"
 
 
@@ -158,23 +159,31 @@ class Acquisition:
         request_seconds = min(runtime.timeout_seconds or inf, _LAST_REQUEST_SECONDS)
         self._last_reply_at = self._deadline + request_seconds
         holder = queue.holder
-        is_nested = holder is not None and holder.caller is lease.caller and not holder.is_ended
+        is_own = holder is not None and holder.caller is lease.caller and not holder.is_ended
+        # The lease that this caller has acquired before. Another one may be about to release it.
+        self._own = own = holder if is_own else None
+        encloses_caller = None if own is None else own.encloses_caller
         # The server is asked all the same, since that lock may have expired.
-        self._outer = holder if is_nested else None
+        self._is_nested = encloses_caller is not None and encloses_caller()
         self._unknown_since: float | None = None
         self._failures = 0
 
     @property
+    def may_be_nested(self) -> bool:
+        """Whether it waits for a lock that its caller has acquired, and nobody has released."""
+        return self._own is not None and not self._own.is_ended and not self._is_nested
+
+    @property
     def queue_seconds(self) -> float | None:
         """How long to wait for the turn; `None` means no limit."""
-        if self._outer is not None:
+        if self._is_nested:
             return 0
         return None if self._wait_seconds == inf else self._wait_seconds
 
     def steps(self) -> Steps[None]:
         """End when the lease is held. Raise `LockTimeoutError`, `NotALockError`, a call's error."""
         lease, queue = self._lease, self._queue
-        if queue.tag is not None and self._outer is None:
+        if queue.tag is not None and not self._is_nested:
             yield from self._wait_for_change(queue.tag)
             yield from self._yield_to_other_processes()
         while True:
@@ -224,9 +233,10 @@ class Acquisition:
         if item.lock_value is None:
             code = ErrorCode.NOT_A_LOCK
             raise NotALockError.of(code, code.message(name=lease.name))
-        if self._outer is not None and self._outer.owns(item.value):
+        is_own = self._own is not None and self._own.owns(item.value)
+        if is_own and self._is_nested:
             raise nested_error(lease)
-        self._check_deadline("another owner holds it")
+        self._check_deadline(_NOT_RELEASED if is_own else "another owner holds it")
         queue = self._queue
         queue.tag = item.tag
         if queue.holder is None or not queue.holder.owns(item.value):

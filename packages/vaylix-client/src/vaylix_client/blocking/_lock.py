@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final, Self
 
 from vaylix_client._base.arguments import to_bytes
 from vaylix_client._locks import lock_clock as clock
+from vaylix_client._locks import nesting
 from vaylix_client._locks.lock_base import LockBase
 from vaylix_client._locks.lock_steps import Acquisition, abandon, change_value, release, renew
 from vaylix_client.blocking._lock_keeper import current_caller
@@ -83,10 +84,14 @@ class Lock(LockBase):
         """Wait for the lock, and hold it until `release`. An interrupt leaves no lock behind.
 
         Raise `NotALockError`, the errors of any call, and `LockTimeoutError`: after `wait`, or at
-        once if this thread or greenlet holds the lock already.
+        once within a `with` block of the same lock.
         """
+        return self._acquire(None)
+
+    def _acquire(self, encloses_caller: Callable[[], bool] | None) -> Self:
         lease = self._new_lease(current_caller())
         try:
+            lease.encloses_caller = encloses_caller
             self._acquire_in_turn(lease)
             self._lease, self._lost = lease, _LostEvent(lease)
             self._keeper.add(
@@ -120,7 +125,7 @@ class Lock(LockBase):
         self._run(change_value(self._runtime, self._held_here(), to_bytes(value)))
 
     def __enter__(self) -> Self:
-        return self.acquire()
+        return self._acquire(nesting.Block().encloses_caller)
 
     def __exit__(
         self,
@@ -130,6 +135,7 @@ class Lock(LockBase):
     ) -> None:
         lease = self._acquired()
         was_released, lease.is_ended = lease.is_ended, True
+        lease.encloses_caller = None
         if was_released or self._is_inherited:
             return
         try:
@@ -148,9 +154,17 @@ class Lock(LockBase):
     def _acquire_in_turn(self, lease: Lease) -> None:
         queue, waiter = self._keeper.join(lease), Waiter()
         acquisition = Acquisition(self._runtime, lease, queue, self._wait_seconds)
+        warning = None
         try:
+            if acquisition.may_be_nested:
+                warning = threading.Timer(
+                    nesting.WARNING_SECONDS, nesting.warn_if_waiting, (acquisition, self.name)
+                )
+                warning.start()
             queue.turn.acquire(waiter, acquisition.queue_seconds)
             self._run(acquisition.steps())
         finally:
             waiter.is_over = True
             queue.turn.wake()
+            if warning is not None:
+                warning.cancel()

@@ -8,6 +8,7 @@ from __future__ import annotations
 import queue
 import threading
 from collections.abc import Generator
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 from vaylix_client._base.forks import watch_forks
@@ -19,6 +20,7 @@ from vaylix_client.blocking._watch_connections import Subscription
 if TYPE_CHECKING:
     from vaylix_client._base.arguments import Lifetime
     from vaylix_client._commands.watches import Follower
+    from vaylix_client._connection.steps import Steps
     from vaylix_client.blocking._watch_connections import WatchConnections
     from vaylix_protocol import Tag
 
@@ -29,16 +31,16 @@ T = TypeVar("T")
 class _Step(Generic[T]):
     """It does not refer to its watch, so that a watch which is dropped is closed at once."""
 
-    def __init__(self, follower: Follower[T], subscription: Subscription) -> None:
+    def __init__(self, steps: Steps[tuple[T, Tag]], subscription: Subscription) -> None:
         self.outcome: tuple[T, Tag] | BaseException | None = None
         self.wakeup: queue.SimpleQueue[None] = queue.SimpleQueue()
         threading.Thread(
-            target=self._run, args=(follower, subscription), name="vaylix-watch", daemon=True
+            target=self._run, args=(steps, subscription), name="vaylix-watch", daemon=True
         ).start()
 
-    def _run(self, follower: Follower[T], subscription: Subscription) -> None:
+    def _run(self, steps: Steps[tuple[T, Tag]], subscription: Subscription) -> None:
         try:
-            self.outcome = run_steps(follower.step(), subscription.perform)
+            self.outcome = run_steps(steps, subscription.perform)
         except BaseException as error:  # noqa: BLE001 - the thread that waits raises it
             self.outcome = error
         self.wakeup.put(None)
@@ -85,24 +87,33 @@ class Watch(Generator[T, None, None]):
         try:
             if not self._semaphore.acquire(waiter, follower.seconds_until(deadline)):
                 raise follower.timeout_error()
-            follower.check_open()
-            step = self._step = self._step or _Step(follower, self._subscription)
-            # Again, since `close` may have found no step to end.
-            follower.check_open()
-            try:
-                if step.outcome is None:
-                    step.wakeup.get(timeout=follower.seconds_until(deadline))
-            except queue.Empty:
-                raise follower.timeout_error() from None
-            follower.check_open()
-            assert step.outcome is not None
-            self._step = None
-            return follower.deliver(step.outcome)
+            return self._next_in_turn(deadline)
         finally:
             waiter.is_over = True
             self._semaphore.wake()
             if follower.is_closed:
                 self._subscription.close()
+
+    def _next_in_turn(self, deadline: float) -> T:
+        follower = self._follower
+        while True:
+            follower.check_open()
+            step = self._step
+            if step is None:
+                step = self._step = _Step(follower.step(), self._subscription)
+            elif isinstance(step.outcome, tuple) and follower.needs_refresh(step.outcome):
+                step = self._step = _Step(follower.refresh(step.outcome), self._subscription)
+            # Again, since `close` may have found no step to end.
+            follower.check_open()
+            if step.outcome is None:
+                with suppress(queue.Empty):
+                    step.wakeup.get(timeout=follower.step_seconds(deadline))
+            follower.check_open()
+            if step.outcome is None:
+                return follower.give_up()
+            self._step = None
+            if not follower.discards(step.outcome):
+                return follower.deliver(step.outcome)
 
     def close(self) -> None:
         """End the watch, and the iteration of a thread that waits. It does not block."""
