@@ -258,6 +258,41 @@ async def test_timeouts_of_next_lose_no_state_and_repeat_no_request(kind):
         assert (await call(watch.next, timeout=10**12)).value == b"2"
 
 
+async def missed_state(server, watch):
+    """Let the value 1 arrive after a timeout, while nobody waits."""
+    await following(watch)
+    with pytest.raises(WatchTimeoutError):
+        await call(watch.next, timeout=0)
+    put(server, b"k", b"1")
+    # No public call shows the arrival without taking the state.
+    step = watch._step
+    await (step if isinstance(step, asyncio.Task) else asyncio.to_thread(step.wakeup.get))
+
+
+@kinds
+@pytest.mark.parametrize("seconds", [0, None])
+async def test_after_a_timeout_a_watch_returns_the_newest_state(kind, seconds, monkeypatch):
+    monkeypatch.setattr(watch_steps, "REFRESH_SECONDS", (60, 60))
+    async with ToyServer() as server, opened(kind, server.url) as client:
+        await missed_state(server, watch := client.watch("k"))
+        put(server, b"k", b"2")
+        assert (await call(watch.next, timeout=seconds)).value == b"2"
+
+
+@kinds
+async def test_a_state_that_has_arrived_is_returned_once_though_the_server_hangs(kind):
+    async with ToyServer() as server, opened(kind, server.url) as client:
+        await missed_state(server, watch := client.watch("k"))
+        server.faults[Read] = Fault.HOLD
+        assert (await call(watch.next, timeout=0)).value == b"1"
+        del server.faults[Read]
+        server.release()
+        state = following(watch)
+        await waiting(server)
+        put(server, b"k", b"2")
+        assert (await state).value == b"2"
+
+
 @kinds
 async def test_timeout_and_close_do_not_wait_for_a_server_that_hangs(kind):
     async with ToyServer() as server, opened(kind, server.url, call_timeout_seconds=None) as client:

@@ -16,6 +16,7 @@ if TYPE_CHECKING:
     from vaylix_client._aio.watch_connections import WatchConnections
     from vaylix_client._base.arguments import Lifetime
     from vaylix_client._commands.watches import Follower
+    from vaylix_client._connection.steps import Steps
     from vaylix_protocol import Tag
 
 
@@ -66,17 +67,21 @@ class Watch(AsyncGenerator[T, None]):
             follower.check_open()
             step = self._step
             if step is None or step.cancelled() or step.get_loop() is not self._loop:
-                step = self._step = self._begin_step()
+                step = self._step = self._begin_step(follower.step())
+            elif step.done() and not step.exception() and follower.needs_refresh(step.result()):
+                step = self._step = self._begin_step(follower.refresh(step.result()))
+            fallback = follower.fallback
             if not step.done():
-                await _wait_for_end(step, follower.seconds_until(deadline))
+                await _wait_for_end(step, follower.step_seconds(deadline))
                 follower.check_open()
-            if not step.done():
-                raise follower.timeout_error()
-            # Another task may have taken this state.
-            if step is self._step and not step.cancelled():
-                self._step = None
+            # Another task may have taken the fallback, or the state.
+            if not step.done() and fallback is follower.fallback:
+                return follower.give_up()
+            if step.done() and step is self._step and not step.cancelled():
+                self._step, outcome = None, step.exception() or step.result()
                 try:
-                    return follower.deliver(step.exception() or step.result())
+                    if not follower.discards(outcome):
+                        return follower.deliver(outcome)
                 finally:
                     if follower.is_closed:
                         self._release()
@@ -105,8 +110,8 @@ class Watch(AsyncGenerator[T, None]):
         self.close()
         return await super().athrow(*exception)
 
-    def _begin_step(self) -> asyncio.Task[tuple[T, Tag]]:
-        step = asyncio.create_task(run_steps(self._follower.step(), self._subscription.perform))
+    def _begin_step(self, steps: Steps[tuple[T, Tag]]) -> asyncio.Task[tuple[T, Tag]]:
+        step = asyncio.create_task(run_steps(steps, self._subscription.perform))
         # Nobody may ask for its error.
         step.add_done_callback(lambda task: task.cancelled() or task.exception())
         return step

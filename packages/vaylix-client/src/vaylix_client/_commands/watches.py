@@ -45,6 +45,8 @@ _POLL_SECONDS_IN_CLUSTER: Final = 1.5
 _POLL_SECONDS: Final = 5.0
 # How much later than that an answer may come, before the connection is given up.
 GRACE_SECONDS = 5.0
+# How long a call waits for a refresh: at least, whatever its timeout is, and at most.
+REFRESH_SECONDS = (0.25, 2.0)
 # A longer timeout is none: `threading` refuses one of centuries.
 _WAIT_SECONDS_MAX: Final = 2**31
 
@@ -80,6 +82,10 @@ class Follower(Generic[T]):
 
     A *step* finds the next state. It runs in the background, so it outlasts a caller who stops
     waiting, and the next caller gets its outcome. Only `deliver` moves the watch on.
+
+    A state that has arrived while nobody waited may have been replaced since. So the next caller
+    begins a *refresh*, a step that reads once more. If that fails or is slow, the caller gets the
+    `fallback`, the state that had arrived.
     """
 
     runtime: Runtime
@@ -88,6 +94,7 @@ class Follower(Generic[T]):
     read: Callable[[], Steps[tuple[T, Tag]]]
     seen: Tag | None = None
     is_closed: bool = False
+    fallback: tuple[T, Tag] | None = None
 
     def step(self) -> Steps[tuple[T, Tag]]:
         """Return the state now the first time, and then the next one that differs."""
@@ -112,6 +119,35 @@ class Follower(Generic[T]):
                 failures += 1
                 if not self.runtime.is_closed():
                     yield Pause(self.runtime.backoff(failures))
+
+    def refresh(self, arrived: tuple[T, Tag]) -> Steps[tuple[T, Tag]]:
+        """Return the present state, or the one that has arrived. The next step meets any error."""
+        try:
+            return arrived if self.runtime.is_closed() else (yield from self.read())
+        except ClientError:
+            return arrived
+
+    def discards(self, outcome: tuple[T, Tag] | BaseException) -> bool:
+        """Note the end of a step; return whether it has found the state that was delivered last."""
+        self.fallback = None
+        return isinstance(outcome, tuple) and outcome[1] == self.seen
+
+    def needs_refresh(self, arrived: tuple[T, Tag]) -> bool:
+        """Return whether a state that a caller finds needs a refresh, and make it the fallback.
+
+        That of a refresh needs none, so that callers who always cancel early get a state, too.
+        """
+        if self.fallback is not None or arrived[1] == self.seen:
+            return False
+        self.fallback = arrived
+        return True
+
+    def give_up(self) -> T:
+        """Return the fallback, or raise the timeout. The step goes on."""
+        fallback, self.fallback = self.fallback, None
+        if fallback is None:
+            raise self.timeout_error()
+        return self.deliver(fallback)
 
     def deliver(self, outcome: tuple[T, Tag] | BaseException) -> T:
         """Return the state of a step, or raise its error, which closes the watch.
@@ -139,6 +175,13 @@ class Follower(Generic[T]):
         """Return the timeout for a wait of asyncio or threading."""
         left = deadline - self.runtime.now()
         return None if left > _WAIT_SECONDS_MAX else max(0.0, left)
+
+    def step_seconds(self, deadline: float) -> float | None:
+        """Return how long a caller waits for the present step."""
+        if self.fallback is None:
+            return self.seconds_until(deadline)
+        least, most = REFRESH_SECONDS
+        return min(max(deadline - self.runtime.now(), least), most)
 
     def timeout_error(self) -> WatchTimeoutError:
         """Return the error of a wait that has reached its deadline."""
