@@ -47,6 +47,9 @@ class Capabilities(enum.IntFlag):
 
     HIGHEST_LIMITS asks for the highest size limits among the ports of the server, which INFO then
     reports. It is for imports, whose values may have come through any port.
+
+    REPEATED_LOGIN asks a server not to count a wrong password towards a lockout again. A server
+    that complies ends the message of SRV-008 with "counted once".
     """
 
     NONE = 0x00
@@ -60,6 +63,7 @@ class Capabilities(enum.IntFlag):
     LEADER_READS = 0x20
     HIGHEST_LIMITS = 0x40
     RECOVERY = 0x80
+    REPEATED_LOGIN = 0x100
 
 
 class Status(enum.IntEnum):

@@ -4,8 +4,9 @@ By default five failures within five minutes lock a user out for fifteen, also w
 password. Open connections outlast a change of the password, so an application may run on for long.
 
 1. A background task never repeats a refused login.
-2. A call of the application repeats it once, and from then on once in two minutes. Other calls
-   that need a new connection get the error of the last attempt.
+2. A call of the application repeats it, and asks the server not to count that. The next repeat
+   may follow after two seconds if the server has complied, and otherwise after two minutes. Other
+   calls that need a new connection get the error of the last attempt.
 3. A login that succeeds ends both rules.
 
 Threads share this without a lock: a lost update costs an attempt.
@@ -18,6 +19,8 @@ from copy import copy
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Final, TypeAlias
 
+from vaylix_protocol import ErrorCode
+
 if TYPE_CHECKING:
     from vaylix_client.errors import AuthenticationError
 
@@ -29,6 +32,9 @@ Login: TypeAlias = tuple[str, str] | None
 IS_BACKGROUND: Final = ContextVar("vaylix_is_background", default=False)
 
 REPEAT_SECONDS = 120.0
+UNCOUNTED_REPEAT_SECONDS = 2.0
+# See `Capabilities.REPEATED_LOGIN`.
+_UNCOUNTED: Final = "counted once"
 _NOT_REPEATED: Final = "the login was not tried again, since failed logins lock the user out"
 
 
@@ -59,7 +65,10 @@ class RefusedLogins:
 
     def on_refusal(self, login: Login, error: AuthenticationError, now: float) -> None:
         """Record that a server has refused a login."""
-        repeat_at = now + REPEAT_SECONDS if self.is_refused(login) else now
+        # No server counts an attempt during a lockout.
+        is_uncounted = error.message.endswith(_UNCOUNTED) or error.code == ErrorCode.LOCKED_OUT.code
+        seconds = UNCOUNTED_REPEAT_SECONDS if is_uncounted else REPEAT_SECONDS
+        repeat_at = now + seconds if self.is_refused(login) else now
         # A copy has no traceback, which would keep the frames of the caller alive.
         self._latest = _Refusal(login, copy(error), repeat_at)
 

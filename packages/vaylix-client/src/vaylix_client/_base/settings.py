@@ -101,6 +101,8 @@ class Settings:
     other_hosts: tuple[tuple[str, int], ...] = ()
     # Whether a server must refuse reads while another one leads.
     reads_at_leader: bool = False
+    # Whether the login was refused the last time.
+    repeats_login: bool = False
     # Whether no password was given.
     is_default_password: bool = False
     recover: bool = True

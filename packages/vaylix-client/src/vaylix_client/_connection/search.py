@@ -86,7 +86,11 @@ class Search:
             if is_background and isinstance(step, Pause) and self._is_refused_for_load:
                 # The task may have another connection to fall back on.
                 return
-            yield step
+            if isinstance(step, Attempt) and self._route.logins.is_refused(self._login):
+                limited = replace(step.limited, repeats_login=True)
+                yield Attempt(step.node, limited, step.hello_seconds, step.number)
+            else:
+                yield step
 
     def on_failure(self, error: ClientError) -> None:
         """Record why an attempt has failed. Raise the error if no other attempt can help."""

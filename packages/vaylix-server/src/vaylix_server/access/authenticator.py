@@ -224,8 +224,10 @@ class Authenticator:
             self._metrics.auth_successes += 1
             return None
         self._metrics.auth_failures += 1
-        guess = None if check.counts_repeats else self._verified.digest(check.password, phc)
-        locked = self._lockouts.record_failure(username, address, self._now_ms(), guess)
+        guess = self._verified.digest(check.password, phc)
+        locked = self._lockouts.record_failure(
+            username, address, self._now_ms(), guess, counts_repeats=check.counts_repeats
+        )
         if locked is not None:
             self._metrics.auth_locked_attempts += 1
             end = datetime.now(UTC) + timedelta(seconds=self._lockouts.policy.lockout_seconds)

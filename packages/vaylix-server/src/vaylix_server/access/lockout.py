@@ -5,6 +5,7 @@ with three times the limit. The port is no part of the address, since each conne
 
 A failure may name its guess, by a digest of the password. The same guess again counts no more: it
 tells an attacker nothing new, and comes from clients that reconnect with an outdated password.
+With `counts_repeats` it counts all the same.
 
 The table is bounded. When it is full, the record that was changed longest ago is dropped. An
 attacker who fills it with names has to pay for a password verification with each.
@@ -52,13 +53,21 @@ class LockoutTable:
         return any(self._is_active(self._records.get(key), now_ms) for key in keys)
 
     def record_failure(
-        self, username: str, address: str, now_ms: int, guess: bytes | None = None
+        self,
+        username: str,
+        address: str,
+        now_ms: int,
+        guess: bytes | None = None,
+        *,
+        counts_repeats: bool = False,
     ) -> str | None:
         """Count a failed attempt; return the address it has locked the user out from, if any."""
         limit = self.policy.failures_max
         by_address, by_name = _scopes(username, address)
-        locked = self._count(by_address, limit, now_ms, guess)
-        locked_name = self._count(by_name, max(1, NAME_SCOPE_FACTOR * limit), now_ms, guess)
+        locked = self._count(by_address, limit, now_ms, guess, counts_repeats=counts_repeats)
+        locked_name = self._count(
+            by_name, max(1, NAME_SCOPE_FACTOR * limit), now_ms, guess, counts_repeats=counts_repeats
+        )
         if locked_name:
             return "any address"
         return address if locked else None
@@ -85,7 +94,15 @@ class LockoutTable:
         """Return how many records are locked at `now_ms`."""
         return sum(self._is_active(record, now_ms) for record in self._records.values())
 
-    def _count(self, key: tuple[str, str], limit: int, now_ms: int, guess: bytes | None) -> bool:
+    def _count(
+        self,
+        key: tuple[str, str],
+        limit: int,
+        now_ms: int,
+        guess: bytes | None,
+        *,
+        counts_repeats: bool,
+    ) -> bool:
         record = self._records.pop(key, None)
         window_ms = self.policy.window_seconds * 1000
         if record is None or now_ms - record.first_failure_ms > window_ms:
@@ -93,9 +110,10 @@ class LockoutTable:
         self._records[key] = record
         while len(self._records) > self.policy.records_max:
             self._records.popitem(last=False)
-        if guess is not None:
-            if guess in record.guesses:
+        if guess in record.guesses:
+            if not counts_repeats:
                 return False
+        elif guess is not None:
             record.guesses = (guess, *record.guesses)[:GUESSES_MAX]
         record.failures += 1
         if record.failures < limit:

@@ -62,6 +62,8 @@ class Caller:
         # Whether the operating system authenticated the client, so that it needs no login.
         self.is_local = False
         self.may_log_in = True
+        # Whether its hello has offered `Capabilities.REPEATED_LOGIN`.
+        self.repeats_login = False
         # False on the port of a plugin.
         self.speaks_vtp2 = True
         # Where its runs go; the port of a plugin or the hello may choose another.

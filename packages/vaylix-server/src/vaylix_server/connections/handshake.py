@@ -58,6 +58,7 @@ class Handshake:
         answer = codec.accept(hello, server_id)
         if codec.is_rejected:
             return answer, "refused: unsupported protocol version"
+        caller.repeats_login = bool(hello.capabilities & vtp.Capabilities.REPEATED_LOGIN)
         if hello.capabilities & vtp.Capabilities.LEADER_READS:
             caller.path = services.leader_path
         if hello.capabilities & vtp.Capabilities.HIGHEST_LIMITS:

@@ -47,11 +47,15 @@ def _auth(caller: Caller, request: Request) -> Action:
         def finish(refusal: ErrorReply | None) -> None:
             if refusal is None:
                 caller.log_in(username)
+            elif caller.repeats_login and refusal.code == vtp.ErrorCode.AUTH_FAILED.code:
+                why = f"{refusal.message}; repeats of this password are counted once"
+                refusal = vtp.ErrorCode.AUTH_FAILED.reply(why)
             answer(vtp.Ok() if refusal is None else refusal)
 
-        # The contract of VTP2 counts each failure.
+        # The contract of VTP2 counts each failure, unless the client asks otherwise.
+        counts_repeats = caller.speaks_vtp2 and not caller.repeats_login
         services.authenticator.authenticate(
-            username, password, caller, finish, counts_repeats=caller.speaks_vtp2
+            username, password, caller, finish, counts_repeats=counts_repeats
         )
 
     return Start(begin)
