@@ -1,11 +1,14 @@
 """Databases and binary keys, and the stored keys that stand for them."""
 
+import asyncio
+
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 import vaylix_protocol as vtp
-from support.resp import NULL_ARRAY, Failure, serve_resp
+from support.local_cluster import LocalCluster
+from support.resp import NULL_ARRAY, Failure, RespClient, serve_resp
 from vaylix_resp._databases import client_key, database_of, stored_key, with_stored_keys
 from vaylix_resp._keyless import _keyspace
 from vaylix_resp._patterns import Pattern
@@ -124,6 +127,54 @@ async def test_flushdb_spares_the_first_key_of_another_database_that_is_in_fligh
         one.send("SET k v")
         assert await zero.ask("FLUSHDB") == await one.receive() == "OK"
         assert (await zero.ask("GET k"), await one.ask("GET k")) == (None, b"v")
+
+
+def mset(prefix, count):
+    return ["MSET", *(word for number in range(count) for word in (f"{prefix}{number}", 1))]
+
+
+async def test_flushdb_of_the_only_database_is_atomic_and_durable(tmp_path, monkeypatch):
+    monkeypatch.setattr(_keyspace, "PAGE_KEYS_MAX", 10)
+    async with serve_resp(tmp_path) as server:
+        writer, clearer = await server.login(), await server.login()
+        await writer.ask(mset("old", 500))
+        clearer.send("FLUSHDB")
+        while (size := await writer.ask("DBSIZE")) == 500:
+            pass
+        assert (size, await writer.ask(mset("new", 50)), await clearer.receive()) == (0, "OK", "OK")
+    async with serve_resp(tmp_path) as server:
+        assert await (await server.login()).ask("DBSIZE") == 50
+
+
+async def test_a_follower_flushes_database_0_with_and_without_others(tmp_path):
+    async with LocalCluster(tmp_path, listen="resp=127.0.0.1:0") as cluster:
+        _, follower, _ = await cluster.roles()
+        port = int(follower.server.listener_of("resp").address.rpartition(":")[2])
+        client = RespClient(*await asyncio.open_connection("127.0.0.1", port))
+        try:
+            assert await client.ask_all("SET k v", "FLUSHDB", "DBSIZE") == ["OK", "OK", 0]
+            await client.ask_all("SET k v", "COPY k k DB 1", "FLUSHDB")
+            assert await client.ask_all("DBSIZE", "SELECT 1", "DBSIZE") == [0, "OK", 1]
+        finally:
+            client.writer.close()
+
+
+async def test_flushdb_works_before_all_nodes_are_upgraded(tmp_path, monkeypatch):
+    monkeypatch.setattr("vaylix_server.state.recovery.SEMANTICS_VERSION", 6)
+    async with serve_resp(tmp_path) as server:
+        admin = await server.login()
+        for client in (admin, await user_with(server, "clear on *")):
+            await admin.ask("SET k v")
+            assert (await client.ask("FLUSHDB"), await admin.ask("DBSIZE")) == ("OK", 0)
+
+
+async def test_the_rate_limit_counts_a_command_of_many_pages_once(tmp_path, monkeypatch):
+    monkeypatch.setattr(_keyspace, "PAGE_KEYS_MAX", 10)
+    async with serve_resp(tmp_path, requests_per_second=1, request_burst=6) as server:
+        client = await server.login()
+        replies = await client.ask_all("SELECT 1", mset("k", 200), "KEYS *", "FLUSHDB", "DBSIZE")
+        assert (len(replies[2]), *replies[3:]) == (200, "OK", 0)
+        assert any(isinstance(each, Failure) for each in await client.ask_all(*["KEYS *"] * 200))
 
 
 async def test_a_grant_confines_a_user_to_one_database(tmp_path):

@@ -13,6 +13,7 @@ from vaylix_storage.commands import (
     Atomic,
     Bounded,
     Clear,
+    ClearSoleDatabase,
     Command,
     Count,
     DbSize,
@@ -94,6 +95,7 @@ GOLDEN: list[tuple[Command, str]] = [
         "9342c40269649294c4016bc40176cfffffffffffffffff0094c4016cc40001cd05dc",
     ),
     (RestoreCommit(b"id", 2), "9343c402696402"),
+    (ClearSoleDatabase(), "9150"),
     (AdvanceRevisions(5), "924605"),
 ]
 

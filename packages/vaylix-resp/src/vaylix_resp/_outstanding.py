@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
 from vaylix_resp._databases import with_stored_keys
@@ -16,6 +16,10 @@ if TYPE_CHECKING:
     from vaylix_resp._direct import Direct, Shape
     from vaylix_server import Settings
     from vaylix_server.wire_protocols import Client
+
+
+# This very object stands for a CLEAR that acts only while database 0 has all keys.
+CLEAR_SOLE_DATABASE: Final = vtp.Clear()
 
 
 class Outstanding:
@@ -42,9 +46,17 @@ class Outstanding:
         name = arguments[0].upper().decode()
         return NamedRequest(request_id, command, vtp.NO_METADATA, payload_bytes(arguments), name)
 
-    def own_request(self, command: vtp.Command, name: str) -> vtp.Request:
+    def own_request(self, command: vtp.Command, name: str, *, is_first: bool) -> vtp.Request:
         """Return a request whose reply is not sent, but kept for `take_reply`."""
-        return NamedRequest(self.new_id(), command, vtp.NO_METADATA, 0, name)
+        return NamedRequest(
+            self.new_id(),
+            command,
+            vtp.NO_METADATA,
+            0,
+            name,
+            is_continuation=not is_first,
+            spares_databases=command is CLEAR_SOLE_DATABASE,
+        )
 
     def take_reply(self) -> vtp.Reply:
         """Return the reply to the last `own_request`."""

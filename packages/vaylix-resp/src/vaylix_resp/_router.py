@@ -154,7 +154,7 @@ class Router:
             value = error.with_traceback(None)
         else:
             pause = Pause(partial(self._advance, name, exchange, is_first=False))
-            resume([outstanding.own_request(command, name), pause])
+            resume([outstanding.own_request(command, name, is_first=is_first), pause])
             return
         # Otherwise the server has recorded the request.
         if is_first:

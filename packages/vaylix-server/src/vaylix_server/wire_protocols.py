@@ -79,6 +79,11 @@ class NamedRequest(Request, frozen=True, gc=False):
     """A request that the audit log and SHOW CLIENTS show under the name that the client sent."""
 
     name: str
+    # A further request for the same command of the client, which the rate limit does not count.
+    is_continuation: bool = False
+    # For CLEAR: it changes nothing if databases 1 to 15 have a key, and its reply is a `Bool` that
+    # says whether it has cleared. It gets SRV-016 until all nodes of a cluster support that.
+    spares_databases: bool = False
 
 
 class Answer(msgspec.Struct, frozen=True, gc=False):

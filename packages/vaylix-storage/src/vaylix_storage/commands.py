@@ -29,6 +29,7 @@ __all__ = [
     "AtomicPart",
     "Bounded",
     "Clear",
+    "ClearSoleDatabase",
     "Command",
     "Count",
     "DbSize",
@@ -190,6 +191,10 @@ class RenameNx(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=12):
 
 class Clear(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=13):
     """Remove all keys."""
+
+
+class ClearSoleDatabase(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=80):
+    """Remove all keys unless one lies under `@db1/` to `@db15/`; give whether it has done so."""
 
 
 class Add(msgspec.Struct, frozen=True, array_like=True, gc=False, tag=14):
@@ -403,6 +408,7 @@ Command: TypeAlias = (
     | Read
     | PartialRead
     | ReadPrefix
+    | ClearSoleDatabase
     | Exec
     | Atomic
     | RestoreCommand

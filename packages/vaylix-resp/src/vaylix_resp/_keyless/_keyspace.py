@@ -11,6 +11,7 @@ from vaylix_resp._commands import parse_integer
 from vaylix_resp._databases import PREFIXES, client_key, database_of
 from vaylix_resp._direct import plain, value_of
 from vaylix_resp._keyless._model import quoted
+from vaylix_resp._outstanding import CLEAR_SOLE_DATABASE
 from vaylix_resp._patterns import Pattern
 from vaylix_resp._sizes import too_large
 from vaylix_resp._values import OK, Error, error_of
@@ -135,23 +136,42 @@ def flush_all(_connection: Connection, arguments: list[bytes]) -> Exchange:
 
 
 def flush_database(connection: Connection, arguments: list[bytes]) -> Exchange:
-    """FLUSHDB, page by page. A key that is written meanwhile may stay.
+    """FLUSHDB: atomic if database 0 is selected and has all keys, otherwise page by page.
 
-    CLEAR is no shortcut while the other databases are empty: it would delete a key that another
-    client stores there between that check and its commit. Only a user who may not scan and delete
-    needs that way, which was the only one before there were databases.
+    The log decides which it is. After a check on this node, a plain CLEAR would delete a key that
+    another client stores in another database before the commit.
     """
     _check_mode(arguments)
     may = partial(connection.status.permits, connection.client)
-    if may("clear") and not (may("read") and may("write")) and _is_only_database(connection):
-        return (yield from flush_all(connection, arguments))
+    needs_clear = not (may("read") and may("write"))
+    if not (may("clear") and _is_only_database(connection)):
+        _require_paging(connection)
+    prefix = PREFIXES[connection.database]
+    if not connection.database and _key_count(connection) is not None:
+        reply = yield CLEAR_SOLE_DATABASE
+        if isinstance(reply, vtp.ErrorReply):
+            if reply.code != vtp.ErrorCode.UNSUPPORTED_COMMAND.code:
+                raise error_of(reply)
+            # Some node is not upgraded yet, and this user has no other way.
+            if needs_clear and _is_only_database(connection):
+                return (yield from flush_all(connection, arguments))
+        elif isinstance(reply, vtp.Bool) and reply.value:
+            return OK
+        _require_paging(connection)
+    # Maintenance refuses FLUSHDB also if there is nothing to delete.
+    elif (refusal := connection.client.refusal(vtp.Del((prefix,)))) is not None:
+        raise error_of(refusal)
+    return (yield from _delete_pages(connection))
+
+
+def _require_paging(connection: Connection) -> None:
     for permission in ("clear", "read", "write"):
         _require(connection, permission, "FLUSHDB")
-    prefix, cursor = PREFIXES[connection.database], 0
-    # Maintenance refuses FLUSHDB also if there is nothing to delete.
-    if (refusal := connection.client.refusal(vtp.Del((prefix,)))) is not None:
-        raise error_of(refusal)
-    pattern = prefix.decode() + "*"
+
+
+def _delete_pages(connection: Connection) -> Exchange:
+    """Delete the keys of the selected database. A key that is written meanwhile may stay."""
+    pattern, cursor = PREFIXES[connection.database].decode() + "*", 0
     while True:
         cursor, page = yield from _stored_page(connection, cursor, pattern, PAGE_KEYS_MAX)
         for batch in _batches(connection, page):

@@ -32,7 +32,7 @@ from vaylix_protocol.commands import CommandBase
 from vaylix_server.commands.actions import Action, Poll, Read, Start, Submit
 from vaylix_server.wire_protocols import NamedRequest
 from vaylix_storage import Answer, AtomicResult, CommandFailure
-from vaylix_storage.commands import ReadPrefix
+from vaylix_storage.commands import ClearSoleDatabase, ReadPrefix
 from vaylix_storage.encoded import decode_results
 
 if TYPE_CHECKING:
@@ -95,6 +95,8 @@ def name_of(kind: type[object]) -> str:
         return kind.opcode.name
     if kind is ReadPrefix:
         return vtp.Opcode.READ_PREFIX.name
+    if kind is ClearSoleDatabase:
+        return vtp.Clear.opcode.name
     return kind.__name__.upper()
 
 

@@ -18,7 +18,7 @@ from vaylix_server.access import Permission, may_apply
 from vaylix_server.commands.actions import Action, End
 from vaylix_server.commands.audited import RequestAudit, name_of
 from vaylix_server.commands.freshness import Freshness
-from vaylix_server.commands.handlers import prefixes, transactions
+from vaylix_server.commands.handlers import data, prefixes, transactions
 from vaylix_server.commands.spec import DataCommand, ServerCommand
 from vaylix_server.commands.table import COMMANDS
 from vaylix_server.limits.memory import may_grow
@@ -128,6 +128,12 @@ class Dispatcher:
         if isinstance(command, InvalidPayload):
             return error_reply(command.error_code)
         record = COMMANDS[type(command)]
+        if (
+            type(command) is vtp.Clear
+            and isinstance(request, NamedRequest)
+            and request.spares_databases
+        ):
+            record = data.CLEAR_SOLE_DATABASE
         if isinstance(record, DataCommand):
             return self._decide_data(record, request)
         return self._decide_server(record, command, request)
@@ -194,7 +200,9 @@ class Dispatcher:
                 ErrorCode.PROTOCOL_STATE_VIOLATION,
                 detail="pipelined requests are not supported inside transactions",
             )
-        if self._bucket is not None and not self._bucket.take(self._services.loop.time()):
+        if self._bucket is None or (isinstance(request, NamedRequest) and request.is_continuation):
+            return None
+        if not self._bucket.take(self._services.loop.time()):
             if not (self.has_free_health_check and isinstance(request.command, vtp.Health)):
                 return error_reply(ErrorCode.RATE_LIMITED)
             self.has_free_health_check = False

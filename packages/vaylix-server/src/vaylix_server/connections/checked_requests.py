@@ -66,7 +66,9 @@ def checked_request(request: object) -> Request:
         raise TypeError("an InvalidPayload needs an Opcode, and TRN-007, TRN-008 or TRN-012")
     if isinstance(request, NamedRequest):
         name = checked_name(request.name)
-        return NamedRequest(request.request_id, command, request.metadata, payload_bytes, name)
+        return msgspec.structs.replace(
+            request, command=command, payload_bytes=payload_bytes, name=name
+        )
     return Request(request.request_id, command, request.metadata, payload_bytes)
 
 

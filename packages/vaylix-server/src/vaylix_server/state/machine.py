@@ -59,7 +59,7 @@ __all__ = [
 # Version 4 adds maintenance of the whole cluster, and changes of the cluster secret.
 # Version 5 adds revisions, and the commands READ, WAIT, ATOMIC and ADD.
 # Version 6 adds `AdvanceRevisions`.
-# Version 7 adds the sources of writes.
+# Version 7 adds the sources of writes, and `ClearSoleDatabase`.
 SEMANTICS_VERSION = 7
 SOURCES_VERSION: Final = 7
 # Every server that can be a member of a cluster supports this version, so its commands are admitted

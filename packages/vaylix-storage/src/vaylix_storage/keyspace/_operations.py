@@ -274,6 +274,11 @@ _RECORDS: Final[tuple[Operation[Any], ...]] = (
         access=Access.CLEAR, writes=True, grows=False, can_fail=False, since=1,
         value_keys=_nothing,
     ),
+    Operation(
+        c.ClearSoleDatabase, semantics.clear_sole_database, operands=_NO_KEYS, returns=_SCALAR,
+        access=Access.CLEAR, writes=True, grows=False, can_fail=False, since=7,
+        value_keys=_nothing,
+    ),
     # Reads
     Operation(
         c.Get, semantics.get, operands=_KEY, returns=_VALUE,

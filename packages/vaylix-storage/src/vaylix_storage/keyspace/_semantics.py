@@ -296,6 +296,14 @@ def clear(state: KeyspaceState, _command: c.Clear, _now_ms: int) -> Answer:
     return Answer.OK
 
 
+def clear_sole_database(state: KeyspaceState, _command: c.ClearSoleDatabase, now_ms: int) -> bool:
+    """CLEAR, if all live keys belong to database 0."""
+    is_sole = state.table.key_counts(0, now_ms)[0] == live_count(state.table, now_ms)
+    if is_sole:
+        state.table.clear()
+    return is_sole
+
+
 def get(state: KeyspaceState, command: c.Get, now_ms: int) -> SimpleResult:
     """GET."""
     value = state.table.value(command.key, now_ms)

@@ -108,6 +108,11 @@ def data(
     )
 
 
+# CLEAR with `NamedRequest.spares_databases`. VTP2 has no such command.
+CLEAR_SOLE_DATABASE: Final = data(
+    log.ClearSoleDatabase, lambda _: log.ClearSoleDatabase(), with_engine=engine.refuse_clear
+)
+
 COMMANDS: Final[Records] = {
     vtp.Set: data(log.Set, _set),
     vtp.SetNx: data(log.SetNx, lambda c: log.SetNx(c.key, c.value)),
