@@ -247,6 +247,31 @@ async def test_a_scan_of_an_empty_database_ends_at_once(tmp_path):
         assert await client.ask_all("SELECT 0", "SCAN 0 COUNT 1") == ["OK", [b"0", []]]
 
 
+@pytest.mark.parametrize(("own", "other"), [(0, 1), (1, 0)])
+async def test_the_calls_of_a_scan_follow_its_own_database(tmp_path, monkeypatch, own, other):
+    async with serve_resp(tmp_path) as server:
+        client = await server.login()
+        await client.ask_all(["SELECT", other], *(mset(name, 10_000) for name in "abc"))
+        await client.ask_all(["SELECT", own], mset("session", 20))
+        cursor, pages = 0, []
+        while cursor != b"0":
+            cursor, page = await client.ask(["SCAN", cursor])
+            pages.append(page)
+            assert len(page) >= 10 or cursor == b"0"
+        found = sorted(key for page in pages for key in page)
+        assert found == sorted(b"session%d" % number for number in range(20))
+        monkeypatch.setattr(_keyspace, "SCAN_PAGES_MAX", 1)
+        assert (await client.ask("SCAN 0 COUNT 100"))[0] != b"0"
+
+
+@pytest.mark.parametrize("pattern", ["@*", "@d*", "@db*", "@db1*"])
+async def test_a_grant_covers_its_own_pattern_that_begins_like_a_database(tmp_path, pattern):
+    async with serve_resp(tmp_path) as server:
+        await (await server.login()).ask_all("MSET @db1x v other v", "SELECT 1", "SET k v")
+        client = await user_with(server, f"read on {pattern}")
+        assert await client.ask(["KEYS", pattern]) == [b"@db1x"]
+
+
 def test_the_work_of_mapping_one_command_has_a_bound():
     for key, count_max in ((b"k", 65_535), (b"\xff" * 15, 2**19 // 32)):
         assert len(with_stored_keys(1, [b"DEL", *[key] * count_max])) == 1 + count_max

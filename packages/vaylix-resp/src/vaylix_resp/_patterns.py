@@ -44,10 +44,11 @@ class Pattern:
         """Return whether the whole key matches."""
         return self._expression.fullmatch(key) is not None
 
-    def widened(self, database: int) -> str:
+    def widened(self, database: int, *, reads_all: bool = True) -> str:
         """Return a pattern for Vaylix's SCAN that matches at least the stored keys of all matches.
 
         It keeps as much of a literal prefix as it can, since a grant may have to cover it.
+        Without `reads_all` it also keeps a leading `@`: a grant on that covers no escaped one.
         """
         first, *others = self._literals
         if not others:
@@ -57,7 +58,11 @@ class Pattern:
         middle = [_UNFINISHED_CHARACTER.sub(b"", literal) for literal in others[:-1]]
         parts = [escaped(part.lstrip(_CONTINUATION_BYTES)) for part in (*middle, others[-1])]
         # So can the `@` in database 0.
-        if not database and any(first != each and each.startswith(first) for each in PREFIXES):
+        if (
+            reads_all
+            and not database
+            and any(first != each and each.startswith(first) for each in PREFIXES)
+        ):
             first = b""
         return re.sub(rb"\*+", b"*", b"*".join([stored_key(database, first), *parts])).decode()
 

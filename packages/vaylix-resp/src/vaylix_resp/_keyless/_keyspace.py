@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 import vaylix_protocol as vtp
 from vaylix_resp._commands import parse_integer
@@ -22,12 +22,19 @@ if TYPE_CHECKING:
     from vaylix_resp._keyless._model import Connection, Exchange
     from vaylix_resp._values import Value
 
+# Gives the next cursor, keys of the selected database, and how many of others the page had.
+_Paging: TypeAlias = "Generator[vtp.Command, vtp.Reply, tuple[int, list[bytes], int]]"
+
 # Not Final: tests lower them.
 KEYS_REPLY_BYTES_MAX = vtp.FRAME_BYTES_MAX
 PAGE_KEYS_MAX = 4096
+# Of the server, for one SCAN: this bounds how long its client waits.
+SCAN_PAGES_MAX = 64
 
 # Keys of a page times bytes of the pattern: this bounds the time that matching takes at once.
 _PAGE_WORK_MAX: Final = 32 * 1024
+# A SCAN whose keys take this much asks for no further page.
+_FILLED_BYTES: Final = 1024 * 1024
 # A pattern of this size compiles in a few milliseconds.
 _PATTERN_BYTES_MAX: Final = 4096
 # What a key takes in a request beside its bytes, at most.
@@ -54,7 +61,7 @@ def scan(connection: Connection, arguments: list[bytes]) -> Exchange:
             raise Error(_SYNTAX_ERROR)
     if kind not in _TYPES:
         raise Error(f"ERR unknown type name {quoted(kind)}")
-    cursor, keys = yield from _page(
+    cursor, keys = yield from _filled_page(
         connection, int(arguments[1]), _pattern(connection, text), count
     )
     return [b"%d" % cursor, [*keys]] if kind == b"string" else [b"0", []]
@@ -66,7 +73,7 @@ def keys(connection: Connection, arguments: list[bytes]) -> Exchange:
     found: list[Value] = []
     cursor = size = 0
     while True:
-        cursor, page = yield from _page(connection, cursor, pattern, PAGE_KEYS_MAX)
+        cursor, page, _ = yield from _page(connection, cursor, pattern, PAGE_KEYS_MAX)
         found += page
         size += sum(map(len, page)) + 8 * len(page)
         if size > KEYS_REPLY_BYTES_MAX:
@@ -86,21 +93,47 @@ def _pattern(connection: Connection, text: bytes) -> Pattern:
     return Pattern(text)
 
 
-def _page(
+def _filled_page(
     connection: Connection, cursor: int, pattern: Pattern, count: int
 ) -> Generator[vtp.Command, vtp.Reply, tuple[int, list[bytes]]]:
-    """Return the next cursor, and the client's keys that match."""
+    """Return about the page that the database would give if there were no others.
+
+    The server scans all databases in one order. Keys of others use up the work that it does for a
+    page, and in database 0 also the page itself, since no pattern excludes them.
+    """
+    found: list[bytes] = []
+    count = size = min(count, PAGE_KEYS_MAX)
+    passed_count = 0
+    for page_count in range(1, SCAN_PAGES_MAX + 1):
+        cursor, page, foreign_count = yield from _page(connection, cursor, pattern, size)
+        found += page
+        passed_count += foreign_count
+        if not cursor or len(found) >= count or sum(map(len, found)) >= _FILLED_BYTES:
+            break
+        if not foreign_count and page_count >= _dilution(connection):
+            break
+        size = (count - len(found)) * (1 + passed_count // (1 + len(found)))
+    return cursor, found
+
+
+def _dilution(connection: Connection) -> int:
+    """Return how many keys the server has for each one of the selected database; 0 if unknown."""
+    counts = map(connection.status.key_counts, range(len(PREFIXES)))
+    return sum(each[0] for each in counts if each is not None) // (_key_count(connection) or 1)
+
+
+def _page(connection: Connection, cursor: int, pattern: Pattern, count: int) -> _Paging:
+    """Return a page with the client's keys that match."""
     count = min(count, PAGE_KEYS_MAX, max(1, _PAGE_WORK_MAX // max(1, pattern.size)))
-    wanted = pattern.widened(connection.database)
-    cursor, stored = yield from _stored_page(connection, cursor, wanted, count)
-    names = map(client_key, stored)
-    return cursor, [name for name in names if name is not None and pattern.matches(name)]
+    reads_all = connection.status.permits(connection.client, "read")
+    wanted = pattern.widened(connection.database, reads_all=reads_all)
+    cursor, stored, foreign_count = yield from _stored_page(connection, cursor, wanted, count)
+    names = [name for name in map(client_key, stored) if name is not None and pattern.matches(name)]
+    return cursor, names, foreign_count
 
 
-def _stored_page(
-    connection: Connection, cursor: int, pattern: str, count: int
-) -> Generator[vtp.Command, vtp.Reply, tuple[int, list[bytes]]]:
-    """Return the next cursor, and stored keys of the selected database."""
+def _stored_page(connection: Connection, cursor: int, pattern: str, count: int) -> _Paging:
+    """Return a page with stored keys."""
     reply = yield vtp.Scan(cursor, None if pattern == "*" else pattern, count)
     if isinstance(reply, vtp.ErrorReply):
         if reply.code == vtp.ErrorCode.PERMISSION_DENIED.code:
@@ -111,7 +144,8 @@ def _stored_page(
     database = connection.database
     # Otherwise the scan would pass over all keys of the other databases.
     cursor = 0 if _key_count(connection) == 0 else reply.cursor
-    return cursor, [key for key in reply.keys if database_of(key) == database]
+    own = [key for key in reply.keys if database_of(key) == database]
+    return cursor, own, len(reply.keys) - len(own)
 
 
 def _key_count(connection: Connection) -> int | None:
@@ -173,7 +207,7 @@ def _delete_pages(connection: Connection) -> Exchange:
     """Delete the keys of the selected database. A key that is written meanwhile may stay."""
     pattern, cursor = PREFIXES[connection.database].decode() + "*", 0
     while True:
-        cursor, page = yield from _stored_page(connection, cursor, pattern, PAGE_KEYS_MAX)
+        cursor, page, _ = yield from _stored_page(connection, cursor, pattern, PAGE_KEYS_MAX)
         for batch in _batches(connection, page):
             if isinstance(reply := (yield vtp.Del(batch)), vtp.ErrorReply):
                 raise error_of(reply)
