@@ -17,6 +17,7 @@ from vaylix_protocol import Capabilities, Compression, ConnectionSettings
 from vaylix_server.access.authenticator import Authenticator
 from vaylix_server.access.lockout import LockoutPolicy, LockoutTable
 from vaylix_server.app.engine_marker import adopt_engine
+from vaylix_server.app.upgrade_notes import upgrade_notes
 from vaylix_server.audit.opening import open_trail
 from vaylix_server.cluster.events import Events
 from vaylix_server.cluster.members.secret import with_secret
@@ -161,6 +162,7 @@ class ServerBuilder:
         try:
             machine = rebuild(storage)
             self._adopt_engine(machine)
+            self._note_upgrade(machine)
             current = storage.snapshots.current
             snapshot_index = 0 if current is None else current.index
             self.metrics.entries_replayed = machine.last_applied - snapshot_index
@@ -204,6 +206,7 @@ class ServerBuilder:
             # Before clients come: the snapshot may have old passwords and rights.
             replay(storage, machine, storage.group_log.hard_state.commit)
             self._adopt_engine(machine)
+            self._note_upgrade(machine)
             if stored is not None:
                 own = with_secret(stored, machine, storage)
         except (StorageError, OSError) as error:
@@ -231,6 +234,10 @@ class ServerBuilder:
         return Composition(
             storage=storage, services=services, is_password_current=True, cluster=services.cluster
         )
+
+    def _note_upgrade(self, machine: StateMachine) -> None:
+        for note in upgrade_notes(self.settings, machine):
+            self.log.warning("server.startup", note)
 
     def _adopt_engine(self, machine: StateMachine) -> None:
         directory, has_keys = self.settings.data_dir, machine.keyspace.table.entry_count > 0
