@@ -6,7 +6,8 @@ import asyncio
 
 import pytest
 
-from support.resp import encoded, serve_resp
+from support.resp import RespClient, encoded, serve_resp
+from vaylix_server import Settings, compose
 
 VALUE = b"v" * 100_000
 
@@ -44,3 +45,46 @@ async def test_the_queue_of_a_transaction_counts_until_it_ends(tmp_path):
         await second.ask_all(*queued[:4])
         assert "connection closed" in (await first.receive()).text
         assert await second.ask("EXEC") == ["OK"] * 3
+
+
+@pytest.mark.parametrize(
+    ("commands", "reply"),
+    [
+        pytest.param(["MULTI", *[["SET", "k", VALUE]] * 30, "EXEC"], ["OK"] * 30, id="requests"),
+        pytest.param([["MGET", *["k"] * 90]], [VALUE] * 90, id="replies"),
+        pytest.param(["INCR n", ["MGET", *["k"] * 90]], [VALUE] * 90, id="replies behind writes"),
+    ],
+)
+async def test_clients_that_make_progress_are_slowed_and_not_closed(
+    tmp_path, monkeypatch, commands, reply
+):
+    async def succeeds(port):
+        client = RespClient(*await asyncio.open_connection("127.0.0.1", port))
+        try:
+            await client.ask(["SET", "k", VALUE])
+            await together.wait()
+            return (await client.ask_all(*commands))[-1] == reply
+        finally:
+            client.writer.close()
+
+    monkeypatch.setattr("vaylix_server.app.composition.budget_bytes", lambda _: 56 * 1024**2)
+    # On a loaded machine these clients can pause for any time.
+    for name in ("STALL_SECONDS", "PATIENCE_SECONDS", "PERMIT_SECONDS"):
+        monkeypatch.setattr(f"vaylix_server.limits.throttle.{name}", 20)
+    settings = Settings(
+        port=0, listen="resp=127.0.0.1:0", data_dir=tmp_path / "data", disable_auth=True
+    )
+    async with compose(settings) as server:
+        port = int(server.listener_of("resp").address.rpartition(":")[2])
+        together = asyncio.Barrier(20)
+        assert all(await asyncio.gather(*(succeeds(port) for _ in range(20))))
+
+
+@pytest.mark.parametrize("key", [b"k", b"\xff"], ids=["native", "python"])
+async def test_an_mget_may_return_a_quarter_of_the_budget(tmp_path, monkeypatch, key):
+    monkeypatch.setattr("vaylix_server.app.composition.budget_bytes", lambda _: 40_000_000)
+    async with serve_resp(tmp_path) as server:
+        client, mget = await server.login(), ["MGET", *[key] * 99]
+        assert await client.ask_all(["SET", key, VALUE], mget) == ["OK", [VALUE] * 99]
+        assert await client.ask(mget) == [VALUE] * 99
+        assert "may take 10000000" in (await client.ask([*mget, key])).text

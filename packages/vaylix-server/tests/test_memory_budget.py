@@ -9,6 +9,7 @@ import pytest
 
 import vaylix_protocol as vtp
 from vaylix_server.connections.flow_control import OUT_BYTES_MAX
+from vaylix_server.limits import throttle
 from vaylix_server.limits.budget import Budget, budget_bytes
 from vaylix_server.settings import Settings
 from vaylix_server.testing import serve_in_memory
@@ -21,6 +22,14 @@ EVICTED = b"vaylix.server.connection.memory.evicted.count"
 class Connection:
     def __init__(self):
         self.reasons = []
+        self.size_bytes = 0
+        self.is_idle = False
+
+    def held_bytes(self):
+        return self.size_bytes
+
+    def awaits_client(self):
+        return self.is_idle
 
     def evict(self, reason):
         self.reasons.append(reason)
@@ -90,6 +99,35 @@ async def test_only_the_connection_that_holds_the_most_is_evicted():
     assert [len(each.reasons) for each in (first, largest, last)] == [0, 1, 0]
 
 
+@pytest.mark.parametrize(("stall_seconds", "size"), [(0, 40), (3600, 15)])
+async def test_connections_without_progress_are_evicted_before_a_larger_one(
+    monkeypatch, stall_seconds, size
+):
+    monkeypatch.setattr(throttle, "STALL_SECONDS", stall_seconds)
+    budget, (working, tiny, *stalled) = Budget(100), [Connection() for _ in range(9)]
+    for connection in (tiny, *stalled):
+        connection.is_idle = True
+        budget.note_buffers(connection, 1 if connection is tiny else 10)
+    budget.note_buffers(working, size)
+    assert working.reasons == tiny.reasons == []
+    assert "made no progress" in stalled[0].reasons[0]
+
+
+@pytest.mark.parametrize("limit", [None, "STALL_SECONDS", "PATIENCE_SECONDS", "PERMIT_SECONDS"])
+async def test_a_delay_ends_when_the_other_connection_is_done_or_out_of_time(monkeypatch, limit):
+    for name in ("STALL_SECONDS", "PATIENCE_SECONDS", "PERMIT_SECONDS"):
+        monkeypatch.setattr(throttle, name, 0 if name == limit else 3600)
+    budget, first, resumed = Budget(100 * MIB), Connection(), asyncio.Event()
+    first.size_bytes, first.is_idle = 50 * MIB, limit != "PERMIT_SECONDS"
+    budget.note_buffers(first, first.size_bytes)
+    assert not budget.throttle.delays(first, pytest.fail)
+    assert budget.throttle.delays(Connection(), resumed.set)
+    if limit is None:
+        budget.note_buffers(first, 0)
+    await resumed.wait()
+    assert not first.reasons
+
+
 async def test_connections_without_a_login_do_not_crowd_out_a_user():
     budget, user, others = Budget(100), Connection(), [Connection() for _ in range(20)]
     budget.note_buffers(user, 50)
@@ -102,6 +140,9 @@ async def test_connections_without_a_login_do_not_crowd_out_a_user():
 def small_budget(monkeypatch):
     """Connections may hold 750 000 bytes."""
     monkeypatch.setattr("vaylix_server.app.composition.budget_bytes", lambda _: 1_000_000)
+    # So that the order of evictions does not depend on the speed of the machine.
+    monkeypatch.setattr(throttle, "STALL_SECONDS", 3600)
+    monkeypatch.setattr(throttle, "PATIENCE_SECONDS", 0)
 
 
 def frame(client, command, number=1):

@@ -77,6 +77,12 @@ class WireListeners:
 
     async def start(self, services: Services) -> None:
         """Start the service of each protocol that is served. Raises `ServerError`."""
+        if self._endpoints:
+            # No frame of VTP2 limits the replies on these ports.
+            keyspace = services.keyspace
+            keyspace.reply_bytes_max = max(
+                keyspace.reply_bytes_max, services.budget.reply_bytes_max
+            )
         for _, protocol in self._endpoints:
             name = protocol.name
             if protocol.new_service is None or name in self._running:

@@ -24,7 +24,7 @@ from vaylix_server.connections.flow_control import (
 from vaylix_server.connections.large_values import LARGE_BYTES, answer_large_gets
 from vaylix_server.write.not_executed import OUT_OF_MEMORY
 from vaylix_server.write.run import KINDS, Run
-from vaylix_storage.commands import Exec, ReadPrefix
+from vaylix_storage.commands import Exec, MGet, ReadPrefix
 from vaylix_storage.encoded import skip_command
 from vaylix_storage.operations import keys_of
 
@@ -89,7 +89,7 @@ class DataPath:
 
     def begin(self) -> None:
         """Prepare for requests, once the hello is accepted."""
-        self._admission.begin(self._replies.reply_bytes_max)
+        self._admission.begin(self._replies.read_bytes_max)
 
     def close(self) -> None:
         """Drop the owner, since the garbage collector seldom finds the cycle."""
@@ -175,6 +175,29 @@ class DataPath:
         """
         return self._value_gate.is_full and self._must_wait() and type(command) in _VALUE_READS
 
+    def span_bytes(self, span: Span, now_ms: int) -> int:
+        """Return the size of the values that a span returns; large ones shorten it."""
+        return span.limit_values(self._keyspace, now_ms, OUT_BYTES_MAX)
+
+    def read_bytes(self, command: object) -> int:
+        """Return the size of the values that a request reads, counted until they are large."""
+        if not self._caller.is_authenticated:
+            return 0
+        if isinstance(command, vtp.Get):
+            return self._value_bytes((command.key,), OUT_BYTES_MAX)
+        if isinstance(command, (vtp.MGet, vtp.Read)):
+            return self._value_bytes(command.keys, OUT_BYTES_MAX)
+        return 0
+
+    def _value_bytes(self, keys: Sequence[bytes], enough_bytes: int) -> int:
+        value_bytes, now_ms = 0, self._direct_path.read_time_ms()
+        for key in keys:
+            value_bytes += len(self._keyspace.get(key, now_ms) or b"")
+            # The native table copies each value.
+            if value_bytes >= enough_bytes:
+                break
+        return value_bytes
+
     def write(self, request_id: bytes, action: Submit) -> None:
         """Add a command that is logged and applied; its result becomes the reply."""
         command, command_bytes, run = action.command, action.payload_bytes, self._open_run()
@@ -226,13 +249,10 @@ class DataPath:
     def _weight_of(self, command: Command) -> int:
         """Return the weight of a command of the open run, and count its large values."""
         weight, value_bytes = command_weight(command), 0
-        if VALUE_WEIGHT <= weight < SESSION_WEIGHT_MAX:
-            now_ms = self._direct_path.read_time_ms()
-            for key in keys_of(command):
-                value_bytes += len(self._keyspace.get(key, now_ms) or b"")
-                # The native table copies each value.
-                if value_bytes >= SESSION_WEIGHT_MAX * VALUE_WEIGHT_BYTES:
-                    break
+        if VALUE_WEIGHT <= weight < SESSION_WEIGHT_MAX or type(command) is MGet:
+            value_bytes = self._value_bytes(
+                keys_of(command), SESSION_WEIGHT_MAX * VALUE_WEIGHT_BYTES
+            )
         if value_bytes >= OUT_BYTES_MAX:
             self._count_values(self._open_run(), value_bytes)
         return max(weight, value_bytes // VALUE_WEIGHT_BYTES)

@@ -88,6 +88,8 @@ class Hold:
     MEMORY: Final = 1 << 9
     # The connection is being closed, or is lost.
     ENDING: Final = 1 << 10
+    # Memory is short, and another session goes on with its large request or reply first.
+    THROTTLE: Final = 1 << 11
 
 
 def peer_of(transport: asyncio.Transport) -> tuple[str, str]:

@@ -63,6 +63,8 @@ class ReplyQueue:
         self.is_muted = False
         # The largest payload of a reply; set with the hello.
         self.reply_bytes_max = 0
+        # The same for a read, which no frame limits on the port of a plugin.
+        self.read_bytes_max = 0
 
     def put(self, frame: bytes) -> None:
         """Add an encoded reply after all earlier ones."""
@@ -107,7 +109,7 @@ class ReplyQueue:
         return source.send_results(first, results)
 
     def _reply_to(self, command: Command, result: Outcome) -> Reply:
-        return counted_reply(self._metrics, command, result, self.reply_bytes_max)
+        return counted_reply(self._metrics, command, result, self.read_bytes_max)
 
     def encode(self, request_id: bytes, reply: Reply) -> bytes:
         """Return the bytes of a reply; LocalProtocolError when not even SRV-013 fits."""

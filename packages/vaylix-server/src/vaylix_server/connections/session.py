@@ -54,6 +54,7 @@ from vaylix_server.connections.latency import Latency
 from vaylix_server.connections.prefix_turns import PrefixTurns
 from vaylix_server.connections.replies import ReplyQueue
 from vaylix_server.connections.socket_writer import SocketWriter
+from vaylix_server.limits.throttle import LARGE_BYTES
 from vaylix_server.status.clients import ClientStatus
 from vaylix_server.system.wrong_port import wrong_port
 from vaylix_server.wire_protocols import Answer, Pause
@@ -101,6 +102,9 @@ class Session:
         self._loop_time = services.loop.time
         self._registry = registry
         self._budget = services.budget
+        self._throttle = services.budget.throttle
+        # The `received_count` at the last delay of its input: each delay is followed by a read.
+        self._delayed_count = 0
         # What the budget knows of this session, and the size of `_pending` since the last decoding.
         self._reported_bytes = 0
         self._pending_bytes = 0
@@ -165,7 +169,9 @@ class Session:
             self._wait = None
         if self._linger is not None:
             self._linger.cancel()
+        self._reported_bytes = 0
         self._budget.note_buffers(self, 0)
+        self._throttle.forget(self)
         self._registry.remove(self)
 
     def eof_received(self) -> bool:
@@ -203,7 +209,7 @@ class Session:
 
     def evict(self, reason: str) -> None:
         """Close at once to free memory; tell the client why, if its protocol allows that."""
-        self._is_evicted = True
+        self._is_evicted, self._reported_bytes = True, 0
         self._services.metrics.connections_evicted += 1
         transport, code = self._transport, vtp.ErrorCode.QUOTA_EXCEEDED
         # The error would be taken for the reply to a request that is still in progress.
@@ -301,7 +307,7 @@ class Session:
     def _receive_run(self, run: RunCursor) -> None:
         """Process the usual input, for which the list of pending events would be a notable cost."""
         self._timer.last_active = turn = self._loop_time()
-        if self._data_path.answer_single_read(run, turn):
+        if not self._throttle.is_on and self._data_path.answer_single_read(run, turn):
             self._send_soon()
             self._work(turn, None)
         else:
@@ -402,11 +408,28 @@ class Session:
             self._push(first_as_requests(run))
             return False
         self._close_run()
-        if self._data_path.serve(run, span, now_ms, started):
+        if self._throttle.is_on and self._delays_reply(self._data_path.span_bytes(span, now_ms)):
+            self._pending.append(run)
+        elif self._data_path.serve(run, span, now_ms, started):
             self._pending.append(run)
             if self._data_path.awaits_gate:
                 self._wait_at_gate()
         return True
+
+    def _delays_reply(self, value_bytes: int) -> bool:
+        """Return whether a read of so many bytes must wait for memory."""
+        if value_bytes < LARGE_BYTES:
+            return False
+        # The next report returns the permit, also if the socket takes the whole reply.
+        self._reported_bytes = self._reported_bytes or 1
+        return self._is_throttled()
+
+    def _is_throttled(self) -> bool:
+        """Ask for the permit of the throttle, and hold the session if it has to wait."""
+        is_delayed = self._throttle.delays(self, partial(self._release, Hold.THROTTLE))
+        if is_delayed:
+            self._hold(Hold.THROTTLE)
+        return is_delayed
 
     def _wait_at_gate(self) -> None:
         self._data_path.awaits_gate = False
@@ -421,7 +444,9 @@ class Session:
         if self._data_path.would_wait_at_gate(request.command):
             self._pending.append(request)
             self._wait_at_gate()
-        elif self._postpones(request):
+        elif self._postpones(request) or (
+            self._throttle.is_on and self._delays_reply(self._data_path.read_bytes(request.command))
+        ):
             self._pending.append(request)
         else:
             self._act(request, self._dispatcher.handle(request), now_ms)
@@ -461,6 +486,10 @@ class Session:
             return
         self._dispatcher.has_free_health_check = hello.client_name == "vaylix-healthcheck"
         self.replies.reply_bytes_max = reply_bytes_max_of(negotiation.max_frame_bytes)
+        read_bytes_max = self.replies.reply_bytes_max
+        if not self._caller.speaks_vtp2:
+            read_bytes_max = max(read_bytes_max, self._budget.reply_bytes_max)
+        self.replies.read_bytes_max = read_bytes_max
         self._data_path.begin()
 
     def _hold(self, reason: int) -> None:
@@ -484,6 +513,19 @@ class Session:
             return
         if not caller.is_authenticated:
             self._handshake.note_logout(self)
+        size = self.held_bytes()
+        if size or self._reported_bytes:
+            self._reported_bytes = size
+            self._budget.note_buffers(self, size, has_login=caller.is_authenticated)
+        is_new = size >= LARGE_BYTES and caller.received_count != self._delayed_count
+        if is_new and not (self._is_held or self._is_working) and self._is_throttled():
+            self._delayed_count = caller.received_count
+
+    def held_bytes(self) -> int:
+        """Return the size of the buffers that count against the memory budget."""
+        transport, caller = self._transport, self._caller
+        if transport is None or self._is_evicted:
+            return 0
         if not self._pending:
             self._pending_bytes = 0
         elif not self._pending_bytes:
@@ -494,9 +536,15 @@ class Session:
         # Below the high-water mark, unread output is not reported.
         if self._is_held and self._holds & Hold.OUTPUT:
             size += transport.get_write_buffer_size()
-        if size or self._reported_bytes:
-            self._reported_bytes = size
-            self._budget.note_buffers(self, size, has_login=caller.is_authenticated)
+        return size
+
+    def awaits_client(self) -> bool:
+        """Return whether nothing can be done until the client sends or reads more."""
+        if self._transport is None or self._holds & Hold.OUTPUT:
+            return True
+        has_work = bool(self._pending) or bool(self.replies.waiting) or self._codec.has_more
+        is_held = bool(self._holds & ~(Hold.THROTTLE | Hold.WAIT))
+        return not (has_work or is_held or has_input(self._transport))
 
     def pause_writing(self) -> None:
         """Process no further requests: the client does not read its replies."""
@@ -699,6 +747,8 @@ class Session:
         self.write_out()
         if not self.replies.waiting:
             self._timer.last_active = self._loop_time()
+        if self._throttle.is_on:
+            self._throttle.note(self, self._reported_bytes)
         if not self._is_held:
             return
         if self._holds & Hold.IN_FLIGHT and self.replies.weight < SESSION_WEIGHT_MAX:

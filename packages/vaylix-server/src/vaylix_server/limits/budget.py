@@ -1,9 +1,10 @@
 """One budget for the memory that requests take until they are answered.
 
 Connections report their buffers after the fact: unfinished requests, open transactions and unread
-replies. They cannot wait for memory, since only more input completes a request. So beyond their
-share, the connection with the largest buffers is evicted. Connections without a login have a
-smaller share within it, so that they cannot crowd out users.
+replies. They cannot all wait for memory, since only more input completes a request. So from half of
+their share on they go on one at a time (`throttle`), and beyond it one is evicted, if possible one
+that makes no progress. Connections without a login have a smaller share within it, so that they
+cannot crowd out users.
 
 The services of plugins reserve memory before they use it, and wait until it is free. They get what
 the connections leave, which is at least a quarter: idle connections cannot starve them.
@@ -13,7 +14,9 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from typing import TYPE_CHECKING, Final, Protocol
+from typing import TYPE_CHECKING, Final
+
+from vaylix_server.limits.throttle import Holder, Throttle
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -23,6 +26,8 @@ _LIMIT_SHARE: Final = 0.25
 # The share of the connections then holds the largest VTP2 transaction and the largest request.
 _BYTES_MIN: Final = 32 * 1024 * 1024
 _BYTES_WITHOUT_LIMIT: Final = 512 * 1024 * 1024
+# The largest reply of a plugin. It is copied up to three times on its way to the socket.
+_REPLY_BYTES_MAX: Final = 64 * 1024 * 1024
 # For all connections without a login, however large the budget is.
 UNAUTHENTICATED_BYTES_MAX = 32 * 1024 * 1024
 # Long enough for a turn of the loop, in which closed connections free their buffers.
@@ -34,13 +39,6 @@ def budget_bytes(memory_limit_bytes: int | None) -> int:
     if memory_limit_bytes is None:
         return _BYTES_WITHOUT_LIMIT
     return max(_BYTES_MIN, int(memory_limit_bytes * _LIMIT_SHARE))
-
-
-class Holder(Protocol):
-    """A connection, as the budget sees it."""
-
-    def evict(self, reason: str) -> None:
-        """Close without waiting for anything, and report no buffers from now on."""
 
 
 class _Share:
@@ -65,6 +63,8 @@ class Budget:
         self._quarter_bytes = quarter = limit_bytes // 4
         self.connections = _Share(limit_bytes - quarter)
         self.unauthenticated = _Share(min(quarter, UNAUTHENTICATED_BYTES_MAX))
+        self.throttle = Throttle(self.connections.limit_bytes // 2)
+        self.reply_bytes_max = min(quarter, _REPLY_BYTES_MAX)
         self.reserved_bytes = 0
         # Oldest first. A cancelled waiter is skipped when it is at the front.
         self._waiters: deque[tuple[int, asyncio.Future[None]]] = deque()
@@ -82,13 +82,16 @@ class Budget:
         connections, unauthenticated = self.connections, self.unauthenticated
         connections.note(holder, size_bytes)
         unauthenticated.note(holder, 0 if has_login else size_bytes)
+        self.throttle.note(holder, size_bytes)
         while unauthenticated.total_bytes > unauthenticated.limit_bytes:
-            self._evict_largest(unauthenticated, "too much buffered data without a login")
+            largest = max(unauthenticated.sizes, key=unauthenticated.sizes.__getitem__)
+            self._evict(largest, "too much buffered data without a login")
         while connections.total_bytes > connections.limit_bytes:
-            self._evict_largest(
-                connections,
+            victim, why = self._victim(holder)
+            self._evict(
+                victim,
                 f"unfinished requests, open transactions and unread replies exceed "
-                f"{connections.limit_bytes} bytes, and this connection held the most; send less "
+                f"{connections.limit_bytes} bytes, and this connection {why}; send less "
                 f"at once, or raise --max-memory-bytes",
             )
         self._grant()
@@ -97,15 +100,30 @@ class Budget:
         """Call back, in order, once `is_draining` has ended."""
         self._drain_waiters.append(callback)
 
-    def _evict_largest(self, share: _Share, reason: str) -> None:
-        largest = max(share.sizes, key=share.sizes.__getitem__)
+    def _victim(self, reporter: Holder) -> tuple[Holder, str]:
+        """Return the connection to evict, and why. `reporter` has just made progress."""
+        sizes, limit_bytes = self.connections.sizes, self.connections.limit_bytes
+        # Closing a connection far below the average would free next to nothing.
+        large = [each for each, size in sizes.items() if 4 * size * len(sizes) >= limit_bytes]
+        large.sort(key=sizes.__getitem__, reverse=True)
+        others = [each for each in large if each is not reporter]
+        idle = next(filter(self.throttle.is_stalled, others), None)
+        # A short pause counts, too, unless one connection takes far more than its part.
+        if idle is None and sizes[large[0]] <= limit_bytes // 4:
+            idle = next((each for each in others if each.awaits_client()), None)
+        if idle is None or idle is large[0]:
+            return large[0], "held the most"
+        return idle, "made no progress"
+
+    def _evict(self, victim: Holder, reason: str) -> None:
         if not self._evicted_bytes:
             asyncio.get_running_loop().call_later(_DRAIN_SECONDS, self._end_draining)
-        self._evicted_bytes += share.sizes[largest]
+        self._evicted_bytes += self.connections.sizes[victim]
         self.is_draining = self._evicted_bytes > self._quarter_bytes
-        self.connections.note(largest, 0)
-        self.unauthenticated.note(largest, 0)
-        largest.evict(reason)
+        self.connections.note(victim, 0)
+        self.unauthenticated.note(victim, 0)
+        self.throttle.note(victim, 0)
+        victim.evict(reason)
 
     def _end_draining(self) -> None:
         self._evicted_bytes, self.is_draining = 0, False
