@@ -664,7 +664,7 @@ async def test_a_task_waits_for_a_lock_that_it_has_handed_on_and_is_warned(monke
 
     async with running("client") as (_, driver):
         first = await driver.client.lock("job").__aenter__()
-        with pytest.raises(errors.LockTimeoutError, match="nobody released it"):
+        with pytest.raises(errors.LockTimeoutError, match="has not released it"):
             await driver.client.lock("job", wait=0).acquire()
         monkeypatch.setattr("vaylix_client._locks.nesting.WARNING_SECONDS", 0)
         releasing = asyncio.create_task(release(first))
@@ -676,7 +676,7 @@ async def test_a_task_waits_for_a_lock_that_it_has_handed_on_and_is_warned(monke
 def test_an_explicit_call_of_enter_is_no_block():
     with toy_server_thread() as server, blocking.connect(server.url) as client:
         lock = client.lock("job").__enter__()
-        with pytest.raises(errors.LockTimeoutError, match="nobody released it"):
+        with pytest.raises(errors.LockTimeoutError, match="has not released it"):
             client.lock("job", wait=0).acquire()
         lock.release()
 

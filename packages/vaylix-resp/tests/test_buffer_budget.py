@@ -69,7 +69,7 @@ async def test_clients_that_make_progress_are_slowed_and_not_closed(
 
     monkeypatch.setattr("vaylix_server.app.composition.budget_bytes", lambda _: 56 * 1024**2)
     # On a loaded machine these clients can pause for any time.
-    for name in ("STALL_SECONDS", "PATIENCE_SECONDS", "PERMIT_SECONDS"):
+    for name in ("STALL_SECONDS", "PERMIT_IDLE_SECONDS", "PERMIT_SECONDS"):
         monkeypatch.setattr(f"vaylix_server.limits.throttle.{name}", 20)
     settings = Settings(
         port=0, listen="resp=127.0.0.1:0", data_dir=tmp_path / "data", disable_auth=True

@@ -228,10 +228,11 @@ async def test_a_script_may_declare_and_read_as_many_keys_as_a_command(tmp_path)
             redis.call('get', key) redis.call('ttl', key) redis.call('exists', key)
         end
         return #KEYS"""
-    async with serve_resp(tmp_path, max_keys_per_batch=3000) as server:
+    async with serve_resp(tmp_path) as server:
         client = await server.login()
         assert await client.ask(["EVAL", source, 3000, *range(3000)]) == 3000
-        refusal = await client.ask(["EVAL", source, 3001, *[0] * 3001])
+        assert await client.ask(["EVAL", "return #KEYS", 10_000, *range(10_000)]) == 10_000
+        refusal = await client.ask(["EVAL", source, 10_001, *[0] * 10_001])
         assert "--max-keys-per-batch" in refusal.text
 
 

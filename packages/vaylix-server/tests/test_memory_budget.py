@@ -113,9 +113,9 @@ async def test_connections_without_progress_are_evicted_before_a_larger_one(
     assert "made no progress" in stalled[0].reasons[0]
 
 
-@pytest.mark.parametrize("limit", [None, "STALL_SECONDS", "PATIENCE_SECONDS", "PERMIT_SECONDS"])
+@pytest.mark.parametrize("limit", [None, "STALL_SECONDS", "PERMIT_IDLE_SECONDS", "PERMIT_SECONDS"])
 async def test_a_delay_ends_when_the_other_connection_is_done_or_out_of_time(monkeypatch, limit):
-    for name in ("STALL_SECONDS", "PATIENCE_SECONDS", "PERMIT_SECONDS"):
+    for name in ("STALL_SECONDS", "PERMIT_IDLE_SECONDS", "PERMIT_SECONDS"):
         monkeypatch.setattr(throttle, name, 0 if name == limit else 3600)
     budget, first, resumed = Budget(100 * MIB), Connection(), asyncio.Event()
     first.size_bytes, first.is_idle = 50 * MIB, limit != "PERMIT_SECONDS"
@@ -142,7 +142,7 @@ def small_budget(monkeypatch):
     monkeypatch.setattr("vaylix_server.app.composition.budget_bytes", lambda _: 1_000_000)
     # So that the order of evictions does not depend on the speed of the machine.
     monkeypatch.setattr(throttle, "STALL_SECONDS", 3600)
-    monkeypatch.setattr(throttle, "PATIENCE_SECONDS", 0)
+    monkeypatch.setattr(throttle, "PERMIT_IDLE_SECONDS", 0)
 
 
 def frame(client, command, number=1):

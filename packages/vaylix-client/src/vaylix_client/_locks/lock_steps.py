@@ -47,7 +47,9 @@ _OVERTAKEN_SECONDS: Final = 0.05
 # Without that, a process that is farther from the server would lose every race for it.
 _LOCAL_SECONDS_MAX: Final = 1.0
 _YIELD_SECONDS: Final = 0.05
-_NOT_RELEASED: Final = "the caller already holds it and nobody released it; locks are not reentrant"
+_NOT_RELEASED: Final = (
+    "the caller already holds it and has not released it; locks are not reentrant"
+)
 _TOO_SLOW: Final = "the server takes longer to answer than the lock lives; raise its ttl"
 
 
@@ -170,7 +172,7 @@ class Acquisition:
 
     @property
     def may_be_nested(self) -> bool:
-        """Whether it waits for a lock that its caller has acquired, and nobody has released."""
+        """Whether it waits for a lock that its caller has acquired and not released."""
         return self._own is not None and not self._own.is_ended and not self._is_nested
 
     @property

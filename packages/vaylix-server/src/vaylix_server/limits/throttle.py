@@ -27,7 +27,7 @@ _TICK_SECONDS: Final = 0.05
 # Not Final: tests change these. The time without progress until a connection is stalled, and until
 # it loses the permit; and the longest time with the permit.
 STALL_SECONDS = 1.0
-PATIENCE_SECONDS = 0.25
+PERMIT_IDLE_SECONDS = 0.25
 PERMIT_SECONDS = 2.0
 
 
@@ -139,7 +139,7 @@ class Throttle:
         if owner is not None and (
             not self.is_on
             or seconds >= PERMIT_SECONDS
-            or (seconds >= PATIENCE_SECONDS and self._is_idle(owner, PATIENCE_SECONDS))
+            or (seconds >= PERMIT_IDLE_SECONDS and self._is_idle(owner, PERMIT_IDLE_SECONDS))
         ):
             self._owner = None
         self._resume()
@@ -148,7 +148,7 @@ class Throttle:
         while self._waiters and (self._owner is None or not self.is_on):
             holder = next(iter(self._waiters))
             resume = self._waiters.pop(holder)
-            # Otherwise each stalled connection would use up the patience.
+            # Otherwise each stalled connection would keep the permit until its timeout.
             if self.is_on and not holder.awaits_client():
                 self._permit(holder)
             resume()
