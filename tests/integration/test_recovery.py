@@ -191,6 +191,18 @@ def test_a_script_of_the_shell_goes_on(balancer, key, is_applied):
     assert (done.returncode, done.stdout.splitlines().count("10")) == (0, 2), done
 
 
+def test_the_shell_stays_with_a_node_that_it_has_paused(cluster):
+    leader = settle(cluster)
+    ports = {name: port for name, port in cluster.ports.items() if name != leader}
+    with closing(Balancer(ports)) as balancer:
+        command = [SHELL, "--url", url_of(balancer.address[1])]
+        script = "pause replication\nget a\nresume replication\n"
+        done = subprocess.run(command, input=script, text=True, capture_output=True, check=False)
+        assert "paused" in done.stdout + done.stderr
+        assert balancer.latest == next(iter(ports))
+    settle(cluster)
+
+
 async def count(client, key: str, progress: dict[str, int], is_over: asyncio.Event) -> None:
     total = 0
     while not is_over.is_set():

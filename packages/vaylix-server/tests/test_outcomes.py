@@ -18,9 +18,9 @@ from support.simulated_forwarding import Connection, Serving, codes, now, reques
 from vaylix_protocol import ErrorReply
 from vaylix_replication.messages import Append
 from vaylix_server.cluster.messages import Forward, ForwardReply
-from vaylix_server.cluster.origins import TOO_LARGE, Origins
+from vaylix_server.cluster.origins import Origins
 from vaylix_server.state import outcomes
-from vaylix_server.state.outcomes import CACHE_SECONDS, ClosedOrigins, OutcomeCache
+from vaylix_server.state.outcomes import CACHE_SECONDS, TOO_LARGE, ClosedOrigins, OutcomeCache
 from vaylix_storage import Answer
 from vaylix_storage.commands import DbSize, Get, GetDel, Incr, Set
 
@@ -138,9 +138,9 @@ def test_the_cache_keeps_the_source_of_a_large_result_and_nothing_beyond_its_bou
     async def scenario(_world, _serving, leader, follower, _third):
         connection, sent_at = Connection(leader, recovers=True), now()
         await connection.ask(Set(b"k", bytes(SMALL_CACHE // 2)))
-        await connection.ask(GetDel(b"k"))
+        await connection.ask(GetDel(b"k"), Incr(b"k"))
         found = await follower.origins.recover(connection.origin.name, "", sent_at)
-        assert found == {request_id(0): Answer.OK, request_id(1): TOO_LARGE}
+        assert found == {request_id(0): Answer.OK, request_id(1): TOO_LARGE, request_id(2): 1}
         await evict(leader)
         cache = follower.machine.outcomes
         assert SMALL_CACHE / 2 < cache.size_bytes <= SMALL_CACHE
@@ -162,6 +162,34 @@ def test_a_connection_that_was_idle_for_longer_than_the_cache_reaches_recovers()
         }
 
     served(scenario, SMALL_CACHE)
+
+
+def test_no_run_of_an_origin_is_applied_behind_one_that_the_leader_could_not_check() -> None:
+    async def scenario(_world, _serving, leader, follower, _third):
+        connection = Connection(follower, recovers=True)
+        # As after a restart of the leader, while the follower lags.
+        leader.machine.outcomes.closed.forget_until(follower.machine.last_applied + 1)
+        assert codes(await connection.ask(Incr(b"k"))) == ["SRV-035"]
+        assert await Connection(follower).ask(Incr(b"k")) == [1]
+        assert codes(await connection.ask(Incr(b"k"))) == ["SRV-035"]
+
+    served(scenario)
+
+
+def test_a_deposed_leader_keeps_no_forwarded_run_for_a_later_term() -> None:
+    async def scenario(world, _serving, leader, follower, third):
+        world.drops = lambda name, message: name == leader.name and isinstance(message, Append)
+        leader.driver.transfer_to(third.name)
+        third.sync_seconds = 0.02
+        write = Connection(follower).ask(Incr(b"k"))
+        await asyncio.sleep(0.01)
+        assert leader.path.gathered_count == 1
+        await leader.driver.is_following.wait()
+        await asyncio.sleep(0.0001)
+        assert leader.path.gathered_count == 0
+        assert await write == [1]
+
+    served(scenario)
 
 
 async def evict(leader) -> None:

@@ -35,8 +35,9 @@ if TYPE_CHECKING:
     from vaylix_protocol import Command
 
 
-# A request may itself be the reason why its connections end, as by its size.
-LOSSES_MAX: Final = 3
+# A request may itself be the reason why its connections end, as by its size. The only address may
+# lead to one node, which goes on refusing.
+LOSSES_MAX: Final = 4
 FAILURES: Final = (ClientError, ErrorReply)
 LEFT: Final = Cause.io_error("its node does not lead the cluster any more")
 
@@ -100,8 +101,8 @@ class Failover:
 
     def resolve(self, lost: LostRequests | None) -> None:
         """Replace the errors of lost requests by what is known of them."""
+        self._losses += lost is not None or self._route.is_single
         if lost is not None:
-            self._losses += 1
             self.outcomes = [lost.resolve(outcome, self._queued) for outcome in self.outcomes]
 
     def tail(self) -> int | None:

@@ -37,6 +37,8 @@ if TYPE_CHECKING:
 # The errors of a node that does not know whether a write will be committed.
 IN_DOUBT: Final = frozenset((ErrorCode.ACK_TIMEOUT.code, ErrorCode.STORAGE_IO_FAILED.code))
 _ASK_AGAIN: Final = IN_DOUBT | {ErrorCode.NOT_LEADER.code, ErrorCode.RATE_LIMITED.code}
+# A node that has restarted cannot tell, but a load balancer may lead to another next.
+_REFUSALS_MAX: Final = 4
 
 
 def is_recoverable(command: Command) -> bool:
@@ -61,6 +63,7 @@ class LostRequests:
 
     def __init__(self, origin: bytes, requests: Sequence[LostRequest]) -> None:
         self._origin = origin
+        self._refusals = 0
         self._requests = {request.error: request for request in requests}
         self.is_decided = all(request.command.reads_only for request in requests)
         """Whether no further question can tell more."""
@@ -79,7 +82,8 @@ class LostRequests:
         if isinstance(answer, Entries):
             self._applied, self.is_decided = dict(answer.pairs), True
         elif isinstance(answer, ErrorReply):
-            self.is_decided = answer.code not in _ASK_AGAIN
+            self._refusals += answer.code not in _ASK_AGAIN
+            self.is_decided = self._refusals >= _REFUSALS_MAX
             self.explain(server_error(answer))
         else:
             self.is_decided = not isinstance(answer, NotSentError | OutcomeUnknownError)
@@ -101,21 +105,26 @@ class LostRequests:
         request = self._requests.get(outcome) if isinstance(outcome, ClientError) else None
         if request is None:
             return outcome
-        is_read = all(each.reads_only or type(each) is Exec for each in (request.command, *queued))
         if self._applied is None:
-            return _not_executed(request.error) if is_read else outcome
+            reads_only = bool(queued) and all(
+                each.reads_only or type(each) is Exec for each in (request.command, *queued)
+            )
+            return _not_executed(request.error) if reads_only else outcome
         # The commands behind the expiry of a transaction run on their own.
         if any(entry_key(each.request_id) in self._applied for each in self._among(queued)):
             return outcome
         entry = self._applied.get(entry_key(request.request_id))
+        # A read keeps its error. It would otherwise suggest that its pipeline had no effect.
         if entry is None:
-            return _not_executed(request.error)
+            return (
+                outcome
+                if request.command.reads_only and not queued
+                else _not_executed(request.error)
+            )
         try:
-            reply = read_entry(entry, request.command, queued)
+            return read_entry(entry, request.command, queued)
         except RemoteProtocolError:
             return outcome
-        has_no_result = isinstance(reply, ErrorReply) and reply.code in IN_DOUBT
-        return _not_executed(request.error) if has_no_result and is_read else reply
 
     def _among(self, commands: Sequence[Command]) -> list[LostRequest]:
         wanted = set(map(id, commands))

@@ -61,7 +61,10 @@ from vaylix_protocol import (
     Entries,
     ErrorCode,
     ErrorReply,
+    Health,
+    Info,
     LocalProtocolError,
+    Ping,
     Response,
     ServerHello,
     Status,
@@ -91,6 +94,7 @@ _BAD_ARGUMENTS = (
 
 # A larger request may take long to arrive.
 _SMALL_BYTES = 64 * 1024
+_PROBES = (Ping, Info, Health)
 
 _UPGRADE_HINT = (
     "revisions, locks and watches need a newer server, in a cluster on every member, and a data "
@@ -283,11 +287,13 @@ class Session(Generic[W]):
         return bool(self._waiting)
 
     def expects_prompt_reply(self) -> bool:
-        """Whether all that is unanswered is recoverable, and the next reply needs little time."""
+        """Whether all that is unanswered can be repeated, and the next reply needs little time."""
         return (
             bool(self._sent)
             and self._sent[0].size_bytes <= _SMALL_BYTES
-            and all(is_recoverable(ticket.command) for ticket in self._sent)
+            and all(
+                is_recoverable(each.command) or type(each.command) in _PROBES for each in self._sent
+            )
         )
 
     def hello(self) -> bytes:

@@ -90,6 +90,10 @@ class ShellConnection:
         self._route.nodes = list(settings.connections)
         # The monotonic time from which `follow_leader` asks again.
         self._next_check = 0.0
+        # After a command about one node, no failover may hide a change of the node.
+        self._is_pinned = False
+        # Whether a failover has closed the connection, and ended with an ordinary error.
+        self._is_left = False
         self._login: Auth | None = None
         # The commands of the open transaction, which a failover queues again.
         self._queued: list[Command] | None = None
@@ -110,7 +114,7 @@ class ShellConnection:
 
     def open(self) -> None:
         """Connect to the first server that accepts. Raise the error of the last one."""
-        is_first = self._link is None
+        is_first, self._is_left = self._link is None, False
         for number, settings in enumerate(self._settings.connections, start=1):
             tls = "false" if settings.tls is None else "true"
             self._screen.log("client.startup", f"connecting to {settings.address} ssl={tls}")
@@ -123,7 +127,7 @@ class ShellConnection:
             else:
                 self._screen.log("client.startup", "connection established")
                 self._node, self.address = settings, settings.address
-                self._next_check, self._queued = 0.0, None
+                self._next_check, self._queued, self._is_pinned = 0.0, None, False
                 if is_first and settings.authenticate:
                     self._login = Auth(settings.user, settings.password)
                 return
@@ -158,6 +162,9 @@ class ShellConnection:
         that was lost, from the error that tells what is known of the command.
         """
         assert self._link is not None, "not connected"
+        if self._is_left and not self._link.is_usable:
+            self.open()
+            self.log_in()
         is_reading = reads_only(command)
         try:
             (outcome,) = self._link.exchange_all([RawCommand(command, is_reading)], None)
@@ -179,6 +186,9 @@ class ShellConnection:
             if not isinstance(outcome, ServerError):
                 raise cause.not_connected() from outcome
             outcome = ErrorReply(cause.code, cause.name, cause.message)
+        self._is_left = (
+            isinstance(outcome, ErrorReply) and self._link.recovers and not self._link.is_usable
+        )
         if isinstance(command, Auth) and isinstance(outcome, Ok):
             self._is_default_password &= command == self._login
             self._login = command
@@ -201,7 +211,7 @@ class ShellConnection:
     def _fail_over(self, link: SocketLink, command: Command, outcome: Outcome) -> Outcome:
         """Return the outcome of a command after a failover, if one can improve it."""
         queued = self._queued
-        if queued is None and is_redirected(outcome, self._route):
+        if self._is_pinned or (queued is None and is_redirected(outcome, self._route)):
             return outcome
 
         def send(new: SocketLink, _first: int) -> list[Outcome]:
@@ -240,7 +250,7 @@ class ShellConnection:
         """
         syntax = command.spec.syntax
         if syntax is not None and syntax.name.startswith(_ABOUT_ONE_NODE):
-            self._next_check = inf
+            self._next_check, self._is_pinned = inf, True
         assert self._link is not None, "not connected"
         if time.monotonic() < self._next_check or isinstance(command, Auth):
             return

@@ -30,9 +30,6 @@ _ID_BYTES: Final = 16
 # The rest of an origin's name identifies the cluster.
 _RANDOM_BYTES: Final = 12
 _CLOSE_BYTES: Final = 64
-TOO_LARGE: Final = ErrorCode.ACK_TIMEOUT.reply(
-    "the request was executed, but its result was too large to be kept; do not repeat it"
-)
 
 
 def unrecoverable(why: str) -> ErrorReply:
@@ -88,7 +85,7 @@ class Origins:
             joined, skipped = source.request_ids, set(source.skipped)
             ids = [joined[at : at + _ID_BYTES] for at in range(0, len(joined), _ID_BYTES)]
             logged = [each for position, each in enumerate(ids) if position not in skipped]
-            found.update(zip(logged, results or [TOO_LARGE] * source.count, strict=True))
+            found.update(zip(logged, results, strict=True))
         return found
 
     async def _close(self, name: bytes, principal: Principal) -> ErrorReply | None:

@@ -131,6 +131,8 @@ class ClusterPersister(Observer):
         """Refuse the reads that wait, and answer later ones as a follower."""
         self._path.read_gate.open()
         self._path.drop_reads()
+        # This refuses the gathered runs. A forwarded one must not be logged in a later term.
+        self._path.resume()
 
     def on_stopped(self, failure: Exception | None) -> None:
         """End the writes in flight as unknown."""

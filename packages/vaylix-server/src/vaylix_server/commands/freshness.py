@@ -3,8 +3,8 @@
 | path | request | if the barrier fails |
 | --- | --- | --- |
 | a follower that redirects | READ, READ PREFIX, READ CHANGES, ATOMIC without writes | SRV-037 |
-| served | a refused data command; changes and listings of users; BACKUP; WAIT; RECOVER | SRV-037 |
-| served | AUTH; commands about this node, but for its status; other refusals | by the state here |
+| served | a refused data command; changes and listings of users; BACKUP; WAIT | SRV-037 |
+| served | AUTH; RECOVER; commands about this node, but status; other refusals | by the state here |
 
 Such a request returns a `Retry`. It is checked after the barrier and after the replies before it,
 so rights and data are those of the confirmed state. One barrier serves all linearizable reads and
@@ -62,13 +62,13 @@ def _changes_of_all_nodes() -> frozenset[type[object]]:
 
 
 _LINEARIZABLE: Final = frozenset((vtp.Read, vtp.ReadPrefix, vtp.ReadChanges))
-_NEEDS_READ_INDEX: Final = _about_users() | {vtp.ShowGrants, vtp.Backup, vtp.Wait, vtp.Recover}
+_NEEDS_READ_INDEX: Final = _about_users() | {vtp.ShowGrants, vtp.Backup, vtp.Wait}
 _CHANGES: Final = _changes_of_all_nodes() - {vtp.Exec}
 # Monitors poll these, and need them most when this node lags.
 _STATUS: Final = frozenset(
     (vtp.Info, vtp.Metrics, vtp.MetricsProm, vtp.ShowCluster, vtp.ShowReplication)
 )
-_TRIES_READ_INDEX: Final = (_about_node() - _STATUS) | {vtp.Auth, vtp.WhoAmI}
+_TRIES_READ_INDEX: Final = (_about_node() - _STATUS) | {vtp.Auth, vtp.WhoAmI, vtp.Recover}
 _ASKS_FIRST: Final = _NEEDS_READ_INDEX | _TRIES_READ_INDEX
 # Refusals that an entry which is not applied here yet may have made obsolete.
 _DENIED: Final = ErrorCode.PERMISSION_DENIED.code

@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections import OrderedDict, deque
 from typing import TYPE_CHECKING, Final, TypeAlias
 
-from vaylix_protocol import ErrorReply
+from vaylix_protocol import ErrorCode, ErrorReply
 from vaylix_server.state.keyspace_payload import decode_sources
 from vaylix_storage import Result, reply_bytes
 from vaylix_storage.encoded import decode_results
@@ -34,11 +34,14 @@ _MEMORY_SHARE: Final = 32
 CACHE_SECONDS: Final = 60.0
 # Not Final: tests lower it.
 CLOSED_ORIGINS_MAX = 16_384
-# The results of a batch are left out if they take more than this part of the cache.
+# Large results of a batch are left out if all take more than this part of the cache.
 _BATCH_SHARE: Final = 8
 # About what the objects of a batch, and a decoded result, take beside their bytes.
 _BATCH_BYTES: Final = 200
 _RESULT_BYTES: Final = 64
+TOO_LARGE: Final = ErrorCode.ACK_TIMEOUT.reply(
+    "the request was executed, but its result was too large to be kept; do not repeat it"
+)
 
 
 def cache_bytes(memory_limit_bytes: int | None) -> int:
@@ -82,16 +85,20 @@ class OutcomeCache:
         self.closed = ClosedOrigins(index)
         self.size_bytes = 0
         self._bytes_max = bytes_max
-        # When each was applied, its sources, its results unless they are too large, and its size.
-        self._batches: deque[tuple[float, bytes, bytes | Sequence[Outcome] | None, int]] = deque()
+        # When each was applied, its sources, its results, and its size.
+        self._batches: deque[tuple[float, bytes, bytes | Sequence[Outcome], int]] = deque()
         self._lost_at = now()
 
     def add(self, sources: bytes, results: bytes | Sequence[Outcome]) -> None:
         """Remember a batch with the results of all its commands, or of all that have a source."""
         result_bytes = len(results) if isinstance(results, bytes) else sum(map(_size_of, results))
-        is_kept = result_bytes * _BATCH_SHARE <= self._bytes_max
-        size = _BATCH_BYTES + len(sources) + (result_bytes if is_kept else 0)
-        self._batches.append((self.now(), sources, results if is_kept else None, size))
+        if result_bytes * _BATCH_SHARE > self._bytes_max:
+            results = decoded(results)
+            each_max = max(2 * _RESULT_BYTES, self._bytes_max // _BATCH_SHARE // len(results))
+            results = [each if _size_of(each) <= each_max else TOO_LARGE for each in results]
+            result_bytes = sum(map(_size_of, results))
+        size = _BATCH_BYTES + len(sources) + result_bytes
+        self._batches.append((self.now(), sources, results, size))
         self.size_bytes += size
         while self.size_bytes > self._bytes_max:
             self._evict()
@@ -112,7 +119,7 @@ class OutcomeCache:
 
     def find(
         self, sent_at: float, *, origin: bytes = b"", stream: int = 0
-    ) -> Iterator[tuple[Source, Sequence[Outcome] | None]]:
+    ) -> Iterator[tuple[Source, Sequence[Outcome]]]:
         """Yield the runs of an origin or a stream since that time, newest batch first."""
         # MessagePack holds both as they are, so most batches need no decoding.
         mark = origin or stream.to_bytes(8, "big").lstrip(b"\0")
@@ -122,18 +129,23 @@ class OutcomeCache:
             if mark not in encoded:
                 continue
             sources, position = decode_sources(encoded), 0
-            results = decode_results(kept) if isinstance(kept, bytes) else kept
-            has_all = len(results or ()) > sum(source.count for source in sources)
+            results = decoded(kept)
+            has_all = len(results) > sum(source.count for source in sources)
             for source in sources:
                 first = source.first if has_all else position
                 position += source.count
                 if source.origin == origin if origin else source.stream == stream:
-                    yield source, None if results is None else results[first : first + source.count]
+                    yield source, results[first : first + source.count]
 
     def _evict(self) -> None:
         applied_at, _, _, size = self._batches.popleft()
         self.size_bytes -= size
         self._lost_at = max(self._lost_at, applied_at)
+
+
+def decoded(results: bytes | Sequence[Outcome]) -> Sequence[Outcome]:
+    """Return results as objects, also those of the native path."""
+    return decode_results(results) if isinstance(results, bytes) else results
 
 
 def _size_of(outcome: Outcome) -> int:

@@ -235,8 +235,11 @@ class Gatherer:
         cache = self._machine.outcomes
         assert cache is not None
         assert self.knows_closed_origins(position)
-        if origin.closes:
-            cache.closed.add(origin.name, position.index)
-            closed.append(origin.name)
+        if not origin.closes and cache.closed.is_open(origin.name, origin.open_index):
             return None
-        return None if cache.closed.is_open(origin.name, origin.open_index) else ORIGIN_CLOSED
+        # Also after a refusal: the next run may name a later index, and must not leave a gap.
+        cache.closed.add(origin.name, position.index)
+        if not origin.closes:
+            return ORIGIN_CLOSED
+        closed.append(origin.name)
+        return None

@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import ErrorReply
 from vaylix_server.state.keyspace_payload import Source, encode_items, outline
+from vaylix_server.state.outcomes import decoded
 from vaylix_storage.commands import Exists, Get, MGet, Ping, Read, Ttl
-from vaylix_storage.encoded import decode_results
 from vaylix_storage.operations import is_write
 
 if TYPE_CHECKING:
@@ -58,18 +58,14 @@ def remember(
         if run.logged_count == run.count:
             parts.append(run.encoded_results or results)
         else:
-            pairs = zip(_decoded(run.encoded_results or results), _logged_flags(run), strict=True)
+            pairs = zip(decoded(run.encoded_results or results), _logged_flags(run), strict=True)
             parts.append([result for result, is_logged in pairs if is_logged])
     _, sources, _, _ = outline(batch.payload, batch.count)
     encoded = [part for part in parts if isinstance(part, bytes)]
     if len(encoded) == len(parts):
         cache.add(sources, b"".join(encoded))
     else:
-        cache.add(sources, [result for part in parts for result in _decoded(part)])
-
-
-def _decoded(results: bytes | Sequence[Outcome]) -> Sequence[Outcome]:
-    return decode_results(results) if isinstance(results, bytes) else results
+        cache.add(sources, [result for part in parts for result in decoded(part)])
 
 
 def _logged_flags(run: Run) -> list[bool]:

@@ -23,6 +23,7 @@ from vaylix_server.cluster.forwarding.queues import State
 from vaylix_server.cluster.messages import FORWARD_BYTES_MAX, Forward
 from vaylix_server.state.keyspace_payload import array_start
 from vaylix_server.state.machine import SOURCES_VERSION
+from vaylix_server.state.outcomes import TOO_LARGE
 from vaylix_server.write.not_executed import not_executed
 from vaylix_server.write.origins import ORIGIN_CLOSED
 from vaylix_storage import Answer
@@ -221,9 +222,10 @@ class ForwardSender:
                     pending.queue.take_back_unapplied(pending)
 
     def _finish_applied(
-        self, stream: Stream, pending: Pending, source: Source, logged: Sequence[Outcome] | None
+        self, stream: Stream, pending: Pending, source: Source, logged: Sequence[Outcome]
     ) -> None:
-        if logged is None or not self._commit_suffices:
+        # A former leader that still runs may send what the cache has left out.
+        if not self._commit_suffices or any(each is TOO_LARGE for each in logged):
             return
         results = list(logged)
         for position in source.skipped:

@@ -9,11 +9,13 @@ import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply, Reply, Request, error_reply
 from vaylix_protocol.recovery import write_entry
 from vaylix_server.access import Permission
-from vaylix_server.cluster.origins import TOO_LARGE, unrecoverable
+from vaylix_server.cluster.origins import unrecoverable
 from vaylix_server.commands.actions import Action, Start
 from vaylix_server.commands.spec import Records, unlogged
 from vaylix_server.commands.translate import reply_of
 from vaylix_server.state.machine import SOURCES_VERSION
+from vaylix_server.state.outcomes import TOO_LARGE
+from vaylix_server.write.read_barrier import UNCONFIRMED
 from vaylix_storage import AtomicResult, ExecResult, ScanPage
 from vaylix_storage import commands as log
 
@@ -35,6 +37,9 @@ def _recover(caller: Caller, request: Request) -> Action:
     cluster = services.cluster
     if cluster is None:
         return unrecoverable("this server is no member of a cluster")
+    # This node may be cut off, and the client has little time to find another.
+    if cluster.status.driver.leader_id is None or caller.has_unconfirmed_login:
+        return UNCONFIRMED
     # It writes to the log.
     if rights is None or rights.cover(Permission.WRITE) is None:
         return error_reply(ErrorCode.PERMISSION_DENIED)

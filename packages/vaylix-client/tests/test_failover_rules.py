@@ -1,0 +1,71 @@
+"""Which calls are sent again after a connection with an origin is lost."""
+
+import pytest
+
+from vaylix_client._base.settings import Settings
+from vaylix_client._connection.failover import Failover
+from vaylix_client._connection.lost_requests import LostRequest, LostRequests
+from vaylix_client._connection.route import Route
+from vaylix_client._connection.session import Cause
+from vaylix_client.errors import NotSentError, OutcomeUnknownError
+from vaylix_protocol import CreateRole, Entries, ErrorCode, Get, Incr, Integer
+from vaylix_protocol.recovery import write_entry
+
+FORGOTTEN = ErrorCode.ACK_UNAVAILABLE.reply("this node does not remember")
+READ, WRITE = Get(b"k"), Incr(b"k")
+
+
+def lose(*commands):
+    errors = [
+        Cause.end_of_stream().outcome_unknown(reads_only=each.reads_only) for each in commands
+    ]
+    requests = [
+        LostRequest(bytes([at] * 16), command, 10.0, errors[at])
+        for at, command in enumerate(commands)
+        if not isinstance(command, CreateRole)
+    ]
+    failover = Failover(commands, errors, Route(Settings()), now=0, deadline=30)
+    return LostRequests(bytes(16), requests), failover
+
+
+def applied(*positions):
+    return Entries(tuple(write_entry(bytes([at] * 16), Integer(1)) for at in positions))
+
+
+@pytest.mark.parametrize(
+    ("commands", "answer", "kinds", "tail"),
+    [
+        ((WRITE, WRITE), applied(0), [Integer, NotSentError], 1),
+        ((WRITE, READ), applied(0), [Integer, OutcomeUnknownError], 1),
+        ((WRITE, WRITE), applied(1), [NotSentError, Integer], None),
+        ((READ, WRITE), applied(1), [OutcomeUnknownError, Integer], None),
+        ((CreateRole("r"), WRITE), applied(), [OutcomeUnknownError, NotSentError], None),
+        ((WRITE, READ), FORGOTTEN, [OutcomeUnknownError, OutcomeUnknownError], None),
+    ],
+)
+def test_only_a_tail_without_effects_is_sent_again(commands, answer, kinds, tail):
+    lost, failover = lose(*commands)
+    lost.take(answer)
+    failover.resolve(lost)
+    assert (list(map(type, failover.outcomes)), failover.tail()) == (kinds, tail)
+
+
+def test_a_call_that_has_timed_out_is_not_sent_again():
+    outcomes = [Cause.timeout(1).not_sent()]
+    assert not Failover([WRITE], outcomes, Route(Settings()), now=0, deadline=30).is_due(None)
+
+
+def test_a_transaction_is_not_repeated_if_a_command_has_run_outside_of_it():
+    queued = (Incr(b"a"), Incr(b"b"), Incr(b"c"))
+    lost, failover = lose(*queued)
+    lost.take(applied(2))
+    assert isinstance(lost.resolve(failover.outcomes[1], queued), OutcomeUnknownError)
+
+
+def test_several_nodes_are_asked_with_the_age_at_their_hello():
+    lost, _ = lose(WRITE)
+    for seconds in range(4):
+        assert not lost.is_decided
+        assert lost.question(10.0 + seconds).age_ms == 1000 * seconds
+        lost.take(FORGOTTEN)
+    assert lost.is_decided
