@@ -7,6 +7,7 @@ import os
 from contextlib import AsyncExitStack, suppress
 from inspect import iscoroutinefunction
 from pathlib import Path
+from threading import get_ident
 from typing import TYPE_CHECKING, Generic, NoReturn, Self, TypeVar
 
 from vaylix_node._directory import close_directory, open_directory, translate
@@ -170,7 +171,17 @@ class Node(Generic[_Result]):
         """
         if not isinstance(command, bytes):
             raise TypeError(f"a command is bytes, not {type(command).__name__}; encode it first")
-        proposer = (await self._running(timeout_seconds)).proposer
+        check_timeout(timeout_seconds)
+        runtime = self._runtime
+        # A shortcut of `_running`: in Python 3.11, `get_running_loop` costs a system call.
+        if not (
+            runtime is not None
+            and runtime.refusal is None
+            and runtime.thread_id == get_ident()
+            and runtime.loop.is_running()
+        ):
+            runtime = await self._running(timeout_seconds)
+        proposer = runtime.proposer
         try:
             # MessagePack refuses a subclass of `bytes`. An exact `bytes` is not copied.
             proposal = proposer.add(bytes(command), timeout_seconds)
@@ -310,10 +321,9 @@ class Node(Generic[_Result]):
 
     async def _running(self, timeout_seconds: float) -> Runtime:
         check_timeout(timeout_seconds)
-        runtime = self._runtime
-        if runtime is not None and runtime.refusal is None and self._is_own_loop():
-            return runtime
         runtime = await self._started()
+        if runtime.refusal is None:
+            return runtime
         # A caller that retries at once must not block the event loop.
         await asyncio.sleep(0)
         raise runtime.make_error()

@@ -78,7 +78,8 @@ class Proposer:
         if self._waiting_bytes + size_bytes > WAITING_BYTES_MAX:
             raise NotAppliedError("too many proposals wait on this node; propose fewer at a time")
         deadline = self._loop.time() + timeout_seconds
-        self._earliest_deadline = min(self._earliest_deadline, deadline)
+        if deadline < self._earliest_deadline:  # noqa: PLR1730 - `min` is slower.
+            self._earliest_deadline = deadline
         proposal = Proposal(command, size_bytes, deadline, self._loop.create_future())
         self._waiting[proposal] = None
         self._waiting_bytes += size_bytes

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from math import inf
+from threading import get_ident
 from typing import TYPE_CHECKING, Final
 
 from vaylix_node._changes import Changes
@@ -62,6 +63,7 @@ class Runtime(Application):
     ) -> None:
         self._options = options = settings.to_options()
         self._credentials = credentials
+        self.loop, self.thread_id = asyncio.get_running_loop(), get_ident()
         self._events = events = EventLog(own.node_id)
         self.store = StateStore(own, settings.directory, RealVfs(), events.warn)
         self._replica = replica = Replica(machine, storage)
