@@ -180,6 +180,7 @@ class Etcd:
     @asynccontextmanager
     async def _connect_all(self, node: int) -> AsyncIterator[Increment]:
         """Go to the next node after a failure. As in etcd's clients, no put is sent twice."""
+        wire, following = await self._open(node), itertools.count(node + 1)
 
         async def increment(key: bytes) -> int:
             nonlocal wire
@@ -193,7 +194,6 @@ class Etcd:
                 wire.transport.close()
                 raise ReplyError(str(error) or type(error).__name__) from error
 
-        wire, following = await self._open(node), itertools.count(node + 1)
         try:
             yield increment
         finally:
