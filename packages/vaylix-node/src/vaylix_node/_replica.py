@@ -68,6 +68,10 @@ class Replica:
         self._steps = steps if has_yielded else None
         return has_yielded
 
+    def end_turn(self) -> None:
+        """Renew the time budget, since a needless yield would split the callers of a batch."""
+        self._remaining_seconds = TURN_SECONDS
+
     def _apply_in_steps(self, batch: Batch, on_applied: _OnApplied) -> Iterator[bool]:
         apply: Callable[..., object] = self.machine.apply
         deadline, index = monotonic() + self._remaining_seconds, batch.first_index

@@ -255,6 +255,7 @@ class Runtime(Application):
 
     def on_progress(self) -> None:
         """Pass on what waits for a leader, a commit or a snapshot."""
+        self._replica.end_turn()
         if (leader := self.find_leader()) != self._leader:
             self._leader = leader
             self._notify_change()
