@@ -83,7 +83,8 @@ class Proposer:
         proposal = Proposal(command, size_bytes, deadline, self._loop.create_future())
         self._waiting[proposal] = None
         self._waiting_bytes += size_bytes
-        self.flush_soon()
+        if not self._is_scheduled:
+            self.flush_soon()
         return proposal
 
     def withdraw(self, proposal: Proposal) -> None:
@@ -139,10 +140,13 @@ class Proposer:
         """Give the callers their results, if the run is of this node."""
         if run.origin == self._origin:
             assert run.first <= self._floor, "a leader skips only commands that were given up"
-            for result in results[self._floor - run.first :]:
-                future = self._pop_sent().result
-                if not future.done():
-                    future.set_result(result)
+            results = results[self._floor - run.first :]
+            self._floor += len(results)
+            for result in results:
+                proposal = self._sent.popleft()
+                self._sent_bytes -= proposal.size_bytes
+                if not proposal.result.done():
+                    proposal.result.set_result(result)
 
     def on_restored(self, term: int) -> None:
         """Note an installed snapshot, which ends with an entry of this term."""
