@@ -1,11 +1,5 @@
-# A cluster of three nodes. First create the password for the nodes and the administrator:
-#   kubectl create secret generic vaylix --from-literal=password=...
-#   kubectl apply -f deploy/kubernetes/vaylix.yaml
-# Any node serves any request, so applications need only the Service:
-#   vaylix://vaylix:9173
-#   redis://vaylix:PASSWORD@vaylix:6379
-# RESTORE and the CLUSTER commands need the leader, which a URL with all nodes finds:
-#   vaylix://vaylix-0.vaylix-nodes:9173,vaylix-1.vaylix-nodes:9173,vaylix-2.vaylix-nodes:9173
+# A cluster of three nodes. It needs the Secrets `vaylix` and `vaylix-key`: README.md in this folder
+# has the steps for a new cluster and for an upgrade.
 apiVersion: v1
 kind: Service
 metadata:
@@ -18,6 +12,8 @@ spec:
   selector: {app: vaylix}
   ports:
     - {name: vtp, port: 9173}
+    # Here, so that Prometheus also scrapes a node that is not ready.
+    - {name: metrics, port: 9180}
 ---
 apiVersion: v1
 kind: Service
@@ -57,6 +53,7 @@ spec:
     metadata:
       labels: {app: vaylix}
     spec:
+      automountServiceAccountToken: false
       # The variables that Kubernetes derives from the service `vaylix` look like settings.
       enableServiceLinks: false
       # Shutdown takes five seconds at most; see --stop-timeout-seconds.
@@ -66,6 +63,9 @@ spec:
         runAsUser: 65532
         runAsGroup: 65532
         fsGroup: 65532
+        # Otherwise each mount opens all files to the group.
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -74,6 +74,28 @@ spec:
                 topologyKey: kubernetes.io/hostname
                 labelSelector:
                   matchLabels: {app: vaylix}
+      initContainers:
+        # For a volume that holds its own key. It can be interrupted, and does nothing on others.
+        - name: move-key
+          image: vaylix
+          imagePullPolicy: IfNotPresent
+          command:
+            - sh
+            - -ec
+            - |
+              [ -e /var/lib/vaylix/storage.key ] || exit 0
+              vaylix keys rewrap --data-dir /var/lib/vaylix --new-key-file /run/secrets/vaylix-key/key
+              rm /var/lib/vaylix/storage.key
+          resources:
+            requests: {cpu: 500m, memory: 512Mi}
+            limits: {memory: 2Gi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/vaylix}
+            - {name: key, mountPath: /run/secrets/vaylix-key, readOnly: true}
       containers:
         - name: vaylix
           # Built from deploy/Containerfile: load it into the nodes, or name your registry.
@@ -83,6 +105,9 @@ spec:
             - {name: vtp, containerPort: 9173}
             - {name: redis, containerPort: 6379}
             - {name: http, containerPort: 9180}
+          envFrom:
+            # From optional/tls.yaml.
+            - configMapRef: {name: vaylix-tls, optional: true}
           env:
             - name: VAYLIX_NODE_ID
               valueFrom:
@@ -94,6 +119,12 @@ spec:
             - {name: VAYLIX_LISTEN, value: "resp=0.0.0.0:6379"}
             - {name: VAYLIX_PASSWORD_FILE, value: /run/secrets/vaylix/password}
             - {name: VAYLIX_HTTP_BIND, value: "0.0.0.0:9180"}
+            - {name: VAYLIX_KEY_FILE, value: /run/secrets/vaylix-key/key}
+            # For `kubectl exec`, whose user can read the password anyway.
+            - {name: VAYLIX_LOCAL_SOCKET, value: /var/lib/vaylix/server.sock}
+            # README.md adds up what the volume holds.
+            - {name: VAYLIX_WAL_RETAIN_BYTES, value: 1GiB}
+            - {name: VAYLIX_AUDIT_RETAIN_FILES, value: "3"}
           # Recovery reads the whole log before the server listens.
           startupProbe:
             httpGet: {path: /livez, port: http}
@@ -122,9 +153,19 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /var/lib/vaylix}
             - {name: password, mountPath: /run/secrets/vaylix, readOnly: true}
+            - {name: key, mountPath: /run/secrets/vaylix-key, readOnly: true}
+            - {name: tls, mountPath: /run/secrets/vaylix-tls, readOnly: true}
       volumes:
         - name: password
-          secret: {secretName: vaylix}
+          secret: {secretName: vaylix, defaultMode: 0440}
+        - name: key
+          secret:
+            secretName: vaylix-key
+            defaultMode: 0440
+            # With this the pod does not start if the Secret lacks the entry.
+            items: [{key: key, path: key}]
+        - name: tls
+          secret: {secretName: vaylix-tls, defaultMode: 0440, optional: true}
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -5,7 +5,6 @@ import os
 import subprocess
 from pathlib import Path
 
-import kubernetes_validate
 import pytest
 import yaml
 
@@ -14,14 +13,6 @@ from vaylix_server.settings import Settings, settings_from_text, variable_of
 DEPLOY = Path(__file__).resolve().parents[2] / "deploy"
 COMPOSE = yaml.safe_load((DEPLOY / "compose.yaml").read_text(encoding="utf-8"))
 OBJECTS = list(yaml.safe_load_all((DEPLOY / "kubernetes/vaylix.yaml").read_text(encoding="utf-8")))
-
-
-@pytest.mark.parametrize(
-    "manifest", OBJECTS, ids=lambda one: f"{one['kind']} {one['metadata']['name']}"
-)
-def test_kubernetes_accepts_every_object(manifest):
-    kubernetes_validate.validate(manifest, "1.30", strict=True)
-    kubernetes_validate.validate(manifest, kubernetes_validate.latest_version(), strict=True)
 
 
 def test_kubernetes_takes_an_image_that_is_in_no_registry():

@@ -1,0 +1,167 @@
+"""The files of deploy/kubernetes are valid, and their containers do what the README says."""
+
+import os
+import re
+import secrets
+import sys
+from pathlib import Path
+
+import kubernetes_validate
+import pytest
+import trustme
+import yaml
+
+from support.pods import ADDRESSES, Pods
+from support.processes import eventually
+from vaylix_server.settings import settings_from_text
+
+FOLDER = Path(__file__).resolve().parents[2] / "deploy/kubernetes"
+README = (FOLDER / "README.md").read_text(encoding="utf-8")
+
+
+def load(*paths):
+    found = (one for path in paths for one in yaml.safe_load_all(path.read_bytes()))
+    return {f"{one['kind']} {one['metadata']['name']}": one for one in found}
+
+
+OBJECTS = load(*sorted(FOLDER.rglob("*.yaml")))
+NODES = OBJECTS["StatefulSet vaylix"]["spec"]
+NODE = NODES["template"]["spec"]
+JOB = OBJECTS["CronJob vaylix-backup"]["spec"]["jobTemplate"]["spec"]["template"]
+RELEASED = load(Path(__file__).parent / "data/kubernetes-097d748.yaml")["StatefulSet vaylix"][
+    "spec"
+]
+
+
+@pytest.mark.parametrize("name", OBJECTS)
+def test_kubernetes_accepts_every_object(name):
+    kubernetes_validate.validate(OBJECTS[name], "1.30", strict=True)
+    kubernetes_validate.validate(OBJECTS[name], kubernetes_validate.latest_version(), strict=True)
+
+
+@pytest.mark.parametrize("pod", [NODE, JOB["spec"]], ids=["node", "backup"])
+def test_a_pod_meets_the_restricted_pod_security_standard(pod):
+    assert not pod.keys() & {"hostNetwork", "hostPID", "hostIPC"}
+    context = pod["securityContext"]
+    assert context["runAsNonRoot"]
+    assert context["runAsUser"] > 0
+    assert context["seccompProfile"] == {"type": "RuntimeDefault"}
+    assert not context.keys() & {"sysctls", "seLinuxOptions", "appArmorProfile"}
+    for volume in pod["volumes"]:
+        assert volume.keys() <= {"name", "secret", "persistentVolumeClaim"}
+    for container in (*pod.get("initContainers", ()), *pod["containers"]):
+        assert container["securityContext"] == {
+            "allowPrivilegeEscalation": False,
+            "readOnlyRootFilesystem": True,
+            "capabilities": {"drop": ["ALL"]},
+        }
+        assert not any("hostPort" in port for port in container.get("ports", ()))
+
+
+def test_log_and_audit_log_keep_to_a_third_of_the_volume():
+    given = {each["name"]: each.get("value") for each in NODE["containers"][0]["env"]}
+    settings = settings_from_text({}, {name: given[name] for name in given if "RETAIN" in name})
+    log_bytes = settings.wal_retain_bytes + 2 * settings.snapshot_wal_bytes
+    audit_bytes = (settings.audit_retain_files + 1) * settings.audit_rotate_bytes
+    size = NODES["volumeClaimTemplates"][0]["spec"]["resources"]["requests"]["storage"]
+    assert log_bytes + audit_bytes <= int(size.removesuffix("Gi")) * 2**30 / 3
+
+
+def test_the_service_sends_no_client_to_the_backup_job():
+    selector = OBJECTS["Service vaylix"]["spec"]["selector"]
+    assert not selector.items() <= JOB["metadata"]["labels"].items()
+
+
+def test_an_upgrade_changes_no_immutable_field():
+    assert NODES | {"template": None} == RELEASED | {"template": None}
+
+
+@pytest.fixture
+def pods(tmp_path):
+    if os.geteuid() != 0:
+        pytest.skip("only root can mount")
+    with Pods(tmp_path) as pods:
+        pods.secrets["vaylix"] = {"password": b"of the administrator\n"}
+        pods.secrets["vaylix-key"] = {"key": secrets.token_hex(32).encode() + b"\n"}
+        yield pods
+
+
+def fetch(pods, name, path):
+    """Return a page of the metrics port, or nothing unless its status is 200."""
+    ports = {
+        each["name"]: each["port"] for each in OBJECTS["Service vaylix-nodes"]["spec"]["ports"]
+    }
+    url = f"http://{name}.vaylix-nodes:{ports['metrics']}{path}"
+    program = f"import urllib.request; print(urllib.request.urlopen({url!r}).read())"
+    return pods.exec(name, sys.executable, "-c", program).stdout
+
+
+def start(pods, spec, names=ADDRESSES):
+    for name in names:
+        pods.start(name, spec)
+    eventually(lambda: all(fetch(pods, name, "/readyz") for name in ADDRESSES))
+
+
+def shell(pods, name, *commands):
+    flags = [word for command in commands for word in ("-c", command)]
+    finished = pods.exec(name, "vaylix-client", "--data-dir=/var/lib/vaylix", *flags)
+    assert finished.returncode == 0, finished.stderr
+    return finished.stdout
+
+
+@pytest.mark.timeout(600)
+def test_an_upgrade_takes_the_keys_off_the_volumes_while_the_cluster_serves(pods):
+    start(pods, RELEASED["template"]["spec"])
+    shell(pods, "vaylix-0", "incr count")
+    old_key = (pods.home / "vaylix-0/data/storage.key").read_bytes()
+    for name in reversed(ADDRESSES):
+        start(pods, NODE, [name])
+        shell(pods, name, "incr count")
+    # As if the init container had been killed before its last line.
+    (pods.home / "vaylix-0/data/storage.key").write_bytes(old_key)
+    start(pods, NODE, ["vaylix-0"])
+    assert list(pods.home.glob("*/data/storage.key*")) == []
+    assert shell(pods, "vaylix-0", "get count").strip() == "4"
+
+
+@pytest.mark.timeout(600)
+def test_a_new_cluster_gets_backups_and_then_tls(pods):
+    def back_up():
+        return pods.run("job", JOB["spec"], JOB["spec"]["containers"][0])
+
+    start(pods, NODE)
+    assert list(pods.home.glob("*/data/storage.key*")) == []
+    creation = re.search(r"```text\n(.*?)```", README, re.DOTALL)[1]
+    creation = creation.replace("PASSWORD", "long-secret-42").splitlines()
+    shell(pods, "vaylix-1", "set greeting hello", *creation)
+    pods.secrets["vaylix-backup"] = {"password": b"long-secret-42"}
+    dumps = pods.home / "job/backups"
+    dumps.mkdir(parents=True)
+    for age, name in enumerate([*(f"nightly-{day}.json" for day in range(7)), "mine.json"]):
+        (dumps / name).touch()
+        os.utime(dumps / name, (100 - age, 100 - age))
+    before = set(dumps.iterdir())
+    assert back_up().stderr == ""
+    kept = set(dumps.iterdir())
+    assert before - kept == {dumps / "nightly-6.json"}
+
+    for name in ADDRESSES:
+        pods.stop(name)
+    assert back_up().returncode != 0
+    assert set(dumps.iterdir()) == kept
+
+    authority = trustme.CA()
+    names = re.findall(r"`(.*?)`", re.search(r"It must name(.*?), and", README, re.DOTALL)[1])
+    certificate = authority.issue_cert(*names)
+    pods.secrets["vaylix-tls"] = {
+        "ca.crt": authority.cert_pem.bytes(),
+        "tls.crt": certificate.cert_chain_pems[0].bytes(),
+        "tls.key": certificate.private_key_pem.bytes(),
+    }
+    pods.config_maps["vaylix-tls"] = OBJECTS["ConfigMap vaylix-tls"]["data"]
+    start(pods, NODE)
+    assert "certificate_remaining_days" in fetch(pods, "vaylix-2", "/metrics")
+    assert back_up().stderr == ""
+    (newest,) = set(dumps.iterdir()) - kept
+    assert "greeting" in newest.read_text()
+    assert not (pods.home / "job/tls/tls.key").exists()
