@@ -73,7 +73,7 @@ def test_every_command_has_an_example() -> None:
 
 
 def test_the_python_example_runs(tmp_path: Path) -> None:
-    example, _ = re.findall(r"```python\n(.*?)```", README, re.DOTALL)
+    (example,) = re.findall(r"```python\n(.*?)```", README, re.DOTALL)
     with ServerProcess(tmp_path / "data") as server:
         finished = subprocess.run(
             [
@@ -89,14 +89,6 @@ def test_the_python_example_runs(tmp_path: Path) -> None:
             timeout=60,
         )
     assert finished.stdout == "None\nb'blue'\n"
-
-
-def test_the_replicated_counter_continues_in_its_next_run(tmp_path: Path) -> None:
-    _, example = re.findall(r"```python\n(.*?)```", README, re.DOTALL)
-    (port,) = free_ports(1)
-    command = [sys.executable, "-W", "error", "-c", example.replace(":7101", f":{port}")]
-    for promised in ("1\n", "2\n"):
-        assert subprocess.check_output(command, cwd=tmp_path, text=True, timeout=60) == promised
 
 
 def test_redis_cli_prints_what_the_readme_promises(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""docs/redis.md says what the code does."""
+"""docs/redis-commands.md says what the code does."""
 
 import re
 from pathlib import Path
@@ -7,7 +7,8 @@ from vaylix_resp._commands import COMMANDS
 from vaylix_resp._keyless._table import KEYLESS_COMMANDS
 from vaylix_resp._scripts import cache, messages
 
-MANUAL = (Path(__file__).resolve().parents[3] / "docs" / "redis.md").read_text(encoding="utf-8")
+PAGE = Path(__file__).resolve().parents[3] / "docs" / "redis-commands.md"
+MANUAL = PAGE.read_text(encoding="utf-8")
 
 
 def test_the_table_of_commands_has_each_command_once():
