@@ -562,7 +562,7 @@ def keep_keys(recipe: Recipe) -> None:
     recipe.path("/archive/vaylix").mkdir()
     rotated = recipe.sh()
     assert rotated.returncode == 0, rotated.stderr
-    assert [line.split()[1] for line in rotated.stdout.splitlines()] == ["in", "active"]
+    assert [line.split()[1] for line in rotated.stdout.splitlines()] == ["in", "in", "active"]
     # The key of the first time was never used.
     assert recipe.again().stdout.count(" dropped") == 1
     replaced = key.read_bytes()

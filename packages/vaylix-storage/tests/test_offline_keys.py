@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
-from vaylix_storage import EnvKeyProvider, FileKeyProvider, KeyProvider
+from vaylix_storage import EnvKeyProvider, FileKeyProvider, KeyProvider, Keyring, find_loose_modes
 from vaylix_storage.errors import DirectoryLockedError, KeyringError, StorageError
 from vaylix_storage.offline import Point, inspect, key_status, rewrap_keys, rotate_keys, window_of
 from vaylix_storage.offline.past_testing import (
@@ -165,3 +166,65 @@ def test_the_keys_of_a_directory_in_use_are_not_checked() -> None:
     # There is no such option here.
     assert "--live" not in str(caught.value)
     engine.close()
+
+
+REWRAPS = [
+    (rewrap_in_place, lambda vfs: provider_of(vfs, SOURCE)),
+    (rewrap_elsewhere, elsewhere),
+    (rewrap_by_environment, lambda _: environment()),
+]
+
+
+@pytest.mark.parametrize(("change", "new"), REWRAPS)
+@pytest.mark.parametrize("survival", Survival)
+def test_a_rewrap_retires_the_storage_key_wherever_it_crashes(change, new, survival) -> None:
+    call, finished = 0, False
+    while not finished:
+        call += 1
+        vfs = MemoryVfs()
+        open_engine(vfs).close()
+        path = SOURCE / "keyring.bin"
+        old = Keyring.load(path, vfs=vfs, provider=provider_of(vfs, SOURCE))
+        vfs.crash_at(vfs.call_count + call)
+        with suppress(SimulatedCrash):
+            change(vfs)
+            finished = True
+        vfs.power_cut(survival, survival)
+        if not finished:
+            change(vfs)
+        keyring = Keyring.load(path, vfs=vfs, provider=new(vfs))
+        assert keyring.active_key_id != old.active_key_id
+        assert keyring.key(old.active_key_id) == old.key(old.active_key_id)
+        assert all(len(key.providers) == 1 for key in keyring.keys)
+
+
+def test_files_after_a_rewrap_have_a_new_key_and_earlier_points_can_be_restored() -> None:
+    vfs = MemoryVfs()
+    writer = history_under_three_keys(vfs)
+    old = inspect(SOURCE, vfs=vfs, provider=provider_of(vfs, SOURCE), archive=ARCHIVE).keyring
+    rewrap_in_place(vfs)
+    writer.engine = open_engine(vfs)
+    for number in range(13, 19):
+        writer.append([b"a", b"%d" % number, b"a"], number * 10)
+        writer.snapshot()
+    writer.close()
+    history = inspect(SOURCE, vfs=vfs, provider=provider_of(vfs, SOURCE), archive=ARCHIVE)
+    later = [part for part in history.segments if part.last_index > 36]
+    later += [part for part in history.snapshots if part.meta.index > 36]
+    assert any(part.is_archived for part in later)
+    new = key_status(SOURCE, vfs=vfs, provider=provider_of(vfs, SOURCE), archive=ARCHIVE).keys[-1]
+    assert new.key_id not in {key.key_id.hex() for key in old.keys}
+    assert {str(part.path) for part in later} <= set(new.used_by)
+    for index in (5, 36, 54):
+        restore_to(vfs, Point(sequence=index), force=True)
+        assert state_of(vfs, TARGET) == writer.states[index]
+
+
+@pytest.mark.parametrize(("mode", "is_loose"), [(0o440, False), (0o444, True), (0o460, True)])
+def test_another_user_may_hand_over_the_key_through_the_group(monkeypatch, mode, is_loose) -> None:
+    vfs = MemoryVfs()
+    open_engine(vfs).close()
+    rewrap_elsewhere(vfs)
+    vfs.set_mode(ELSEWHERE, mode)
+    monkeypatch.setattr(MemoryVfs, "is_own", lambda _, path: path != ELSEWHERE)
+    assert bool(find_loose_modes(SOURCE, vfs=vfs, others=[ELSEWHERE])) == is_loose

@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 
 # Permissions of the group and of other users.
 _OPEN_BITS: Final = 0o077
+# A secret that another user hands over through the group, as Kubernetes and systemd do.
+_HANDED_OVER_MODE: Final = 0o440
 _OWN_NAMES: Final = frozenset(
     {
         "LOCK",
@@ -81,10 +83,12 @@ def find_loose_modes(
     is passed over. Raises FileSystemError.
     """
     findings = []
-    paths = dict.fromkeys((*_own_paths(directory, vfs), *others))
-    for path in paths:
+    inside = dict.fromkeys(_own_paths(directory, vfs))
+    for path in inside | dict.fromkeys(others):
         try:
             mode = vfs.mode(path)
+            if mode == _HANDED_OVER_MODE and path not in inside and not vfs.is_own(path):
+                continue
             if mode & _OPEN_BITS:
                 wanted = DIRECTORY_MODE if vfs.is_directory(path) else FILE_MODE
                 findings.append(ModeFinding(path, mode, wanted, vfs.is_own(path)))

@@ -10,6 +10,9 @@ A rewrap goes through three states, and each is one atomic replacement of a file
 2. each key in the old wrapping, then in the new one: the old and the new provider both work
 3. each key in the new wrapping only
 
+The old wrapping key and an old copy of the keyring still yield those storage keys. So state 3 can
+bring a new active key, which never exists in the old wrapping. No crash separates the two.
+
 When a key file is replaced under its own name, the new key waits under `<name>.new` until state 2
 is on the disk, and takes its place before state 3. So the file opens the keyring at any moment. To
 complete a rewrap that was interrupted, do it again; if its new key was in place already, that makes
@@ -60,6 +63,16 @@ class _KeyringFile:
     def write(self, active_key_id: bytes, entries: Iterable[WrappedKey], active: bytes) -> None:
         self._replace(encode_keyring(KeyringBody(active_key_id, tuple(entries)), active))
 
+    def write_with_new_key(
+        self,
+        entries: Iterable[WrappedKey],
+        provider: KeyProvider,
+        created_at_ms: int,
+        random_bytes: Callable[[int], bytes],
+    ) -> None:
+        key_id, key = random_bytes(KEY_ID_BYTES), random_bytes(KEY_BYTES)
+        self.write(key_id, (*entries, wrap_key(key_id, key, created_at_ms, provider)), key)
+
     def write_again(self) -> None:
         self._replace(self.content)
 
@@ -98,16 +111,23 @@ def rotate_keyring(
     """
     file = _KeyringFile(path, vfs)
     file.open(provider)
-    key_id, key = random_bytes(KEY_ID_BYTES), random_bytes(KEY_BYTES)
-    entry = wrap_key(key_id, key, created_at_ms, provider)
-    file.write(key_id, (*file.body.keys, entry), key)
+    file.write_with_new_key(file.body.keys, provider, created_at_ms, random_bytes)
     return Keyring.load(path, vfs=vfs, provider=provider)
 
 
 def rewrap_keyring(
-    path: Path, *, vfs: Vfs, old_provider: KeyProvider, new_provider: KeyProvider
+    path: Path,
+    *,
+    vfs: Vfs,
+    old_provider: KeyProvider,
+    new_provider: KeyProvider,
+    rotate_at_ms: int | None = None,
+    random_bytes: Callable[[int], bytes] = os.urandom,
 ) -> Keyring:
     """Wrap all storage keys by another provider, or by another key of the same provider.
+
+    With `rotate_at_ms`, a new storage key of that time becomes the active one. Without it, the old
+    provider and an old copy of the keyring can read later data, too.
 
     To replace a key file under its own name, pass `old_provider.next_key()` as the new provider.
     Raises KeyringError, with nothing changed, when neither provider opens the keyring. When this
@@ -115,13 +135,22 @@ def rewrap_keyring(
     and the same call does the rest.
     """
     file = _KeyringFile(path, vfs)
+
+    def finish(keyring: Keyring, entries: Iterable[WrappedKey], provider: KeyProvider) -> Keyring:
+        """Leave one wrapping of each key."""
+        if rotate_at_ms is None:
+            file.write(keyring.active_key_id, entries, keyring.key(keyring.active_key_id))
+        else:
+            file.write_with_new_key(entries, provider, rotate_at_ms, random_bytes)
+        return Keyring.load(path, vfs=vfs, provider=provider)
+
     by_new = _try_open(file, new_provider)
     by_old = _try_open(file, old_provider) if by_new is not None else file.open(old_provider)
     if isinstance(new_provider, NextFileKeyProvider) and not new_provider.exists:
         # What opened the keyring was the current key under its other name.
         by_new = None if by_old is not None else by_new
     elif by_old is not None and by_new is not None and by_old[1] == by_new[1]:
-        return _finish(file, by_new[0], by_new[1].values(), vfs, new_provider)
+        return finish(by_new[0], by_new[1].values(), new_provider)
     # What opens the keyring may have replaced another key, which is about to lose its wrapping.
     is_replacement = by_old is not None and _is_rewrapped(file.body, by_old[1])
     if is_replacement and isinstance(old_provider, FileKeyProvider):
@@ -147,7 +176,7 @@ def rewrap_keyring(
             file.write_again()
         new_provider.take_place()
         new_provider = new_provider.in_place()
-    return _finish(file, keyring, rewrapped, vfs, new_provider)
+    return finish(keyring, rewrapped, new_provider)
 
 
 def drop_keys(
@@ -184,15 +213,3 @@ def _is_rewrapped(body: KeyringBody, opened: dict[bytes, WrappedKey]) -> bool:
         for key_id in opened
         for entry in body.keys[: body.keys.index(opened[key_id])]
     )
-
-
-def _finish(
-    file: _KeyringFile,
-    keyring: Keyring,
-    entries: Iterable[WrappedKey],
-    vfs: Vfs,
-    provider: KeyProvider,
-) -> Keyring:
-    """Leave one wrapping of each key."""
-    file.write(keyring.active_key_id, entries, keyring.key(keyring.active_key_id))
-    return Keyring.load(file.path, vfs=vfs, provider=provider)

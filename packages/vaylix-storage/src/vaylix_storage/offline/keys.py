@@ -6,6 +6,7 @@ The steps, and why a crash between any two of them is harmless, are in `_keyring
 from __future__ import annotations
 
 import os
+import time
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -121,11 +122,24 @@ def rotate_keys(
     return _locked(path, vfs, provider, archive, change)
 
 
-def rewrap_keys(path: Path, *, vfs: Vfs, old: KeyProvider, new: KeyProvider) -> KeyStatus:
-    """Wrap all keys by another provider; when interrupted, the same call does the rest."""
+def rewrap_keys(
+    path: Path, *, vfs: Vfs, old: KeyProvider, new: KeyProvider, now_ms: int | None = None
+) -> KeyStatus:
+    """Wrap all keys by another provider, and activate a storage key that the old one never had.
+
+    No key is dropped. When interrupted, the same call does the rest. `now_ms` dates the new key;
+    the default is the system's time.
+    """
+    created_at_ms = time.time_ns() // 1_000_000 if now_ms is None else now_ms
 
     def change() -> tuple[str, ...]:
-        rewrap_keyring(path / KEYRING_NAME, vfs=vfs, old_provider=old, new_provider=new)
+        rewrap_keyring(
+            path / KEYRING_NAME,
+            vfs=vfs,
+            old_provider=old,
+            new_provider=new,
+            rotate_at_ms=created_at_ms,
+        )
         return ()
 
     # A key that replaces another under its name is, by then, what the old provider reads.
