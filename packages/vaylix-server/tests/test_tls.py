@@ -16,8 +16,10 @@ from pathlib import Path
 import pytest
 import trustme
 import uvloop
-from cryptography.hazmat.primitives import serialization
+from cryptography import x509
+from cryptography.hazmat.primitives import hashes, serialization
 
+from support.local_cluster import LocalCluster
 from vaylix_protocol import (
     Auth,
     Connection,
@@ -400,3 +402,184 @@ async def test_a_start_with_a_certificate_that_is_not_valid_yet_warns(files):
     files.issue(begins=SOON)
     async with serve(files.settings()) as running:
         assert "clients refuse it until then" in running.output.getvalue()
+
+
+def reissued(pem, issuer=AUTHORITY, *, expires=None, usages=None) -> bytes:
+    """Return a certificate for the same name and key, with what trustme cannot set."""
+    old = x509.load_pem_x509_certificate(pem)
+    validity = old.not_valid_before_utc, expires or old.not_valid_after_utc
+    draft = x509.CertificateBuilder(
+        old.issuer, old.subject, old.public_key(), x509.random_serial_number(), *validity
+    )
+    for each in old.extensions:
+        is_usage = usages and isinstance(each.value, x509.ExtendedKeyUsage)
+        draft = draft.add_extension(
+            x509.ExtendedKeyUsage(usages) if is_usage else each.value, each.critical
+        )
+    key = serialization.load_pem_private_key(issuer.private_key_pem.bytes(), None)
+    return draft.sign(key, hashes.SHA256()).public_bytes(serialization.Encoding.PEM)
+
+
+def without_client_auth(files):
+    files.cert.write_bytes(reissued(files.cert.read_bytes(), usages=[x509.OID_SERVER_AUTH]))
+
+
+def for_another_address(files):
+    issued = AUTHORITY.issue_cert("127.0.0.2")
+    issued.cert_chain_pems[0].write_to_path(files.cert)
+    issued.private_key_pem.write_to_path(files.key)
+
+
+def with_intermediate(files, expires):
+    child = AUTHORITY.create_child_ca()
+    files.issue(child)
+    pem = child.cert_pem.bytes()
+    files.cert.write_bytes(files.cert.read_bytes().replace(pem, reissued(pem, expires=expires)))
+
+
+def node_settings(files, authority="tls_client_ca"):
+    given = {"ssl": True, "tls_cert": files.cert, "tls_key": files.key, authority: files.ca}
+    return LocalCluster(files.ca.parent, count=1, **given).nodes[0].settings
+
+
+def problems_of(running):
+    return running.server.services.problems.reason or ""
+
+
+async def served_serial(running, issuer=AUTHORITY):
+    context = Files.client(issuer)
+    issuer.configure_trust(context)
+    _, writer = await asyncio.open_connection(*running.address, ssl=context)
+    serial = writer.get_extra_info("peercert")["serialNumber"]
+    writer.transport.abort()
+    return serial
+
+
+YESTERDAY = datetime.now(UTC) - timedelta(days=1)
+
+
+@pytest.mark.parametrize(
+    ("spoil", "cause"),
+    [
+        (without_client_auth, "it needs clientAuth"),
+        (for_another_address, "not valid for '127.0.0.1'"),
+        (lambda files: files.issue(trustme.CA()), "unable to get local issuer"),
+        (lambda files: with_intermediate(files, YESTERDAY), "expired"),
+    ],
+)
+async def test_a_certificate_that_peers_refuse_replaces_no_working_one_and_stops_no_start(
+    files, spoil, cause
+):
+    settings = node_settings(files)
+    async with serve(settings) as running:
+        serial = await served_serial(running)
+        spoil(files)
+        running.server.reload()
+        assert "certificate_not_loaded" in problems_of(running)
+        assert cause in problems_of(running)
+        assert await served_serial(running) == serial
+        while not (settings.data_dir / "cluster-state.json").exists():
+            await asyncio.sleep(0.01)
+    # Now only the directory knows the cluster and the address.
+    bare = replace(
+        settings, cluster_peers="", replication_advertise_addr=None, replication_role="standalone"
+    )
+    async with serve(bare) as running:
+        assert "certificate_refused" in problems_of(running)
+        assert cause in running.output.getvalue()
+        running.server.reload()
+        assert "certificate_not_loaded" not in problems_of(running), "it is no worse"
+        files.issue()
+        running.server.reload()
+        assert "certificate_" not in problems_of(running)
+
+
+@pytest.mark.parametrize("is_node", [False, True])
+async def test_client_auth_is_needed_only_where_peers_ask_for_it(files, is_node):
+    without_client_auth(files)
+    alone = files.settings(tls_client_ca=files.ca)
+    async with serve(node_settings(files, "tls_peer_ca") if is_node else alone) as running:
+        assert "certificate_" not in problems_of(running)
+
+
+@pytest.mark.parametrize("is_at_once", [False, True])
+async def test_the_authority_of_a_running_node_can_be_changed(files, is_at_once):
+    new = trustme.CA()
+    async with serve(node_settings(files)) as running:
+        serial = await served_serial(running)
+        for step in (
+            lambda: new.cert_pem.write_to_path(files.ca, append=True),
+            lambda: files.issue(new),
+            lambda: new.cert_pem.write_to_path(files.ca),
+        ):
+            step()
+            if not is_at_once:
+                running.server.reload()
+        running.server.reload()
+        assert await served_serial(running, new) != serial
+        assert "certificate_not_loaded" not in running.output.getvalue()
+        assert ("give all nodes the new CA" in running.output.getvalue()) == is_at_once
+
+
+@pytest.mark.parametrize("first", ["intermediate", "tls_client_ca", "tls_peer_ca"])
+async def test_the_first_expiry_of_chain_and_authorities_counts(files, first):
+    if first == "intermediate":
+        with_intermediate(files, SOON)
+    else:
+        files.ca.write_bytes(reissued(files.ca.read_bytes(), expires=SOON))
+    more = {} if first == "intermediate" else {first: files.ca}
+    async with serve(files.settings(**more)) as running:
+        found = await facts(await running.connect(files.client(AUTHORITY)))
+        assert found["security.cert_not_after_ms"] == f"{int(SOON.timestamp())}000"
+        assert "the CA certificate" in running.output.getvalue()
+
+
+async def test_renewed_and_unused_expired_authorities_do_not_count(files):
+    other, own = trustme.CA(), files.ca.read_bytes()
+    unused = reissued(other.cert_pem.bytes(), other, expires=YESTERDAY)
+    files.ca.write_bytes(unused + own + reissued(own, expires=SOON))
+    async with serve(files.settings(tls_peer_ca=files.ca)) as running:
+        assert int((await facts(await running.connect()))["security.cert_days_remaining"]) > 365
+
+
+async def test_a_failed_reload_is_repeated_and_audited_once(files, tmp_path, monkeypatch):
+    read_bytes, refusals = Path.read_bytes, [PermissionError(13, "Permission denied")] * 2
+
+    def read(path):
+        # A mode would not stop root.
+        if path == files.key and refusals:
+            raise refusals.pop()
+        return read_bytes(path)
+
+    monkeypatch.setattr(tls, "POLL_SECONDS", 0.0)
+    log = tmp_path / "audit.log"
+    async with serve(files.settings(data_dir=tmp_path, audit_log_path=log)) as running:
+        serial = await served_serial(running)
+        files.issue()
+        monkeypatch.setattr(Path, "read_bytes", read)
+        running.server.reload()
+        assert "Permission denied" in problems_of(running)
+        while problems_of(running):
+            await asyncio.sleep(0.05)
+        assert await served_serial(running) != serial
+    assert log.read_text().count('"result":"error"') == 1
+
+
+async def test_files_that_a_link_swaps_are_loaded(files, tmp_path, monkeypatch):
+    def publish(name):
+        (tmp_path / name).mkdir()
+        Files(tmp_path / name)
+        (tmp_path / "..next").symlink_to(name)
+        (tmp_path / "..next").rename(tmp_path / "..data")
+
+    monkeypatch.setattr(tls, "POLL_SECONDS", 0.0)
+    publish("first")
+    for path in (files.cert, files.key):
+        path.unlink()
+        path.symlink_to(f"..data/{path.name}")
+    async with serve(files.settings()) as running:
+        serial = await served_serial(running)
+        publish("second")
+        while "files changed" not in running.output.getvalue():
+            await asyncio.sleep(0.05)
+        assert await served_serial(running) != serial

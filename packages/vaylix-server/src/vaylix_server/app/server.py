@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Self, cast
 from vaylix_server.app.composition import ENGINE_IN_CLUSTER, Composition, ServerBuilder
 from vaylix_server.app.housekeeping import Housekeeping
 from vaylix_server.app.plugins import Plugins, load_plugins
-from vaylix_server.app.startup_log import announce
+from vaylix_server.app.startup_log import advertised_host, announce
 from vaylix_server.app.wire_listeners import WireListeners
 from vaylix_server.builtin.storage_wal import check_key_variable
 from vaylix_server.cluster.members.startup import unfit_backend
@@ -211,6 +211,7 @@ class Server:
         if self._composition.cluster is not None:
             # The others can reach this node by now, and it refuses them until this call.
             self._composition.cluster.start()
+            self._certificates.check_as_peer(lambda: advertised_host(services))
         has_directory = self._backend.is_durable and self._settings.data_dir.exists()
         local = await open_local_socket(services, self.registry, has_directory=has_directory)
         if local is not None:

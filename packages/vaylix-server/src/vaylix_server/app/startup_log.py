@@ -79,12 +79,22 @@ def _warn_of_maintenance(services: Services) -> None:
             )
 
 
-def _warn_of_advertised_address(services: Services, listening: str) -> None:
-    """Warn if the other nodes dial an address that is not this one's. NAT may make that right."""
+def advertised_host(services: Services) -> str | None:
+    """Return the host that the other nodes dial, if it is known."""
+    address = _advertised_address(services)
+    return host_of(address) if address else None
+
+
+def _advertised_address(services: Services) -> str | None:
     settings = services.settings
     # The flags of a node that has moved are ahead of the log.
     is_named = settings.replication_advertise_addr or settings.cluster_peers
-    address = settings.own_address if is_named else services.diagnostics.report().address
+    return settings.own_address if is_named else services.diagnostics.report().address
+
+
+def _warn_of_advertised_address(services: Services, listening: str) -> None:
+    """Warn if the other nodes dial an address that is not this one's. NAT may make that right."""
+    settings, address = services.settings, _advertised_address(services)
     if address is None or any(may_reach(address, bound) for bound in listening.split(", ")):
         return
     host, port = host_of(address), address.rpartition(":")[2]

@@ -13,6 +13,7 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from vaylix_server.errors import StartupError
+from vaylix_server.system.certificate_checks import Expiry, earliest_expiry, handshake_error
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -75,11 +76,51 @@ def dialing_context(
     return context
 
 
+class _Loaded:
+    """The TLS files as they were at one load. Raises `StartupError`."""
+
+    def __init__(self, settings: Settings) -> None:
+        self.accepting, self.dialing = server_context(settings), client_context(settings)
+        assert settings.tls_cert is not None
+        assert settings.tls_key is not None
+        # Only for handshakes in memory: these verify nothing, so each role fails on its own.
+        self._presenting = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        self._presenting.check_hostname = False
+        self._presenting.verify_mode = ssl.CERT_NONE
+        _load_identity(self._presenting, settings.tls_cert, settings.tls_key)
+        self._serving = server_context(settings)
+        self._serving.verify_mode = ssl.CERT_NONE
+        chain = _parse(settings.tls_cert)
+        paths = filter(None, (settings.tls_client_ca, settings.tls_peer_ca))
+        authorities = {path: _parse(path) for path in paths}
+        try:
+            self.expiry = earliest_expiry(chain, authorities, datetime.now(UTC))
+        except ValueError:
+            # OpenSSL accepts malformed names that `cryptography` cannot parse.
+            self.expiry = Expiry(min(link.not_valid_after_utc for link in chain), "the chain")
+
+    @property
+    def is_expired(self) -> bool:
+        return self.expiry.at <= datetime.now(UTC)
+
+    def refusals(self, host: str | None, peer: _Loaded | None = None) -> dict[str, str]:
+        """Return by role why a peer refuses the node at `host`; by default one with these files."""
+        if host is None:
+            return {}
+        peer = peer or self
+        errors = {
+            "server": handshake_error(peer.dialing, self._serving, host),
+            "client": handshake_error(self._presenting, peer.accepting, None),
+        }
+        return {role: error for role, error in errors.items() if error is not None}
+
+
 class Certificates:
     """The certificate in service, if TLS is on. Used on the loop's thread only.
 
     It is reloaded on demand and when its files change. Open connections keep the old one, and so
-    do new ones while the new certificate is invalid, or not valid yet.
+    do new ones while the new certificate is invalid, is not valid yet, or would be refused by the
+    other nodes in a role in which the old one works. A failed reload is repeated.
     """
 
     def __init__(
@@ -92,7 +133,10 @@ class Certificates:
         # For the next connection that is accepted, or made to another node; None without TLS.
         self.context: ssl.SSLContext | None = None
         self.dialing_context: ssl.SSLContext | None = None
-        self.expires_at: datetime | None = None
+        self._loaded: _Loaded | None = None
+        self._own_host: Callable[[], str | None] = lambda: None
+        # The host for which the certificate in service has passed the handshakes.
+        self._accepted_host: str | None = None
         # Records reloads, once there is an audit log.
         self.record: Callable[[str, Mapping[str, str]], None] | None = None
         self.reloaded_ms: int | None = None
@@ -102,9 +146,14 @@ class Certificates:
         self._loaded_state: list[tuple[int, int, int] | None] = []
         self._last_state = self._loaded_state
         self._next_poll_at = 0.0
-        # When the certificate in the files becomes valid, if that is why it is not in service.
-        self._pending_from: datetime | None = None
+        # Why the last reload failed, if it did.
+        self._failure: str | None = None
         self._warned_of_days: int | None = None
+
+    @property
+    def expires_at(self) -> datetime | None:
+        """The first expiry in the chain and among the authorities; None without TLS."""
+        return None if self._loaded is None else self._loaded.expiry.at
 
     @property
     def expires_ms(self) -> int | None:
@@ -127,22 +176,38 @@ class Certificates:
         elif self._files:
             raise _invalid("TLS files are given, but --ssl is false", "set --ssl to true")
 
+    def check_as_peer(self, own_host: Callable[[], str | None]) -> None:
+        """Check this and each later certificate as the nodes will that dial `own_host()`.
+
+        Their authorities are assumed to be those of this node, so a refusal stops no start.
+        """
+        self._own_host = own_host
+        if self._loaded is not None:
+            self._watch_refusals()
+
     def reload(self) -> str:
         """Reload the certificate and describe it. Raises `StartupError` and keeps the old."""
+        self._failure = None
+        return self._reload()
+
+    def _reload(self) -> str:
         now_ms = time.time_ns() // 1_000_000
         try:
             self._load()
         except StartupError as error:
             self.failed_ms = now_ms
-            self._record({"result": "error", "error_code": error.code})
+            if str(error) != self._failure:
+                self._record({"result": "error", "error_code": error.code})
+            self._failure = str(error)
             self._problems.report(
                 "certificate_not_loaded", f"the previous certificate stays in service: {error}"
             )
             raise
-        self.reloaded_ms = now_ms
+        self.reloaded_ms, self._failure = now_ms, None
         self._record({"result": "ok"})
         self._problems.resolve("certificate_not_loaded")
         self._watch_expiry()
+        self._watch_refusals()
         return self._described
 
     def poll(self, now: float) -> None:
@@ -151,13 +216,13 @@ class Certificates:
             return
         self._next_poll_at = now + POLL_SECONDS
         self._watch_expiry()
+        self._watch_refusals()
         state = self._state_of_files()
         # They are written one after the other: wait until they stay as they are.
         is_settled, self._last_state = state == self._last_state, state
-        is_due = self._pending_from is not None and self._pending_from <= datetime.now(UTC)
-        if is_settled and (is_due or state != self._loaded_state):
+        if is_settled and (self._failure is not None or state != self._loaded_state):
             try:
-                self._log.info("server.tls", f"files changed: {self.reload()}")
+                self._log.info("server.tls", f"files changed: {self._reload()}")
             except StartupError:
                 # It has been reported.
                 return
@@ -168,32 +233,80 @@ class Certificates:
 
     def _load(self) -> None:
         self._loaded_state = self._last_state = self._state_of_files()
-        self._pending_from = None
-        context, dialing = server_context(self._settings), client_context(self._settings)
-        assert self._settings.tls_cert is not None
-        leaf = _leaf(self._settings.tls_cert)
-        if leaf.not_valid_before_utc > datetime.now(UTC):
-            early = f"{self._settings.tls_cert} is not valid before {leaf.not_valid_before_utc}"
-            if self.context is not None:
-                self._pending_from = leaf.not_valid_before_utc
+        # First, since this may be repeated for days, and the system's authorities load slowly.
+        self._check_beginning()
+        new = _Loaded(self._settings)
+        if self._loaded is not None:
+            self._check_replacement(self._loaded, new)
+        self._loaded, self._accepted_host = new, None
+        self.context, self.dialing_context = new.accepting, new.dialing
+
+    def _check_beginning(self) -> None:
+        path = self._settings.tls_cert
+        if path is None or self._settings.tls_key is None:
+            return
+        begins_at = _leaf(path).not_valid_before_utc
+        if begins_at > datetime.now(UTC):
+            early = f"{path} is not valid before {begins_at}"
+            if self._loaded is not None:
                 raise _invalid(early, "it will be loaded then; check the clock if that is past")
             # There is no other one, and the clocks of the clients decide.
             self._log.warning("server.tls", f"{early}; clients refuse it until then")
-        self.expires_at = leaf.not_valid_after_utc
-        self.context, self.dialing_context = context, dialing
+
+    def _check_replacement(self, old: _Loaded, new: _Loaded) -> None:
+        """Raise `StartupError` if the new files fail where the old ones work."""
+        if new.is_expired and not old.is_expired:
+            raise _invalid(f"{new.expiry.what} expired on {new.expiry.at}", "renew or remove it")
+        host = self._own_host()
+        refusals, before = new.refusals(host), old.refusals(host)
+        if refusals.keys() - before.keys():
+            raise self._refused(refusals, host)
+        if new.refusals(host, peer=old).keys() - before.keys():
+            # Not refused: all nodes may be getting the new authority at this moment.
+            self._log.warning(
+                "server.tls",
+                "the certificate and its CA have changed together; nodes that trust only the "
+                "previous CA refuse new connections, so give all nodes the new CA now",
+            )
+
+    def _refused(self, refusals: Mapping[str, str], host: str | None) -> StartupError:
+        settings = self._settings
+        trusted = settings.tls_peer_ca or settings.tls_client_ca or "--tls-peer-ca"
+        needs = {
+            "server": f"the name {host}, serverAuth and its CA in {trusted}",
+            "client": f"clientAuth and its CA in {settings.tls_client_ca}",
+        }
+        roles = " and ".join(f"as a {role} ({why})" for role, why in refusals.items())
+        return _invalid(
+            f"other nodes will refuse the certificate {settings.tls_cert} {roles}",
+            f"it needs {', and '.join(needs[role] for role in refusals)}",
+        )
+
+    def _watch_refusals(self) -> None:
+        """Degrade HEALTH while peers refuse the certificate; time or a new address can end that."""
+        assert self._loaded is not None
+        host = self._own_host()
+        refusals = {} if host == self._accepted_host else self._loaded.refusals(host)
+        if refusals:
+            self._problems.report("certificate_refused", str(self._refused(refusals, host)))
+        else:
+            self._accepted_host = host
+            self._problems.resolve("certificate_refused")
 
     @property
     def _described(self) -> str:
-        assert self.expires_at is not None
-        return f"the certificate is valid until {self.expires_at:%Y-%m-%d}, {self.days_left} days"
+        assert self._loaded is not None
+        at, what = self._loaded.expiry
+        return f"{what} is valid until {at:%Y-%m-%d}, {self.days_left} days"
 
     def _watch_expiry(self) -> None:
         """Update the metric, log a warning once a day, and degrade HEALTH once expired."""
-        assert self.expires_at is not None
+        assert self._loaded is not None
         days = self._metrics.certificate_days_left = self.days_left
         assert days is not None
-        if self.expires_at <= datetime.now(UTC):
-            self._problems.report("certificate_expired", f"on {self.expires_at:%Y-%m-%d}; renew it")
+        if self._loaded.is_expired:
+            at, what = self._loaded.expiry
+            self._problems.report("certificate_expired", f"on {at:%Y-%m-%d}; renew {what}")
             return
         self._problems.resolve("certificate_expired")
         if days <= WARNING_DAYS and days != self._warned_of_days:
