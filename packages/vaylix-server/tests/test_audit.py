@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gzip
 import json
 import os
 import threading
@@ -466,3 +467,86 @@ async def test_a_byte_that_is_no_text_counts_as_a_change(tmp_path):
     path = tmp_path / "data" / "audit.log"
     path.write_bytes(path.read_bytes().replace(b"AUTH", b"\xc1UTH"))
     assert audit_tool("verify", tmp_path).exit_code == 8
+
+
+def rotate_like_logrotate(path, how):
+    """Return what the rotated copy holds."""
+    content, copy = path.read_bytes(), path.with_name(f"{path.name}.1")
+    if how == "copytruncate":
+        copy.write_bytes(content)
+    else:
+        path.rename(copy)
+    if how != "rename":
+        path.write_bytes(b"")
+    if how == "compress":
+        path.with_name(f"{copy.name}.gz").write_bytes(gzip.compress(content))
+        copy.unlink()
+    return content
+
+
+ROTATIONS = ["rename", "create", "copytruncate", "compress"]
+
+
+@pytest.mark.parametrize("how", ROTATIONS)
+@pytest.mark.parametrize("is_put_back", [False, True])
+async def test_a_running_server_names_logrotate_and_resumes_after_either_remedy(
+    tmp_path, monkeypatch, how, is_put_back
+):
+    def open_in_turn(*arguments, **options):
+        with turn:
+            return open_log(*arguments, **options)
+
+    # At this rate of retries, one could meet a half-applied remedy.
+    turn, open_log = threading.Lock(), AuditLog.open
+    monkeypatch.setattr(AuditLog, "open", open_in_turn)
+    monkeypatch.setattr("vaylix_server.audit.trail.REOPEN_SECONDS", 0.01)
+    path = tmp_path / "data" / "audit.log"
+    async with serve_in_memory(tmp_path, QUIET) as server:
+        problems = server.server.services.problems
+        await server.login()
+        while not path.read_bytes().endswith(b"\n"):
+            await asyncio.sleep(0.01)
+        content = rotate_like_logrotate(path, how)
+        await server.login()
+        while problems.reason is None:
+            await asyncio.sleep(0.01)
+        assert "logrotate, has moved or emptied audit.log (found audit.log.1" in problems.reason
+        with turn:
+            if is_put_back:
+                path.write_bytes(content)
+            else:
+                path.unlink(missing_ok=True)
+                path.with_suffix(".checkpoints").unlink()
+        while problems.reason is not None:
+            await asyncio.sleep(0.01)
+    assert f"records={1 + is_put_back}" in audit_tool("verify", tmp_path).output
+
+
+@pytest.mark.parametrize("how", ROTATIONS)
+async def test_a_start_names_logrotate_and_accepts_only_the_unchanged_copy(tmp_path, how):
+    async def log_in():
+        async with serve_in_memory(tmp_path, QUIET) as server:
+            await server.login()
+
+    path = tmp_path / "data" / "audit.log"
+    await log_in()
+    content = rotate_like_logrotate(path, how)
+    with pytest.raises(StartupError, match=r"SRV-028.*logrotate.*audit\.log\.1.*back as audit"):
+        await log_in()
+    verified = audit_tool("verify", tmp_path)
+    assert verified.exit_code
+    assert "such as logrotate" in verified.output
+    path.write_bytes(content.replace(b'"AUTH"', b'"PING"'))
+    with pytest.raises(StartupError, match="hash mismatch") as refused:
+        await log_in()
+    assert "such as logrotate" not in str(refused.value)
+    path.write_bytes(content)
+    await log_in()
+    assert "records=2" in audit_tool("verify", tmp_path).output
+
+
+async def test_no_event_goes_into_an_empty_log_that_was_rotated_away(tmp_path):
+    async with serve_in_memory(tmp_path, QUIET) as server:
+        rotate_like_logrotate(tmp_path / "data" / "audit.log", "compress")
+        await server.login()
+    assert len(events(tmp_path)) == 1

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 from vaylix_audit import AuditLog, HmacSigner, checkpoints_path
 from vaylix_audit.errors import AuditError, FileSystemError
 from vaylix_server.audit.key import KEY_NAME, signing_key
+from vaylix_server.audit.outside_rotation import rotation_remedy
 from vaylix_server.audit.trail import AuditTrail, Retention
 from vaylix_server.errors import StartupError
 
@@ -63,6 +64,7 @@ def open_trail(
         remedy = error.remedy
         if remedy is None or isinstance(error, FileSystemError):
             remedy = "repair the disk, or choose another file with --audit-log-path"
+        remedy = rotation_remedy(error, path) or remedy
         raise StartupError(error.code, error.name, what, remedy) from error
     for note in trail.notes:
         log.warning("server.audit", note)

@@ -15,9 +15,10 @@ from threading import Event, Thread
 from typing import TYPE_CHECKING, Final
 
 from vaylix_audit import AuditEvent, AuditLog, EventTemplate, Occurrence, finished_logs
-from vaylix_audit.errors import AuditError
+from vaylix_audit.errors import AuditError, Loss, LostRecordsError
 from vaylix_node.internal.system.system_time import wall_ms
 from vaylix_server.audit.encoding import chain
+from vaylix_server.audit.outside_rotation import rotation_remedy
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
@@ -61,6 +62,7 @@ class AuditTrail:
         """Open the log; raises `AuditError`."""
         self._open_log = open_log
         self._log = open_log()
+        self._inode = self._log.path.stat().st_ino
         self._problems = problems
         self._retention = retention
         self._blocks = blocks
@@ -145,11 +147,28 @@ class AuditTrail:
                 self._append()
             except (AuditError, OSError) as error:
                 self._has_failed = True
-                notify(self._report, f"events cannot be written: {error}")
+                notify(self._report, f"events cannot be written: {self._explain(error)}")
             else:
                 if self._has_failed or self._lost_count:
                     self._has_failed = False
                     notify(self._recovered)
+
+    def _explain(self, error: Exception) -> str:
+        remedy = rotation_remedy(error, self._log.path)
+        if remedy is None:
+            return str(error)
+        return f"{self._log.path}: {remedy}. Do not restart before that: events wait in memory"
+
+    def _check_file(self) -> None:
+        """Raise unless the path leads to the open file, which takes writes even when unlinked."""
+        path = self._log.path
+        try:
+            found = path.stat()
+        except FileNotFoundError:
+            raise LostRecordsError("the log is missing", loss=Loss.MISSING, path=path) from None
+        if found.st_ino != self._inode or found.st_size != self._log.head.size_bytes:
+            what = "another program has changed or replaced the log"
+            raise LostRecordsError(what, loss=Loss.REPLACED, path=path)
 
     def _wait_for_work(self) -> bool:
         """Let events gather; False when the log is to be closed."""
@@ -172,9 +191,7 @@ class AuditTrail:
         # Not those that come meanwhile: each of them would get a write of its own.
         left = len(self._waiting)
         while left:
-            # An open file takes writes even when it has been unlinked.
-            if log.path.stat().st_size != log.head.size_bytes:
-                raise OSError(f"another program has changed or replaced {log.path}")
+            self._check_file()
             count = min(left, EVENTS_PER_WRITE)
             left -= count
             yield_seconds = GATHER_SECONDS if len(self._waiting) < EVENTS_PER_WRITE else 0.0
@@ -200,9 +217,11 @@ class AuditTrail:
         self._log.close()
         self._log = self._open_log()
         del self._waiting[: max(0, self._log.head.sequence - before)]
+        self._inode = self._log.path.stat().st_ino
 
     def _rotate(self) -> None:
         self._log.rotate()
+        self._inode = self._log.path.stat().st_ino
         if self._retention.files_max is not None:
             files = finished_logs(self._log.path)
             for old in files[: max(0, len(files) - self._retention.files_max)]:
@@ -211,7 +230,12 @@ class AuditTrail:
     def _finish(self) -> None:
         try:
             self._synced_at = 0.0
-            self._append()
+            try:
+                self._append()
+            except LostRecordsError:
+                # The file that has replaced the log may be a valid one.
+                self._has_failed = True
+                self._append()
         except (AuditError, OSError):
             # It was reported; the next start repairs the end of the file.
             return

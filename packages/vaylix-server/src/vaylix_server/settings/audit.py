@@ -18,7 +18,9 @@ class Audit:
     audit_log_path: Path | None = field(
         default=None,
         metadata=setting(
-            PathText(), "Path of the audit log; `audit.log` in the data directory when unset."
+            PathText(),
+            "Path of the audit log; `audit.log` in the data directory when unset. "
+            "The server rotates it: exclude it from logrotate.",
         ),
     )
     audit_commands: bool = field(

@@ -19,8 +19,15 @@ from vaylix_audit import (
     read_records,
     verify_file,
 )
-from vaylix_audit.errors import AuditError, BrokenChainError, InvalidLineError, InvalidTextError
+from vaylix_audit.errors import (
+    AuditError,
+    BrokenChainError,
+    InvalidLineError,
+    InvalidTextError,
+    LostRecordsError,
+)
 from vaylix_server.audit.key import KEY_NAME, signing_key
+from vaylix_server.audit.outside_rotation import rotation_remedy
 from vaylix_server.cli.tools._common import (
     EXIT_CORRUPT,
     EXIT_FAILURE,
@@ -56,6 +63,7 @@ def verify_command(data_dir: Path, audit_log_path: Path | None) -> None:
     Covers rotated files too. Exits with 8 if the log was modified.
     """
     path = audit_log_path or data_dir / "audit.log"
+    files = [path]
     try:
         files = [*finished_logs(path), path]
         base, count = _base_of(files[0]), 0
@@ -68,13 +76,23 @@ def verify_command(data_dir: Path, audit_log_path: Path | None) -> None:
         check = check_log(path, signer=HmacSigner(signing_key(data_dir / KEY_NAME, create=False)))
     except (AuditError, OSError, StartupError) as error:
         is_broken = isinstance(error, BrokenChainError | InvalidTextError)
-        click.echo(str(error), err=True)
+        click.echo(_explained(error, path, files), err=True)
         sys.exit(EXIT_CORRUPT if is_broken else EXIT_FAILURE)
     emit(f"records={count}")
     emit(f"files={len(files)}")
     emit(f"last_sequence={base.sequence}")
     emit(f"last_hash={base.event_hash}")
     emit(f"without_checkpoint={check.unprotected_count}")
+
+
+def _explained(error: Exception, log: Path, files: list[Path]) -> str:
+    """Return the text of an error, with the remedy for a rotation if a file shows one."""
+    suspects = [log] if isinstance(error, LostRecordsError) else files
+    remedy = next(filter(None, (rotation_remedy(error, log, file) for file in suspects)), None)
+    if remedy is None:
+        return str(error)
+    what = f"{error.path}: {error.message}" if isinstance(error, AuditError) else error
+    return f"{what}; {remedy}"
 
 
 def _base_of(path: Path) -> ChainHead:
@@ -108,7 +126,7 @@ def tail_command(data_dir: Path, audit_log_path: Path | None, count: int) -> Non
     try:
         records = read_records(path, count=count)
     except AuditError as error:
-        click.echo(str(error), err=True)
+        click.echo(_explained(error, path, [path]), err=True)
         sys.exit(EXIT_FAILURE)
     for record in records:
         emit(encode_record(record).decode().rstrip("\n"))
