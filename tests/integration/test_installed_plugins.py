@@ -147,7 +147,8 @@ def test_a_key_provider_serves_the_server_and_its_tools(tmp_path: Path) -> None:
     assert tool("keys", "rewrap", "--key-provider=mask").returncode == 0
     assert "state=clean" in tool("storage", "verify").stdout
     back = tool("keys", "rewrap", "--new-key-provider=mask")
-    assert (back.returncode, back.stderr) == (0, "start the server with --key-provider mask\n")
+    assert back.returncode == 0
+    assert back.stderr.endswith("start the server with --key-provider mask\n")
     assert "not wrapped by the provider 'file'" in tool("storage", "verify").stderr
     assert "state=clean" in tool("storage", "verify", "--key-provider=mask").stdout
 

@@ -404,3 +404,86 @@ def test_tools_that_read_the_archive_find_it_by_a_flag_or_a_variable(
         assert "were kept" in without.err or "dropped" not in without.out
         assert "were kept" not in result.err
         assert result.out.count(" dropped") == 1
+
+
+def test_a_rewrap_warns_if_the_new_key_is_an_old_one(data, tmp_path, run):
+    same, other = shutil.copy(data / "storage.key", tmp_path / "same"), tmp_path / "other"
+    assert "still opens all data" in run(*call("keys rewrap", data, f"--new-key-file={same}")).err
+    assert "warning" not in run(*call("keys rewrap", data, f"--new-key-file={other}")).err
+    back = f"--key-file={other}", f"--new-key-file={data / 'storage.key'}"
+    assert "rewrap once more" in run(*call("keys rewrap", data, *back)).err
+
+
+# The configuration file
+
+
+@pytest.fixture
+def config(data, tmp_path, run):
+    """The file of a server whose key, archive and audit log are outside its directory."""
+    key, archive, log = (tmp_path / name for name in ("key", "archive", "audit.log"))
+    assert run(*call("keys rewrap", data, f"--new-key-file={key}")).code == 0
+    archive.mkdir()
+    for name in ("audit.log", "audit.checkpoints"):
+        (data / name).rename(tmp_path / name)
+    path = tmp_path / "vaylix.toml"
+    path.write_text(
+        f'data-dir = "{data}"\nkey-file = "{key}"\nwal-archive-dir = "{archive}"\n'
+        f'audit-log-path = "{log}"\npassword-file = "{tmp_path}/not-needed"\n'
+    )
+    return path
+
+
+@pytest.mark.parametrize("way", ["behind", "in front", "variable"])
+def test_every_tool_reads_the_file_of_the_server(way, data, config, run, monkeypatch):
+    def run_tool(tool):
+        words = [word for word in call(tool, data) if not word.startswith("--data-dir")]
+        flag = f"--config={config}"
+        return run(*{"behind": [*words, flag], "in front": [flag, *words]}.get(way, words))
+
+    monkeypatch.setenv("VAYLIX_CONFIG", str(config) if way == "variable" else "overridden")
+    for tool in (*TOOLS, "audit verify", "audit tail"):
+        result = run_tool(tool)
+        assert result.code == 0, (tool, result)
+    assert f"{data} does not belong to a node" in run_tool("cluster recover").err
+    for tool in ("config show", "plugins list"):
+        assert "not-needed" in run_tool(tool).err
+
+
+def test_the_healthcheck_finds_the_server_of_a_file(data, tmp_path, run):
+    config = tmp_path / "vaylix.toml"
+    with ServerProcess(data) as server, server.admin():
+        for more in ("", 'password-file = "missing"'):
+            config.write_text(f'data-dir = "{data}"\nport = 0\n{more}')
+            assert run("healthcheck", f"--config={config}").code == 0
+            assert run(f"--config={config}", "healthcheck").code == 0
+
+
+def test_flags_override_variables_and_those_the_file(config, tmp_path, run, monkeypatch):
+    verify = ("storage", "verify", f"--config={config}")
+    assert "provider 'env'" in run(*verify, "--key-provider=env").err
+    assert run("keys", "rotate", f"--config={config}", "--no-wal-archive").code == 0
+    monkeypatch.setenv("VAYLIX_KEY_FILE", "of-the-variable")
+    assert "of-the-variable" in run(*verify).err
+    assert run(*verify, f"--key-file={tmp_path / 'key'}").code == 0
+
+
+def test_an_inherited_file_does_not_change_a_complete_command(
+    written, data, config, run, monkeypatch
+):
+    monkeypatch.setenv("VAYLIX_CONFIG", str(config))
+    assert "dropped" not in run(*call("keys rotate", data)).out
+    assert "dropped" in run("keys", "rotate").out
+    (config.parent / "audit.log").unlink()
+    for text in (config.read_text(), "key-fiel = 'x'"):
+        config.write_text(text)
+        for tool in ("storage verify", "audit verify"):
+            assert run(*call(tool, written)).code == 0
+    refused = run(*call("storage verify", written, f"--config={config}"))
+    assert refused.code == 2
+    assert "did you mean key-file" in refused.err
+
+
+def test_a_rewrap_of_a_copy_does_not_replace_the_key_of_the_server(data, config, tmp_path, run):
+    copy = shutil.copytree(data, tmp_path / "copy")
+    assert run(*call("keys rewrap", copy, f"--config={config}")).code == 2
+    assert run("storage", "verify", f"--config={config}").code == 0

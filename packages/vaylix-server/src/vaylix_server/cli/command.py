@@ -63,14 +63,14 @@ def _serve(
         if value is not None and value is not False and value != ()
     }
     if ctx.invoked_subcommand is not None:
-        if (flags or config is not None) and ctx.invoked_subcommand not in _TOOLS_WITH_SERVER_FLAGS:
-            if config is not None or not _LEGACY_WAL_FLAGS.issuperset(flags):
+        if flags and ctx.invoked_subcommand not in _TOOLS_WITH_SERVER_FLAGS:
+            if not _LEGACY_WAL_FLAGS.issuperset(flags):
                 raise click.UsageError(
                     "server flags cannot be used with this command; its own flags go behind it"
                 )
             read_configuration(flags, {})
         signal.pthread_sigmask(signal.SIG_UNBLOCK, DEFERRED_SIGNALS)
-        ctx.obj = partial(read_configuration, flags, os.environ, config, declared=declared_choices)
+        ctx.obj = partial(read_configuration, flags, os.environ, declared=declared_choices)
         return
     configuration = read_configuration(flags, os.environ, config, declared=declared_choices)
     try:

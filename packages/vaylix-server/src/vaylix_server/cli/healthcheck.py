@@ -57,6 +57,7 @@ class _Options:
     """What was given on the command line, or by variables."""
 
     kind: str
+    config: str | None
     data_dir: Path | None
     host: str | None
     port: int | None
@@ -191,6 +192,11 @@ class _Probe:
     help="Check the server of this data directory, through its Unix socket.",
 )
 @click.option(
+    "--config",
+    metavar="PATH",
+    help="Check the server of this TOML file; flags and variables override it. (VAYLIX_CONFIG)",
+)
+@click.option(
     "--host",
     envvar="VAYLIX_HEALTHCHECK_HOST",
     help="Server host; 127.0.0.1 when unset. Without --host, --port and --ssl, the server's Unix "
@@ -250,6 +256,8 @@ def healthcheck(**given: Any) -> None:  # noqa: ANN401 - what click gives
     source = click.get_current_context().get_parameter_source
     if given["data_dir"] and ParameterSource.COMMANDLINE in map(source, ("host", "port", "ssl")):
         raise click.UsageError("--data-dir excludes --host, --port and --ssl")
+    if given["config"] is None:
+        given["config"] = click.get_current_context().find_root().params.get("config")
     options = _Options(**given)
     options.check()
     try:
@@ -267,7 +275,7 @@ def main(arguments: Sequence[str] | None = None) -> None:
 
 def _probe(options: _Options) -> None:
     """Raise `StartupError` unless the server is healthy."""
-    environ = _server_variables()
+    environ = _server_variables(options.config)
     address, login = options.address(environ), None
     if options.kind == "readiness" and not isinstance(address, Path):
         login = options.login(environ)
@@ -293,20 +301,27 @@ def _probe(options: _Options) -> None:
         raise _failed(f"readiness probe returned ready=false: {reason}")
 
 
-def _server_variables() -> Mapping[str, str]:
+def _server_variables(config: str | None) -> Mapping[str, str]:
     """Return the environment, extended by the settings in the server's configuration files."""
-    if "VAYLIX_CONFIG" not in os.environ and "VAYLIX_PASSWORD_FILE" not in os.environ:
+    if config is None and os.environ.keys().isdisjoint(("VAYLIX_CONFIG", "VAYLIX_PASSWORD_FILE")):
         return _environment()
     # Slow to import.
-    from vaylix_server.settings.reading import settings_from_text, variable_of  # noqa: PLC0415
+    from vaylix_server.settings.reading import (  # noqa: PLC0415
+        read_configuration,
+        read_file_settings,
+        variable_of,
+    )
 
+    names = ["data_dir", "local_socket", "port"]
     try:
-        settings = settings_from_text({}, os.environ)
+        settings = read_configuration({}, os.environ, config).settings
     except ServerError as error:
         # They may be complete only with the flags of the server.
+        if config is not None:
+            found = read_file_settings(config, [*names, "user", "password"])
+            return {**{variable_of(name): str(found[name]) for name in found}, **_environment()}
         click.echo(f"ignoring the configuration of the server: {error}", err=True)
         return _environment()
-    names = ["data_dir", "local_socket", "port"]
     if not settings.uses_default_credentials:
         names += ["user", "password"]
     values = {variable_of(name): getattr(settings, name) for name in names}

@@ -155,6 +155,28 @@ def read_configuration(
     return Configuration(settings=settings, origins=origins, notes=tuple(notes))
 
 
+def read_file_settings(
+    config: str, names: Iterable[str], declared: Callable[[str], Mapping[str, Choice]] | None = None
+) -> dict[str, object]:
+    """Return what a TOML file says for these fields. Raises `SettingsError`.
+
+    The file need not be enough for a start, and the secrets that it names are not read. Unknown
+    names are refused only with `declared`, which is that of `read_configuration`.
+    """
+    table = _read_table(Path(_path_text(config, "--config", [])))
+    kinds = {name: setting.metadata["kind"] for name, setting in _FIELDS.items()}
+    if declared is None:
+        table = {key: value for key, value in table.items() if key.replace("-", "_") in kinds}
+    elif _has_unknown(table, {}):
+        kinds.update(declared(str(table.get("disable-plugins", ""))))
+    texts = _texts_of(table, kinds, config)
+    return {
+        name: _parse(_FIELDS[name], texts[name], f"{flag_of(name)[2:]} in {config}", [])
+        for name in names
+        if name in texts
+    }
+
+
 def _has_unknown(names: Iterable[str], environ: Mapping[str, str]) -> bool:
     is_known = all(name.replace("-", "_") in _FIELDS for name in names)
     return not is_known or any(unknown_variables(environ, _FIELDS))

@@ -20,6 +20,7 @@ import click
 from vaylix_protocol import ErrorCode
 from vaylix_server.app.plugins import load_plugins
 from vaylix_server.builtin.storage_wal import KEY_FILE_NAME, KEY_VARIABLE, vaylix_key_providers
+from vaylix_server.cli.tools._config_file import configured, disabled_plugins
 from vaylix_server.errors import refusal
 from vaylix_server.settings.quoting import read_path, unwrapped
 from vaylix_storage.errors import CorruptionError, LostKeyringError, StorageError
@@ -31,7 +32,6 @@ if TYPE_CHECKING:
     from typing import TypeVar
 
     from vaylix_server.interfaces import KeySource
-    from vaylix_server.settings import Configuration
     from vaylix_storage import KeyProvider
 
     _F = TypeVar("_F", bound=Callable[..., None])
@@ -87,16 +87,15 @@ def emit(result: str | bytes) -> None:
         raise OutputError(error) from error
 
 
-def data_dir_option(command: _F) -> _F:
-    """Add `--data-dir`, which every tool needs."""
+def data_dir_option(command: Callable[..., None]) -> Callable[..., None]:
+    """Add `--data-dir`, which every tool needs, and `--config`, which can give it."""
     return click.option(
         "--data-dir",
         type=PathOption(),
-        required=True,
         envvar="VAYLIX_DATA_DIR",
         show_envvar=True,
-        help="The data directory.",
-    )(command)
+        help="The data directory; required unless --config has it.",
+    )(configured(command))
 
 
 def key_options(command: _F) -> _F:
@@ -158,8 +157,7 @@ def _key_source(name: str) -> KeySource:
     for source in vaylix_key_providers():
         if source.name == name:
             return source
-    configuration: Configuration = click.get_current_context().find_root().obj()
-    return load_plugins(disabled=configuration.settings.disabled_plugins).key_source(name)
+    return load_plugins(disabled=disabled_plugins()).key_source(name)
 
 
 def now_ms() -> int:

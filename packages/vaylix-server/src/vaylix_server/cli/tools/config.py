@@ -4,18 +4,13 @@ from __future__ import annotations
 
 import dataclasses
 import json
-from typing import TYPE_CHECKING
 
 import click
 
 from vaylix_server.app.process import check_settings
 from vaylix_server.cli.tools._common import emit
+from vaylix_server.cli.tools._config_file import config_flag, server_configuration
 from vaylix_server.settings import flag_of
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from vaylix_server.settings import Configuration
 
 
 @click.group()
@@ -27,14 +22,14 @@ def config() -> None:
 
 
 @config.command()
-@click.pass_obj
-def show(read: Callable[[], Configuration]) -> None:
+@config_flag
+def show() -> None:
     """Print each setting and its source.
 
     Defaults are commented out and secrets omitted. The output is a valid file for --config.
     Settings that a start would refuse are refused; ports and writing to paths are not tried.
     """
-    configuration = read()
+    configuration = server_configuration()
     check_settings(configuration.settings)
     for note in configuration.notes:
         emit(f"# {note}")

@@ -23,6 +23,7 @@ from vaylix_server.cli.tools._common import (
     provider_name,
     provider_of,
 )
+from vaylix_server.cli.tools._config_file import opens_keyring, taken_from_file
 from vaylix_storage import EnvKeyProvider, FileKeyProvider, RealVfs
 from vaylix_storage.offline import key_status, rewrap_keys, rotate_keys
 
@@ -96,6 +97,11 @@ def rotate_command(
     a key could make an archive unreadable, so no key is dropped without --wal-archive-dir or
     --no-wal-archive.
     """
+    taken = taken_from_file()
+    # Dropping cannot be undone, so an inherited VAYLIX_CONFIG alone does not cause it.
+    is_unasked = taken.is_implicit or bool(taken.for_other_directory)
+    if "wal_archive_dir" in taken.names and (no_wal_archive or is_unasked):
+        wal_archive_dir = None
     if no_wal_archive and wal_archive_dir is not None:
         raise click.UsageError("--wal-archive-dir and --no-wal-archive are mutually exclusive")
     can_drop = no_wal_archive or (wal_archive_dir is not None and wal_archive_dir.is_dir())
@@ -145,13 +151,32 @@ def rewrap_command(
 ) -> None:
     """Re-encrypt the storage keys with a new wrapping key.
 
-    If interrupted, run the same command again to finish.
+    Also activates a new storage key, so the old wrapping key opens nothing that is written
+    afterwards. If interrupted, run the same command again to finish.
     """
     with errors_reported():
         old = provider_of(key_provider, key_file, data_dir)
         new = _new_provider(old, key_file, new_key_provider, new_key_file, data_dir)
-        status = rewrap_keys(data_dir, vfs=RealVfs(), old=old, new=new)
+        is_in_place = (
+            isinstance(old, FileKeyProvider) and new_key_provider == "file" and not new_key_file
+        )
+        if is_in_place and "key_file" in taken_from_file().for_other_directory:
+            raise click.UsageError(
+                f"{key_file} is the key of the server in the configuration file, whose data a new "
+                "key in it would not open; pass --new-key-file"
+            )
+        left = data_dir / KEY_FILE_NAME
+        is_reused = isinstance(new, FileKeyProvider) and new.path == left and left.exists()
+        status = rewrap_keys(data_dir, vfs=RealVfs(), old=old, new=new, now_ms=now_ms())
     _show(status, output)
+    if not is_in_place and opens_keyring(old, data_dir):
+        outcome = "warning: the old wrapping key still opens all data; rewrap with a different key"
+    elif is_reused:
+        outcome = f"warning: older copies may hold the key that was in {left}; rewrap once more"
+    else:
+        outcome = "the old wrapping key opens nothing that is written from now on"
+    click.echo(outcome, err=True)
+    click.echo("take a new copy: older ones cannot read what is archived from now on", err=True)
     if new_key_provider == "env":
         advice = f"--key-provider env, and {KEY_VARIABLE} set to the value of {NEW_KEY_VARIABLE}"
         click.echo(f"start the server with {advice}", err=True)

@@ -23,6 +23,7 @@ from vaylix_server.cli.tools._common import (
     provider_for,
     provider_of,
 )
+from vaylix_server.cli.tools._config_file import configured
 from vaylix_server.state.keyspace_payload import decode_payload, encode_items, join_payload
 from vaylix_server.state.machine import SEMANTICS_VERSION, cut_batch, encode_semantics_version
 from vaylix_storage import BatchKind, RealVfs
@@ -149,6 +150,7 @@ def _show_parts(history: History) -> None:
 @click.option("--to-sequence", type=click.IntRange(min=0), help="Last log entry to restore.")
 @click.option("--to-timestamp-ms", type=click.IntRange(min=0), help="Restore to this Unix time.")
 @click.option("--to-time", help="Restore to this ISO 8601 time, such as 2026-11-24T20:15:00+01:00.")
+@configured
 @key_options
 @click.option("--target-key-file", type=PathOption(), help="Key file of the target.")
 @_archive_option

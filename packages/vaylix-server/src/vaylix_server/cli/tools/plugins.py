@@ -2,17 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
-
 import click
 
 from vaylix_server.app.plugins import load_plugins
 from vaylix_server.cli.tools._common import emit
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from vaylix_server.settings import Configuration
+from vaylix_server.cli.tools._config_file import config_flag, server_configuration
 
 
 @click.group()
@@ -24,10 +18,10 @@ def plugins() -> None:
 
 
 @plugins.command("list")
-@click.pass_obj
-def list_command(read: Callable[[], Configuration]) -> None:
+@config_flag
+def list_command() -> None:
     """List the plugins, their state, and the choices they provide."""
-    settings = read().settings
+    settings = server_configuration().settings
     found = load_plugins(disabled=settings.disabled_plugins)
     for plugin in found.found:
         state = "in use" if plugin.problem is None else f"not in use: {plugin.problem}"

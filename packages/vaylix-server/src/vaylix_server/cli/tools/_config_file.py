@@ -1,0 +1,152 @@
+"""`--config` of the tools: the server's file fills the options that no flag or variable gives.
+
+A process may inherit `VAYLIX_CONFIG` while it works on a copy or a restored directory. So that
+variable does not break a command that names its directory and works without the file.
+"""
+
+from __future__ import annotations
+
+import os
+from functools import wraps
+from pathlib import Path
+from typing import TYPE_CHECKING, NamedTuple
+
+import click
+from click.core import ParameterSource
+
+from vaylix_server.builtin.storage_wal import KEY_FILE_NAME
+from vaylix_server.cli.protocol_flags import declared_choices
+from vaylix_server.errors import SettingsError
+from vaylix_server.settings.reading import (
+    CONFIG_VARIABLE,
+    flag_of,
+    read_file_settings,
+    settings_from_text,
+)
+from vaylix_storage import FileKeyProvider, Keyring, RealVfs
+from vaylix_storage.errors import StorageError
+
+if TYPE_CHECKING:
+    from collections.abc import Callable
+
+    from vaylix_server.settings import Configuration
+    from vaylix_storage import KeyProvider
+
+
+_KEY_SETTINGS = frozenset(("key_provider", "key_file"))
+_SETTINGS = ("data_dir", "wal_archive_dir", "audit_log_path", *_KEY_SETTINGS)
+
+
+class Taken(NamedTuple):
+    """The options that the file has filled."""
+
+    names: frozenset[str] = frozenset()
+    # The same names, if the file is that of another data directory than the tool's.
+    for_other_directory: frozenset[str] = frozenset()
+    # Only the variable names the file, and the directory is given without it.
+    is_implicit: bool = False
+
+
+config_flag = click.option(
+    "--config",
+    metavar="PATH",
+    expose_value=False,
+    callback=lambda ctx, _param, path: ctx.meta.update(config=path),
+    help=f"The server's TOML file; flags and variables override it. ({CONFIG_VARIABLE})",
+)
+
+
+def configured(command: Callable[..., None]) -> Callable[..., None]:
+    """Add `--config` to a tool that works on a data directory."""
+
+    @wraps(command)
+    def run(**given: object) -> None:
+        ctx = click.get_current_context()
+        given |= _from_file(ctx)
+        if "data_dir" in given and given["data_dir"] is None:
+            raise click.UsageError("Missing option '--data-dir', or a --config file with data-dir.")
+        command(**given)
+
+    return config_flag(run)
+
+
+def taken_from_file() -> Taken:
+    """Return which options of the running tool come from the file."""
+    taken: Taken = click.get_current_context().meta.get(__name__, Taken())
+    return taken
+
+
+def server_configuration() -> Configuration:
+    """Return all that a server would start with. Raises `SettingsError`."""
+    ctx = click.get_current_context()
+    configuration: Configuration = ctx.find_root().obj(_flag(ctx))
+    return configuration
+
+
+def disabled_plugins() -> list[str]:
+    """Return the plugins that a server would not load. Raises `SettingsError`."""
+    text = os.environ.get("VAYLIX_DISABLE_PLUGINS")
+    path = _flag(click.get_current_context()) or os.environ.get(CONFIG_VARIABLE)
+    if text is None and path:
+        text = str(read_file_settings(path, ["disable_plugins"]).get("disable_plugins", ""))
+    return list(settings_from_text({"disable_plugins": text or ""}, {}).disabled_plugins)
+
+
+def opens_keyring(provider: KeyProvider, data_dir: Path) -> bool:
+    """Return whether a provider has the wrapping key of a directory."""
+    try:
+        Keyring.load(data_dir / "keyring.bin", vfs=RealVfs(), provider=provider)
+    except StorageError:
+        return False
+    return True
+
+
+def _flag(ctx: click.Context) -> str | None:
+    """Return `--config` behind the name of the tool, or else in front of it."""
+    behind: str | None = ctx.meta.get("config")
+    return ctx.find_root().params.get("config") if behind is None else behind
+
+
+def _from_file(ctx: click.Context) -> dict[str, object]:
+    flag = _flag(ctx)
+    path = (os.environ.get(CONFIG_VARIABLE) or None) if flag is None else flag
+    if path is None:
+        return {}
+    directory: Path | None = ctx.params.get("data_dir") or ctx.params.get("source_dir")
+    is_implicit = flag is None and directory is not None
+    try:
+        found = read_file_settings(path, _SETTINGS, declared_choices)
+    except SettingsError as error:
+        if not is_implicit:
+            raise
+        click.echo(f"warning: {CONFIG_VARIABLE} is ignored: {error}", err=True)
+        return {}
+    names = {name for name in found if ctx.get_parameter_source(name) is ParameterSource.DEFAULT}
+    provider = str(found.get("key_provider")).lower()
+    if provider in {"file", "env"}:
+        found["key_provider"] = provider
+    # These two exclude each other, so either overrides both.
+    if ctx.params.get("key_provider") == "env" or (
+        provider == "env" and ctx.params.get("key_file")
+    ):
+        names -= _KEY_SETTINGS
+    is_other = False
+    if directory is not None:
+        is_other = Path(str(found.get("data_dir", directory))).resolve() != directory.resolve()
+        if is_implicit:
+            names -= _unfit(names, directory, ctx.params.get("key_file"), is_other=is_other)
+    ctx.meta[__name__] = Taken(frozenset(names), frozenset(names if is_other else ()), is_implicit)
+    return {name: found[name] for name in names}
+
+
+def _unfit(names: set[str], directory: Path, key_file: Path | None, *, is_other: bool) -> set[str]:
+    """Return the settings of an inherited file that are not about this directory."""
+    unfit = names - _KEY_SETTINGS if is_other else set()
+    for name in sorted(unfit):
+        click.echo(
+            f"note: {CONFIG_VARIABLE} describes another directory; pass --config to use its "
+            f"{flag_of(name)[2:]}",
+            err=True,
+        )
+    own_key = FileKeyProvider(key_file or directory / KEY_FILE_NAME, vfs=RealVfs())
+    return unfit | _KEY_SETTINGS if opens_keyring(own_key, directory) else unfit
