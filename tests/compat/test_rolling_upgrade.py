@@ -102,6 +102,11 @@ def read_items(client: SocketClient, read: vtp.Read) -> tuple[vtp.Item, ...]:
     return reply.items
 
 
+def wait_for_view(client: SocketClient, expected: dict[str, str]) -> None:
+    pairs = {(key.encode(), value.encode()) for key, value in expected.items()}
+    wait_until(lambda: pairs <= set(client.ask(vtp.ShowCluster()).pairs))
+
+
 def shorten_log(client: SocketClient) -> None:
     """Return when the leader has lost its first entries, so that a new node needs a snapshot."""
 
@@ -129,6 +134,7 @@ def test_no_acknowledged_write_is_lost(commit: str, release: Path, tmp_path: Pat
     def upgrade(name: str) -> None:
         node = old.nodes.pop(name)
         assert node.stop() == 0
+        assert not [line for line in node.lines if "Invalid value" in line], "an unknown message"
         sources = (release / f"{node.pid}.sources").read_text().splitlines()
         assert {Path(source).is_relative_to(release) for source in sources} == {True}
         if name in NAMES:
@@ -160,7 +166,10 @@ def test_no_acknowledged_write_is_lost(commit: str, release: Path, tmp_path: Pat
                 assert forwarded == vtp.Ok()
             newest = writer.acknowledged[-1]
             assert client.ask(vtp.Get(newest)) == vtp.Value(newest)
+            own = {"seen_by": first, "failure_tolerance": "unknown", "warning": "none"}
+            wait_for_view(client, own | {f"member.{leader}.reachable": "true"})
             assert client.ask(vtp.PromoteFollower()) == vtp.Ok()
+            wait_for_view(client, {"failure_tolerance": "1", f"member.{second}.state": "ok"})
             if commit == WITHOUT_REVISIONS:
                 # The old nodes could not apply it.
                 assert client.ask(vtp.ClusterMaintenanceOn()).code == "SRV-016"

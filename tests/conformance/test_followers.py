@@ -63,12 +63,16 @@ def check_commands(follower):
 def check_reports(leader, follower, address):
     members = [f"member.{name}.{field}" for name in "ab" for field in ("advertise_addr", "voter")]
     lags = [f"follower.b.{name}" for name in ("applied_sequence", "lag_entries", "lag_ms", "stale")]
+    fields = ("reachable", "state", "lag_entries", "last_contact_ms", "version")
+    states = [f"member.{name}.{field}" for name in "ab" for field in fields]
+    view = ["seen_by", "failure_tolerance", *states, "warning"]
     assert list(leader.entries("show cluster"))[12:] == [
         *members,
         "cluster_secret",
         "cluster_secret_awaits",
+        *view,
     ]
-    assert list(leader.entries("show replication"))[21:] == lags + members
+    assert list(leader.entries("show replication"))[21:] == lags + members + view
     assert list(follower.entries("health"))[4:6] == ["maintenance_mode", "follower_phase"]
     info = follower.entries("info")
     assert info["server.mode"] == "primary-replica"

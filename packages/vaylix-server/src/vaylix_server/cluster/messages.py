@@ -71,4 +71,31 @@ class ForwardReply(Control, frozen=True, tag=33, kw_only=True):
     applied: tuple[int, int]
 
 
-MESSAGE_TYPES: Final = (WriteAdmin, HasSecret, Forward, ForwardReply)
+class MemberView(msgspec.Struct, frozen=True, array_like=True, kw_only=True):
+    """A member as another sees it; None is unknown. `contact_ms` is the age of its last message.
+
+    `state` is a text, so that a later release can add states of a reachable member.
+    """
+
+    state: str
+    lag_entries: int | None = None
+    contact_ms: int | None = None
+    version: str | None = None
+
+    @property
+    def is_reachable(self) -> bool | None:
+        """Whether the observer reaches it."""
+        return None if self.state == "unknown" else self.state != "unreachable"
+
+
+class ClusterView(Control, frozen=True, tag=64, kw_only=True):
+    """The members as `observer` sees them. Only for a node whose hello has `accepts_views`."""
+
+    observer: str
+    term: int
+    members: dict[str, MemberView]
+    failure_tolerance: int | None = None
+    warning: str | None = None
+
+
+MESSAGE_TYPES: Final = (WriteAdmin, HasSecret, Forward, ForwardReply, ClusterView)

@@ -30,8 +30,9 @@ from vaylix_server.cluster.members.administrator import Administrator
 from vaylix_server.cluster.members.credentials import PasswordCredentials
 from vaylix_server.cluster.members.lockout import PeerLockout
 from vaylix_server.cluster.members.secret import SecretKeeper
-from vaylix_server.cluster.messages import Forward, ForwardReply, HasSecret, WriteAdmin
+from vaylix_server.cluster.messages import ClusterView, Forward, ForwardReply, HasSecret, WriteAdmin
 from vaylix_server.cluster.monitors.catch_up import CatchUp
+from vaylix_server.cluster.monitors.view import ViewExchange
 from vaylix_server.cluster.monitors.voters import VoterWatch
 from vaylix_server.cluster.origins import Origins
 from vaylix_server.cluster.pause import Pause
@@ -169,6 +170,13 @@ class ClusterNode(Application):
             problems=host.problems,
             events=events,
         )
+        self._views = ViewExchange(
+            options,
+            driver=driver.status,
+            peers=peers,
+            voters=self._voters,
+            maintenance=host.maintenance,
+        )
         self._pause = Pause(store.node_id, driver, events)
         self._promotion = Promotion(settings, driver, peers, events)
         self._forwarding = Forwarding(
@@ -199,6 +207,7 @@ class ClusterNode(Application):
             membership=member.membership,
             catch_up=self._catch_up,
             voters=self._voters,
+            view=self._views.current,
             secret=self._secret,
             peers=peers,
         )
@@ -328,6 +337,7 @@ class ClusterNode(Application):
         """Check this node and the voters."""
         self._catch_up.observe()
         self._voters.observe()
+        self._views.tick()
 
     def on_progress(self) -> None:
         """End a refusal without waiting for the next tick. This runs for each batch."""
@@ -363,6 +373,8 @@ class ClusterNode(Application):
                 self._forwarding.forwarder.receive(sender, message)
             case WriteAdmin(username, password_hash) if self._administrator is not None:
                 self._administrator.write(ReconcileAdmin(username, password_hash))
+            case ClusterView():
+                self._views.receive(sender, message)
             case HasSecret():
                 self._secret.on_report(sender, message)
 

@@ -1,6 +1,6 @@
 """What a node reports about its cluster: the fields of SHOW CLUSTER, SHOW REPLICATION and INFO.
 
-Everything is read at the moment of asking. A standalone server has the same fields.
+Everything is read at the moment of asking. A standalone server has no fields of members.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from vaylix_replication import MemberKind, Role
 
 if TYPE_CHECKING:
     from vaylix_replication import Status
+    from vaylix_server.cluster.messages import ClusterView
     from vaylix_server.cluster.status import ClusterStatus
     from vaylix_server.settings import Settings
 
@@ -169,6 +170,7 @@ class ClusterReport:
             ("health", self.health),
             *self._member_pairs(),
             *self._secret_pairs(),
+            *self._view_pairs(),
         ]
 
     def replication(self) -> _Pairs:
@@ -200,6 +202,7 @@ class ClusterReport:
             ("known_followers", len(followers)),
             *self._follower_pairs(followers),
             *self._member_pairs(),
+            *self._view_pairs(),
         ]
 
     def info(self) -> dict[str, object]:
@@ -288,6 +291,27 @@ class ClusterReport:
             pairs.append((f"member.{name}.advertise_addr", address))
             pairs.append((f"member.{name}.voter", is_voter))
         return pairs
+
+    def view(self) -> ClusterView | None:
+        """Return the state of the members; None unless this node belongs to a cluster."""
+        return None if self._node is None else self._node.view()
+
+    def _view_pairs(self) -> _Pairs:
+        view = self.view()
+        if view is None:
+            return []
+        pairs: _Pairs = [("seen_by", view.observer), ("failure_tolerance", view.failure_tolerance)]
+        for name, member in view.members.items():
+            pairs += [
+                (f"member.{name}.reachable", member.is_reachable),
+                (f"member.{name}.state", member.state),
+                (f"member.{name}.lag_entries", member.lag_entries),
+                (f"member.{name}.last_contact_ms", member.contact_ms),
+                (f"member.{name}.version", member.version),
+            ]
+        # Not "none", which would read as no lag, or no tolerance.
+        pairs = [(key, "unknown" if value is None else value) for key, value in pairs]
+        return [*pairs, ("warning", view.warning)]
 
     def _followers(self) -> list[tuple[str, int, int]]:
         """Return name, last acknowledged entry, and idle milliseconds of each follower."""

@@ -6,10 +6,11 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Protocol
 
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
     from vaylix_node.internal.raft.status import DriverStatus
     from vaylix_replication import Status
+    from vaylix_server.cluster.messages import ClusterView
 
 
 class _Membership(Protocol):
@@ -62,5 +63,6 @@ class ClusterStatus:
     membership: _Membership
     catch_up: _CatchUp
     voters: _Voters
+    view: Callable[[], ClusterView | None]
     secret: _Secret
     peers: _Peers

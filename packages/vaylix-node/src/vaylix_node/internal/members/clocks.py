@@ -21,6 +21,11 @@ if TYPE_CHECKING:
 _READS_CLOCKS: Final = 4
 
 
+def exchanges_clocks(hello: Hello) -> bool:
+    """Return whether a node reads `ClockReading`, and sends one to each member every second."""
+    return hello.semantics_version >= _READS_CLOCKS
+
+
 class ClockExchange:
     """Keeps the clock of this node informed. Used on the loop's thread only."""
 
@@ -36,7 +41,7 @@ class ClockExchange:
         is_same_cluster = state is not None and hello.cluster_id == state.cluster_id
         heard = hello.heard if is_same_cluster else None
         self.receive(hello.node_id, ClockReading(hello.wall_ms, heard))
-        if dialed and hello.semantics_version >= _READS_CLOCKS:
+        if dialed and exchanges_clocks(hello):
             self._recipients.add(hello.node_id)
         elif dialed:
             self._recipients.discard(hello.node_id)

@@ -67,6 +67,7 @@ class PeerHandshake:
             password_salt=self._credentials.salt if isinstance(own, ClusterState) else b"",
             heard=self._driver.clock.heard,
             accepts_forwards=True,
+            accepts_views=True,
         )
 
     def key_for(

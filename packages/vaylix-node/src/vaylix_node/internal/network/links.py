@@ -61,6 +61,8 @@ class Link:
         self.address = address
         # Where the node has authenticated, while that connection lasts.
         self.connected_address: str | None = None
+        # The hello of the latest connection, also after its end.
+        self.last_hello: Hello | None = None
         self._sender: PeerWriter | None = None
         # Why the addresses of the last round have failed.
         self._reasons: dict[str, str] = {}
@@ -133,6 +135,7 @@ class Link:
         try:
             await sender.connect(address)
             self.connected_address = address
+            self.last_hello = sender.peer or self.last_hello
             self._reasons.clear()
             peers.opened_count += 1
             peers.reconnect_count += self._was_open

@@ -11,6 +11,7 @@ is slow or gone costs a bounded amount of memory and holds up no other.
 from __future__ import annotations
 
 import asyncio
+import time
 from collections import deque
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, cast, get_args
@@ -57,6 +58,16 @@ def _is_raft(message: Message | Control) -> TypeIs[Message]:
     return type(message) in _RAFT_TYPES
 
 
+class Contact:
+    """What the connections show of another node, for reports."""
+
+    def __init__(self, link: Link, idle_ms: int | None) -> None:
+        self.is_connected = link.peer is not None
+        self.hello: Hello | None = link.peer or link.last_hello
+        # Since its last bytes; None if it has sent none to this process.
+        self.idle_ms = idle_ms
+
+
 class Peers:
     """All links and streams of this node. Used on the loop's thread only."""
 
@@ -88,6 +99,8 @@ class Peers:
         self.probes: dict[bytes, Probe] = {}
         self._links: dict[str, tuple[Link, Link]] = {}
         self._streams: set[_Receiver] = set()
+        # The monotonic time of the last bytes from each node in `_links`.
+        self._heard_at: dict[str, float] = {}
         self.unauthenticated_count = 0
         self.is_closed = False
         self._logged_refusals: deque[str] = deque(maxlen=LOGGED_REFUSALS_MAX)
@@ -103,6 +116,7 @@ class Peers:
         if self.is_closed:
             return
         for name in [name for name in self._links if name not in addresses]:
+            self._heard_at.pop(name, None)
             for link in self._links.pop(name):
                 link.close()
         for name, address in addresses.items():
@@ -131,6 +145,14 @@ class Peers:
         """Return where a node has answered, None without a link to it."""
         links = self._links.get(name)
         return None if links is None else links[0].connected_address
+
+    def contact(self, name: str) -> Contact | None:
+        """Return what is known of a node; None if it is not dialed."""
+        if name not in self._links:
+            return None
+        link, heard_at = self._links[name][0], self._heard_at.get(name)
+        idle_ms = None if heard_at is None else round(1000 * (time.monotonic() - heard_at))
+        return Contact(link, idle_ms)
 
     async def probe(self, name: str, directory_id: str, address: str) -> None:
         """Return if the node of this name and directory is at an address; raises `ProbeError`."""
@@ -232,6 +254,11 @@ class Peers:
         if all(stream.peer_name != name for stream in self._streams):
             self._on_down(name)
 
+    def on_heard(self, name: str) -> None:
+        """Note that bytes of an authenticated node have arrived."""
+        if name in self._links:
+            self._heard_at[name] = time.monotonic()
+
     def log_refusal(self, line: str) -> None:
         """Log a refusal, once while the same nodes try again and again."""
         if line not in self._logged_refusals:
@@ -266,6 +293,8 @@ class _Receiver:
             on_proof=self._on_proof,
         )
         self._is_authenticated = False
+        # Empty until the other node has authenticated as a member.
+        self._member_name = ""
         self._timer: asyncio.TimerHandle | None = None
 
     @property
@@ -302,6 +331,8 @@ class _Receiver:
                 self._stream.to_send = b""
             if self._stream.is_authenticated and not self._is_authenticated:
                 self._on_authenticated()
+            if self._member_name:
+                self._peers.on_heard(self._member_name)
             if received:
                 self._handle_all(received)
         except StreamError as error:
@@ -348,6 +379,8 @@ class _Receiver:
         self._peers.unauthenticated_count -= 1
         assert self._timer is not None
         assert self._stream.peer is not None
+        if self._stream.peer.cluster_id:
+            self._member_name = self._stream.peer.node_id
         # A new node asks a member at once. Later its password might no longer be valid.
         if self._stream.peer.cluster_id or not self._hello.cluster_id:
             self._timer.cancel()

@@ -85,6 +85,8 @@ class Hello(Control, frozen=True, tag=1, kw_only=True):
     heard: tuple[int, int, int] | None = None
     # Whether it knows forwarded requests, which would end the stream of an older node.
     accepts_forwards: bool = False
+    # The same for the view of the cluster that a leading server sends.
+    accepts_views: bool = False
 
 
 class Proof(Control, frozen=True, tag=2):

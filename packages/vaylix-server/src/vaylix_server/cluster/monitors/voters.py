@@ -10,6 +10,7 @@ asked about the committed entries as if those voters had none of them.
 from __future__ import annotations
 
 from dataclasses import dataclass
+from itertools import combinations, islice
 from typing import TYPE_CHECKING, Final
 
 from vaylix_protocol import ErrorCode
@@ -27,6 +28,8 @@ if TYPE_CHECKING:
 
 
 _PROBLEM: Final = "ack_unavailable"
+# Sets of failed voters of one size that the ack mode is asked about: all, with up to 9 voters.
+_COMBINATIONS_MAX: Final = 128
 
 
 @dataclass(slots=True)
@@ -86,6 +89,19 @@ class VoterWatch:
             }
             missing = tuple(name for name, voter in self._voters.items() if voter.is_missing)
             self._await(missing if missing and self._are_needed(missing, status.commit) else ())
+
+    def failure_tolerance(self, absent: Collection[str], status: Status) -> int:
+        """Return how many more voters may fail, whichever they are; -1 if writes need `absent`."""
+        voters = status.configuration.voters
+        present = [name for name in voters if name not in absent]
+        spare = len(present) - (len(voters) // 2 + 1)
+        # An ack mode is asked only for this leader; a successor is taken to need as many.
+        others = [name for name in present if name != self._node_id]
+        for count in range(spare + 1):
+            for failed in islice(combinations(others, count), _COMBINATIONS_MAX):
+                if self._are_needed((*absent, *failed), status.commit):
+                    return count - 1
+        return max(-1, spare)
 
     def _check(self, peer: PeerStatus, status: Status) -> _Voter:
         tick, tick_ms = self._driver.tick_count, self._driver.tick_ms

@@ -1,0 +1,181 @@
+"""The state of each member, for SHOW CLUSTER. No decision of the cluster depends on it.
+
+Only the leader knows the lag of the members, and how many may fail. It sends its view to them once
+a second, and when a state changes. A node without a recent view of a leader that it reaches shows
+its own view, in which these figures are unknown.
+
+A member is reachable while the link to it is open and its messages arrive. Raft's time of contact
+does not suffice: a new leader counts it from the election, also for a dead member.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from msgspec.structs import replace
+
+from vaylix_node.internal.members.clocks import exchanges_clocks
+from vaylix_server.cluster.messages import ClusterView, MemberView
+
+if TYPE_CHECKING:
+    from vaylix_node.internal.network.peers import Peers
+    from vaylix_node.internal.options import Options
+    from vaylix_node.internal.raft.status import DriverStatus
+    from vaylix_replication import PeerStatus, Status
+    from vaylix_server.cluster.monitors.voters import VoterWatch
+    from vaylix_server.limits.maintenance import Maintenance
+
+
+_SEND_INTERVAL_MS: Final = 1000
+# Views, and the clock readings by which followers hear each other, come only once a second.
+_TIMEOUT_MS_MIN: Final = 3000
+
+
+class ViewExchange:
+    """Builds, sends and receives views of the cluster. Used on the loop's thread only."""
+
+    def __init__(
+        self,
+        options: Options,
+        *,
+        driver: DriverStatus,
+        peers: Peers,
+        voters: VoterWatch,
+        maintenance: Maintenance,
+    ) -> None:
+        self._version = options.program
+        self._timeout_ms = max(options.election_max_ms, _TIMEOUT_MS_MIN)
+        self._driver = driver
+        self._peers = peers
+        self._voters = voters
+        self._maintenance = maintenance
+        self._received: ClusterView | None = None
+        self._received_at = 0.0
+        self._sent_summary: object = None
+        self._sent_at = 0.0
+
+    def current(self) -> ClusterView | None:
+        """Return the best view that this node has; None before it has joined a cluster."""
+        status = self._driver.raft
+        if status is None:
+            return None
+        if self._driver.is_leader:
+            return self._leader_view(status, self._members(status))
+        own = self._members(status)
+        view, age_ms = self._received, self._ms_since(self._received_at)
+        leader = own.get(status.leader_id or "")
+        if leader is None or not leader.is_reachable:
+            return self._own_view(status, own, has_leader=False)
+        if view is None or view.term != status.term or age_ms > self._timeout_ms:
+            return self._own_view(status, own, has_leader=True)
+        # The leader may know a newer or an older membership.
+        aged = {name: _aged(each, age_ms) for name, each in view.members.items() if name in own}
+        return replace(view, members=own | aged)
+
+    def receive(self, sender: str, view: ClusterView) -> None:
+        """Keep the view of the present leader."""
+        if sender == self._driver.leader_id:
+            self._received, self._received_at = view, self._driver.now()
+
+    def tick(self) -> None:
+        """On the leader, send the view if that is due."""
+        status = self._driver.raft if self._driver.is_leader else None
+        if status is None:
+            return
+        members = self._members(status)
+        summary = (status.term, self._maintenance.scope, [each.state for each in members.values()])
+        if summary == self._sent_summary and self._ms_since(self._sent_at) < _SEND_INTERVAL_MS:
+            return
+        self._sent_summary, self._sent_at = summary, self._driver.now()
+        view = self._leader_view(status, members)
+        for name in members:
+            contact = self._peers.contact(name)
+            if contact is not None and contact.hello is not None and contact.hello.accepts_views:
+                self._peers.request(name, view)
+
+    def _ms_since(self, seconds: float) -> int:
+        return round(1000 * (self._driver.now() - seconds))
+
+    def _members(self, status: Status) -> dict[str, MemberView]:
+        members = {
+            each.node_id: self._member(each.node_id) for each in status.configuration.members
+        }
+        for peer in status.peers:
+            if peer.node_id in members:
+                members[peer.node_id] = self._with_progress(members[peer.node_id], peer, status)
+        return members
+
+    def _member(self, name: str) -> MemberView:
+        """Return what the connections show of a member."""
+        leads = self._driver.is_leader
+        if name == self._driver.node_id:
+            return MemberView(
+                state="ok" if leads else "reachable",
+                lag_entries=0 if leads else None,
+                contact_ms=0,
+                version=self._version,
+            )
+        contact = self._peers.contact(name)
+        if contact is None:
+            return MemberView(state="unknown")
+        hello, idle_ms, state = contact.hello, contact.idle_ms, "unreachable"
+        if hello is not None and contact.is_connected:
+            if idle_ms is not None and idle_ms <= self._timeout_ms:
+                state = "reachable"
+            elif not (leads or name == self._driver.leader_id or exchanges_clocks(hello)):
+                # A follower of such a release sends nothing to other followers.
+                state = "unknown"
+        version = None if hello is None else hello.program
+        return MemberView(state=state, contact_ms=idle_ms, version=version)
+
+    def _with_progress(self, member: MemberView, peer: PeerStatus, status: Status) -> MemberView:
+        """Add what only the leader knows. `match` is 0 until the member confirms in this term."""
+        state = member.state
+        if member.is_reachable:
+            if peer.contact_ticks * self._driver.tick_ms > self._timeout_ms:
+                state = "stalled"
+            elif not peer.match or peer.snapshot_bytes or self._voters.missing.get(peer.node_id):
+                state = "behind"
+            else:
+                state = "ok"
+        lag = status.last_index - peer.match if peer.match else None
+        return replace(member, state=state, lag_entries=lag)
+
+    def _leader_view(self, status: Status, members: dict[str, MemberView]) -> ClusterView:
+        absent = [name for name in status.configuration.voters if members[name].state != "ok"]
+        tolerance, warning = self._voters.failure_tolerance(absent, status), None
+        if tolerance < 0:
+            warning = f"writes are stopped: they wait for {' and '.join(absent)}"
+        elif self._maintenance.scope:
+            subject = "leader" if self._maintenance.cluster_reason is None else "cluster"
+            warning = f"writes are stopped: the {subject} is in maintenance"
+        elif tolerance == 0:
+            warning = "the next failure of a voter stops writes"
+        return ClusterView(
+            observer=self._driver.node_id,
+            term=status.term,
+            members=members,
+            failure_tolerance=max(0, tolerance),
+            warning=warning,
+        )
+
+    def _own_view(
+        self, status: Status, members: dict[str, MemberView], *, has_leader: bool
+    ) -> ClusterView:
+        voters, warning = status.configuration.voters, None
+        count = sum(members[name].is_reachable is not False for name in voters)
+        quorum = len(voters) // 2 + 1
+        reached = f"this node reaches {count} of {len(voters)} voters"
+        if not has_leader:
+            warning = f"no leader: {reached}; an election needs {quorum}"
+        elif count <= quorum:
+            warning = f"the next failure may stop writes: {reached}"
+        return ClusterView(
+            observer=self._driver.node_id, term=status.term, members=members, warning=warning
+        )
+
+
+def _aged(member: MemberView, age_ms: int) -> MemberView:
+    if member.contact_ms is None:
+        return member
+    return replace(member, contact_ms=member.contact_ms + age_ms)

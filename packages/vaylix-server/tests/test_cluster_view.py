@@ -1,0 +1,134 @@
+"""What SHOW CLUSTER says of the members, on any node."""
+
+from __future__ import annotations
+
+import os
+import signal
+from importlib.metadata import version
+
+import pytest
+from msgspec.structs import replace
+
+import vaylix_protocol as vtp
+from support.local_cluster import LocalCluster, lose_messages, until
+from support.processes import eventually
+from vaylix_node.internal.member import Member
+from vaylix_replication.messages import Append
+from vaylix_server.testing import ClusterProcesses
+
+LAST_SPARE = "the next failure of a voter stops writes"
+
+
+async def view(node, states=None, **expected) -> dict[str, str]:
+    """Return SHOW CLUSTER once it has these states of nodes, and these fields."""
+    expected |= {f"member.{each.name}.state": state for each, state in (states or {}).items()}
+
+    async def matching():
+        fields = await node.fields(vtp.ShowCluster())
+        return expected.items() <= fields.items() and fields
+
+    return await until(matching)
+
+
+async def test_leader_and_follower_tell_a_dead_voter_from_a_living_one(tmp_path) -> None:
+    async with LocalCluster(tmp_path) as cluster:
+        leader, other, dead = await cluster.roles()
+        await view(other, failure_tolerance="1", warning="none")
+        await dead.stop()
+        for node in (leader, other):
+            states = {leader: "ok", other: "ok", dead: "unreachable"}
+            fields = await view(node, states, failure_tolerance="0", warning=LAST_SPARE)
+            assert fields["seen_by"] == fields["leader_node_id"]
+            assert fields[f"member.{other.name}.reachable"] == "true"
+            assert fields[f"member.{dead.name}.reachable"] == "false"
+            assert fields[f"member.{dead.name}.version"] == version("vaylix-server")
+            assert fields[f"member.{dead.name}.last_contact_ms"].isdecimal()
+        await dead.start()
+        await view(other, {dead: "ok"}, failure_tolerance="1", warning="none")
+
+
+async def test_a_dead_member_stays_unreachable_under_a_new_leader_and_without_one(tmp_path) -> None:
+    async with LocalCluster(tmp_path) as cluster:
+        dead, *_ = await cluster.roles()
+        await dead.stop()
+        leader, other = await cluster.roles()
+        await view(other, {dead: "unreachable"})
+        assert await other.ask(vtp.PromoteFollower()) == vtp.Ok()
+        fields = await view(other)
+        assert fields[f"member.{dead.name}.reachable"] == "false"
+        assert fields[f"member.{dead.name}.lag_entries"] == "unknown"
+        await leader.stop()
+        states = {dead: "unreachable", leader: "unreachable", other: "reachable"}
+        fields = await view(other, states, seen_by=other.name, failure_tolerance="unknown")
+        assert fields["warning"].startswith("no leader: this node reaches 1 of 3 voters")
+
+
+@pytest.mark.long
+async def test_a_voter_with_open_connections_is_no_spare_unless_it_replicates(
+    tmp_path, monkeypatch
+) -> None:
+    async with LocalCluster(tmp_path, replication_ack_timeout_ms=2000) as cluster:
+        leader, other, stuck = await cluster.roles()
+        await view(leader, failure_tolerance="1")
+        lose_messages(monkeypatch, stuck, lambda message: isinstance(message, Append))
+        await leader.ask(vtp.Set(b"k", b"v"))
+        fields = await view(other, {stuck: "behind"}, warning=LAST_SPARE)
+        assert fields[f"member.{stuck.name}.lag_entries"] != "0"
+        lose_messages(monkeypatch, stuck, lambda _: True)
+        await view(other, {stuck: "stalled"}, warning=LAST_SPARE)
+        monkeypatch.undo()
+
+
+@pytest.mark.parametrize(("mode", "tolerance"), [("local", "1"), ("all", "0")])
+async def test_the_tolerance_follows_the_ack_mode(tmp_path, mode, tolerance) -> None:
+    async with LocalCluster(tmp_path, write_ack_mode=mode) as cluster:
+        leader, other, dead = await cluster.roles()
+        fields = await view(other, dict.fromkeys(cluster.nodes, "ok"))
+        assert fields["failure_tolerance"] == tolerance
+        await dead.stop()
+        stopped = f"writes are stopped: they wait for {dead.name}"
+        await view(leader, warning=stopped if mode == "all" else LAST_SPARE)
+
+
+async def test_a_follower_shows_that_the_maintenance_of_the_leader_stops_writes(tmp_path) -> None:
+    async with LocalCluster(tmp_path) as cluster:
+        leader, other, _ = await cluster.roles()
+        assert await leader.ask(vtp.MaintenanceOn()) == vtp.Ok()
+        await view(other, warning="writes are stopped: the leader is in maintenance")
+        assert await other.ask(vtp.PromoteFollower()) == vtp.Ok()
+        await view(leader, seen_by=other.name, warning="none")
+        assert await other.ask(vtp.Set(b"k", b"v")) == vtp.Ok()
+
+
+async def test_a_node_that_accepts_no_views_gets_none_and_shows_its_own(
+    tmp_path, monkeypatch
+) -> None:
+    hello = Member.hello
+    monkeypatch.setattr(Member, "hello", lambda self: replace(hello(self), accepts_views=False))
+    async with LocalCluster(tmp_path) as cluster:
+        leader, other, dead = await cluster.roles()
+        await view(leader, failure_tolerance="1")
+        await dead.stop()
+        warning = "the next failure may stop writes: this node reaches 2 of 3 voters"
+        fields = await view(other, {leader: "reachable", dead: "unreachable"}, warning=warning)
+        assert (fields["seen_by"], fields["failure_tolerance"]) == (other.name, "unknown")
+
+
+@pytest.mark.long
+def test_a_frozen_voter_is_unreachable_although_its_connections_stay_open(tmp_path) -> None:
+    with ClusterProcesses(tmp_path) as cluster:
+        other, frozen = set(cluster.nodes) - {cluster.wait_for_leader()}
+        with cluster.admin(other) as client:
+
+            def state() -> bytes | None:
+                return dict(client.ask(vtp.ShowCluster()).pairs).get(
+                    f"member.{frozen}.state".encode()
+                )
+
+            eventually(lambda: state() == b"ok")
+            os.kill(cluster.nodes[frozen].pid, signal.SIGSTOP)
+            try:
+                eventually(lambda: state() == b"unreachable")
+            finally:
+                os.kill(cluster.nodes[frozen].pid, signal.SIGCONT)
+            eventually(lambda: state() == b"ok")
