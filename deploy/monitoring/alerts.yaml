@@ -74,6 +74,19 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "the leader {{ $labels.instance }} misses the voter {{ $labels.follower }}; another failure may stop writes"
+      # Silent while all voters are present, also where none may fail, as with the ack mode `all`.
+      - alert: VaylixNextFailureStopsWrites
+        expr: vaylix_replication_failure_tolerance == 0 and on (job, instance) vaylix_replication_voter_missing == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "the cluster of {{ $labels.node }} can spare no further voter; SHOW CLUSTER names the missing ones"
+      - alert: VaylixMaintenanceLeftOn
+        expr: vaylix_server_maintenance == 1
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} has refused writes for 30 minutes: {{ $labels.scope }} maintenance is on"
       - alert: VaylixFollowerBehind
         expr: vaylix_replication_lag_entries > 10000
         for: 5m

@@ -52,3 +52,27 @@ tests:
         exp_samples:
           - { labels: '{alertname="VaylixErrorReplies", instance="x"}', value: 1 }
           - { labels: '{alertname="VaylixFrequentElections", instance="x"}', value: 1 }
+
+  - name: a long maintenance alerts, and a short one does not
+    interval: 1m
+    input_series:
+      - { series: 'vaylix_server_maintenance{instance="x", scope="cluster"}', values: 1x40 }
+      - { series: 'vaylix_server_maintenance{instance="y", scope="node"}', values: 0x20 1x20 }
+    promql_expr_test:
+      - expr: count by (alertname, instance) (ALERTS{alertstate="firing"})
+        eval_time: 40m
+        exp_samples: [{ labels: '{alertname="VaylixMaintenanceLeftOn", instance="x"}', value: 1 }]
+
+  - name: the loss of the last spare voter alerts
+    interval: 1m
+    input_series:
+      - { series: 'vaylix_replication_failure_tolerance{instance="three", node="a"}', values: 0x2 }
+      - { series: 'vaylix_replication_voter_missing{instance="three", follower="b"}', values: 1x2 }
+      - { series: 'vaylix_replication_failure_tolerance{instance="five", node="a"}', values: 1x2 }
+      - { series: 'vaylix_replication_voter_missing{instance="five", follower="b"}', values: 1x2 }
+      - { series: 'vaylix_replication_failure_tolerance{instance="two", node="a"}', values: 0x2 }
+      - { series: 'vaylix_replication_voter_missing{instance="two", follower="b"}', values: 0x2 }
+    promql_expr_test:
+      - expr: count by (instance) (ALERTS{alertstate="firing", alertname="VaylixNextFailureStopsWrites"})
+        eval_time: 2m
+        exp_samples: [{ labels: '{instance="three"}', value: 1 }]

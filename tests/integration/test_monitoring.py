@@ -23,6 +23,7 @@ MONITORING = ROOT / "deploy" / "monitoring"
 PAGE = (ROOT / "docs" / "monitoring.md").read_text(encoding="utf-8")
 RULES = (MONITORING / "alerts.yaml").read_text(encoding="utf-8")
 DASHBOARD = json.loads((MONITORING / "grafana.json").read_text(encoding="utf-8"))
+STATS = {panel["title"]: panel for panel in DASHBOARD["panels"] if panel["type"] == "stat"}
 # Prometheus itself adds these.
 SCRAPE_LABELS = {"instance", "job"}
 
@@ -54,6 +55,7 @@ def scraped(tmp_path_factory):
     own = directory / "own.pem"
     flags = (
         "--ssl",
+        "--max-memory-bytes=4000000000",
         f"--tls-cert={own}",
         f"--tls-key={own}",
         f"--tls-client-ca={directory}/ca.pem",
@@ -87,6 +89,59 @@ def test_a_query_names_metrics_and_labels_that_exist(scraped, title, query, show
     for selector in re.findall(r"\{([^}]*)\}", query):
         assert set(re.findall(r"(\w+)=", selector)) <= known
     assert shown <= known
+
+
+@pytest.mark.parametrize("title", STATS)
+def test_a_single_figure_is_the_present_one_and_has_no_default_colour(title):
+    panel = STATS[title]
+    assert all(target["instant"] and not target["range"] for target in panel["targets"])
+    has_thresholds = "thresholds" in panel["fieldConfig"]["defaults"]
+    assert has_thresholds == (panel["options"]["colorMode"] != "none")
+
+
+@pytest.mark.parametrize(
+    ("title", "good", "bad"),
+    [
+        ("Ready", 1, 0),
+        ("Leader", 1, 0),
+        ("Problems", 0, 1),
+        ("Maintenance", 0, 1),
+        ("Voters that may fail", 1, 0),
+        ("Age of the last backup", 25 * 3600, 27 * 3600),
+        ("Certificate, days left", 365, 13),
+    ],
+)
+def test_only_a_good_figure_is_green(title, good, bad):
+    base, *steps = STATS[title]["fieldConfig"]["defaults"]["thresholds"]["steps"]
+
+    def colour(value):
+        return [base, *(step for step in steps if step["value"] <= value)][-1]["color"]
+
+    assert colour(good) == "green"
+    assert colour(bad) in {"red", "orange"}
+    assert base["color"] != "green", "a panel without data has this colour"
+
+
+@pytest.mark.skipif(not shutil.which("promtool"), reason="promtool is not installed")
+def test_the_dashboard_shows_a_dead_node_as_not_ready(tmp_path):
+    query = STATS["Ready"]["targets"][0]["expr"].replace("$instance", "x")
+    case = {
+        "interval": "1m",
+        "input_series": [
+            {"series": 'vaylix_server_ready{instance="x"}', "values": "1 stale"},
+            {"series": 'up{instance="x"}', "values": "1 0"},
+        ],
+        "promql_expr_test": [
+            {
+                "expr": f"sum({query})",
+                "eval_time": at,
+                "exp_samples": [{"labels": "{}", "value": value}],
+            }
+            for at, value in (("0m", 1), ("1m", 0))
+        ],
+    }
+    (path := tmp_path / "test.json").write_text(json.dumps({"tests": [case]}))
+    subprocess.run([shutil.which("promtool"), "test", "rules", path], check=True, timeout=120)
 
 
 def documented(heading):

@@ -62,6 +62,28 @@ async def test_prometheus_reads_every_metric_and_the_distributions(tmp_path):
         assert any(sample.name.endswith("_bucket") for sample in families[name].samples)
 
 
+async def test_metrics_show_maintenance_version_memory_limit_and_log_size(tmp_path):
+    settings = Settings(http_bind="127.0.0.1:0", max_memory_bytes=2**36)
+    async with serve_in_memory(tmp_path, settings) as server:
+        client = await server.login()
+        assert await client.ask(vtp.Set(b"k", b"v")) == vtp.Ok()
+        for command, expected in (
+            (vtp.MaintenanceOn(), (1, 0)),
+            (vtp.ClusterMaintenanceOn(), (1, 1)),
+            (vtp.MaintenanceOff(), (0, 1)),
+            (vtp.ClusterMaintenanceOff(), (0, 0)),
+        ):
+            assert await client.ask(command) == vtp.Ok()
+            _, body = await fetch(server, "/metrics")
+            for scope, value in zip(("node", "cluster"), expected, strict=True):
+                assert f'vaylix_server_maintenance{{scope="{scope}"}} {value}' in body
+        log_bytes = int(dict((await client.ask(vtp.Info())).pairs)[b"persistence.wal_size_bytes"])
+    found = {family.name: family.samples for family in text_string_to_metric_families(body)}
+    assert found["vaylix_server_build_info"][0].labels == {"version": info.SERVER_VERSION}
+    assert found["vaylix_server_memory_limit_bytes"][0].value == 2**36
+    assert found["vaylix_persistence_wal_size_bytes"][0].value == log_bytes > 0
+
+
 async def test_probes_tell_life_and_readiness(tmp_path):
     async with serve_in_memory(tmp_path, HTTP) as server:
         assert await fetch(server, "/livez") == (200, "ok\n")

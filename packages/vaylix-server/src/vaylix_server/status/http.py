@@ -19,6 +19,7 @@ from prometheus_client.metrics_core import (
 )
 
 from vaylix_server.errors import StartupError
+from vaylix_server.status.info import SERVER_VERSION
 from vaylix_server.system.listening import close_server
 from vaylix_server.system.wrong_port import wrong_port
 from vaylix_server.telemetry.event_log import trace_of
@@ -189,6 +190,16 @@ class _Collector:
             ),
             ("vaylix_storage_keys", "Keys that have not expired.", diagnostics.key_count()),
             (
+                "vaylix_server_memory_limit_bytes",
+                "The limit from --max-memory-bytes or the container.",
+                diagnostics.usage.memory_limit_bytes,
+            ),
+            (
+                "vaylix_persistence_wal_size_bytes",
+                "Size of all segments of the log.",
+                diagnostics.log_size_bytes(),
+            ),
+            (
                 "vaylix_persistence_snapshot_age_seconds",
                 "Time since the newest snapshot was taken.",
                 diagnostics.snapshot_age_seconds(),
@@ -201,6 +212,13 @@ class _Collector:
         ):
             if value is not None:
                 yield GaugeMetricFamily(name, text, value=value)
+        yield _gauges("vaylix_server_build_info", "Always 1.", "version", {SERVER_VERSION: 1})
+        yield _gauges(
+            "vaylix_server_maintenance",
+            "1 while maintenance mode refuses writes.",
+            "scope",
+            diagnostics.maintenance_scopes(),
+        )
         yield from self._cluster()
         metrics = diagnostics.measured()
         errors = CounterMetricFamily(
@@ -246,6 +264,14 @@ class _Collector:
             "follower",
             self._diagnostics.missing_voters(),
         )
+        view = report.view() if report.role == "leader" else None
+        if view is not None and view.failure_tolerance is not None:
+            yield _gauges(
+                "vaylix_replication_failure_tolerance",
+                "Voters that may still fail without stopping writes, as reported by the leader.",
+                "node",
+                {node: view.failure_tolerance},
+            )
 
     def _measurements(self, metrics: Metrics) -> Iterator[Metric]:
         for spec, value in metrics.values(every=True):

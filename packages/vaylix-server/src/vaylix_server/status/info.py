@@ -139,6 +139,15 @@ class Diagnostics:
         """Return whether this leader misses each of the other voters."""
         return {} if self._cluster is None else self._cluster.voters.missing
 
+    def maintenance_scopes(self) -> dict[str, bool]:
+        """Return whether the maintenance of this node is on, and that of the cluster."""
+        active = self._maintenance_scope().split(",")
+        return {scope: scope in active for scope in ("node", "cluster")}
+
+    def log_size_bytes(self) -> int:
+        """Return the size of all segments of the log."""
+        return self._storage.log.size_bytes
+
     def key_count(self) -> int | None:
         """Return the number of live keys; None with a data engine, where counting takes long."""
         if self._settings.data_engine is not None:

@@ -34,7 +34,7 @@ class Usage:
         self, metrics: Metrics, memory_limit_bytes: int | None, now_seconds: Callable[[], float]
     ) -> None:
         self._metrics = metrics
-        self._memory_limit_bytes = memory_limit_bytes
+        self.memory_limit_bytes = memory_limit_bytes
         self._now_seconds = now_seconds
         self._started_at = now_seconds()
         self._is_always_timing = metrics.histograms is not None
@@ -54,7 +54,7 @@ class Usage:
         return {
             "usage.uptime_seconds": int(now - self._started_at),
             "usage.memory_bytes": held_bytes(),
-            "usage.memory_limit_bytes": self._memory_limit_bytes,
+            "usage.memory_limit_bytes": self.memory_limit_bytes,
             "usage.disk_free_bytes": metrics.disk_free_bytes if has_disk else None,
             "usage.disk_total_bytes": metrics.disk_total_bytes if has_disk else None,
             "usage.error_replies": metrics.error_replies,
