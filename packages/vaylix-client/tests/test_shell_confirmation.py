@@ -1,4 +1,4 @@
-"""The question at the prompt before all keys are destroyed."""
+"""The question at the prompt before all keys are destroyed, or all writes stop."""
 
 import io
 
@@ -12,7 +12,18 @@ from vaylix_client.shell._flags import Flags, shell_settings
 from vaylix_client.shell._loop import run_shell
 from vaylix_client.shell._screen import Screen
 from vaylix_client.testing import toy_server_thread
-from vaylix_protocol import Clear, DbSize, ErrorCode, Restore, RestoreFrom, error_reply
+from vaylix_protocol import (
+    Clear,
+    DbSize,
+    Entries,
+    ErrorCode,
+    Health,
+    MaintenanceOn,
+    Ok,
+    Restore,
+    RestoreFrom,
+    error_reply,
+)
 
 
 class Person(DummyOutput):
@@ -78,3 +89,12 @@ def test_the_question_adds_nothing_to_a_transaction(server, session, answer, lef
 def test_pasted_lines_are_no_answer_and_run_only_after_a_yes(server, session, block, answer, left):
     session(block, f"{answer}\r")
     assert list(server.store.values) == left
+
+
+@pytest.mark.parametrize("answer", ["y", "n"])
+def test_the_maintenance_of_a_leader_begins_only_after_a_yes(server, session, answer):
+    server.replies = {Health: Entries(((b"role", b"leader"),)), MaintenanceOn: Ok()}
+    seen = session("maintenance on\r", f"{answer}\r")
+    assert "writes of the whole cluster" in seen
+    assert "promote follower" in seen
+    assert (MaintenanceOn() in server.received) == (answer == "y")

@@ -468,3 +468,11 @@ def test_a_removal_says_what_quorum_remains(server):
     message = "2 of the 2 voters that remain must agree on each write"
     assert message in on(server, stdin=b"cluster remove d\n").stdout
     assert message not in on(server, stdin=b"cluster remove a\n").stdout
+
+
+@pytest.mark.parametrize("role", [b"leader", b"follower", b"standalone"])
+def test_the_maintenance_of_a_leader_gets_a_hint_beside_the_result(server, role):
+    server.replies = {Health: Entries(((b"role", role),)), MaintenanceOn: Ok()}
+    result = on(server, "maintenance", "on")
+    assert result.stdout == "OK\n"
+    assert ("promote follower" in result.stderr) == (role == b"leader")

@@ -1,4 +1,4 @@
-"""The question at the prompt before a command that destroys all keys. Pure."""
+"""The questions at the prompt before a command destroys all keys, or stops all writes. Pure."""
 
 from __future__ import annotations
 
@@ -25,3 +25,19 @@ def question(command: Command, server: str, key_count: int | None, *, is_queued:
     else:
         effect = f"replaces {keys} of {server}{unknown} by those of the dump."
     return f"{when} {effect}\nGo on? [y/N] "
+
+
+def maintenance_question(leader: str) -> str:
+    """Return the question before the maintenance of a leader."""
+    return (
+        f"{leader} leads: its maintenance stops the writes of the whole cluster.\n"
+        'To hand over first, run "promote follower" at another voter.\nGo on? [y/N] '
+    )
+
+
+def maintenance_hint(leader: str) -> str:
+    """Return what is said afterwards, where nobody was asked."""
+    return (
+        f"{leader} leads, so the whole cluster refuses writes now; "
+        'to hand over, run "promote follower" at another voter'
+    )

@@ -16,7 +16,12 @@ from msgspec.structs import replace
 
 from vaylix_client.contexts import reads_only
 from vaylix_client.errors import ClientError, InvalidCallError, LockLostError, server_error
-from vaylix_client.shell._confirmation import destroys_all_keys, question
+from vaylix_client.shell._confirmation import (
+    destroys_all_keys,
+    maintenance_hint,
+    maintenance_question,
+    question,
+)
 from vaylix_client.shell._connection import ShellConnection, underlying_error
 from vaylix_client.shell._exit_codes import DENIED, NOT_FOUND, REFUSED, USAGE, exit_code_of
 from vaylix_client.shell._fence import exchange_fenced
@@ -37,7 +42,10 @@ from vaylix_protocol import (
     ErrorReply,
     Exec,
     Exit,
+    Health,
     Help,
+    MaintenanceOn,
+    MaintenanceOnFor,
     NotFound,
     Ok,
     ReplyKind,
@@ -257,15 +265,31 @@ class _Shell:
             return self._connection.exchange(command)
         return self._connection.exchange_at_leader(command)
 
-    def _is_confirmed(self, command: Command) -> bool:
-        """At the prompt, ask before all keys are destroyed."""
-        is_asked = self._lines.is_interactive and destroys_all_keys(command)
-        if not is_asked or self._transaction.skips(command):
-            return True
+    def _question(self, command: Command) -> str | None:
+        """Return what to ask before all keys are destroyed, or all writes stop."""
+        if self._is_leader_maintenance(command):
+            return maintenance_question(self._connection.address)
+        if not destroys_all_keys(command):
+            return None
         is_queued = self._transaction.is_open
         key_count = None if is_queued else self._connection.count_keys()
         server = self._settings.name or self._connection.address
-        if not self._lines.confirm(question(command, server, key_count, is_queued=is_queued)):
+        return question(command, server, key_count, is_queued=is_queued)
+
+    def _is_leader_maintenance(self, command: Command) -> bool:
+        if not isinstance(command, MaintenanceOn | MaintenanceOnFor) or self._transaction.is_open:
+            return False
+        reply = self._connection.exchange(Health())
+        return isinstance(reply, Entries) and (b"role", b"leader") in reply.pairs
+
+    def _is_confirmed(self, command: Command) -> bool:
+        """At the prompt, ask the question of a command that has one."""
+        may_ask = self._lines.is_interactive and not self._transaction.skips(command)
+        text = self._question(command) if may_ask else None
+        if text is None:
+            return True
+        if not self._lines.confirm(text):
+            is_queued = self._transaction.is_open
             self._screen.refuse("not sent" + ("; the transaction stays open" if is_queued else ""))
             return False
         # The server may have closed the connection while the person was thinking.
@@ -298,15 +322,22 @@ class _Shell:
             self._screen.show_keys(reply)
             return
         else:
-            self._screen.show(reply)
+            self._screen.show_answer(command, reply)
             if isinstance(command, ClusterRemove):
                 self._report_quorum(command.node_id)
+            elif not self._lines.is_interactive:
+                self._report_stopped_writes(command)
             return
         is_large = (
             isinstance(reply, ErrorReply) and reply.message == ErrorCode.QUOTA_EXCEEDED.message()
         )
         text = format_reply(reply) + _remedy(command, is_large=is_large)
         self._refuse(self._located(line, text), exit_code, reply)
+
+    def _report_stopped_writes(self, command: Command) -> None:
+        with suppress(ClientError):
+            if self._is_leader_maintenance(command):
+                self._screen.hint(maintenance_hint(self._connection.address))
 
     def _report_quorum(self, removed: str) -> None:
         """Say how many nodes must agree from now on; one that was removed itself cannot know."""

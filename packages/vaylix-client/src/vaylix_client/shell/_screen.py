@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 import click
 
+from vaylix_client.shell._reports import format_report
 from vaylix_client.shell._streams import unwritable_output
 from vaylix_protocol import Entries, ErrorReply, Value
 from vaylix_protocol.grammar import OutputMode, escape_controls, format_reply
@@ -17,7 +18,7 @@ if TYPE_CHECKING:
     from typing import TextIO
 
     from vaylix_client.errors import ClientError
-    from vaylix_protocol import Reply, ScanPage
+    from vaylix_protocol import Command, Reply, ScanPage
 
 
 _PADDING: Final = re.compile(" +$", re.MULTILINE)
@@ -45,6 +46,7 @@ class Screen:
         self._output = output or (OutputMode.TABLE if out.isatty() else OutputMode.PLAIN)
         self._is_quiet = is_quiet or output in {OutputMode.JSONL, OutputMode.RAW}
         self.is_strict = is_strict
+        self._shows_reports = output is None and out.isatty()
 
     def with_output(self, output: OutputMode) -> Screen:
         """Return a screen like this one, in another mode."""
@@ -76,6 +78,17 @@ class Screen:
             lines[1] = lines[1][: get_terminal_size().columns]
             text = "\n".join(lines)
         self.write(text)
+
+    def show_answer(self, command: Command, reply: Reply) -> None:
+        """Write the result of a command; a few have a layout of their own on a terminal."""
+        if (
+            self._shows_reports
+            and isinstance(reply, Entries)
+            and (text := format_report(command, reply))
+        ):
+            self.write(text)
+        else:
+            self.show(reply)
 
     def show_keys(self, page: ScanPage) -> None:
         """Write each key of a page on a line; JSONL has the page."""

@@ -1,0 +1,97 @@
+"""The replies to SHOW CLUSTER, HEALTH and SHOW CLIENTS, arranged for a person. Pure."""
+
+from __future__ import annotations
+
+import re
+from typing import TYPE_CHECKING, Final
+
+from vaylix_protocol import Health, ShowClients, ShowCluster
+from vaylix_protocol.grammar import escape_controls
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping, Sequence
+
+    from vaylix_protocol import Command, Entries
+
+
+_MEMBER: Final = re.compile(r"member\.(.+)\.advertise_addr")
+# Only the name of the user can hold spaces.
+_CLIENT: Final = re.compile(
+    r"user=(.*) address=(\S*) age=(\S*) idle=(\S*) last=(\S*) waiting=(\S*)"
+)
+# The table of the members shows these, or the line below it.
+_IN_TABLE: Final = ("member", "leader_", "warning")
+
+
+def format_report(command: Command, reply: Entries) -> str | None:
+    """Return the text for a terminal; None if the usual table of keys and values is to be shown."""
+    if not isinstance(command, ShowCluster | Health | ShowClients):
+        return None
+    fields = {_text(key): _text(value) for key, value in reply.pairs}
+    if isinstance(command, ShowCluster):
+        return _cluster(fields)
+    if isinstance(command, ShowClients):
+        return _clients(fields)
+    if extensions := fields.pop("extensions", ""):
+        fields["extensions"] = f"{len(extensions.split(','))} (--output table lists them)"
+    return _aligned(list(fields.items()))
+
+
+def _cluster(fields: Mapping[str, str]) -> str:
+    names = [found[1] for key in fields if (found := _MEMBER.fullmatch(key))]
+    if not names:
+        return _aligned(list(fields.items()))
+    header = ("MEMBER", "ADDRESS", "ROLE", "STATE", "LAG", "CONTACT", "VERSION")
+    parts = [
+        _aligned([pair for pair in fields.items() if not pair[0].startswith(_IN_TABLE)]),
+        _aligned([header, *(_member(fields, name) for name in names)]),
+    ]
+    if fields.get("warning", "none") != "none":
+        parts.append(f"WARNING: {fields['warning']}")
+    return "\n\n".join(parts)
+
+
+def _member(fields: Mapping[str, str], name: str) -> Sequence[str]:
+    def field(key: str, default: str = "-") -> str:
+        value = fields.get(f"member.{name}.{key}", "unknown")
+        return default if value == "unknown" else value
+
+    role = "voter" if field("voter") == "true" else "replica"
+    return (
+        name,
+        field("advertise_addr"),
+        "leader" if name == fields.get("leader_node_id") else role,
+        field("state", "unknown"),
+        field("lag_entries"),
+        _ago(field("last_contact_ms")),
+        field("version"),
+    )
+
+
+def _ago(milliseconds: str) -> str:
+    if not milliseconds.isdecimal():
+        return milliseconds
+    seconds = int(milliseconds) / 1000
+    for length, unit in ((86_400, "days"), (3600, "h"), (60, "min")):
+        if seconds >= 2 * length:
+            return f"{seconds // length:.0f} {unit} ago"
+    return f"{seconds:.1f} s ago"
+
+
+def _clients(fields: dict[str, str]) -> str | None:
+    more = fields.pop("more", None)
+    rows: list[Sequence[str]] = [("ID", "USER", "ADDRESS", "AGE", "IDLE", "LAST", "WAITING")]
+    for number, text in fields.items():
+        if (found := _CLIENT.fullmatch(text)) is None:
+            return None
+        rows.append((number, *found.groups()))
+    return _aligned(rows) + ("" if more is None else f"\nand {more} more")
+
+
+def _text(data: bytes) -> str:
+    return escape_controls(data.decode(errors="backslashreplace"))
+
+
+def _aligned(rows: Sequence[Sequence[str]]) -> str:
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    return "\n".join("  ".join(map(str.ljust, row, widths)).rstrip() for row in rows)
