@@ -550,3 +550,55 @@ async def test_a_backup_of_a_follower_is_restored_after_that_has_become_the_lead
             toys.say(name, leader="node-2", term=8)
         await driver.see("7 keys restored from b.json")
         assert asked(toys, "node-2") == [vtp.PromoteFollower()]
+
+
+async def test_clients_fit_80_columns_and_are_closed_at_their_node():
+    client = "user=tim b address=192.168.100.209:40112 age=7100.0 idle=3.2 last=GET waiting=20480"
+    async with ToyCluster() as toys, console_on(toys) as driver:
+        toys.nodes["node-2"].replies |= {
+            vtp.ShowClients: entries({"12": client, "more": "4"}),
+            vtp.CloseClient: vtp.Bool(value=True),
+        }
+        await driver.press("down", "colon", *"show clients", "enter")
+        await driver.see("5 connections at node-2, 4 not listed")
+        lines = [" ".join(line.split()) for line in driver.screen.splitlines()]
+        assert "12 tim b 192.168.100.209:40112 118 min 3 s GET 20.0 KiB" in lines
+        await driver.press("1", "0", "d")
+        await driver.see("type 12 to confirm")
+        await driver.press(*"12", "enter")
+        await driver.see("close connection 12 at node-2: done")
+        assert vtp.CloseClient(12) in toys.nodes["node-2"].received
+
+
+async def test_a_typed_maintenance_of_the_leader_warns_and_names_the_handover():
+    async with ToyCluster() as toys, console_on(toys) as driver:
+        await driver.press("colon", *"maintenance on", "enter")
+        await driver.see("node-1 LEADS prod-eu: ALL WRITES WOULD STOP.")
+        assert "Make another node the leader first" in driver.screen
+
+
+@pytest.mark.parametrize("finds_members", [True, False])
+async def test_a_member_that_was_lost_earlier_is_shown_as_the_leader_sees_it(finds_members):
+    view = {
+        "reachable": "false",
+        "lag_entries": "52",
+        "last_contact_ms": "10800000",
+        "version": "0.7.7",
+    }
+    async with ToyCluster() as toys:
+        shown = replication("node-1", addresses=toys.addresses | {"node-3": "127.0.0.1:0"})
+        shown |= {f"member.node-3.{name}": value for name, value in view.items()}
+        toys.nodes["node-1"].replies[vtp.ShowReplication] = entries(
+            shown | {"failure_tolerance": "0"}
+        )
+        settings = ConsoleSettings(
+            name="prod-eu",
+            addresses=(toys.addresses["node-1"],),
+            user="ada",
+            password="ada",
+            finds_members=finds_members,
+        )
+        async with open_console(settings) as driver:
+            polled = ("no reply 3 h", "52 entries", "0.7.7", "No further node may fail")
+            for text in polled if finds_members else ("does not reach node-3", "No node may fail"):
+                await driver.see(text)

@@ -92,7 +92,7 @@ SITUATIONS = {
     "leader in maintenance": (
         cluster(node("node-1", said=MAINTENANCE), HEALTHY[1], HEALTHY[2]),
         "▲ Maintenance on node-1",
-        "The cluster refuses writes. Press m on node-1 to end maintenance.",
+        "The cluster refuses writes. m on node-1 ends that; p on another hands over.",
     ),
     "lost while the leader is in maintenance": (
         cluster(
@@ -220,8 +220,8 @@ async def drawn(situations, size, *, is_ascii=False):
 @pytest.mark.parametrize(
     ("name", "tabs"),
     [
-        ("cluster default", "2 Keys  3 Backups  4 Users  5 Audit  6 Server"),
-        ("db1.eu.example.org:9173", "2:Keys 3:Backups 4:Users 5:Audit 6:Server"),
+        ("prod-eu", "2 Keys  3 Backups  4 Users  5 Audit  6 Server  0 Clients"),
+        ("cluster default", "2:Keys 3:Backups 4:Users 5:Audit 6:Server 0:Clients"),
         ("db1.frankfurt.eu.example.org:9173", "2  3  4  5  6"),
     ],
 )

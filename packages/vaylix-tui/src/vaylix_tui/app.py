@@ -28,6 +28,7 @@ from vaylix_tui.screens.acts import MOVES
 from vaylix_tui.screens.audit import AuditScreen
 from vaylix_tui.screens.backups import BackupsScreen
 from vaylix_tui.screens.base import ConsoleScreen
+from vaylix_tui.screens.clients import ClientsScreen
 from vaylix_tui.screens.cluster import ClusterScreen
 from vaylix_tui.screens.dialogs import Choice, Confirm, LoginDialog, Reader
 from vaylix_tui.screens.keys import KeysScreen
@@ -102,6 +103,8 @@ class Console(App[None]):
             self.report(problem, Grade.WARNING)
         for panel in panels.panels:
             self._add_panel(panel)
+        # Last, as on the keyboard: 7 to 9 belong to panels.
+        self.tabs["0"] = ClientsScreen()
         self._is_dirty = True
         self._shown_second = 0
         self._prompted_login: Login | None = None

@@ -210,20 +210,7 @@ class Operations:
             done = await self.carry_out(node, vtp.MaintenanceOff(), title, lines)
         else:
             title = f"Maintenance on {node.name}"
-            lines = [f"{node.name} is a follower of {context}.", ""]
-            if node.role == "leader":
-                lines = [
-                    f"{node.name} LEADS {context}: ALL WRITES WOULD STOP.",
-                    "Make another node the leader first: esc, then p on that node.",
-                    "",
-                ]
-            elif node.role != "follower":
-                lines = [f"{node.name} is standalone: ALL WRITES WOULD STOP.", ""]
-            lines += [
-                "It refuses writes, MULTI and restores until you end it.",
-                "Reads and replication continue. The mode survives a restart.",
-            ]
-            done = await self.carry_out(node, vtp.MaintenanceOn(), title, lines)
+            done = await self.carry_out(node, vtp.MaintenanceOn(), title)
         if done is not None:
             self.report_done(title)
 
@@ -325,6 +312,9 @@ class Operations:
         elif self._queue is not None:
             self._queue.append(command)
             console.say(f"{len(self._queue)} queued; exec runs them, discard drops them")
+        elif isinstance(command, vtp.ShowClients):
+            console.open_tab_by_title("Clients")
+            console.ask_anew()
         else:
             console.work(self._run_command(line, command))
 

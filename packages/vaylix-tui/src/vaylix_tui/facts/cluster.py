@@ -11,7 +11,7 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Final
 
 from vaylix_tui.facts.node import BEHIND_ENTRIES, REPLICATION, NodeFacts, as_number
-from vaylix_tui.facts.text import Grade
+from vaylix_tui.facts.text import Grade, duration
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
@@ -180,16 +180,33 @@ class ClusterFacts:
         """Return the node of this name."""
         return next((node for node in self.nodes if node.name == name), None)
 
+    def reported(self, node: NodeFacts, field: str) -> str | None:
+        """Return a field that the cluster has of a member, as in SHOW CLUSTER, if it is known."""
+        source = self._source
+        if source is None or not source.answers:
+            return None
+        value = source.replication.get(f"member.{node.name}.{field}")
+        return None if value == "unknown" else value
+
+    def contact_seconds(self, node: NodeFacts) -> float | None:
+        """Return the time since the cluster has heard from a member."""
+        idle_ms = as_number(self.reported(node, "last_contact_ms"))
+        return None if idle_ms is None else idle_ms / 1000
+
     def lag(self, node: NodeFacts) -> int | None:
         """Return the replication lag of a follower, in entries."""
-        if self.leader is None or node is self.leader or not node.answers:
+        if self.leader is None or node is self.leader:
             return None
+        if not node.answers:
+            return as_number(self.reported(node, "lag_entries"))
         return as_number(self.leader.replication.get(f"follower.{node.name}.lag_entries"))
 
     def is_heard(self, node: NodeFacts) -> bool:
         """Whether the leader has heard from this node since it stopped answering the console."""
         leader = self.leader
         if leader is None or node.failing_seconds is None or leader.age_seconds is None:
+            return False
+        if self.reported(node, "reachable") == "false":
             return False
         idle_ms = as_number(leader.replication.get(f"follower.{node.name}.lag_ms"))
         if idle_ms is None or leader.replication.get(f"follower.{node.name}.stale") == "true":
@@ -208,6 +225,14 @@ class ClusterFacts:
         )
 
     @cached_property
+    def unreachable(self) -> tuple[str, ...]:
+        """The members that the cluster does not reach, also those that are not polled."""
+        fields = self._source.replication if self._source and self._source.answers else {}
+        return tuple(
+            name for name in self.members if fields.get(f"member.{name}.reachable") == "false"
+        )
+
+    @cached_property
     def hidden(self) -> tuple[NodeFacts, ...]:
         """Nodes that the leader reaches but the console does not."""
         return tuple(node for node in self.nodes if not node.answers and self.is_heard(node))
@@ -219,6 +244,7 @@ class ClusterFacts:
             node
             for node in self.answering
             if (self.lag(node) or 0) >= BEHIND_ENTRIES
+            or self.reported(node, "state") in {"behind", "stalled"}
             or (node.role == "follower" and node.phase == "bootstrap")
             or not (node.is_ready or node.has_failed)
         )
@@ -226,12 +252,15 @@ class ClusterFacts:
     @cached_property
     def spare(self) -> int | None:
         """How many voters may fail now without stopping writes; `None` if that is unknown."""
+        if self._source is None or not (self.has_members and self.takes_writes):
+            return None
+        own = self.spare_among(self.voters)
+        reported = as_number(self._source.replication.get("failure_tolerance"))
+        if reported is not None and self._source.answers:
+            # The console may notice a failure before it polls the leader again.
+            return min(own, reported)
         is_complete = all(self.find(name) is not None for name in self.voters)
-        if not (self.has_members and is_complete and self.takes_writes):
-            return None
-        if self.ack_mode not in _KNOWN_ACK_MODES:
-            return None
-        return self.spare_among(self.voters)
+        return own if is_complete and self.ack_mode in _KNOWN_ACK_MODES else None
 
     def spare_among(self, voters: Sequence[str]) -> int:
         """Return how many more may fail if these are the voters."""
@@ -257,12 +286,24 @@ class ClusterFacts:
         """Return the severity and the label of the state of a node."""
         if node in self.hidden:
             return Grade.NOTE, "up, unreachable"
+        silent_seconds = self.contact_seconds(node) or 0
+        if (
+            node in self.lost
+            and node.age_seconds is None
+            and silent_seconds > (node.failing_seconds or 0)
+        ):
+            # It was lost before the console started.
+            return Grade.BAD, f"no reply {duration(int(silent_seconds))}"
         received = None if self.leader is None else self._received_percent(self.leader, node)
         if received is not None:
             return Grade.WARNING, f"snapshot {received} %"
         if self.is_joining(node):
             return Grade.WARNING, "catching up"
-        return node.state(self.lag(node))
+        grade, label = node.state(self.lag(node))
+        reported = self.reported(node, "state") or ""
+        if grade is Grade.GOOD and reported in {"behind", "stalled", "unreachable"}:
+            return Grade.WARNING, reported
+        return grade, label
 
     def is_joining(self, node: NodeFacts) -> bool:
         """Whether a node catches up: it says so, or awaits a leader that replicates to it."""

@@ -27,6 +27,7 @@ def effects(command: vtp.Command, cluster: ClusterFacts, *, name: str, node: str
         _on_keys(command)
         or _on_all_keys(command, cluster, name)
         or _on_users(command)
+        or _on_maintenance(command, cluster, name, node)
         or _on_nodes(command, cluster, node)
         or [f"This changes {name}."]
     )
@@ -99,6 +100,28 @@ def _on_users(command: vtp.Command) -> list[str]:
     return []
 
 
+def _on_maintenance(command: vtp.Command, cluster: ClusterFacts, name: str, node: str) -> list[str]:
+    if not isinstance(command, vtp.MaintenanceOn | vtp.MaintenanceOnFor):
+        return []
+    found = cluster.find(node)
+    role = None if found is None else found.role
+    if role == "leader":
+        lines = [
+            f"{node} LEADS {name}: ALL WRITES WOULD STOP.",
+            "Make another node the leader first: esc, 1, then p on that node.",
+        ]
+    elif role == "standalone":
+        lines = [f"{node} is standalone: ALL WRITES WOULD STOP."]
+    else:
+        lines = [f"{node} is a follower of {name}.", "If it is elected, all writes stop."]
+    return [
+        *lines,
+        "",
+        "It refuses writes, MULTI and restores until you end it.",
+        "Reads and replication continue. The mode survives a restart.",
+    ]
+
+
 def _on_nodes(command: vtp.Command, cluster: ClusterFacts, node: str) -> list[str]:
     match command:
         case vtp.ClusterJoin(node_id=member, address=address):
@@ -113,8 +136,6 @@ def _on_nodes(command: vtp.Command, cluster: ClusterFacts, node: str) -> list[st
                 f"{len(left) // 2 + 1} of the {len(left)} remaining voters form a quorum.",
                 f"In their current state, {cluster.spare_among(left) or 'no'} more may fail.",
             ]
-        case vtp.MaintenanceOn() | vtp.MaintenanceOnFor():
-            return [f"{node} refuses writes until you end its maintenance."]
         case vtp.ClusterMaintenanceOn():
             return ["ALL WRITES STOP until you end the maintenance."]
         case vtp.PromoteFollower():

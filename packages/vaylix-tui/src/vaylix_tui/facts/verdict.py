@@ -205,6 +205,13 @@ def _lost(cluster: ClusterFacts) -> Verdict | None:
     return Verdict(grade, f"{_names(cluster.lost)} {verb} not answer", consequence)
 
 
+def _cut_off(cluster: ClusterFacts) -> Verdict | None:
+    if not cluster.unreachable:
+        return None
+    headline = f"The cluster does not reach {join_names(cluster.unreachable)}"
+    return Verdict(Grade.WARNING, headline, _writes(cluster))
+
+
 def _problem(cluster: ClusterFacts) -> Verdict | None:
     node = next((each for each in cluster.answering if each.problem is not None), None)
     if node is None:
@@ -231,7 +238,7 @@ def _maintenance(cluster: ClusterFacts) -> Verdict | None:
         return Verdict(
             Grade.WARNING,
             headline,
-            f"The cluster refuses writes. Press m on {name} to end maintenance.",
+            f"The cluster refuses writes. m on {name} ends that; p on another hands over.",
         )
     return Verdict(Grade.NOTE, headline, "Writes continue at the leader.")
 
@@ -311,9 +318,9 @@ def _restricted(cluster: ClusterFacts) -> Verdict | None:
 
 def _healthy(cluster: ClusterFacts) -> Verdict:
     count = len(cluster.answering)
+    # With `--only`, or with more members than the console polls.
+    headline = f"{count} of {len(cluster.voters)} nodes polled: ready"
     if cluster.spare is None:
-        # With `--only`, with more members than the console polls, or with a plugin's ack mode.
-        headline = f"{count} of {len(cluster.voters)} nodes polled: ready"
         return Verdict(
             Grade.GOOD, headline, "Writes continue. Fault tolerance is unknown from here."
         )
@@ -323,7 +330,9 @@ def _healthy(cluster: ClusterFacts) -> Verdict:
         consequence = "No node may fail: the ack mode is all, so each write needs every voter."
     else:
         consequence = "Writes continue, but no node may fail."
-    return Verdict(Grade.GOOD, f"All {count} nodes are healthy", consequence)
+    if all(map(cluster.find, cluster.voters)):
+        headline = f"All {count} nodes are healthy"
+    return Verdict(Grade.GOOD, headline, consequence)
 
 
 _RULES: Final[tuple[Callable[[ClusterFacts], Verdict | None], ...]] = (
@@ -336,6 +345,7 @@ _RULES: Final[tuple[Callable[[ClusterFacts], Verdict | None], ...]] = (
     _leader_unreachable,
     _lost,
     _problem,
+    _cut_off,
     _maintenance,
     _hidden,
     _new_leader,

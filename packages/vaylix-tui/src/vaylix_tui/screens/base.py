@@ -177,7 +177,8 @@ class ConsoleScreen(Screen[None]):
         parts = []
         for digit, screen in self.console.tabs.items():
             if screen is self:
-                parts.append(line((f" {digit}{joint or ' '}{screen.title_text} ", "bold reverse")))
+                label, margin = f"{digit}{joint or ' '}{screen.title_text}", gap[1:]
+                parts.append(line((f"{margin}{label}{margin}", "bold reverse")))
             else:
                 parts.append(line((digit, DIM), f"{joint}{screen.title_text}" if joint else ""))
         return line(gap).join(parts)

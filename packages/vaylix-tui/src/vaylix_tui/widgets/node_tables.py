@@ -50,6 +50,7 @@ _SERVICE: Final = (
     _Spec("P50", 7),
     _Spec("P99", 7),
     _Spec("LAG", 9),
+    _Spec("CONTACT", is_optional=True),
     _Spec("CLIENTS", is_optional=True),
     _Spec("APPLIED", 9, is_optional=True),
     _Spec("TERM", is_optional=True),
@@ -61,10 +62,10 @@ _RESOURCES: Final = (
     _Spec("UPTIME", 7),
     _Spec("MEMORY", is_right=False),
     _Spec("DISK", is_right=False),
-    _Spec("KEYS", is_optional=True),
     _Spec("VERSION", is_right=False, is_optional=True),
+    _Spec("KEYS", is_optional=True),
 )
-_OF_CLUSTERS: Final = frozenset(("ROLE", "LAG", "TERM", "ADDRESS"))
+_OF_CLUSTERS: Final = frozenset(("ROLE", "LAG", "CONTACT", "TERM", "ADDRESS"))
 
 
 def service_table(cluster: ClusterFacts, width: int) -> Table:
@@ -74,7 +75,9 @@ def service_table(cluster: ClusterFacts, width: int) -> Table:
 
 def resource_table(cluster: ClusterFacts, width: int) -> Table:
     """Return address, uptime, memory and disk of each node."""
-    cells = [_resources(node, has_meters=width >= _METERS_FROM_WIDTH) for node in cluster.nodes]
+    cells = [
+        _resources(cluster, node, has_meters=width >= _METERS_FROM_WIDTH) for node in cluster.nodes
+    ]
     return _fitted(_RESOURCES, cluster, cells, width)
 
 
@@ -84,9 +87,20 @@ def _service(cluster: ClusterFacts, node: NodeFacts) -> list[_Cell]:
     if role == "leader" and cluster.leader_name != node.name:
         role = "was leader"
     state = (f"{grade.sign} {words}", GRADES[grade])
+    contact = cluster.contact_seconds(node)
+    progress = (entries(cluster.lag(node)), "–" if contact is None else duration(contact))
     if not node.answers:
         # Stale values must not pass for current ones.
-        return [node.name, (role, DIM), state, *"––––––", (number(node.applied), DIM), *"––"]
+        return [
+            node.name,
+            (role, DIM),
+            state,
+            *"––––",
+            *progress,
+            "–",
+            (number(node.applied), DIM),
+            *"––",
+        ]
     return [
         node.name,
         role,
@@ -95,7 +109,7 @@ def _service(cluster: ClusterFacts, node: NodeFacts) -> list[_Cell]:
         (rate(node.errors_per_second), GRADES[Grade.WARNING] if node.errors_per_second else ""),
         milliseconds(node.p50_ms),
         milliseconds(node.p99_ms),
-        entries(cluster.lag(node)),
+        *progress,
         number(as_number(node.metrics.get("vaylix.server.connection.active"))),
         number(node.applied),
         number(node.term),
@@ -103,7 +117,7 @@ def _service(cluster: ClusterFacts, node: NodeFacts) -> list[_Cell]:
     ]
 
 
-def _resources(node: NodeFacts, *, has_meters: bool) -> list[_Cell]:
+def _resources(cluster: ClusterFacts, node: NodeFacts, *, has_meters: bool) -> list[_Cell]:
     info = node.info if node.answers else {}
     uptime, held, limit, free, total = (
         as_number(info.get(f"usage.{name}"))
@@ -127,8 +141,8 @@ def _resources(node: NodeFacts, *, has_meters: bool) -> list[_Cell]:
         "–" if uptime is None else duration(uptime),
         memory,
         disk,
+        info.get("server.version") or cluster.reported(node, "version") or "–",
         number(as_number(info.get("storage.key_count"))),
-        info.get("server.version", "–"),
     ]
 
 
