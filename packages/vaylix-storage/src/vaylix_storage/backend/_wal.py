@@ -6,6 +6,7 @@ from threading import Lock
 from typing import TYPE_CHECKING, Final
 
 from vaylix_storage.backend._interface import Storage
+from vaylix_storage.errors import StorageError
 from vaylix_storage.keyspace._keyspace import Keyspace
 from vaylix_storage.snapshot._snapshot import SnapshotInfo
 from vaylix_storage.snapshot._transfer import SnapshotReceiver, SnapshotSender
@@ -90,6 +91,9 @@ class _Snapshots:
         self._writer: SnapshotWriter | None = None
         self._plan: RetentionPlan | None = None
         self._needed_from: int | None = None
+        # The time of a commit after which the archive has not been pruned yet.
+        self._committed_ms: int | None = None
+        self._archive_failure: StorageError | None = None
 
     def keep_log_from(self, index: int) -> None:
         self._needed_from = index
@@ -114,6 +118,7 @@ class _Snapshots:
             self._engine.commit_snapshot(self._writer.info)
             self._on_snapshot()
             self._plan = self._engine.plan_retention(None, now_ms, needed_from=self._needed_from)
+            self._committed_ms = now_ms
 
     @property
     def removes_before(self) -> int:
@@ -165,11 +170,28 @@ class _Snapshots:
 
     def archive(self) -> None:
         plan = self._plan
-        if plan is not None:
-            self._engine.archive(plan)
+        try:
+            if plan is not None:
+                self._engine.archive(plan)
+        finally:
+            # Also after a failure: the archive may be full.
+            self._prune_archive()
+
+    def _prune_archive(self) -> None:
+        if self._committed_ms is None:
+            return
+        try:
+            self._engine.prune_archive(self._committed_ms)
+        except StorageError as error:
+            # `prune` raises it, so that the log is shortened all the same.
+            self._archive_failure = error
+        else:
+            self._committed_ms = self._archive_failure = None
 
     def prune(self) -> None:
         with self._lock:
             if self._plan is not None:
                 self._engine.remove(self._plan)
                 self._plan = None
+        if self._archive_failure is not None:
+            raise self._archive_failure

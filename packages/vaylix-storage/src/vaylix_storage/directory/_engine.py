@@ -30,6 +30,7 @@ from vaylix_storage._real_vfs import RealVfs
 from vaylix_storage._subclasses import construct
 from vaylix_storage._vfs import disk_space
 from vaylix_storage.directory._archive import Archiver
+from vaylix_storage.directory._archive_retention import prune_archive
 from vaylix_storage.directory._directory import DataDirectory
 from vaylix_storage.directory._foreign_identity import refuse_foreign_identity
 from vaylix_storage.directory._retention import RetentionPolicy, kept_snapshots, removable_before
@@ -77,6 +78,8 @@ class EngineOptions(msgspec.Struct, frozen=True, kw_only=True):
     archive_directory: Path | None = None
     keeps_history: bool = False
     releases_history: bool = False
+    # How far back `Engine.prune_archive` lets the archive reach; None keeps all of it.
+    archive_age_ms_max: int | None = None
 
 
 class RetentionPlan(msgspec.Struct, frozen=True):
@@ -290,7 +293,9 @@ class Engine:
         """
         plan = self.plan_retention(policy, now_ms, needed_from=needed_from)
         self.archive(plan)
-        return self.remove(plan)
+        removed = self.remove(plan)
+        self.prune_archive(now_ms)
+        return removed
 
     def plan_retention(
         self,
@@ -348,6 +353,22 @@ class Engine:
             self._archiver.keep_segment(path)
         for entry in plan.snapshots:
             self._archiver.keep_snapshot(self.snapshot_path(entry.meta.index))
+
+    def prune_archive(self, now_ms: int) -> None:
+        """Remove the archived files that neither `archive_age_ms_max` nor a kept snapshot needs.
+
+        Slow; any thread may call it while entries are appended. Raises FileSystemError.
+        """
+        archive, age_ms = self._options.archive_directory, self._options.archive_age_ms_max
+        if archive is not None and age_ms is not None:
+            prune_archive(
+                archive,
+                vfs=self._vfs,
+                keyring=self.keyring,
+                timeline=self.directory.timeline,
+                since_ms=now_ms - age_ms,
+                index_max=min((entry.meta.index for entry in self.manifest.snapshots), default=0),
+            )
 
     def remove(self, plan: RetentionPlan) -> list[Path]:
         """Remove the files of a plan, which are archived; return their paths. Changes the log."""

@@ -12,6 +12,7 @@ import os
 import re
 from codecs import getincrementaldecoder
 from contextlib import contextmanager, suppress
+from hashlib import sha256
 from threading import Lock
 from typing import TYPE_CHECKING, Final
 
@@ -24,8 +25,14 @@ from vaylix_storage.errors import (
     BackupVerificationError,
     ForeignBackupError,
 )
+from vaylix_storage.logical_backup._checked_dump import CheckedDump
 from vaylix_storage.logical_backup._document import DUMP_HEAD
-from vaylix_storage.logical_backup._parser import describe, parse_document, verify_document
+from vaylix_storage.logical_backup._parser import (
+    describe,
+    parse_document,
+    sidecar_of,
+    verify_document,
+)
 from vaylix_storage.logical_backup._sidecar import SIDECAR_SUFFIX, Sidecar
 
 if TYPE_CHECKING:
@@ -39,11 +46,12 @@ if TYPE_CHECKING:
 
 _TOKEN_BYTES: Final = 8
 # The end of the name of a file until it is whole; no other file has such a name.
-_STAGING: Final = re.compile(r"\.[0-9a-f]{16}\.tmp\Z")
+STAGING: Final = re.compile(r"\.[0-9a-f]{16}\.tmp\Z")
 # PATH_MAX of Linux. Resolving a path costs memory for each of its parts.
 _PATH_LENGTH_MAX: Final = 4095
 _SIDECAR_BYTES_MAX: Final = 64 * 1024
 _DECODED_BYTES: Final = 1024 * 1024
+_BLOCK_BYTES: Final = 64 * 1024
 # Synced chunk by chunk: a sync of a log meanwhile would have to wait for all that has piled up.
 _SYNC_BYTES: Final = 1024 * 1024
 
@@ -88,7 +96,7 @@ class BackupDirectory:
         or of its sidecar; BackupNameError for the name of a sidecar or of an unfinished dump.
         """
         path = self._locate(text)
-        if _STAGING.search(path.name):
+        if STAGING.search(path.name):
             raise BackupNameError(
                 f"the name {path.name} is kept for unfinished backups",
                 path=path,
@@ -170,6 +178,28 @@ class BackupDirectory:
             )
         with _naming(path):
             return verify_document(data, now_ms, sidecar, limits)
+
+    def verify_in_blocks(self, text: str, now_ms: int, limits: EntryLimits) -> VerifyReport | None:
+        """Do as `verify`, in bounded memory. Return None for a dump that only `verify` can judge.
+
+        That is one which is small, has no sidecar, or has another layout than is written here.
+        """
+        path, digest = self.resolve_for_reading(text), sha256()
+        with self._opened(path) as file, _naming(path):
+            size = file.size()
+            if size <= _DECODED_BYTES or (sidecar := self._read_sidecar(path, text)) is None:
+                return None
+
+            def blocks() -> Iterator[bytes]:
+                for offset in range(0, size, _BLOCK_BYTES):
+                    digest.update(block := file.read_at(offset, _BLOCK_BYTES))
+                    yield block
+
+            if (dump := CheckedDump.of_blocks(blocks, now_ms, limits)) is None:
+                return None
+            actual = sidecar_of(dump.header, dump.entry_count, size, digest.hexdigest())
+            Sidecar.parse(sidecar).verify(actual)
+        return dump.report(actual.sha256)
 
     def _read_dump(self, path: Path) -> bytes:
         data = self._read(path)
@@ -285,7 +315,7 @@ class BackupDirectory:
             if target.name not in names and self._vfs.exists(target):
                 raise BackupFileError("not a regular file", path=target)
         for name in names:
-            stem = _STAGING.sub("", name)
+            stem = STAGING.sub("", name)
             if stem != name and stem in {path.name, _sidecar_path(path).name}:
                 self._vfs.unlink(path.with_name(name))
 

@@ -16,7 +16,8 @@ import re
 from binascii import Error as Base64Error
 from binascii import a2b_base64, b2a_base64
 from hashlib import sha256
-from typing import Annotated, Final
+from itertools import chain
+from typing import TYPE_CHECKING, Annotated, Final
 
 import msgspec
 
@@ -42,6 +43,10 @@ from vaylix_storage.logical_backup._strict_json import (
     JsonValue,
     parse_json,
 )
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
 
 _HEADER_NAMES: Final = (
     "version",
@@ -172,25 +177,60 @@ def verify_document(
 
 def describe(data: bytes, header: BackupHeader, entry_count: int) -> Sidecar:
     """Return the sidecar that belongs to the bytes of a document."""
+    return sidecar_of(header, entry_count, len(data), sha256(data).hexdigest())
+
+
+def sidecar_of(header: BackupHeader, entry_count: int, size_bytes: int, digest: str) -> Sidecar:
+    """Return the sidecar of a document with these facts."""
     return Sidecar(
         backup_version=header.version,
         created_at_ms=header.created_at_ms,
         source_engine_version=header.source_engine_version,
         source_sequence=header.source_sequence,
         entry_count=entry_count,
-        byte_len=len(data),
-        sha256=sha256(data).hexdigest(),
+        byte_len=size_bytes,
+        sha256=digest,
     )
 
 
 # Fast path: canonical documents
 
 
+class NotCanonicalError(Exception):
+    """A document is not byte for byte as it is written, so only the strict reader can judge it."""
+
+
+class CutOffError(NotCanonicalError):
+    """A document begins as it is written, and does not end as any JSON object does."""
+
+
 def _read_written(data: bytes) -> BackupDocument | None:
     """Read a document that is byte for byte as it is written; None for every other."""
-    head = _WRITTEN_HEAD.match(data)
-    if head is None or not data.endswith(_WRITTEN_TAIL):
+    if (head := _WRITTEN_HEAD.match(data)) is None:
         return None
+    starts = range(head.end(), len(data), _CHUNK_BYTES)
+    blocks = chain([head[0]], (data[at : at + _CHUNK_BYTES] for at in starts))
+    entries: list[BackupEntry] = []
+    try:
+        header, chunks = read_canonical(blocks, len(data))
+        for chunk in chunks:
+            entries += chunk
+    except NotCanonicalError:
+        return None
+    return BackupDocument(header, entries, {})
+
+
+def read_canonical(
+    blocks: Iterator[bytes], entry_bytes_max: int
+) -> tuple[BackupHeader, Iterator[list[BackupEntry]]]:
+    """Return the header, which the first block must hold, and the entries block by block.
+
+    The call and the iterator raise NotCanonicalError, also for an entry with a longer text.
+    """
+    first = next(blocks, b"")
+    head = _WRITTEN_HEAD.match(first)
+    if head is None:
+        raise NotCanonicalError
     header = BackupHeader(
         version=2,
         created_at_ms=int(head[1]),
@@ -200,36 +240,46 @@ def _read_written(data: bytes) -> BackupDocument | None:
         source_revision=msgspec.UNSET if head[5] is None else int(head[5]),
     )
     if max(header.created_at_ms, header.source_sequence) > U64_MAX:
-        return None
+        raise NotCanonicalError
     if header.source_engine_version > U32_MAX or (header.source_revision or 0) > REVISION_MAX:
-        return None
-    entries: list[BackupEntry] = []
-    start, end = head.end(), len(data) - len(_WRITTEN_TAIL)
-    while start < end:
-        border = data.find(_BORDER, start + _CHUNK_BYTES, end)
-        stop = end if border < 0 else border + 1
-        found = _read_written_chunk(b"[" + data[start:stop] + b"]")
-        if found is None:
-            return None
-        entries += found
-        start = stop + 1
-    return BackupDocument(header, entries, {})
+        raise NotCanonicalError
+    return header, _written_chunks(chain([first[head.end() :]], blocks), entry_bytes_max)
 
 
-def _read_written_chunk(chunk: bytes) -> list[BackupEntry] | None:
+def _written_chunks(blocks: Iterator[bytes], entry_bytes_max: int) -> Iterator[list[BackupEntry]]:
+    pending = bytearray()
+    for block in blocks:
+        searched = max(len(pending) - len(_BORDER), 0)
+        pending += block
+        if (border := pending.rfind(_BORDER, searched)) >= 0:
+            yield _read_written_chunk(b"[" + pending[: border + 1] + b"]")
+            del pending[: border + 2]
+        elif len(pending) > entry_bytes_max:
+            raise NotCanonicalError
+    # The shell ends a dump with a newline.
+    rest = pending.rstrip(b" \t\r\n")
+    if not rest.endswith(_WRITTEN_TAIL):
+        raise NotCanonicalError if rest.endswith(b"}") else CutOffError
+    if rest != _WRITTEN_TAIL:
+        yield _read_written_chunk(b"[" + rest[:-1])
+
+
+def _read_written_chunk(chunk: bytes) -> list[BackupEntry]:
     try:
         read = _DECODER.decode(chunk)
     except (msgspec.MsgspecError, UnicodeDecodeError):
-        return None
+        raise NotCanonicalError from None
     if not read or _ENCODER.encode(read) != chunk:
-        return None
+        raise NotCanonicalError
     entries = [
         BackupEntry(entry.key.encode(), entry.value_base64, entry.expires_at_ms, entry.version)
         for entry in read
     ]
     numbers = [entry.version for entry in read]
     numbers += [entry.expires_at_ms for entry in read if entry.expires_at_ms is not None]
-    return entries if max(numbers) <= U64_MAX else None
+    if max(numbers) > U64_MAX:
+        raise NotCanonicalError
+    return entries
 
 
 # Everything else

@@ -10,7 +10,7 @@ from vaylix_storage.format._batch import ENTRY_BYTES_MAX
 from vaylix_storage.logical_backup._parser import check_document
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
 
     from vaylix_storage.logical_backup._document import BackupDocument, BackupEntry, EntryLimits
 
@@ -46,10 +46,13 @@ def restore_batches(
                 f"a key and value of {len(entry.key) + len(entry.value)} bytes do not fit into an "
                 "entry of the log"
             )
-    return _batches(document.entries, now_ms, restore_id)
+    return batches_of(document.entries, now_ms, restore_id)
 
 
-def _batches(entries: list[BackupEntry], now_ms: int, restore_id: bytes) -> Iterator[list[Command]]:
+def batches_of(
+    entries: Iterable[BackupEntry], now_ms: int, restore_id: bytes
+) -> Iterator[list[Command]]:
+    """Yield the batches of `restore_batches`, for entries that have been checked."""
     commands: list[Command] = [RestoreBegin(restore_id)]
     chunk_count = 0
     for chunk in _chunks(entries, now_ms):
@@ -62,7 +65,7 @@ def _batches(entries: list[BackupEntry], now_ms: int, restore_id: bytes) -> Iter
     yield commands
 
 
-def _chunks(entries: list[BackupEntry], now_ms: int) -> Iterator[list[_Item]]:
+def _chunks(entries: Iterable[BackupEntry], now_ms: int) -> Iterator[list[_Item]]:
     items: list[_Item] = []
     chunk_bytes = 0
     for entry in entries:

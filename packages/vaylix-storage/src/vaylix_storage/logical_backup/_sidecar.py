@@ -21,6 +21,7 @@ class Sidecar(msgspec.Struct, frozen=True, kw_only=True):
     """The facts about a dump. `byte_len` and `sha256` are those of its bytes.
 
     `source_node_id`, which only a store gives, says whose dump it is; it describes nothing.
+    Nor does `retention_id`, by which a server recognizes the dumps that it may remove.
     """
 
     manifest_version: int = MANIFEST_VERSION
@@ -33,6 +34,7 @@ class Sidecar(msgspec.Struct, frozen=True, kw_only=True):
     hash_algorithm: str = HASH_ALGORITHM
     sha256: str
     source_node_id: str | UnsetType = UNSET
+    retention_id: str | UnsetType = UNSET
 
     def encode(self) -> bytes:
         """Return the content of the file."""
@@ -43,7 +45,7 @@ class Sidecar(msgspec.Struct, frozen=True, kw_only=True):
         """Read the content of the file. Raises BackupVerificationError."""
         try:
             fields = Fields(parse_json(as_utf8(content).decode()), "the manifest")
-            fields.require_once(set(cls.__struct_fields__) - {"source_node_id"})
+            fields.require_once(set(cls.__struct_fields__) - {"source_node_id", "retention_id"})
             return cls(
                 manifest_version=fields.number("manifest_version", U32_MAX),
                 backup_version=fields.number("backup_version", U32_MAX),
@@ -55,6 +57,7 @@ class Sidecar(msgspec.Struct, frozen=True, kw_only=True):
                 hash_algorithm=fields.text("hash_algorithm"),
                 sha256=fields.text("sha256"),
                 source_node_id=fields.text_or_none("source_node_id") or UNSET,
+                retention_id=fields.text_or_none("retention_id") or UNSET,
             )
         except (JsonError, UnicodeDecodeError) as error:
             raise BackupVerificationError(str(error)) from error
@@ -68,7 +71,10 @@ class Sidecar(msgspec.Struct, frozen=True, kw_only=True):
             raise BackupVerificationError(f"unsupported manifest version {self.manifest_version}")
         if self.hash_algorithm != HASH_ALGORITHM:
             raise BackupVerificationError(f"unsupported hash algorithm {self.hash_algorithm}")
-        if msgspec.structs.replace(self, source_node_id=actual.source_node_id) != actual:
+        described = msgspec.structs.replace(
+            self, source_node_id=actual.source_node_id, retention_id=actual.retention_id
+        )
+        if described != actual:
             raise BackupVerificationError(
                 _MISMATCH, remedy="the dump or its manifest is not the one that was written"
             )

@@ -52,6 +52,11 @@ class SortedIterator:
         self._runs: list[Iterator[tuple[bytes, Entry]]] = []
         self._merged: Iterator[tuple[bytes, Entry]] = iter(())
 
+    @property
+    def is_sorting(self) -> bool:
+        """Whether it still iterates over the keyspace, which allows one iteration at a time."""
+        return self._shards is not None
+
     def step(self) -> list[BackupEntry] | None:
         """Do about a millisecond of work and return the next entries; None at the end.
 

@@ -1,0 +1,103 @@
+"""A dump that has passed all checks, whether it is in memory or read again block by block."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from itertools import chain
+from typing import TYPE_CHECKING, Final
+
+from vaylix_storage.errors import BackupFormatError, BackupVerificationError
+from vaylix_storage.format._batch import ENTRY_BYTES_MAX
+from vaylix_storage.logical_backup._parser import (
+    CutOffError,
+    NotCanonicalError,
+    VerifyReport,
+    check_document,
+    read_canonical,
+)
+from vaylix_storage.logical_backup._restore_batches import batches_of
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator
+
+    from vaylix_storage.commands import Command
+    from vaylix_storage.logical_backup._document import (
+        BackupDocument,
+        BackupEntry,
+        BackupHeader,
+        EntryLimits,
+    )
+
+
+# Base64 has four bytes for three.
+_ENTRY_TEXT_BYTES_MAX: Final = ENTRY_BYTES_MAX * 4 // 3
+
+
+@dataclass(frozen=True, kw_only=True)
+class CheckedDump:
+    """The facts of a dump at `now_ms`. The limits of its check must fit into a log entry."""
+
+    header: BackupHeader
+    now_ms: int
+    entry_count: int
+    live_count: int
+    content_bytes: int
+    entries: Callable[[], Iterable[BackupEntry]]
+
+    @classmethod
+    def of_document(cls, document: BackupDocument, now_ms: int, limits: EntryLimits) -> CheckedDump:
+        """Check a document. Raises what `check_document` raises."""
+        return cls(
+            header=document.header,
+            now_ms=now_ms,
+            entry_count=len(document.entries),
+            live_count=check_document(document, now_ms, limits),
+            content_bytes=sum(len(entry.key) + len(entry.value) for entry in document.entries),
+            entries=lambda: document.entries,
+        )
+
+    @classmethod
+    def of_blocks(
+        cls, blocks: Callable[[], Iterator[bytes]], now_ms: int, limits: EntryLimits
+    ) -> CheckedDump | None:
+        """Check a dump in bounded memory; each call of `blocks` must give the same bytes.
+
+        Returns None for a layout that only `parse_document` reads. Raises BackupFormatError, and
+        BackupVerificationError for a dump that lacks its end.
+        """
+
+        def entries() -> Iterator[BackupEntry]:
+            return chain.from_iterable(read_canonical(blocks(), _ENTRY_TEXT_BYTES_MAX)[1])
+
+        entry_count = live_count = content_bytes = 0
+        try:
+            header, chunks = read_canonical(blocks(), _ENTRY_TEXT_BYTES_MAX)
+            for entry in chain.from_iterable(chunks):
+                if entry.is_live(now_ms):
+                    if (fault := limits.fault_of(entry)) is not None:
+                        raise BackupFormatError(f"entry {entry_count}: {fault}")
+                    live_count += 1
+                    content_bytes += len(entry.key) + len(entry.value)
+                entry_count += 1
+        except CutOffError:
+            raise BackupVerificationError(
+                f"the dump has no proper end after {entry_count} entries; use a complete one"
+            ) from None
+        except NotCanonicalError:
+            return None
+        return cls(
+            header=header,
+            now_ms=now_ms,
+            entry_count=entry_count,
+            live_count=live_count,
+            content_bytes=content_bytes,
+            entries=entries,
+        )
+
+    def report(self, sha256: str) -> VerifyReport:
+        """Return the answer to VERIFY."""
+        return VerifyReport(self.live_count, self.entry_count, sha256, self.header.warning or None)
+
+    def batches(self, restore_id: bytes) -> Iterator[list[Command]]:
+        """Yield the batches of `restore_batches`; each step may read blocks."""
+        yield from batches_of(self.entries(), self.now_ms, restore_id)
