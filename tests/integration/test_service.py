@@ -6,6 +6,8 @@ import re
 import shlex
 import signal
 import socket
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -93,3 +95,20 @@ def test_the_unit_lets_the_server_write_where_the_recipes_tell_it_to() -> None:
     section = manual.partition("## Run as a systemd service")[2].partition("\n## ")[0]
     assert f"--user-group {unit['User']}" in section
     assert all(path in section for path in (*writable, "/var/lib/restored"))
+
+
+def test_the_command_of_the_timer_writes_a_verified_dump_or_fails(tmp_path: Path) -> None:
+    text = UNIT.with_name("vaylix-backup.service").read_text()
+    unit = dict(re.findall(r"(?m)^(\w+)=(.*)$", text))
+    assert f"User={unit['User']}\n" in UNIT.read_text()
+    assert not re.search("[$%]", re.sub(r"([$%])\1", "", unit["ExecStart"])), "systemd expands it"
+    line = re.sub(r"([$%])\1", r"\1", unit["ExecStart"])
+    line = line.replace("/usr/local/bin", str(Path(sys.executable).parent))
+    command = shlex.split(line.replace("/var/lib/vaylix", str(tmp_path / "data")))
+    nightly = tmp_path / "data" / "backups" / "nightly"
+    with ServerProcess(tmp_path / "data", "--password=not the default"):
+        nightly.write_text("in the way")
+        assert subprocess.run(command, capture_output=True, check=False).returncode == 1
+        nightly.unlink()
+        assert b"status=ok" in subprocess.check_output(command)
+    assert len(list(nightly.glob("????-??-??.json"))) == 1
