@@ -133,7 +133,9 @@ MATRIX: list[Row] = [
     *rows(P.ADMIN, S.GLOBAL, M.PASSES, Q.REFUSES, vtp.ShowLocks(), vtp.UnlockUser("bob")),
     *rows(P.ADMIN, S.GLOBAL, M.PASSES, Q.REFUSES, vtp.ShowClients(), vtp.CloseClient(0)),
     *rows(P.ADMIN, S.GLOBAL, M.PASSES, Q.REFUSES, vtp.ShowAudit()),
-    *rows(P.BACKUP, S.GLOBAL, M.PASSES, Q.REFUSES, vtp.ShowBackups()),
+    *rows(P.BACKUP, S.GLOBAL, M.PASSES, Q.REFUSES, vtp.ShowBackups(), vtp.DumpDownload(0)),
+    # Only the first part is authorized, by either of two permissions.
+    *rows(None, S.NONE, M.PASSES, Q.REFUSES, vtp.DumpUpload(1, b"")),
     *rows(None, S.NONE, M.PASSES, Q.REFUSES, vtp.MaintenanceStatus(), vtp.Health()),
     *rows(None, S.NONE, M.PASSES, Q.REFUSES, vtp.OpenPeerStream(), vtp.Recover(b"", b"", 0)),
     *rows(P.ADMIN, S.GLOBAL, M.PASSES, Q.REFUSES, vtp.ShowReplication(), vtp.ShowCluster()),

@@ -61,13 +61,21 @@ GROUPS: list[tuple[dict[str, Quota], Kinds]] = [
     ({"node_id": Q.KEY, "address": Q.VALUE}, (vtp.ClusterJoin,)),
     ({"node_id": Q.KEY}, (vtp.ClusterRemove,)),
     ({"origin": Q.NONE, "first_id": Q.NONE}, (vtp.Recover,)),
+    ({"data": Q.NONE}, (vtp.DumpUpload,)),
     ({"json": Q.NONE}, (vtp.ReplicationStatus, vtp.ReplicationSnapshot, vtp.ReplicationFetch)),
     ({"json": Q.NONE}, (vtp.ReplicationAck, vtp.ReplicationVote, vtp.ReplicationHeartbeat)),
     ({"json": Q.NONE}, (vtp.ReplicationAppend, vtp.ReplicationInstallSnapshot)),
 ]
 FIELDS = {kind: fields for fields, kinds in GROUPS for kind in kinds}
 # Numbers and switches; nothing to measure.
-NEEDED: dict[str, object] = {"seconds": 1, "cursor": 0, "number": 0, "delta": 1, "age_ms": 0}
+NEEDED: dict[str, object] = {
+    "seconds": 1,
+    "cursor": 0,
+    "number": 0,
+    "delta": 1,
+    "age_ms": 0,
+    "offset": 0,
+}
 OPTIONS = frozenset(
     [
         "after",

@@ -6,11 +6,13 @@ import asyncio
 import time
 from abc import abstractmethod
 from copy import copy
+from dataclasses import replace
 from math import inf
 from typing import TYPE_CHECKING, Self, TypeVar
 from weakref import WeakMethod
 
 from vaylix_client._aio.dial import dial_leader
+from vaylix_client._aio.driver import run_blocking_steps
 from vaylix_client._aio.failover import fail_over
 from vaylix_client._aio.link import Link
 from vaylix_client._aio.lock_keeper import LockKeeper
@@ -18,7 +20,7 @@ from vaylix_client._aio.operations import AsyncOperations
 from vaylix_client._aio.watch_connections import WatchConnections
 from vaylix_client._base.forks import check_fork, random_fraction, watch_forks
 from vaylix_client._base.settings import ConnectOptions, Settings, resolve
-from vaylix_client._commands import watches, writes
+from vaylix_client._commands import dumps, watches, writes
 from vaylix_client._commands.admin_commands import AdminCommands
 from vaylix_client._commands.atomic import ONCE_SECONDS, OnceCall, OnceKey, once_of
 from vaylix_client._commands.batch import Batch, PipelineCommands, TransactionCommands
@@ -42,6 +44,7 @@ if TYPE_CHECKING:
     from vaylix_client._base.arguments import Key, Lifetime
     from vaylix_client._call import Call, Outcome
     from vaylix_client._connection.route import Route
+    from vaylix_client._connection.steps import Steps
 
 __all__ = ["AsyncCommands", "Client", "Pipeline", "Transaction", "connect"]
 
@@ -142,6 +145,31 @@ class AsyncCommands(AsyncOperations, DataCommands, ReadCommands, AdminCommands):
             cursor = page.cursor
             if cursor == 0:
                 return
+
+    async def backup_download(self, file: dumps.DumpFile) -> None:
+        """Write a verified dump of any size to a local path or a binary file.
+
+        A path gets the dump only as a whole, readable by its owner alone. After a failure, an open
+        file lacks the end of the dump. Uses an extra connection. Raise `OSError` for the file.
+        """
+        await self._transfer_dump(dumps.download_to(self._runtime(), file))
+
+    async def restore_upload(self, file: dumps.DumpFile, *, check: bool = False) -> int:
+        """Replace all keys by a dump of any size in a local file. Return their number.
+
+        Nothing changes before the server has checked all of it, and with `check` nothing at all.
+        Uses an extra connection. Raise `BackupError`, and `OSError` for the file.
+        """
+        return await self._transfer_dump(dumps.restore_from(self._runtime(), file, check=check))
+
+    async def _transfer_dump(self, steps: Steps[T]) -> T:
+        # The steps have deadlines of their own.
+        settings = replace(self._settings, call_timeout_seconds=None, retry_reads=0)
+        client = self._extra_client(settings)
+        try:
+            return await run_blocking_steps(steps, client._perform)  # noqa: SLF001 - same class
+        finally:
+            await client.close()
 
     def pipeline(self) -> Pipeline:
         """Return a pipeline: many calls in one write."""

@@ -208,3 +208,6 @@ class Opcode(enum.IntEnum):
     CLUSTER_MAINTENANCE_OFF = 0xEF
     # Not of VTP2: the connection switches to the peer protocol.
     OPEN_PEER_STREAM = 0xF0
+    # Further extensions.
+    DUMP_DOWNLOAD = 0xF1
+    DUMP_UPLOAD = 0xF2

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from concurrent.futures import ThreadPoolExecutor
 from typing import TYPE_CHECKING, TypeVar
 
 from vaylix_client._connection.steps import Operation, Pause
@@ -11,7 +12,7 @@ from vaylix_client.errors import ClientError
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
 
-    from vaylix_client._connection.steps import Poll, Send, Steps
+    from vaylix_client._connection.steps import Poll, Send, Step, Steps
 
 
 T = TypeVar("T")
@@ -21,13 +22,30 @@ async def run_steps(steps: Steps[T], perform: Callable[[Send | Poll], Awaitable[
     """Return the result of an operation, whose calls and polls `perform` carries out."""
     operation = Operation(steps)
     while (step := operation.step) is not None:
-        outcome: object = None
-        try:
-            if isinstance(step, Pause):
-                await asyncio.sleep(step.seconds)
-            else:
-                outcome = await perform(step)
-        except ClientError as error:
-            outcome = error
-        operation.resume(outcome)
+        operation.resume(await _outcome_of(step, perform))
     return operation.result
+
+
+async def run_blocking_steps(
+    steps: Steps[T], perform: Callable[[Send | Poll], Awaitable[object]]
+) -> T:
+    """Do as `run_steps` for an operation that uses files between its steps: in a thread."""
+    run = asyncio.get_running_loop().run_in_executor
+    # A single thread, so that a cancelled operation is closed only after its present work.
+    thread = ThreadPoolExecutor(1, thread_name_prefix="vaylix-file")
+    try:
+        operation = await run(thread, lambda: Operation(steps))
+        while (step := operation.step) is not None:
+            await run(thread, operation.resume, await _outcome_of(step, perform))
+        return operation.result
+    finally:
+        closed = run(thread, steps.close)
+        thread.shutdown(wait=False)
+        await asyncio.shield(closed)
+
+
+async def _outcome_of(step: Step, perform: Callable[[Send | Poll], Awaitable[object]]) -> object:
+    try:
+        return await (asyncio.sleep(step.seconds) if isinstance(step, Pause) else perform(step))
+    except ClientError as error:
+        return error

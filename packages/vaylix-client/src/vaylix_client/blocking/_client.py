@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import time
 from abc import abstractmethod
+from contextlib import closing
+from dataclasses import replace
 from math import inf
 from typing import TYPE_CHECKING, Self, TypeVar
 from weakref import WeakMethod
 
 from vaylix_client._base.forks import check_fork, random_fraction, watch_forks
 from vaylix_client._base.settings import ConnectOptions, Settings, resolve
-from vaylix_client._commands import watches, writes
+from vaylix_client._commands import dumps, watches, writes
 from vaylix_client._commands.admin_commands import AdminCommands
 from vaylix_client._commands.atomic import ONCE_SECONDS, OnceCall, OnceKey, once_of
 from vaylix_client._commands.batch import Batch, PipelineCommands, TransactionCommands
@@ -40,6 +42,7 @@ if TYPE_CHECKING:
     from vaylix_client._base.arguments import Key, Lifetime
     from vaylix_client._call import Call, Outcome
     from vaylix_client._connection.route import Route
+    from vaylix_client._connection.steps import Steps
 
 
 T = TypeVar("T")
@@ -132,6 +135,28 @@ class BlockingCommands(BlockingOperations, DataCommands, ReadCommands, AdminComm
             cursor = page.cursor
             if cursor == 0:
                 return
+
+    def backup_download(self, file: dumps.DumpFile) -> None:
+        """Write a verified dump of any size to a local path or a binary file.
+
+        A path gets the dump only as a whole, readable by its owner alone. After a failure, an open
+        file lacks the end of the dump. Uses an extra connection. Raise `OSError` for the file.
+        """
+        self._transfer_dump(dumps.download_to(self._runtime(), file))
+
+    def restore_upload(self, file: dumps.DumpFile, *, check: bool = False) -> int:
+        """Replace all keys by a dump of any size in a local file. Return their number.
+
+        Nothing changes before the server has checked all of it, and with `check` nothing at all.
+        Uses an extra connection. Raise `BackupError`, and `OSError` for the file.
+        """
+        return self._transfer_dump(dumps.restore_from(self._runtime(), file, check=check))
+
+    def _transfer_dump(self, steps: Steps[T]) -> T:
+        # The steps have deadlines of their own.
+        settings = replace(self._settings, call_timeout_seconds=None, retry_reads=0)
+        with closing(steps), self._extra_client(settings) as client:
+            return client._run(steps)  # noqa: SLF001 - same class
 
     def pipeline(self) -> Pipeline:
         """Return a pipeline: many calls in one write."""

@@ -23,6 +23,7 @@ from vaylix_client.shell._confirmation import (
     question,
 )
 from vaylix_client.shell._connection import ShellConnection, underlying_error
+from vaylix_client.shell._dumps import download, upload
 from vaylix_client.shell._exit_codes import DENIED, NOT_FOUND, REFUSED, USAGE, exit_code_of
 from vaylix_client.shell._fence import exchange_fenced
 from vaylix_client.shell._input import InputInterruptedError, UnreadableLineError
@@ -33,6 +34,7 @@ from vaylix_client.shell._transaction import TransactionGuard
 from vaylix_client.shell._watch import show_states
 from vaylix_protocol import (
     Auth,
+    Backup,
     BackupVerify,
     ClusterRemove,
     CommandError,
@@ -61,7 +63,7 @@ from vaylix_protocol import (
 from vaylix_protocol.grammar import format_reply, help_text, parse_typed_line, suggestion, tokenize
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterator
 
     from vaylix_client.shell._flags import ShellSettings
     from vaylix_client.shell._input import LineInput
@@ -92,15 +94,16 @@ def run_shell(
     *,
     value: bytes | None = None,
     fence: RevisionGuard | None = None,
+    dump: Iterator[bytes] | None = None,
 ) -> int:
     """Run one session and return the exit code.
 
     `ask` gets the password of a user from the person at the terminal. `value` replaces that of
-    SET and SETNX. `fence` guards every write. Raise `ClientError` when the connection or a standard
-    stream fails.
+    SET and SETNX, and `dump` that of RESTORE and its relatives. `fence` guards every write. Raise
+    `ClientError` when the connection or a standard stream fails.
     """
     connection = ShellConnection(settings, screen, ask)
-    shell = _Shell(settings, lines, screen, connection, value, fence)
+    shell = _Shell(settings, lines, screen, connection, value, fence, dump)
     try:
         shell.run()
     except _EndOfSessionError as end:
@@ -118,7 +121,9 @@ class _Shell:
         connection: ShellConnection,
         value: bytes | None,
         fence: RevisionGuard | None,
+        dump: Iterator[bytes] | None,
     ) -> None:
+        self._dump = dump
         self._fence = fence
         self._value = value
         self._settings = settings
@@ -235,10 +240,9 @@ class _Shell:
             if self._transaction.skips(command):
                 self._skip(command)
                 return
-            reply = self._exchange(command)
-            while isinstance(reply, ScanPage) and reply.cursor and _lists_keys(command, line):
-                self._screen.show_keys(reply)
-                reply = self._connection.exchange(replace(command, cursor=reply.cursor))
+            if (reply := self._exchange(command)) is None:
+                return
+            reply = self._last_page(command, reply, line)
             if self._transaction.on_reply(command, reply, self._fault(line)):
                 self._discard()
         except InvalidCallError as error:
@@ -254,15 +258,27 @@ class _Shell:
         else:
             self._show(command, reply, line)
 
+    def _last_page(self, command: Command, reply: Reply, line: str) -> Reply:
+        """For `keys`, show all pages before the last."""
+        while isinstance(reply, ScanPage) and reply.cursor and _lists_keys(command, line):
+            self._screen.show_keys(reply)
+            reply = self._connection.exchange(replace(command, cursor=reply.cursor))
+        return reply
+
     def _follow_leader(self, command: Command) -> None:
         if not self._transaction.is_open:
             self._connection.follow_leader(command)
 
-    def _exchange(self, command: Command) -> Reply:
+    def _exchange(self, command: Command) -> Reply | None:
+        """Return the reply, or None for a result that has been written already."""
         if self._fence is not None and not (reads_only(command) or isinstance(command, Auth)):
             return exchange_fenced(self._fence, command, self._connection.exchange_at_leader)
         if self._transaction.is_open:
             return self._connection.exchange(command)
+        if isinstance(command, Backup) and self._screen.takes_long_values:
+            return download(self._connection.exchange_at_leader, self._screen)
+        if self._dump is not None and isinstance(command, Restore | RestoreCheck | BackupVerify):
+            return upload(self._connection.exchange_at_leader, type(command), self._dump)
         return self._connection.exchange_at_leader(command)
 
     def _question(self, command: Command) -> str | None:

@@ -6,7 +6,7 @@ import os
 import re
 import sys
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from getpass import getpass
 from typing import TYPE_CHECKING, Final
 
@@ -22,7 +22,7 @@ from vaylix_client.shell._fence import fence_of
 from vaylix_client.shell._flags import Flags, ShellSettings, shell_settings
 from vaylix_client.shell._input import GivenInput, PipedInput, ends_lines_with_cr
 from vaylix_client.shell._loop import run_shell
-from vaylix_client.shell._operands import read_value, with_dump, with_empty_value
+from vaylix_client.shell._operands import piped_dump, read_value, with_empty_value
 from vaylix_client.shell._own_commands import (
     EXPLANATIONS,
     ExportRequest,
@@ -227,8 +227,11 @@ def _run(flags: Flags, work: _Work) -> int:
 
             return run_transfer(settings, screen, ask, work.transfer)
         value = None if work.value_file is None else read_value(work.value_file)
+        if (dump := piped_dump(work.words)) is not None:
+            # A placeholder, which is no valid dump.
+            work = replace(work, words=(*work.words, "{}"))
         with _lines(work, settings) as lines:
-            return run_shell(settings, lines, screen, ask, value=value, fence=work.fence)
+            return run_shell(settings, lines, screen, ask, value=value, fence=work.fence, dump=dump)
     except ClientError as error:
         if screen is not None:
             with suppress(StreamError):
@@ -242,7 +245,7 @@ def _run(flags: Flags, work: _Work) -> int:
 @contextmanager
 def _lines(work: _Work, settings: ShellSettings) -> Iterator[LineInput]:
     if work.words:
-        words = with_dump(work.words)
+        words = work.words
         # A single argument with spaces can only be meant as a line.
         yield GivenInput([words[0] if len(words) == 1 else quoted(words)])
     elif work.commands:

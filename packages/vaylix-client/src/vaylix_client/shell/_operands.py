@@ -4,30 +4,41 @@ from __future__ import annotations
 
 import sys
 from contextlib import nullcontext
+from itertools import chain
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import click
 
 from vaylix_client._base.os_errors import describe_os_error
+from vaylix_client._commands.dumps import text_blocks
 from vaylix_client.errors import unusable_file
 from vaylix_client.shell._input import LINE_BYTES_MAX
-from vaylix_protocol.text_files import TextFileError, decode_text
+from vaylix_client.shell._streams import unreadable_input
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
 
 # The commands that take a dump; without one they read it from the standard input.
 _TAKES_DUMP: Final = (["restore"], ["restore", "check"], ["backup", "verify"])
 
 
-def with_dump(words: tuple[str, ...]) -> tuple[str, ...]:
-    """Add the dump that `restore` and its relatives get from a file or pipe."""
+def piped_dump(words: tuple[str, ...]) -> Iterator[bytes] | None:
+    """Return the blocks of the dump that `restore` and its relatives get from a file or pipe."""
     takes_dump = [word.lower() for word in words] in _TAKES_DUMP
     if not takes_dump or sys.stdin is None or sys.stdin.isatty():
-        return words
+        return None
+    blocks = _input_blocks()
+    first = next(blocks, None)
+    return None if first is None else chain([first], blocks)
+
+
+def _input_blocks() -> Iterator[bytes]:
     try:
-        dump = decode_text(sys.stdin.buffer.read(), "the dump on the standard input").strip()
-    except TextFileError as error:
-        raise unusable_file(str(error)) from None
-    return (*words, dump) if dump else words
+        yield from text_blocks(sys.stdin.buffer, "the dump on the standard input")
+    except OSError as error:
+        raise unreadable_input(error) from error
 
 
 def with_empty_value(words: tuple[str, ...]) -> tuple[str, ...]:

@@ -3,18 +3,19 @@
 from __future__ import annotations
 
 import re
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from shutil import get_terminal_size
 from typing import TYPE_CHECKING, Final
 
 import click
 
 from vaylix_client.shell._reports import format_report
-from vaylix_client.shell._streams import unwritable_output
+from vaylix_client.shell._streams import unwritable_output, whole_output
 from vaylix_protocol import Entries, ErrorReply, Value
 from vaylix_protocol.grammar import OutputMode, escape_controls, format_reply
 
 if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
     from typing import TextIO
 
     from vaylix_client.errors import ClientError
@@ -89,6 +90,19 @@ class Screen:
             self.write(text)
         else:
             self.show(reply)
+
+    @property
+    def takes_long_values(self) -> bool:
+        """Whether a text is written as it is, so that `long_value` can be used."""
+        return self._output is not OutputMode.JSONL and not self._out.isatty()
+
+    @contextmanager
+    def long_value(self) -> Iterator[Callable[[bytes], None]]:
+        """Yield the function that writes the parts of one result; see `whole_output`."""
+        with whole_output(self._out):
+            yield self._write_bytes
+            if self._output is not OutputMode.RAW:
+                self.write("")
 
     def show_keys(self, page: ScanPage) -> None:
         """Write each key of a page on a line; JSONL has the page."""

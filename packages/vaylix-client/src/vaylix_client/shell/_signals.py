@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import signal
 from contextlib import ExitStack, contextmanager
+from threading import current_thread, main_thread
 from typing import TYPE_CHECKING, NoReturn
 
 if TYPE_CHECKING:
@@ -15,7 +16,8 @@ def exit_on_termination() -> Iterator[None]:
     """Let SIGHUP and SIGTERM raise `SystemExit`, unless they are ignored or handled."""
     with ExitStack() as stack:
         for number in (signal.SIGHUP, signal.SIGTERM):
-            if signal.getsignal(number) is signal.SIG_DFL:
+            # Only the main thread can handle signals.
+            if signal.getsignal(number) is signal.SIG_DFL and current_thread() is main_thread():
                 stack.callback(signal.signal, number, signal.signal(number, _exit))
         yield
 

@@ -5,13 +5,18 @@ from __future__ import annotations
 import errno
 import io
 import os
+import stat
 import sys
-from contextlib import suppress
-from typing import TextIO
+from contextlib import contextmanager, suppress
+from typing import TYPE_CHECKING, TextIO
 
 from vaylix_client._base.os_errors import describe_os_error
 from vaylix_client.errors import ClientError
 from vaylix_protocol import ErrorCode
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
 
 _FAILURE = 1
 # The exit code that shells report for a process ended by SIGPIPE.
@@ -42,6 +47,34 @@ def check_standard_streams(*, is_read: bool) -> None:
         raise _stream_error("standard input is closed; give it commands, or /dev/null")
     if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.errors == "strict":
         sys.stdout.reconfigure(errors="backslashreplace")
+
+
+@contextmanager
+def whole_output(stream: TextIO) -> Iterator[None]:
+    """If the output is an empty file, sync what the block writes, or remove it after a failure.
+
+    Any other file may have further writers, and is left as it is.
+    """
+    try:
+        status = os.fstat(stream.fileno())
+        is_own = stat.S_ISREG(status.st_mode) and not status.st_size
+    except OSError:
+        is_own = False
+    if not is_own:
+        yield
+        return
+    with open(os.dup(stream.fileno()), "wb", buffering=0) as file:  # noqa: PTH123
+        try:
+            yield
+            try:
+                os.fsync(file)
+            except OSError as error:
+                raise unwritable_output(error) from error
+        except BaseException:
+            drop_output(stream)
+            with suppress(OSError):
+                file.truncate(file.seek(0))
+            raise
 
 
 def unwritable_output(error: OSError) -> StreamError:

@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import os
 import sys
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, suppress
 from dataclasses import replace
-from itertools import count
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-import click
-
 from vaylix_client._base.os_errors import describe_os_error
-from vaylix_client._transfer.exporter import export, replacing
+from vaylix_client._base.output_file import replacing
+from vaylix_client._transfer.exporter import export
 from vaylix_client._transfer.files import open_file
 from vaylix_client._transfer.importer import Importer
 from vaylix_client._transfer.server import Server
@@ -22,12 +20,13 @@ from vaylix_client.shell._connection import ShellConnection
 from vaylix_client.shell._exit_codes import DENIED
 from vaylix_client.shell._flags import secret_in
 from vaylix_client.shell._own_commands import ExportRequest
+from vaylix_client.shell._progress import progress_bar
 from vaylix_client.shell._screen import complain
 from vaylix_client.shell._signals import exit_on_termination
 from vaylix_client.shell._streams import check_standard_streams, unwritable_output
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable
 
     from vaylix_client._transfer.entries import Source
     from vaylix_client._transfer.importer import Tally
@@ -38,7 +37,6 @@ if TYPE_CHECKING:
 
 
 _PASSWORD_VARIABLE: Final = "VAYLIX_SOURCE_PASSWORD"  # noqa: S105 - its name
-_PROGRESS_KEYS: Final = 2048
 _CONFLICT_OUTCOMES: Final = {"fail": "in conflict", "skip": "skipped", "replace": "replaced"}
 
 
@@ -74,7 +72,7 @@ def _export(client: Client, request: ExportRequest) -> None:
             open(sys.stdout.fileno(), "wb", closefd=False)
             if is_piped
             else replacing(Path(request.file)) as out,
-            _progress("Exporting", expected, is_hidden=out.isatty()) as advance,
+            progress_bar("Exporting", expected, is_hidden=out.isatty()) as advance,
         ):
             total = export(server, request.prefix, out, advance)
     except OSError as error:
@@ -97,7 +95,9 @@ def _import(client: Client, request: ImportRequest, screen: Screen) -> None:
             skips_oversized=request.skips_oversized,
         )
         try:
-            with _progress("Comparing" if request.is_dry else "Importing", source.count) as advance:
+            with progress_bar(
+                "Comparing" if request.is_dry else "Importing", source.count
+            ) as advance:
                 importer.run(advance)
         except BaseException:
             verb = "Stopped after writing" + ("" if importer.tally.is_exact else " at least")
@@ -109,7 +109,7 @@ def _import(client: Client, request: ImportRequest, screen: Screen) -> None:
 def _open_source(request: ImportRequest, stack: ExitStack) -> Source:
     if "://" not in request.source:
         check_standard_streams(is_read=request.source == "-")
-        with _progress("Checking", None) as advance:
+        with progress_bar("Checking", None) as advance:
             file = open_file(request.source, request.format_name, request.prefix, advance)
             return stack.enter_context(file)
     if not request.source.startswith(("redis://", "rediss://")):
@@ -145,27 +145,3 @@ def _summary(verb: str, tally: Tally, source: Source, request: ImportRequest) ->
 
 def _keys(number: int) -> str:
     return "1 key" if number == 1 else f"{number:,} keys"
-
-
-@contextmanager
-def _progress(
-    label: str, length: int | None, *, is_hidden: bool = False
-) -> Iterator[Callable[[int], None]]:
-    """Show a bar if the standard error is a terminal. Yield the function that advances it."""
-    if is_hidden or sys.stderr is None or not sys.stderr.isatty():
-        yield lambda _: None
-        return
-    # Without a length, click needs an iterable of unknown size.
-    with click.progressbar(
-        count(),
-        length,
-        label=label.ljust(9),
-        show_pos=True,
-        file=sys.stderr,
-        update_min_steps=_PROGRESS_KEYS,
-    ) as bar:
-        yield bar.update
-        bar.update_min_steps = 0
-        bar.update(0)
-        bar.finish()
-        bar.render_progress()

@@ -79,6 +79,8 @@ from vaylix_protocol.commands._extensions import (
     CloseClient,
     ClusterMaintenanceOff,
     ClusterMaintenanceOn,
+    DumpDownload,
+    DumpUpload,
     MaintenanceOnFor,
     Recover,
     ShowAudit,
@@ -144,6 +146,8 @@ __all__ = [
     "Discard",
     "DropRole",
     "DropUser",
+    "DumpDownload",
+    "DumpUpload",
     "Exec",
     "Exists",
     "Exit",
@@ -297,6 +301,8 @@ Command: TypeAlias = (
     | ResumeReplication
     | ShowLocks
     | Recover
+    | DumpDownload
+    | DumpUpload
     | UnlockUser
     | ShowClients
     | CloseClient

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import ClassVar
 
 from vaylix_protocol._constants import Opcode, ReplyKind
-from vaylix_protocol._fields import NAME, OPTIONAL_U64, U64, VALUE
+from vaylix_protocol._fields import BOOL, NAME, OPTIONAL_U64, U64, VALUE
 from vaylix_protocol._spec import Change, Spec, Syntax, Target
 from vaylix_protocol.commands._base import CommandBase
 
@@ -153,6 +153,51 @@ class ShowBackups(CommandBase, frozen=True, gc=False):
         queueable=False,
         change=None,
     )
+
+
+class DumpDownload(CommandBase, frozen=True, gc=False):
+    """Fetch the next part of a dump. Offset 0 begins one, which belongs to the connection.
+
+    The reply has `data`, the `keys` so far, and `keys_expected`. The last one adds the `sha256` of
+    the dump, in hex.
+    """
+
+    opcode: ClassVar[Opcode] = Opcode.DUMP_DOWNLOAD
+    spec: ClassVar[Spec] = Spec(
+        syntax=None,
+        layout=(U64,),
+        reply=ReplyKind.ENTRIES,
+        permission="backup",
+        queueable=False,
+        change=None,
+    )
+
+    offset: int
+
+
+class DumpUpload(CommandBase, frozen=True, gc=False):
+    """Send the next part of a dump. Offset 0 begins one, which belongs to the connection.
+
+    The reply is the size that a part may have. `Restore`, `RestoreCheck` or `BackupVerify` then
+    uses the upload up, with `REFERENCE` and its SHA-256 in hex as the dump. It needs the permission
+    of one of them. With `for_restore`, a node that would refuse `Restore` refuses the upload.
+    """
+
+    REFERENCE: ClassVar[str] = "sha256:"
+    opcode: ClassVar[Opcode] = Opcode.DUMP_UPLOAD
+    spec: ClassVar[Spec] = Spec(
+        syntax=None,
+        layout=(U64, VALUE, BOOL),
+        reply=ReplyKind.COUNT,
+        permission=None,
+        queueable=False,
+        # Only the command that uses the upload can change anything.
+        change=None,
+    )
+
+    offset: int
+    data: bytes
+    for_restore: bool = False
 
 
 class Recover(CommandBase, frozen=True, gc=False):

@@ -32,6 +32,8 @@ from vaylix_server.limits.maintenance import Maintenance
 from vaylix_server.limits.memory import MemoryLimit, container_limit, held_bytes
 from vaylix_server.limits.quotas import Limits
 from vaylix_server.snapshots.backups import Backups
+from vaylix_server.snapshots.dump_retention import DumpRetention
+from vaylix_server.snapshots.dump_space import DumpSpace
 from vaylix_server.snapshots.iteration_lock import IterationLock
 from vaylix_server.snapshots.snapshotter import Snapshotter
 from vaylix_server.state.recovery import bootstrap, rebuild, replay, restore
@@ -383,6 +385,12 @@ class ServerBuilder:
             write_path=write_path,
             direct_path=direct_path,
             directory=BackupDirectory(self.settings.backup_directory, vfs=RealVfs()),
+            upload_directory=self.settings.backup_directory,
+            retention=DumpRetention(
+                self.settings.backup_directory, storage.node_id, self.settings.backup_retain
+            ),
+            space=DumpSpace(self.settings, storage.disk),
+            problems=self.problems,
             iteration_lock=iteration_lock,
             memory=memory,
             wall_ms=wall_ms,

@@ -41,6 +41,7 @@ class Housekeeping:
             self._histograms.loop_delays.observe(delay)
         has_more = self._remove_expired_keys()
         self._services.snapshotter.poll()
+        self._services.backups.transfers.poll()
         self._tick_cluster()
         if self._services.memory.is_low:
             self._trimmer.trim_if_due(self._services.loop.time())

@@ -251,6 +251,7 @@ class Server:
         await self.registry.wait_until_empty(timeout_seconds=seconds_left(CLIENTS_SHARE))
         await self._wire.stop(seconds_left(WORK_SHARE))
         await services.tasks.close(timeout_seconds=seconds_left(WORK_SHARE))
+        services.backups.transfers.close()
         await services.direct_path.drain()
         if services.engine is not None:
             await services.engine.close()

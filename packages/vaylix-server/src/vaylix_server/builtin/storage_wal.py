@@ -95,6 +95,7 @@ def _options(settings: Settings, *, keeps_history: bool) -> EngineOptions:
             snapshot_age_ms_max=_milliseconds(settings.snapshot_retain_seconds),
         ),
         archive_directory=settings.wal_archive_dir,
+        archive_age_ms_max=_milliseconds(settings.wal_archive_retain_seconds),
         keeps_history=keeps_history,
         releases_history=keeps_history,
     )

@@ -62,7 +62,7 @@ def _changes_of_all_nodes() -> frozenset[type[object]]:
 
 
 _LINEARIZABLE: Final = frozenset((vtp.Read, vtp.ReadPrefix, vtp.ReadChanges))
-_NEEDS_READ_INDEX: Final = _about_users() | {vtp.ShowGrants, vtp.Backup, vtp.Wait}
+_NEEDS_READ_INDEX: Final = _about_users() | {vtp.ShowGrants, vtp.Backup, vtp.DumpDownload, vtp.Wait}
 _CHANGES: Final = _changes_of_all_nodes() - {vtp.Exec}
 # Monitors poll these, and need them most when this node lags.
 _STATUS: Final = frozenset(
@@ -111,6 +111,9 @@ class Freshness:
             if self._is_covered():
                 return self.resume(request, check)
             return self._retry(request, needs_index=True)
+        if isinstance(request.command, vtp.DumpDownload) and request.command.offset:
+            # The first part has fixed the state.
+            return check(request)
         if kind in _ASKS_FIRST and (caller.is_authenticated or kind is vtp.Auth):
             return self._retry(request, needs_index=kind in _NEEDS_READ_INDEX)
         if caller.has_unconfirmed_login and (kind in _CHANGES or _is_data(request)):

@@ -25,7 +25,9 @@ if TYPE_CHECKING:
 
 
 # The opcodes of commands that version 0.9 does not have.
-_EXTENSION_OPCODES: Final = range(vtp.EXTENSION_OPCODE_MIN, 0xF0)
+_EXTENSION_OPCODES: Final = set(range(vtp.EXTENSION_OPCODE_MIN, 0x100)) - {
+    vtp.Opcode.OPEN_PEER_STREAM
+}
 
 
 def extensions(version: int) -> list[vtp.Opcode]:

@@ -38,6 +38,7 @@ _DISK_SETTINGS = (
     "wal_retain_bytes",
     "wal_retain_seconds",
     "wal_archive_dir",
+    "wal_archive_retain_seconds",
     "snapshot_retain",
     "snapshot_retain_seconds",
     "key_provider",

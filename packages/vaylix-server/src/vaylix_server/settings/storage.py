@@ -75,6 +75,13 @@ class Storage:
             "Directory to which WAL segments and snapshots are copied before they are deleted.",
         ),
     )
+    wal_archive_retain_seconds: int | None = field(
+        default=None,
+        metadata=setting(
+            Number(0, U32),
+            "How far back the archive must reach; older files are deleted. Unset keeps all.",
+        ),
+    )
     snapshot_interval_seconds: int | None = field(
         default=None,
         metadata=setting(
@@ -107,6 +114,13 @@ class Storage:
         default=None,
         metadata=setting(
             PathText(), "Directory for logical backups; `backups` in the data directory when unset."
+        ),
+    )
+    backup_retain: int | None = field(
+        default=None,
+        metadata=setting(
+            Number(1, U32),
+            "Number of dumps to keep, of those written with this setting; unset keeps all.",
         ),
     )
     key_provider: str = field(

@@ -8,7 +8,7 @@ are left to threads. (Parsing a dump of many megabytes holds the GIL for a part 
 from __future__ import annotations
 
 import asyncio
-from contextlib import closing
+from contextlib import closing, contextmanager
 from functools import partial
 from typing import TYPE_CHECKING, TypeVar
 
@@ -17,36 +17,41 @@ import msgspec
 import vaylix_protocol as vtp
 from vaylix_node.internal.system.clock import REPORTED_OFFSET_MS
 from vaylix_protocol import ErrorCode, ErrorReply, Reply, error_reply
+from vaylix_server.snapshots.transfers import PART_BYTES, Download, Transfers, Upload
 from vaylix_server.write.run import FutureOwner, Run
 from vaylix_storage import CommandFailure, RealVfs
-from vaylix_storage.internal import revision_advance, with_revision
+from vaylix_storage.errors import BackupVerificationError
+from vaylix_storage.internal import CheckedDump, revision_advance, with_revision
 from vaylix_storage.logical_backup import (
     BackupHeader,
     DocumentWriter,
     EntryLimits,
     SortedWalk,
+    VerifyReport,
     backup_pieces,
-    check_document,
     list_backups,
     parse_document,
-    restore_batches,
     verify_document,
 )
 from vaylix_storage.operations import OPERATIONS
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Generator
+    from collections.abc import Callable, Generator, Iterator
     from pathlib import Path
 
     from vaylix_server.access import Principal
     from vaylix_server.limits.memory import MemoryLimit
+    from vaylix_server.snapshots.dump_retention import DumpRetention
+    from vaylix_server.snapshots.dump_space import DumpSpace
     from vaylix_server.snapshots.iteration_lock import IterationLock
+    from vaylix_server.snapshots.transfers import Client
     from vaylix_server.state.machine import Outcome, StateMachine
     from vaylix_server.telemetry.event_log import EventLog
+    from vaylix_server.telemetry.problems import Problems
     from vaylix_server.write.paths import DirectPath
     from vaylix_server.write.write_path import WritePath
     from vaylix_storage.commands import Command
-    from vaylix_storage.logical_backup import BackupDirectory, BackupDocument
+    from vaylix_storage.logical_backup import BackupDirectory, BackupFile
 
 
 _T = TypeVar("_T")
@@ -56,6 +61,7 @@ _REPLY_OVERHEAD_BYTES = 64
 _LIMITS = EntryLimits(key_bytes_max=vtp.KEY_BYTES_MAX, value_bytes_max=vtp.VALUE_BYTES_MAX)
 # The approximate size of a batch of a restore, which is submitted by itself.
 _RESTORE_BATCH_BYTES = 1024 * 1024
+_WITH_DUMP = (vtp.Restore, vtp.RestoreCheck, vtp.BackupVerify)
 
 
 class Backups:
@@ -68,11 +74,15 @@ class Backups:
         write_path: WritePath,
         direct_path: DirectPath,
         directory: BackupDirectory,
+        upload_directory: Path,
+        retention: DumpRetention,
+        space: DumpSpace,
         iteration_lock: IterationLock,
         memory: MemoryLimit,
         wall_ms: Callable[[], int],
         new_id: Callable[[], bytes],
         log: EventLog,
+        problems: Problems,
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._machine = machine
@@ -84,6 +94,13 @@ class Backups:
         self._wall_ms = wall_ms
         self._new_id = new_id
         self._log = log
+        self._problems = problems
+        self._upload_directory = upload_directory
+        self._retention = retention
+        self._space = space
+        self.transfers = Transfers()
+        # Retention must not remove a dump that is being replaced.
+        self._files_lock = asyncio.Lock()
         # Why this node may lack writes of its cluster; set once the server can tell.
         self.stale_reason: Callable[[], str | None] = lambda: None
         # Another restore would replace one that is being built.
@@ -115,9 +132,9 @@ class Backups:
 
     # Backups
 
-    async def backup(self, command: vtp.Command, principal: Principal) -> Reply:
+    async def backup(self, command: vtp.Command, client: Client) -> Reply:
         """Answer with the dump, unless it cannot fit into a frame."""
-        del command, principal
+        del command, client
         if (refusal := await self._refuse_backup()) is not None:
             return refusal
         chunks: list[bytes] = []
@@ -136,33 +153,86 @@ class Backups:
                 document.close()
         return vtp.Value(b"".join(chunks))
 
-    async def backup_to(self, command: vtp.Command, principal: Principal) -> Reply:
+    async def download(self, command: vtp.Command, client: Client) -> Reply:
+        """Answer with the next part of a dump."""
+        assert isinstance(command, vtp.DumpDownload)
+        if not command.offset:
+            if (refusal := await self._refuse_backup()) is not None:
+                return refusal
+            self.transfers.begin(client, await self._begin_download())
+        with self.transfers.use(client, Download, command.offset) as download:
+            return await download.next_part()
+
+    async def _begin_download(self) -> Download:
+        """Sort the keys. Only that needs the lock, so the pace of the client delays nobody."""
+        async with self._iteration_lock.exclusive():
+            key_count = self._machine.keyspace.table.entry_count
+            writer, walk = self._begin_walk()
+            try:
+                while walk.is_sorting:
+                    walk.step()
+                    await asyncio.sleep(0)
+                    self._iteration_lock.check(writer.header.source_sequence)
+            except BaseException:
+                walk.close()
+                raise
+        return Download(writer, backup_pieces(writer, walk), key_count)
+
+    async def backup_to(self, command: vtp.Command, client: Client) -> Reply:
         """Write the dump into a file of the backup directory."""
-        del principal
+        del client
         assert isinstance(command, vtp.BackupTo)
-        path = command.path
         if (refusal := await self._refuse_backup()) is not None:
             return refusal
+        async with self._files_lock:
+            # Before, too: a lowered limit must be able to free the space for this dump.
+            await self._prune(None)
+            await self._prune(await self._write_dump(command.path))
+        return vtp.Ok()
+
+    async def _write_dump(self, path: str) -> Path:
         async with self._iteration_lock.exclusive():
             file = await self._in_thread(lambda: self._directory.create(path))
             writer, document = self._begin_dump()
             try:
                 for chunk in document:
                     if chunk:
-                        await self._in_thread(partial(file.append, chunk))
+                        await self._in_thread(partial(self._append, file, chunk))
                     else:
                         await asyncio.sleep(0)
                 sidecar = writer.sidecar()
-                await self._in_thread(lambda: file.commit(sidecar))
+                await self._in_thread(lambda: file.commit(self._retention.mark(sidecar, file.path)))
                 self.last_at_ms = sidecar.created_at_ms
             except BaseException:
                 await self._in_thread(file.abandon)
                 raise
             finally:
                 document.close()
-        return vtp.Ok()
+        return file.path
+
+    def _append(self, file: BackupFile, chunk: bytes) -> None:
+        self._space.require(file.path.parent, len(chunk))
+        file.append(chunk)
+
+    async def _prune(self, written: Path | None) -> None:
+        try:
+            removed = await self._in_thread(
+                partial(self._retention.prune, self._wall_ms(), written)
+            )
+        except OSError as error:
+            self._problems.report(
+                "backup_retention_failed", f"old dumps could not be removed: {error}"
+            )
+            return
+        self._problems.resolve("backup_retention_failed")
+        for path in removed:
+            self._log.info("server.backup", f"--backup-retain has removed {str(path)!r}")
 
     def _begin_dump(self) -> tuple[DocumentWriter, Generator[bytes, None, None]]:
+        writer, walk = self._begin_walk()
+        return writer, self._while_current(backup_pieces(writer, walk), self._machine.last_applied)
+
+    def _begin_walk(self) -> tuple[DocumentWriter, SortedWalk]:
         machine, now_ms = self._machine, self._write_path.read_time_ms()
         header = BackupHeader(created_at_ms=self._wall_ms(), source_sequence=machine.last_applied)
         header = with_revision(header, machine.keyspace, now_ms)
@@ -171,9 +241,7 @@ class Backups:
             warning = f"this backup may be old: its node was not up to date with a leader ({name})"
             self._log.warning("server.backup", f"{warning}; take another on the leader")
             header = msgspec.structs.replace(header, warning=warning)
-        writer = DocumentWriter(header)
-        chunks = backup_pieces(writer, SortedWalk(machine.keyspace.begin_iteration(), now_ms))
-        return writer, self._while_current(chunks, machine.last_applied)
+        return DocumentWriter(header), SortedWalk(machine.keyspace.begin_iteration(), now_ms)
 
     def _while_current(
         self, chunks: Generator[bytes, None, None], index: int
@@ -183,63 +251,74 @@ class Backups:
                 self._iteration_lock.check(index)
                 yield chunk
 
-    async def verify(self, command: vtp.Command, principal: Principal) -> Reply:
+    async def verify(self, command: vtp.Command, client: Client) -> Reply:
         """Report on a dump."""
-        del principal
-        if (refusal := await self._refuse_reading(command)) is not None:
-            return refusal
         now_ms = self._write_path.read_time_ms()
         if isinstance(command, vtp.BackupVerifyFrom):
-            path = command.path
-            report = await self._in_thread(lambda: self._directory.verify(path, now_ms, _LIMITS))
+            report = await self._verify_file(command, now_ms)
         else:
             assert isinstance(command, vtp.BackupVerify)
-            dump = command.dump.encode()
-            report = await self._in_thread(lambda: verify_document(dump, now_ms, limits=_LIMITS))
+            with self._upload_of(command, client) as upload:
+                report = await self._verify_sent(command.dump, upload, now_ms)
+        if isinstance(report, ErrorReply):
+            return report
         return vtp.Entries(tuple((name.encode(), text.encode()) for name, text in report.pairs()))
+
+    async def _verify_file(
+        self, command: vtp.BackupVerifyFrom, now_ms: int
+    ) -> VerifyReport | ErrorReply:
+        directory, path = self._directory, command.path
+        report = await self._in_thread(lambda: directory.verify_in_blocks(path, now_ms, _LIMITS))
+        if (outcome := report or await self._refuse_reading(command)) is not None:
+            return outcome
+        return await self._in_thread(lambda: directory.verify(path, now_ms, _LIMITS))
+
+    async def _verify_sent(
+        self, text: str, upload: Upload | None, now_ms: int
+    ) -> VerifyReport | ErrorReply:
+        dump = await self._sent(text, upload, now_ms)
+        if isinstance(dump, bytes):
+            return await self._in_thread(partial(verify_document, dump, now_ms, limits=_LIMITS))
+        assert upload is not None
+        return dump if isinstance(dump, ErrorReply) else dump.report(upload.sha256)
 
     # Restores
 
-    async def check(self, command: vtp.Command, principal: Principal) -> Reply:
-        """Count the keys that a restore would bring."""
-        del principal
-        if (refusal := await self._refuse_reading(command)) is not None:
-            return refusal
-        now_ms = self._write_path.read_time_ms()
-        document = await self._read(command)
-        work = partial(check_document, document, now_ms, _LIMITS)
-        return vtp.CountReply(await self._in_thread(work))
+    async def upload(self, command: vtp.DumpUpload, client: Client) -> None:
+        """Keep the next part of a dump."""
+        if not command.offset:
+            upload = await self._in_thread(partial(Upload, self._upload_directory, self._space))
+            self.transfers.begin(client, upload)
+        with self.transfers.use(client, Upload, command.offset) as upload:
+            await self._in_thread(partial(upload.append, command.data))
 
-    async def restore(self, command: vtp.Command, principal: Principal) -> Reply:
+    async def check(self, command: vtp.Command, client: Client) -> Reply:
+        """Count the keys that a restore would bring."""
+        with self._upload_of(command, client) as upload:
+            dump = await self._read(command, upload)
+        return dump if isinstance(dump, ErrorReply) else vtp.CountReply(dump.live_count)
+
+    async def restore(self, command: vtp.Command, client: Client) -> Reply:
         """Write the dump into the log, chunk by chunk; the last entry makes it count."""
+        principal = client.principal
         # The role comes first: a client that gets another error does not try the leader.
-        refusal = self._write_path.refusal() or await self._refuse_reading(command)
-        if refusal is not None:
+        if (refusal := self._write_path.refusal()) is not None:
             return refusal
-        document = await self._read(command)
-        content_bytes = await self._in_thread(
-            lambda: sum(len(entry.key) + len(entry.value) for entry in document.entries)
-        )
-        now_ms = self._write_path.read_time_ms()
-        restore_id = self._new_id()
+        with self._upload_of(command, client) as upload:
+            dump = await self._read(command, upload)
+            return dump if isinstance(dump, ErrorReply) else await self._restore(dump, principal)
+
+    async def _restore(self, dump: CheckedDump, principal: Principal) -> Reply:
         async with self._restore_lock, self._iteration_lock.gc_paused():
             # The new keyspace is built beside the live one.
-            refusal = self._memory.refuse_more(content_bytes, len(document.entries))
+            refusal = self._memory.refuse_more(dump.content_bytes, dump.live_count)
             if refusal is not None:
                 return refusal
-            batches = await self._in_thread(
-                partial(
-                    restore_batches,
-                    document,
-                    now_ms=now_ms,
-                    restore_id=restore_id,
-                    limits=_LIMITS,
-                )
-            )
-            result = await self._advance_revisions(document.header, principal)
+            result = await self._advance_revisions(dump.header, principal)
             if isinstance(result, ErrorReply):
                 return result
-            for commands in batches:
+            batches = dump.batches(self._new_id())
+            while commands := await self._in_thread(lambda: next(batches, None)):
                 result = await self._submit(commands, principal)
                 if isinstance(result, ErrorReply):
                     return result
@@ -274,16 +353,52 @@ class Backups:
         if not isinstance(command, vtp.RestoreFrom | vtp.RestoreCheckFrom | vtp.BackupVerifyFrom):
             return None
         size, count = await self._in_thread(partial(self._directory.measure, command.path))
+        return self._refuse_parsing(size, count)
+
+    def _refuse_parsing(self, size: int, count: int = 0) -> ErrorReply | None:
         # Base64 has four bytes for three.
         return self._memory.refuse_more(size + size * 3 // 4, count)
 
-    async def _read(self, command: vtp.Command) -> BackupDocument:
+    @contextmanager
+    def _upload_of(self, command: vtp.Command, client: Client) -> Iterator[Upload | None]:
+        """Yield the upload that a command names in place of a dump, if any; then end it."""
+        if not isinstance(command, _WITH_DUMP) or not command.dump.startswith(
+            vtp.DumpUpload.REFERENCE
+        ):
+            yield None
+            return
+        with self.transfers.use(client, Upload) as upload:
+            if command.dump != vtp.DumpUpload.REFERENCE + upload.sha256:
+                raise BackupVerificationError("the upload has another SHA-256; send it again")
+            upload.is_done = True
+            yield upload
+
+    async def _read(self, command: vtp.Command, upload: Upload | None) -> CheckedDump | ErrorReply:
+        if (refusal := await self._refuse_reading(command)) is not None:
+            return refusal
+        now_ms = self._write_path.read_time_ms()
         if isinstance(command, vtp.RestoreFrom | vtp.RestoreCheckFrom):
-            path = command.path
-            return await self._in_thread(lambda: self._directory.read_checked(path))
-        assert isinstance(command, vtp.Restore | vtp.RestoreCheck)
-        dump = command.dump.encode()
-        return await self._in_thread(lambda: parse_document(dump))
+            parse = partial(self._directory.read_checked, command.path)
+        else:
+            assert isinstance(command, vtp.Restore | vtp.RestoreCheck)
+            dump = await self._sent(command.dump, upload, now_ms)
+            if not isinstance(dump, bytes):
+                return dump
+            parse = partial(parse_document, dump)
+        return await self._in_thread(lambda: CheckedDump.of_document(parse(), now_ms, _LIMITS))
+
+    async def _sent(
+        self, text: str, upload: Upload | None, now_ms: int
+    ) -> CheckedDump | bytes | ErrorReply:
+        """Return the dump of a client: checked if it is large and can be streamed, else whole."""
+        if upload is None:
+            return text.encode()
+        if upload.offset > PART_BYTES:
+            check = partial(CheckedDump.of_blocks, upload.blocks, now_ms, _LIMITS)
+            outcome = await self._in_thread(check) or self._refuse_parsing(upload.offset)
+            if outcome is not None:
+                return outcome
+        return await self._in_thread(lambda: b"".join(upload.blocks()))
 
     async def _submit(self, commands: list[Command], principal: Principal) -> Outcome:
         """Log and apply commands; return the result of the last one, or why none was applied."""
@@ -307,4 +422,5 @@ class Backups:
 def _too_large(size_bytes: int) -> ErrorReply:
     reply = error_reply(ErrorCode.QUOTA_EXCEEDED)
     detail = f"the dump has {size_bytes} bytes or more, a frame {vtp.FRAME_BYTES_MAX} at most"
-    return ErrorReply(reply.code, reply.name, f"{reply.message}: {detail}; use BACKUP TO")
+    remedy = "use BACKUP TO, or `backup > FILE` with a current vaylix-client"
+    return ErrorReply(reply.code, reply.name, f"{reply.message}: {detail}; {remedy}")

@@ -121,14 +121,17 @@ class DiskSpaceWatch:
 
     def _note(self, space: DiskSpace) -> None:
         assert self._disk is not None
-        # For the log until the next snapshot, and that one, which is about as large as the last.
-        log_bytes = min(self._snapshot_wal_bytes, space.total // _LOG_PART)
-        wanted = self._disk.snapshot_bytes + log_bytes
+        wanted = wanted_bytes(self._disk, space.total, self._snapshot_wal_bytes)
         # Some file systems do not know their size.
         self.missing_bytes = max(wanted - space.free, 0) if space.total else 0
         self._metrics.disk_free_bytes, self._metrics.disk_total_bytes = space.free, space.total
         used_percent = 100 - 100 * space.free // max(space.total, 1)
         self._metrics.disk_used_percent = used_percent if self.missing_bytes else 0
+
+
+def wanted_bytes(disk: DiskPort, total_bytes: int, log_bytes: int) -> int:
+    """Return the space for the log until the next snapshot, and for one as large as the last."""
+    return disk.snapshot_bytes + min(log_bytes, total_bytes // _LOG_PART)
 
 
 def _poll(disk: DiskPort) -> DiskSpace:

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final, get_args
 
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, Reply, Request, error_reply
+from vaylix_server.access import Permission
 from vaylix_server.commands.actions import Action, Start
 from vaylix_server.commands.handlers import engine
 from vaylix_server.commands.handlers.listing import bounded_entries
@@ -18,6 +19,7 @@ from vaylix_server.commands.spec import (
     unlogged,
 )
 from vaylix_server.snapshots.backups import Backups
+from vaylix_server.snapshots.transfers import PART_BYTES
 from vaylix_storage import RealVfs
 from vaylix_storage.commands import RestoreCommand
 from vaylix_storage.logical_backup import StoredBackup, list_backups
@@ -26,24 +28,25 @@ from vaylix_storage.operations import OPERATIONS
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
 
-    from vaylix_server.access import Principal
     from vaylix_server.commands.caller import Caller
 
-    _Work = Callable[[Backups, vtp.Command, Principal], Coroutine[None, None, Reply]]
+    _Work = Callable[[Backups, vtp.Command, Caller], Coroutine[None, None, Reply]]
 
 
 _RESTORE: Final = [OPERATIONS[kind] for kind in get_args(RestoreCommand)]
+# Of a request, beside the data of its part.
+_UPLOAD_OVERHEAD_BYTES: Final = 64
 
 
 def _as_task(work: _Work, *, writes: bool = False) -> Handler:
     """Return the handler of a command that takes longer than a turn of the loop."""
 
     def handle(caller: Caller, request: Request) -> Action:
-        command, principal = request.command, caller.principal
+        command = request.command
         assert not isinstance(command, vtp.InvalidPayload)
         tasks, backups = caller.services.tasks, caller.services.backups
         return Start(
-            lambda answer: tasks.start(work(backups, command, principal), answer, writes=writes)
+            lambda answer: tasks.start(work(backups, command, caller), answer, writes=writes)
         )
 
     return handle
@@ -57,6 +60,41 @@ def _at_leader(work: _Work) -> Handler:
         return caller.path.role_refusal() or handle(caller, request)
 
     return handle_at_leader
+
+
+def _download(caller: Caller, request: Request) -> Action:
+    assert isinstance(request.command, vtp.DumpDownload)
+    # A dump that has begun stays valid if the node loses its role.
+    handler = _as_task if request.command.offset else _at_leader
+    return handler(Backups.download)(caller, request)
+
+
+def _upload(caller: Caller, request: Request) -> Action:
+    command, services = request.command, caller.services
+    assert isinstance(command, vtp.DumpUpload)
+    if not command.offset and (refusal := _refuse_upload(caller, command)) is not None:
+        return refusal
+
+    async def keep() -> Reply:
+        await services.backups.upload(command, caller)
+        request_bytes = min(caller.limits.request_bytes_max, PART_BYTES)
+        return vtp.CountReply(max(request_bytes - _UPLOAD_OVERHEAD_BYTES, 1))
+
+    return Start(lambda answer: services.tasks.start(keep(), answer))
+
+
+def _refuse_upload(caller: Caller, command: vtp.DumpUpload) -> vtp.ErrorReply | None:
+    """Refuse an upload that the client could not use. The command that uses it is checked, too."""
+    rights, services = caller.rights, caller.services
+    assert rights is not None
+    may_verify = not command.for_restore and rights.permits_globally(Permission.BACKUP)
+    if not (may_verify or rights.permits_globally(Permission.RESTORE)):
+        return error_reply(ErrorCode.PERMISSION_DENIED)
+    if not command.for_restore:
+        return None
+    if services.maintenance.is_on:
+        return services.maintenance.refuse()
+    return services.write_path.refusal()
 
 
 def _save(caller: Caller, _request: Request) -> Action:
@@ -127,6 +165,8 @@ COMMANDS: Final[Records] = {
     vtp.Snapshot: _SAVE,
     vtp.Backup: _reading(_at_leader(Backups.backup)),
     vtp.BackupTo: _reading(_at_leader(Backups.backup_to), "path"),
+    vtp.DumpDownload: _reading(_download),
+    vtp.DumpUpload: _reading(_upload),
     vtp.BackupVerify: _reading(_VERIFY, "dump"),
     vtp.BackupVerifyFrom: _reading(_VERIFY, "path"),
     vtp.RestoreCheck: _reading(_CHECK, "dump"),

@@ -81,7 +81,12 @@ def serves(engine: Engine, extension: Opcode) -> bool:
     """Return whether HEALTH lists an extension."""
     if extension in _NEED_REVISIONS:
         return engine.path.stores_revisions
-    return extension not in {Opcode.READ_PREFIX, Opcode.READ_CHANGES}
+    return extension not in {
+        Opcode.READ_PREFIX,
+        Opcode.READ_CHANGES,
+        Opcode.DUMP_DOWNLOAD,
+        Opcode.DUMP_UPLOAD,
+    }
 
 
 def scan(caller: Caller, command: log.Command, _payload_bytes: int) -> Action:

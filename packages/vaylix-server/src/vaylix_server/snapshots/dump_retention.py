@@ -1,0 +1,84 @@
+"""Retention of the dumps in the backup directory.
+
+While retention is on, the sidecar of a new dump names this node and the path. Only such dumps are
+counted and removed, so one that was copied, renamed or written by another node stays. So does the
+newest good one: it has its digest, and no warning that its data may be old.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from vaylix_storage import RealVfs
+from vaylix_storage.internal import STAGING
+from vaylix_storage.logical_backup import SIDECAR_SUFFIX, list_backups
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from vaylix_storage.logical_backup import Sidecar
+
+
+# Another node may share the directory, and still be writing a younger file.
+_ABANDONED_SECONDS: Final = 3600
+_HEADER_BYTES: Final = 4096
+
+
+class DumpRetention:
+    """Keeps `count` dumps, or all for None. Its methods block, and run while no dump is written."""
+
+    def __init__(self, directory: Path, node_id: str, count: int | None) -> None:
+        self._directory = directory
+        self._node_id = node_id
+        self._count = count
+
+    def mark(self, sidecar: Sidecar, path: Path) -> Sidecar:
+        """Return the sidecar to write for a new dump, whose path is resolved."""
+        if self._count is None:
+            return sidecar
+        name = str(path.relative_to(self._directory.resolve()))
+        return msgspec.structs.replace(sidecar, retention_id=self._id_of(name))
+
+    def prune(self, now_ms: int, written: Path | None) -> list[Path]:
+        """Remove old dumps and what crashes have left; return their paths. Raises OSError.
+
+        The dump that was just `written` counts as the newest, whatever the clock says.
+        """
+        if self._count is None:
+            return []
+        base = self._directory.resolve()
+        own = {
+            base / each.name: each.sidecar
+            for each in list_backups(base, RealVfs())
+            if each.sidecar and each.fits and each.sidecar.retention_id == self._id_of(each.name)
+        }
+        newest_first = sorted(own, key=lambda path: (path != written, -own[path].created_at_ms))
+        old = newest_first[self._count :]
+        if old:
+            good = next((path for path in newest_first if _is_good(path, own[path])), None)
+            old = [path for path in old if path != good]
+        for path in old:
+            path.unlink(missing_ok=True)
+            path.with_name(path.name + SIDECAR_SUFFIX).unlink(missing_ok=True)
+        for path in base.rglob("*.tmp"):
+            with suppress(FileNotFoundError):
+                is_abandoned = now_ms / 1000 - path.lstat().st_mtime > _ABANDONED_SECONDS
+                if is_abandoned and STAGING.search(path.name):
+                    path.unlink()
+                    old.append(path)
+        return old
+
+    def _id_of(self, name: str) -> str:
+        return f"{self._node_id}/{name}"
+
+
+def _is_good(path: Path, sidecar: Sidecar) -> bool:
+    with path.open("rb") as file:
+        if b'"warning":' in file.read(_HEADER_BYTES).partition(b'"entries":')[0]:
+            return False
+        file.seek(0)
+        return hashlib.file_digest(file, "sha256").hexdigest() == sidecar.sha256

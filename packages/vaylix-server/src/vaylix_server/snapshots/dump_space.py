@@ -1,0 +1,59 @@
+"""Keeps dumps and uploads out of the disk space that the log needs."""
+
+from __future__ import annotations
+
+import shutil
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from vaylix_server.snapshots.disk_watch import wanted_bytes
+from vaylix_storage.errors import BackupFileError
+
+if TYPE_CHECKING:
+    from pathlib import Path
+
+    from vaylix_server.settings import Settings
+    from vaylix_storage.backend import DiskPort
+
+
+# The log needs space also if its growth triggers no snapshots, or very frequent ones.
+_LOG_BYTES_MIN: Final = 64 * 1024 * 1024
+
+
+class DumpSpace:
+    """The reserve on the volumes of the data and of the archive. Any thread may use it."""
+
+    def __init__(self, settings: Settings, disk: DiskPort | None) -> None:
+        self._disk = disk
+        self._log_bytes = max(settings.snapshot_wal_bytes, _LOG_BYTES_MIN)
+        # The log cannot be shortened while the archive is full.
+        self._protected = [path for path in (settings.data_dir, settings.wal_archive_dir) if path]
+
+    def require(self, directory: Path, size_bytes: int) -> None:
+        """Raise BackupFileError if so many more bytes in a directory would use the reserve."""
+        if self._disk is None:
+            return
+        try:
+            total, _, free = shutil.disk_usage(directory)
+        except OSError:
+            # The write reports what is wrong with the directory.
+            return
+        reserve = wanted_bytes(self._disk, total, self._log_bytes)
+        # Some file systems do not know their size.
+        is_short = total and free - size_bytes < reserve
+        if is_short and any(_share_space(directory, path) for path in self._protected):
+            raise BackupFileError(
+                f"no space for the dump, since the last {reserve} bytes of this disk are kept for "
+                "the log; remove old dumps, lower --backup-retain or --wal-retain-bytes, or put "
+                "--backup-dir on another volume"
+            )
+
+
+def _share_space(one: Path, other: Path) -> bool:
+    with suppress(OSError):
+        # The subvolumes of a pool differ in their device numbers, but not in their free space.
+        return (
+            one.stat().st_dev == other.stat().st_dev
+            or shutil.disk_usage(one).free == shutil.disk_usage(other).free
+        )
+    return False
