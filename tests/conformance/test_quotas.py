@@ -75,6 +75,7 @@ NEEDED: dict[str, object] = {
     "delta": 1,
     "age_ms": 0,
     "offset": 0,
+    "for_restore": False,
 }
 OPTIONS = frozenset(
     [

@@ -1,16 +1,7 @@
-"""Names that only vaylix-server needs. They are not public, and any release may change them."""
+"""Functions that only vaylix-server needs. They are not public, and any release may change them."""
 
 from vaylix_storage.keyspace._scan import restricted_page
 from vaylix_storage.log._discarded_revisions import advance_past
-from vaylix_storage.logical_backup._checked_dump import CheckedDump
-from vaylix_storage.logical_backup._files import STAGING
 from vaylix_storage.logical_backup._revisions import revision_advance, with_revision
 
-__all__ = [
-    "STAGING",
-    "CheckedDump",
-    "advance_past",
-    "restricted_page",
-    "revision_advance",
-    "with_revision",
-]
+__all__ = ["advance_past", "restricted_page", "revision_advance", "with_revision"]

@@ -21,7 +21,7 @@ from vaylix_server.snapshots.transfers import PART_BYTES, Download, Transfers, U
 from vaylix_server.write.run import FutureOwner, Run
 from vaylix_storage import CommandFailure, RealVfs
 from vaylix_storage.errors import BackupVerificationError
-from vaylix_storage.internal import CheckedDump, revision_advance, with_revision
+from vaylix_storage.internal import revision_advance, with_revision
 from vaylix_storage.logical_backup import (
     BackupHeader,
     DocumentWriter,
@@ -33,6 +33,7 @@ from vaylix_storage.logical_backup import (
     parse_document,
     verify_document,
 )
+from vaylix_storage.logical_backup.internal import CheckedDump
 from vaylix_storage.operations import OPERATIONS
 
 if TYPE_CHECKING:

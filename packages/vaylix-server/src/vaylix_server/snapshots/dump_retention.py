@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from vaylix_storage import RealVfs
-from vaylix_storage.internal import STAGING
 from vaylix_storage.logical_backup import SIDECAR_SUFFIX, list_backups
+from vaylix_storage.logical_backup.internal import STAGING
 
 if TYPE_CHECKING:
     from pathlib import Path

@@ -1,0 +1,6 @@
+"""Names that only vaylix-server needs. They are not public, and any release may change them."""
+
+from vaylix_storage.logical_backup._checked_dump import CheckedDump
+from vaylix_storage.logical_backup._files import STAGING
+
+__all__ = ["STAGING", "CheckedDump"]
