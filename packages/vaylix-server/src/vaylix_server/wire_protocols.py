@@ -12,7 +12,15 @@ from typing import TYPE_CHECKING, Protocol, TypeAlias
 
 import msgspec
 
-from vaylix_protocol import Atomic, ConnectionBroken, ConnectionClosed, Read, Request
+from vaylix_protocol import (
+    Atomic,
+    ConnectionBroken,
+    ConnectionClosed,
+    Read,
+    ReadPrefix,
+    Request,
+    Wait,
+)
 from vaylix_server.settings.limits import check_default_limits
 
 if TYPE_CHECKING:
@@ -23,6 +31,7 @@ __all__ = [
     "Answer",
     "BoundedAtomic",
     "BoundedRead",
+    "BoundedReadPrefix",
     "Client",
     "Codec",
     "CodecEvent",
@@ -34,6 +43,7 @@ __all__ = [
     "ServerStatus",
     "Service",
     "ServiceContext",
+    "Submittable",
     "WireProtocol",
     "WireSetting",
 ]
@@ -166,6 +176,15 @@ class BoundedAtomic(Atomic, frozen=True, gc=False, kw_only=True):
     bytes_max: int
 
 
+class BoundedReadPrefix(ReadPrefix, frozen=True, gc=False, kw_only=True):
+    """A READ PREFIX for `Client.submit` whose page ends at `bytes_max`, or after its first item."""
+
+    bytes_max: int
+
+
+Submittable: TypeAlias = Read | ReadPrefix | Wait | Atomic
+
+
 class Client(Protocol):
     """The client of a codec, as the server knows it. All methods run on the event loop."""
 
@@ -201,7 +220,7 @@ class Client(Protocol):
         The rate limit and a failing audit log count, too. Call it during a `Pause`.
         """
 
-    def submit(self, command: Read | Atomic, done: Callable[[Reply], None]) -> None:
+    def submit(self, command: Submittable, done: Callable[[Reply], None]) -> None:
         """Carry out a command as this user, linearizably; `done` is called later.
 
         Reads and guards need no grant, and nothing is audited: the service asks `refusal` and calls
@@ -210,6 +229,9 @@ class Client(Protocol):
 
         An ATOMIC that follows a conflict within one `Pause` reserves its guarded keys: if it
         conflicts too, other writes to them wait up to 100 ms for the next attempt.
+
+        A prefix always needs a grant. A WAIT needs a `Pause`, during which the codec may then get
+        input. Input, its end and a stop of the server end the WAIT with `DEADLINE_EXCEEDED`.
         """
 
     def record(self, name: str, refusal: ErrorReply | None = None) -> None:
@@ -269,6 +291,17 @@ class ServerStatus:
         """Return whether the node is ready, or was until an election that may still succeed."""
         return True
 
+    def node_name(self) -> str:
+        """Return the id of this node."""
+        return "vaylix"
+
+    def leader_address(self) -> str | None:
+        """Return HOST:PORT of the leader's VTP2 port, or None while no leader is known.
+
+        A server without a cluster is its own leader.
+        """
+        return None
+
     def copy_count(self) -> int:
         """Return how many nodes hold a write, at least, when it is acknowledged."""
         return 1
@@ -326,6 +359,8 @@ class WireProtocol:
     `reply_timeout_seconds` is for clients that repeat a request after a timeout of their own. It
     bounds the sum of a request's waits for a cluster or a data engine, while the ack timeout has
     its default. The error may come up to 0.4 s later.
+
+    With `speaks_http`, clients of other protocols are told that they have come to the wrong port.
     """
 
     name: str
@@ -334,6 +369,7 @@ class WireProtocol:
     new_service: Callable[[ServiceContext], Service] | None = None
     default_limits: Mapping[str, int] = field(default_factory=dict, hash=False)
     reply_timeout_seconds: float | None = None
+    speaks_http: bool = False
 
     def __post_init__(self) -> None:
         check_default_limits(self.default_limits)

@@ -140,7 +140,8 @@ class WireListeners:
             client.log_defect(error)
             return None
         session = Session(caller, registry, CheckedCodec(codec, client, caller))
-        session.port_name = protocol.name
+        session.port_name, session.speaks_http = protocol.name, bool(protocol.speaks_http)
+        session.codec_wait = client.wait
         return session
 
 

@@ -68,7 +68,7 @@ class Dispatcher:
         return self._refuse_data(record, command, request, None, command)
 
     def decide_internal(self, request: Request, *, reads_freely: bool) -> Action:
-        """Return the action for a READ or ATOMIC of a `Submission`."""
+        """Return the action for the command of a `Submission`."""
         record = COMMANDS[type(cast("vtp.Command", request.command))]
         assert isinstance(record, DataCommand)
         if self._caller.transaction is not None:
@@ -280,7 +280,9 @@ def _refuse_queueing(transaction: Transaction, request: Request) -> ErrorReply:
 
 
 def _writes_of(command: Command) -> Command:
-    """Return a READ or ATOMIC without its reads and guards."""
+    """Return a READ or ATOMIC without its reads and guards. A prefix always needs its grant."""
+    if isinstance(command, ReadPrefix):
+        return command
     if not isinstance(command, Atomic):
         return Atomic((), (), None)
     return Atomic((), tuple([part for part in command.commands if is_write(part)]), command.once)

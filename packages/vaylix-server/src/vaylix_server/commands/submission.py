@@ -1,7 +1,7 @@
-"""A READ or ATOMIC that the service of a wire protocol carries out for a user.
+"""A READ, READ PREFIX or ATOMIC that the service of a wire protocol carries out for a user.
 
 The service has had the client's own commands admitted, so reads and guards need no grant here.
-Writes do, and so does everything once the user's rights differ from those of that admission.
+Writes and prefixes do, and so does everything once the user's rights have changed since then.
 
 The command is logged under its user. If users change before it is applied, the state machine checks
 it again, guards included, and may refuse it without any effect. While the rights of this user are
@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import vaylix_protocol as vtp
 from vaylix_protocol import ErrorCode, ErrorReply
 from vaylix_server.commands.actions import Read, Submit
-from vaylix_server.commands.translate import bounded, reply_bytes_max_of, reply_of
+from vaylix_server.commands.translate import bounded, bounded_page, reply_bytes_max_of, reply_of
 from vaylix_server.write.not_executed import not_executed
 from vaylix_server.write.run import Run
 from vaylix_storage import CommandFailure, FailureCode
@@ -149,6 +149,9 @@ class Submission:
 
 def _partial(command: Command, terms: Terms) -> Command:
     """Return a READ with the bounds of the terms. It is alone in its run, and so stays here."""
+    if isinstance(command, log.ReadPrefix):
+        bytes_max = reply_bytes_max_of(vtp.FRAME_BYTES_MAX)
+        return bounded_page(command, min(bytes_max, terms.bytes_max or bytes_max))
     if not isinstance(command, log.Read) or terms.value_count is None or terms.bytes_max is None:
         return command
     return log.PartialRead(command.keys, terms.value_count, terms.bytes_max)

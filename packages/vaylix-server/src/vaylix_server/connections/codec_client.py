@@ -7,6 +7,7 @@ that may be obsolete becomes SRV-037. See `commands.freshness` for the same rule
 
 from __future__ import annotations
 
+from functools import partial
 from secrets import randbits
 from time import monotonic
 from typing import TYPE_CHECKING, Final
@@ -17,9 +18,11 @@ from vaylix_server.access.authenticator import Presence
 from vaylix_server.commands.dispatcher import Dispatcher
 from vaylix_server.commands.submission import Submission, Terms
 from vaylix_server.connections.checked_requests import NO_ID, checked_command, checked_name
+from vaylix_server.connections.codec_wait import CodecWait
 from vaylix_server.connections.latency import Latency
+from vaylix_server.connections.prefix_turns import PrefixTurns
 from vaylix_server.telemetry.event_log import trace_of
-from vaylix_server.wire_protocols import BoundedAtomic, BoundedRead
+from vaylix_server.wire_protocols import BoundedAtomic, BoundedRead, BoundedReadPrefix
 from vaylix_server.write.not_executed import not_executed
 
 if TYPE_CHECKING:
@@ -28,6 +31,7 @@ if TYPE_CHECKING:
     from vaylix_protocol import Reply
     from vaylix_server.access import Rights
     from vaylix_server.commands.caller import Caller
+    from vaylix_server.wire_protocols import Submittable
     from vaylix_server.write.read_barrier import Confirmation
 
 
@@ -59,6 +63,7 @@ class CodecClient:
         self._reservation_id = 0
         self._is_confirming = False
         self._has_failed = False
+        self.wait = CodecWait(caller)
 
     @property
     def number(self) -> int:
@@ -120,11 +125,18 @@ class CodecClient:
             return self._doubt
         return refusal
 
-    def submit(self, command: vtp.Read | vtp.Atomic, done: Callable[[Reply], None]) -> None:
+    def submit(self, command: Submittable, done: Callable[[Reply], None]) -> None:
         """See `Client`."""
         command, value_count, bytes_max = _with_bounds(command)
+        is_wait = type(command) is vtp.Wait
+        if is_wait and self._paused_at is None:
+            raise TypeError("a Wait can be submitted only during a Pause")
 
         def answer(reply: Reply) -> None:
+            if is_wait and self._paused_at is not None:
+                # Its duration is no latency, and does not count towards the reply timeout.
+                self._paused_at, self._doubt = monotonic(), None
+                self._caller.restart_reply_timeout()
             if isinstance(reply, vtp.AtomicResult) and self._paused_at is not None:
                 is_repeated = not reply.succeeded
                 self._reservation_id = is_repeated * (self._reservation_id or randbits(62) + 1)
@@ -136,9 +148,15 @@ class CodecClient:
         request = _UNCONFIRMED if self._caller.has_unconfirmed_login else _request_of(command)
         if isinstance(request, ErrorReply):
             self._services.loop.call_soon(answer, request)
+        elif is_wait:
+            self.wait.start(request, self._admitted_rights, answer)
         else:
             terms = Terms(self._admitted_rights, value_count, bytes_max, self._reservation_id)
-            Submission(self._caller, self._dispatcher, request, terms, answer).start()
+            submission = Submission(self._caller, self._dispatcher, request, terms, answer)
+            if isinstance(command, vtp.ReadPrefix):
+                _start_in_turn(submission, command.prefix, PrefixTurns(self._caller))
+            else:
+                submission.start()
 
     def record(self, name: str, refusal: ErrorReply | None = None) -> None:
         """See `Client`."""
@@ -197,6 +215,7 @@ class CodecClient:
             self._recorded = []
         self._doubt = self._admitted_rights = self._paused_at = None
         self._reservation_id = 0
+        self.wait.interrupt()
 
     def log_defect(self, error: Exception) -> None:
         """Log the first defect of the plugin on this connection."""
@@ -219,17 +238,26 @@ class CodecClient:
             session.end("")
 
 
+def _start_in_turn(submission: Submission, prefix: bytes, turns: PrefixTurns) -> None:
+    if not turns.postpones(prefix, partial(_start_in_turn, submission, prefix, turns)):
+        submission.start()
+
+
 def _with_bounds(
-    command: vtp.Read | vtp.Atomic,
-) -> tuple[vtp.Read | vtp.Atomic, int | None, int | None]:
+    command: Submittable,
+) -> tuple[Submittable, int | None, int | None]:
     """Return the plain command, and its `value_count` and `bytes_max`. TypeError is a defect."""
     if type(command) is BoundedRead:
         return vtp.Read(command.keys), _natural(command.value_count), _natural(command.bytes_max)
     if type(command) is BoundedAtomic:
         atomic = vtp.Atomic(command.guards, command.commands, command.once)
         return atomic, None, _natural(command.bytes_max)
-    if type(command) not in {vtp.Read, vtp.Atomic}:
-        raise TypeError(f"only Read and Atomic can be submitted, not {type(command).__name__}")
+    if type(command) is BoundedReadPrefix:
+        page = vtp.ReadPrefix(command.prefix, command.after, command.count)
+        return page, None, _natural(command.bytes_max)
+    if type(command) not in {vtp.Read, vtp.ReadPrefix, vtp.Wait, vtp.Atomic}:
+        name = type(command).__name__
+        raise TypeError(f"only Read, ReadPrefix, Wait and Atomic can be submitted, not {name}")
     return command, None, None
 
 

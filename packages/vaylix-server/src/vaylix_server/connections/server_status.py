@@ -27,6 +27,19 @@ class LiveStatus(ServerStatus):
         """See `ServerStatus`."""
         return self._services.diagnostics.is_available(self._services.loop.time())
 
+    def node_name(self) -> str:
+        """See `ServerStatus`."""
+        return str(self._services.diagnostics.report().node_id)
+
+    def leader_address(self) -> str | None:
+        """See `ServerStatus`."""
+        settings = self._services.settings
+        if self._services.cluster is None:
+            host = f"[{settings.bind}]" if ":" in settings.bind else settings.bind
+            return f"{host}:{settings.port}"
+        address = dict(self._services.diagnostics.report().leadership())["leader_advertise_addr"]
+        return str(address) if ":" in str(address) else None
+
     def copy_count(self) -> int:
         """See `ServerStatus`."""
         return self._services.diagnostics.copy_count()

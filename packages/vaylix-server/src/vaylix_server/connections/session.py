@@ -67,6 +67,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
     from vaylix_server.commands.caller import Caller
+    from vaylix_server.connections.codec_wait import CodecWait
     from vaylix_server.connections.registry import SessionRegistry
     from vaylix_server.state.machine import Outcome
     from vaylix_server.waits.registry import Wait
@@ -138,6 +139,9 @@ class Session:
         self.number = 0
         # The name of the protocol that the port serves.
         self.port_name = "vtp2"
+        self.speaks_http = False
+        # Set on the port of a plugin.
+        self.codec_wait: CodecWait | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Start the deadline for the login."""
@@ -147,6 +151,8 @@ class Session:
         caller.address, caller.peer = peer_of(transport)
         caller.presence = partial(presence_of, transport)
         tune(transport)
+        if self.codec_wait is not None:
+            self.codec_wait.transport = transport
         self._sender = SocketWriter(transport)
         self._registry.add(self)
         caller.number = self.number
@@ -164,6 +170,7 @@ class Session:
         self.replies.pop_out()
         self._timer.close()
         self._data_path.close()
+        self._close_codec_wait()
         if self._wait is not None:
             self._wait.cancel()
             self._wait = None
@@ -176,8 +183,13 @@ class Session:
 
     def eof_received(self) -> bool:
         """Answer all earlier requests, then close; True keeps the transport open for that."""
+        self._close_codec_wait()
         self._receive(self._codec.receive_eof())
         return True
+
+    def _close_codec_wait(self) -> None:
+        if self.codec_wait is not None:
+            self.codec_wait.close()
 
     def end(self, reason: str) -> None:
         """Close after the replies to all earlier requests. An empty reason is not logged."""
@@ -190,6 +202,7 @@ class Session:
 
     def stop(self) -> None:
         """Read no further request; close once all that were read are answered."""
+        self._close_codec_wait()
         if self._transport is not None:
             self._transport.pause_reading()
         if self._holds & Hold.ENDING:
@@ -276,10 +289,14 @@ class Session:
 
     def data_received(self, data: bytes) -> None:
         """Process the requests in `data`, or keep them for later."""
-        if self._caller.received_count == 0 and (wrong := wrong_port(data, self.port_name)):
+        if self._caller.received_count == 0 and (
+            wrong := wrong_port(data, self.port_name, speaks_http=self.speaks_http)
+        ):
             self.replies.put(wrong.answer)
             self.end(wrong.reason)
             return
+        if self._is_held and self.codec_wait is not None:
+            self.codec_wait.interrupt()
         self._caller.received_count += 1
         self._caller.restart_reply_timeout()
         if self._budget.is_draining and not self._holds & Hold.MEMORY:

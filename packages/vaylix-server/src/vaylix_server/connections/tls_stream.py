@@ -219,7 +219,14 @@ class TlsStream:
     def _handshake(self, data: bytes) -> bool:
         """Continue the handshake after a read of `data`; True once it is complete."""
         is_first, self._has_input = not self._has_input, True
-        if is_first and (wrong := wrong_port(data, self._session.port_name, expects_tls=True)):
+        if is_first and (
+            wrong := wrong_port(
+                data,
+                self._session.port_name,
+                expects_tls=True,
+                speaks_http=self._session.speaks_http,
+            )
+        ):
             assert self._sender is not None
             self._sender.send(wrong.answer)
             self._session.end(wrong.reason)

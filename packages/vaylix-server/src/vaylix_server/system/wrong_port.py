@@ -37,17 +37,21 @@ class WrongPort(NamedTuple):
     reason: str
 
 
-def wrong_port(first: bytes, port: str, *, expects_tls: bool = False) -> WrongPort | None:
+def wrong_port(
+    first: bytes, port: str, *, expects_tls: bool = False, speaks_http: bool = False
+) -> WrongPort | None:
     """Return the refusal of a client that begins with these bytes; None if it may go on.
 
     `port` is the name of the protocol that is served. `expects_tls` says that the bytes have not
-    passed the TLS that the port has.
+    passed the TLS that the port has, and `speaks_http` that the protocol is built on HTTP.
     """
     opening = _OPENING.match(first, 0, _LOOKED_AT_BYTES_MAX)
     client = opening and opening.lastgroup
+    title = f"{port} (HTTP)" if speaks_http else None
+    port = "http" if speaks_http else port
     if not client or port not in _PORTS or client == ("tls" if expects_tls else port):
         return None
-    text = f"this is the {_PORTS[port][0]} port of a Vaylix server"
+    text = f"this is the {title or _PORTS[port][0]} port of a Vaylix server"
     if expects_tls:
         text += ", and it expects TLS"
     if client == "tls":

@@ -12,13 +12,15 @@ from vaylix_server.commands.handlers import engine, prefixes
 from vaylix_server.commands.spec import Records, ServerCommand
 
 if TYPE_CHECKING:
+    from vaylix_server.access import Rights
     from vaylix_server.commands.caller import Caller
 
 
-def _wait(caller: Caller, request: vtp.Request) -> Action:
+def handle(caller: Caller, request: vtp.Request, admitted_rights: Rights | None = None) -> Action:
+    """Return the action for a WAIT. Its keys need no grant while the user has `admitted_rights`."""
     command, services = request.command, caller.services
     assert isinstance(command, vtp.Wait)
-    find_refusal = partial(_refuse_rights, caller, command.selectors)
+    find_refusal = partial(_refuse_rights, caller, command.selectors, admitted_rights)
     refusal = _refuse_size(command, services.limits.key_bytes_max) or find_refusal()
     refusal = refusal or caller.path.role_refusal()
     if refusal is None and any(selector.is_prefix for selector in command.selectors):
@@ -47,7 +49,9 @@ def _refuse_size(command: vtp.Wait, key_bytes_max: int) -> ErrorReply | None:
     return ErrorCode.QUOTA_EXCEEDED.reply(why)
 
 
-def _refuse_rights(caller: Caller, selectors: tuple[vtp.Selector, ...]) -> ErrorReply | None:
+def _refuse_rights(
+    caller: Caller, selectors: tuple[vtp.Selector, ...], admitted_rights: Rights | None
+) -> ErrorReply | None:
     """Check the rights that the user has now."""
     caller.refresh_rights()
     if not caller.is_authenticated:
@@ -59,15 +63,17 @@ def _refuse_rights(caller: Caller, selectors: tuple[vtp.Selector, ...]) -> Error
         if selector.is_prefix:
             if readable is None or not readable.has_prefix(selector.name):
                 return prefixes.beyond_grant(selector.name)
-        elif readable is None or not readable.has_all((selector.name,)):
+        elif caller.rights is not admitted_rights and (
+            readable is None or not readable.has_all((selector.name,))
+        ):
             return error_reply(ErrorCode.PERMISSION_DENIED)
     return None
 
 
 COMMANDS: Final[Records] = {
     vtp.Wait: ServerCommand(
-        handle=_wait,
-        handle_with_engine=engine.needing_revisions(_wait),
+        handle=handle,
+        handle_with_engine=engine.needing_revisions(handle),
         names=(),
         values=(),
         in_maintenance=True,
