@@ -108,13 +108,14 @@ def check_compiled(home: Path) -> None:
 
 
 def check_whole(home: Path) -> None:
-    """Fail unless an installation of everything is compiled, and has the Redis protocol."""
+    """Fail unless an installation of everything is compiled, and has the Redis and HTTP ports."""
     check_compiled(home)
     for source in ROOT.glob("packages/*/src/**/*.pyx"):
         name = ".".join(source.relative_to(ROOT).with_suffix("").parts[3:])
         run(home / "bin" / "python", "-c", f"import {name}")
     listed = run(home / "bin" / "vaylix", "plugins", "list")
     assert "vaylix-resp" in listed, listed
+    assert "vaylix-consul" in listed, listed
 
 
 def check_archives(dist: Path) -> None:

@@ -1,0 +1,187 @@
+"""One HTTP connection. It has one request in progress at a time.
+
+1. The head is parsed. If its token is not that of the connection's login, an AUTH follows: a proxy
+   may send the requests of many users over one connection.
+2. The body is collected, so only after the login.
+3. The request is answered during a `Pause`.
+
+An error in the first two steps closes the connection. The rest of the body is dropped before that,
+since a client that cannot finish sending may never read the error.
+"""
+
+from __future__ import annotations
+
+import traceback
+from functools import partial
+from hmac import compare_digest
+from typing import TYPE_CHECKING, Final, TypeAlias
+
+import vaylix_protocol as vtp
+from vaylix_consul._core.access import login_of, refuse_browser, token_of
+from vaylix_consul._core.parser import BODY_BYTES_MAX, Head, RequestParser
+from vaylix_consul._core.responses import CONTINUE, HttpError, Response
+from vaylix_consul._routes import LEADER_PATH, route_of
+from vaylix_consul._store import Store
+from vaylix_protocol import ConnectionClosed, ErrorCode, ErrorReply
+from vaylix_server.wire_protocols import Answer, NamedRequest, Pause
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sequence
+
+    from vaylix_consul._service import ConsulService
+    from vaylix_server.wire_protocols import Client, CodecEvent
+
+    _Resume: TypeAlias = Callable[[Sequence[CodecEvent]], None]
+
+# The name under which a request without a route is recorded.
+_UNROUTED: Final = "HTTP"
+_NO_TOKEN: Final = ErrorCode.AUTH_REQUIRED.reply("send USER:PASSWORD as the token")
+_DEFECT: Final = ErrorCode.ENGINE_UNAVAILABLE.reply(
+    "the request failed; the log of the server says why"
+)
+
+
+class HttpCodec:
+    """The `Codec` of `vaylix_server.wire_protocols`, which describes the public members."""
+
+    def __init__(self, client: Client, service: ConsulService) -> None:
+        self.one_at_a_time = False
+        self._client = client
+        self._service = service
+        self._needs_login = not service.context.settings.disable_auth
+        self._parser = RequestParser()
+        self._input_bytes_max = vtp.FRAME_BYTES_MAX
+        # The token of the last AUTH, and why that has failed.
+        self._token = b""
+        self._login_refusal: ErrorReply | None = None
+        # The request whose body is awaited, and whether its client awaits a status 100.
+        self._head: Head | None = None
+        self._owes_continue = False
+        # Nothing is decoded during a login or a request, or after the last event.
+        self._is_busy = False
+        self._request_bytes = 0
+        # How much of a refused body is still to come.
+        self._unwanted_bytes = 0
+        self._is_at_end = False
+
+    @property
+    def has_more(self) -> bool:
+        return not self._is_busy and (self._is_at_end or not self._parser.needs_input)
+
+    @property
+    def buffered_bytes(self) -> int:
+        return self._parser.buffered_bytes + self._request_bytes
+
+    def limit_input(self, frame_bytes_max: int) -> None:
+        self._input_bytes_max = frame_bytes_max
+
+    def receive_data(self, data: bytes) -> Sequence[CodecEvent]:
+        if self._unwanted_bytes:
+            self._unwanted_bytes = max(0, self._unwanted_bytes - len(data))
+            return [] if self._unwanted_bytes and not self._is_at_end else self._close()
+        self._parser.feed(data)
+        if self._is_busy:
+            return []
+        try:
+            events = self._decode()
+        except HttpError as error:
+            self._client.record(_UNROUTED, error.refusal)
+            return self._refuse(error)
+        is_over = self._is_at_end and not events and self._parser.needs_input
+        return self._close() if is_over else events
+
+    def receive_eof(self) -> Sequence[CodecEvent]:
+        is_idle = not (self._is_busy or self.has_more)
+        self._is_at_end = True
+        return self._close() if is_idle else []
+
+    def send_reply(self, request_id: bytes, reply: vtp.Reply) -> bytes:
+        del request_id
+        self._login_refusal = reply if isinstance(reply, ErrorReply) else None
+        return b""
+
+    def reject(self, refusal: ErrorReply) -> bytes:
+        return HttpError.of(refusal).response.encode(keeps_alive=False)
+
+    def _decode(self) -> list[CodecEvent]:
+        if (head := self._head) is None:
+            if (head := self._parser.next_head()) is None:
+                return []
+            self._head, self._owes_continue = head, head.expects_continue
+            self._request_bytes = head.size_bytes
+            refuse_browser(head, needs_login=self._needs_login)
+            if self._needs_login and (login := self._login(head)):
+                return login
+        body = self._parser.next_body(head, min(BODY_BYTES_MAX, self._input_bytes_max))
+        owes_continue, self._owes_continue = self._owes_continue, False
+        if body is None:
+            return [Answer(CONTINUE)] if owes_continue else []
+        self._head, self._is_busy = None, True
+        self._request_bytes += len(body)
+        return [Pause(partial(self._begin, head, body))]
+
+    def _login(self, head: Head) -> list[CodecEvent]:
+        """Return the events of the login that a request needs, if any."""
+        if not (token := token_of(head)):
+            if head.path == LEADER_PATH:
+                return []
+            raise HttpError.of(_NO_TOKEN)
+        if compare_digest(token, self._token) and self._client.is_authenticated:
+            return []
+        self._token, self._is_busy = token, True
+        login = NamedRequest(
+            bytes(16), login_of(token), vtp.NO_METADATA, 0, "AUTH", is_continuation=True
+        )
+        return [login, Pause(self._after_login)]
+
+    def _after_login(self, resume: _Resume) -> None:
+        self._is_busy = False
+        refusal = self._login_refusal
+        resume(self.receive_data(b"") if refusal is None else self._refuse(HttpError.of(refusal)))
+
+    def _refuse(self, error: HttpError) -> list[CodecEvent]:
+        answer, head = Answer(error.response.encode(keeps_alive=False)), self._head
+        received_bytes, self._parser = len(self._parser.buffer), RequestParser()
+        if head is not None and not self._owes_continue and error.response.status != 400:
+            # The client of a chunked body closes the connection when it has read the answer.
+            size = self._input_bytes_max if head.body_bytes is None else head.body_bytes
+            # Before a login the input limit is below the size of a valid body.
+            is_valid = size <= BODY_BYTES_MAX and not error.is_over_quota
+            if received_bytes < size and (is_valid or size <= self._input_bytes_max):
+                self._unwanted_bytes = size - received_bytes
+                return [answer]
+        return [answer, *self._close()]
+
+    def _close(self) -> list[CodecEvent]:
+        self._is_busy = True
+        return [ConnectionClosed()]
+
+    def _begin(self, head: Head, body: bytes, resume: _Resume) -> None:
+        self._service.spawn(self._serve(head, body, resume))
+
+    async def _serve(self, head: Head, body: bytes, resume: _Resume) -> None:
+        store = Store(self._client, self._service, may_wait=not self._parser.buffer)
+        try:
+            response = await self._respond(store, head, body)
+            keeps_alive = head.keeps_alive and not (self._is_at_end and self._parser.needs_input)
+            answer = Answer(response.encode(keeps_alive=keeps_alive))
+            self._is_busy, self._request_bytes = False, 0
+            resume([answer] if keeps_alive else [answer, *self._close()])
+        finally:
+            # From here on the server counts the response as the connection's.
+            store.release()
+
+    async def _respond(self, store: Store, head: Head, body: bytes) -> Response:
+        name, refusal = _UNROUTED, None
+        try:
+            (name, answer), operand = route_of(head)
+            response = await answer(store, operand, head.query, body)
+        except HttpError as error:
+            response, refusal = error.response, error.refusal
+        except Exception as error:  # noqa: BLE001 - a defect must not leave the client waiting.
+            # Without the message, which may quote the request.
+            trace = "".join(traceback.format_tb(error.__traceback__))
+            self._service.context.warn(f"{name} failed with {type(error).__name__}: {trace}")
+            response, refusal = HttpError.of(_DEFECT).response, _DEFECT
+        self._client.record(name, refusal)
+        return response

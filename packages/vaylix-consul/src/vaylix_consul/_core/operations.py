@@ -1,0 +1,112 @@
+"""The operations of a transaction, and how requests name them. A single write is one, too."""
+
+from __future__ import annotations
+
+import enum
+from typing import TYPE_CHECKING, Final
+
+import msgspec
+
+from vaylix_consul._core.fields import bad_body, json_of, number_of, record_of
+from vaylix_consul._core.responses import HttpError, not_offered
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+OPERATIONS_MAX: Final = 128
+
+
+class Verb(enum.StrEnum):
+    """The key/value verbs of `/v1/txn`."""
+
+    SET = "set"
+    CAS = "cas"
+    LOCK = "lock"
+    UNLOCK = "unlock"
+    GET = "get"
+    GET_OR_EMPTY = "get-or-empty"
+    GET_TREE = "get-tree"
+    CHECK_INDEX = "check-index"
+    CHECK_SESSION = "check-session"
+    CHECK_NOT_EXISTS = "check-not-exists"
+    DELETE = "delete"
+    DELETE_CAS = "delete-cas"
+    DELETE_TREE = "delete-tree"
+
+
+ON_TREES: Final = frozenset((Verb.GET_TREE, Verb.DELETE_TREE))
+UNCONDITIONAL: Final = frozenset((Verb.SET, Verb.DELETE))
+
+
+class Operation(msgspec.Struct, frozen=True, gc=False):
+    """A verb with its operands."""
+
+    verb: Verb
+    key: bytes
+    value: bytes = b""
+    flags: int = 0
+    index: int = 0
+    session: str = ""
+
+
+class _Element(msgspec.Struct, frozen=True):
+    kv: object = None
+
+
+class _Operands(msgspec.Struct, frozen=True):
+    verb: Verb
+    key: str = ""
+    value: bytes = b""
+    flags: int = 0
+    index: int = 0
+    session: str = ""
+    namespace: str = ""
+    partition: str = ""
+
+
+def operations_of(body: bytes) -> list[Operation]:
+    """Return the operations in the body of a transaction."""
+    content = json_of(body)
+    if not isinstance(content, list):
+        raise bad_body("expected a list of operations")
+    if len(content) > OPERATIONS_MAX:
+        raise HttpError(
+            413, f"Transaction contains too many operations ({len(content)} > {OPERATIONS_MAX})"
+        )
+    return [_operation_of(record_of(element, _Element)) for element in content]
+
+
+def _operation_of(element: _Element) -> Operation:
+    if element.kv is None:
+        raise not_offered("operations other than KV")
+    given = record_of(element.kv, _Operands)
+    if {given.namespace, given.partition} - {"", "default"}:
+        raise not_offered("namespaces and partitions")
+    if not (0 <= given.flags < 2**64 and 0 <= given.index < 2**64):
+        raise bad_body("Flags and Index must be from 0 to 2^64 - 1")
+    return Operation(
+        given.verb, given.key.encode(), given.value, given.flags, given.index, given.session
+    )
+
+
+def put_of(key: bytes, query: Mapping[str, str], value: bytes) -> Operation:
+    """Return the operation of a PUT."""
+    if ("cas" in query) + ("acquire" in query) + ("release" in query) > 1:
+        raise HttpError(400, "Conflicting flags: use only one of cas, acquire and release")
+    flags = number_of(query["flags"], "flags") if "flags" in query else 0
+    if "cas" in query:
+        return Operation(Verb.CAS, key, value, flags, number_of(query["cas"], "cas"))
+    if "acquire" in query:
+        return Operation(Verb.LOCK, key, value, flags, session=query["acquire"])
+    if "release" in query:
+        return Operation(Verb.UNLOCK, key, value, flags, session=query["release"])
+    return Operation(Verb.SET, key, value, flags)
+
+
+def delete_of(key: bytes, query: Mapping[str, str]) -> Operation:
+    """Return the operation of a DELETE."""
+    if "cas" not in query:
+        return Operation(Verb.DELETE_TREE if "recurse" in query else Verb.DELETE, key)
+    if "recurse" in query:
+        raise HttpError(400, "Conflicting flags: use only one of cas and recurse")
+    return Operation(Verb.DELETE_CAS, key, index=number_of(query["cas"], "cas"))

@@ -1,0 +1,91 @@
+"""Responses, errors, and their bytes."""
+
+from __future__ import annotations
+
+from http import HTTPStatus
+from typing import Final
+
+import msgspec
+
+from vaylix_protocol import ErrorCode, ErrorReply
+
+JSON: Final = b"application/json"
+TEXT: Final = b"text/plain; charset=utf-8"
+CONTINUE: Final = b"HTTP/1.1 100 Continue\r\n\r\n"
+
+_PHRASES: Final = {status.value: status.phrase.encode() for status in HTTPStatus}
+_HEAD: Final = (
+    b"HTTP/1.1 %d %b\r\nContent-Type: %b\r\nContent-Length: %d\r\nConnection: %b\r\n"
+    b"Cache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\n"
+    b"Content-Security-Policy: sandbox\r\n"
+    b"X-Consul-KnownLeader: true\r\nX-Consul-LastContact: 0\r\n%b\r\n%b"
+)
+# Consul's clients look for these words. All other errors get 500, the only status that they retry.
+_REFUSALS: Final = {
+    ErrorCode.AUTH_REQUIRED.code: (403, "Permission denied: "),
+    ErrorCode.PERMISSION_DENIED.code: (403, "Permission denied: "),
+    ErrorCode.AUTH_FAILED.code: (403, "ACL not found: the token must be USER:PASSWORD; "),
+    ErrorCode.LOCKED_OUT.code: (403, "Permission denied: "),
+    ErrorCode.QUOTA_EXCEEDED.code: (413, ""),
+    ErrorCode.RATE_LIMITED.code: (429, ""),
+    ErrorCode.CONNECTION_SLOTS_CLOSED.code: (429, ""),
+} | {code.code: (500, "outcome unknown: ") for code in ErrorCode if code.outcome_unknown}
+# Under these codes the plugin's own errors appear in metrics and in the audit log.
+_CODES: Final = {
+    403: ErrorCode.PERMISSION_DENIED,
+    405: ErrorCode.UNSUPPORTED_COMMAND,
+    413: ErrorCode.QUOTA_EXCEEDED,
+    501: ErrorCode.UNSUPPORTED_COMMAND,
+}
+
+
+class Response(msgspec.Struct, frozen=True, gc=False):
+    """A response. An `index` of 0 is not sent."""
+
+    status: int
+    body: bytes
+    index: int = 0
+    content_type: bytes = JSON
+
+    def encode(self, *, keeps_alive: bool) -> bytes:
+        """Return head and body."""
+        return _HEAD % (
+            self.status,
+            _PHRASES[self.status],
+            self.content_type,
+            len(self.body),
+            b"keep-alive" if keeps_alive else b"close",
+            b"X-Consul-Index: %d\r\n" % self.index if self.index else b"",
+            self.body,
+        )
+
+
+def json_response(content: object, status: int = 200) -> Response:
+    """Return a response with `content` as JSON."""
+    return Response(status, msgspec.json.encode(content))
+
+
+class HttpError(Exception):
+    """Ends a request. `refusal` is what the server records for it."""
+
+    def __init__(self, status: int, text: str, refusal: ErrorReply | None = None) -> None:
+        super().__init__(text)
+        self.response = Response(status, text.encode(errors="replace"), 0, TEXT)
+        self.refusal = refusal or _CODES.get(status, ErrorCode.INVALID_ARGUMENTS).reply(text)
+
+    @classmethod
+    def of(cls, refusal: ErrorReply) -> HttpError:
+        """Return the error for a refusal of the server."""
+        status, opening = _REFUSALS.get(refusal.code, (500, ""))
+        return cls(status, f"{opening}{refusal.message} [{refusal.code}]", refusal)
+
+    @property
+    def is_over_quota(self) -> bool:
+        """Whether a size or the memory limit is the cause."""
+        return self.refusal.code == ErrorCode.QUOTA_EXCEEDED.code
+
+
+def not_offered(what: str) -> HttpError:
+    """Return the error for a feature of Consul that this port lacks."""
+    served = "this port serves only the keys, sessions and transactions of Consul's API"
+    return HttpError(501, f"Vaylix does not offer {what}; {served}")

@@ -1,0 +1,74 @@
+"""What all connections of the port share: its tasks, and their turns on the event loop."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from collections.abc import Coroutine
+
+    from vaylix_server.wire_protocols import ServiceContext
+
+# Work is measured in bytes to copy and encode. This much takes a few milliseconds.
+TURN_BYTES: Final = 512 * 1024
+
+
+class Turns:
+    """Spreads work over turns of the loop: one write can wake thousands of blocking queries."""
+
+    def __init__(self) -> None:
+        # At most one for each request in progress.
+        self._waiting: deque[tuple[int, asyncio.Future[None]]] = deque()
+        self._used_bytes = 0
+
+    async def take(self, work_bytes: int) -> None:
+        """Return when this much work may be done, behind all earlier calls."""
+        if self._used_bytes < TURN_BYTES:
+            self._use(work_bytes)
+            return
+        granted = asyncio.get_running_loop().create_future()
+        self._waiting.append((work_bytes, granted))
+        await granted
+
+    def _use(self, work_bytes: int) -> None:
+        if work_bytes and not self._used_bytes:
+            asyncio.get_running_loop().call_soon(self._next_turn)
+        self._used_bytes += work_bytes
+
+    def _next_turn(self) -> None:
+        self._used_bytes = 0
+        while self._waiting and self._used_bytes < TURN_BYTES:
+            work_bytes, granted = self._waiting.popleft()
+            if not granted.cancelled():
+                granted.set_result(None)
+                self._use(work_bytes)
+
+
+class ConsulService:
+    """The `Service` of the port. A request is retried for `retry_seconds` during an election."""
+
+    def __init__(self, context: ServiceContext, retry_seconds: float) -> None:
+        if context.settings.data_engine is not None:
+            raise ValueError("it does not work with a data engine; omit it, or --data-engine")
+        self.context = context
+        self.retry_seconds = retry_seconds
+        self.loop = asyncio.get_running_loop()
+        self.turns = Turns()
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    async def start(self) -> None:
+        """Do nothing: sessions expire without a background task."""
+
+    async def stop(self) -> None:
+        """Cancel the requests whose clients have left."""
+        for task in self._tasks:
+            task.cancel()
+        await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    def spawn(self, request: Coroutine[object, object, None]) -> None:
+        """Carry out a request."""
+        task = self.loop.create_task(request)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)

@@ -1,0 +1,130 @@
+"""The endpoints under `/v1/session`."""
+
+from __future__ import annotations
+
+import uuid
+
+from msgspec.json import encode
+
+import vaylix_protocol as vtp
+from vaylix_consul._blocking import Reading, blocking_query
+from vaylix_consul._core.entries import EMPTY_INDEX, LOCK, META, decoded, entry_of
+from vaylix_consul._core.responses import HttpError, Response, json_response
+from vaylix_consul._core.sessions import SESSIONS, Holdings, Session, new_session, record_name
+from vaylix_consul._store import Store
+from vaylix_protocol import ErrorCode
+
+
+async def create(store: Store, _name: bytes, _query: dict[str, str], body: bytes) -> Response:
+    """Make a session."""
+    await admit_change(store)
+    await store.turns.take(4 * len(body))
+    session = new_session(body, store.context.status.node_name())
+    session_id = str(uuid.uuid4())
+    name = record_name(session_id)
+    commands: list[vtp.AtomicPart] = [vtp.Set(name, encode(session))]
+    if session.lifetime_ms:
+        commands.append(vtp.ExpireMs(name, session.lifetime_ms))
+    await store.attempt(Store.commit, vtp.Atomic((), tuple(commands)))
+    return json_response({"ID": session_id})
+
+
+async def renew(store: Store, name: bytes, _query: dict[str, str], _body: bytes) -> Response:
+    """Restart the TTL of a session."""
+    await admit_change(store)
+    return await store.attempt(_renew, _id_of(name))
+
+
+async def destroy(store: Store, name: bytes, _query: dict[str, str], _body: bytes) -> Response:
+    """End a session, if it exists."""
+    await admit_change(store)
+    await store.attempt(_destroy, _id_of(name))
+    return Response(200, b"true")
+
+
+async def info(store: Store, name: bytes, query: dict[str, str], _body: bytes) -> Response:
+    """Answer with a list of one session, or of none."""
+    return await blocking_query(store, _read_one, record_name(_id_of(name)), query)
+
+
+async def listing(store: Store, node: bytes, query: dict[str, str], _body: bytes) -> Response:
+    """Answer with all sessions, or with those of a node."""
+    return await blocking_query(store, _read_all, node, query)
+
+
+async def admit_change(store: Store) -> None:
+    """Raise unless the user may read and write sessions."""
+    try:
+        await store.admit(vtp.Del((SESSIONS,)))
+    except HttpError as error:
+        # The checks below name the missing grant.
+        if error.refusal.code != ErrorCode.PERMISSION_DENIED.code:
+            raise
+    store.require("read", SESSIONS)
+    store.require("write", SESSIONS)
+
+
+async def holdings_of(store: Store, item: vtp.Item, session: Session) -> Holdings:
+    """Read which keys a session still holds."""
+    keys = tuple(key.encode() for key in session.keys)
+    if not keys:
+        return Holdings(item, session, [], {})
+    view = await store.read(tuple(key + end for key in keys for end in (META, LOCK)))
+    # A key that another port has deleted counts as held, since that port may set it again.
+    items = view.items | {key: vtp.Item(key, b"", 1, 0) for key in keys}
+    session_id = item.key.removeprefix(SESSIONS).decode()
+    entries = [entry_of(key, items, view.now_ms) for key in keys]
+    return Holdings(item, session, [each for each in entries if each.session == session_id], items)
+
+
+def _id_of(name: bytes) -> str:
+    if not name:
+        raise HttpError(400, "Missing session")
+    return name[:40].decode(errors="replace")
+
+
+async def _find(store: Store, session_id: str) -> Holdings | None:
+    (item,) = (await store.read((record_name(session_id),))).items.values()
+    session = decoded(item, Session)
+    return None if session is None else await holdings_of(store, item, session)
+
+
+async def _renew(store: Store, session_id: str) -> Response:
+    if (found := await _find(store, session_id)) is None:
+        raise HttpError(404, f"Session id '{session_id}' not found")
+    if found.session.lifetime_ms:
+        await store.commit(found.renewal())
+    return json_response([found.session.shown(found.item)])
+
+
+async def _destroy(store: Store, session_id: str) -> None:
+    if (found := await _find(store, session_id)) is None:
+        return
+    try:
+        await store.commit(found.destruction(may_store=True))
+    except HttpError as error:
+        if not error.is_over_quota:
+            raise
+        await store.commit(found.destruction(may_store=False))
+
+
+async def _read_one(store: Store, name: bytes, _query: dict[str, str]) -> Reading:
+    await store.admit(vtp.Get(name))
+    view = await store.read((name,))
+    item = view.items[name]
+    shown = [] if (session := decoded(item, Session)) is None else [session.shown(item)]
+    return Reading(Response(200, encode(shown), item.revision or EMPTY_INDEX), view)
+
+
+async def _read_all(store: Store, node: bytes, _query: dict[str, str]) -> Reading:
+    await store.admit(vtp.ReadPrefix(SESSIONS))
+    view = await store.read_prefix(SESSIONS)
+    elements, highest = [], EMPTY_INDEX
+    async for items in store.slices(list(view.items.values())):
+        for item in items:
+            session = decoded(item, Session)
+            if session is not None and node in {b"", session.node.encode()}:
+                elements.append(encode(session.shown(item)))
+                highest = max(highest, item.revision)
+    body = b"[%b]" % b",".join(elements)
+    return Reading(Response(200, body, highest + len(elements)), view, SESSIONS)

@@ -1,0 +1,222 @@
+"""The stored keys as one request reaches them: with its user's rights, in bounded time and memory.
+
+The size of a read is unknown before it. So a request begins with a small allowance. If that is
+exceeded, the request drops what it has read, reserves a larger one, and starts again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from time import monotonic
+from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+
+import vaylix_protocol as vtp
+from vaylix_consul._core.entries import is_visible
+from vaylix_consul._core.responses import HttpError
+from vaylix_consul._service import TURN_BYTES
+from vaylix_protocol import ErrorCode, ErrorReply
+from vaylix_server.wire_protocols import BoundedAtomic, BoundedRead, BoundedReadPrefix
+
+if TYPE_CHECKING:
+    from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+
+    from vaylix_consul._service import ConsulService
+    from vaylix_server.wire_protocols import Client, Submittable
+
+_T = TypeVar("_T")
+# The first needs no reservation.
+_ALLOWANCES: Final = (16 * 1024, 1024**2, 16 * 1024**2)
+# A value is in memory as it was read, as JSON, and in the response.
+_COPIES: Final = 4
+# What a listed key counts beside its name and value.
+ITEM_BYTES: Final = 128
+_SLICE_ITEMS: Final = 512
+_RETRY_SECONDS: Final = 0.05
+_NOT_EXECUTED: Final = ErrorCode.NOT_LEADER.code
+_CONTENDED: Final = ErrorCode.DEADLINE_EXCEEDED.reply(
+    "other clients kept changing the keys, and nothing was changed; try again"
+)
+
+
+class _AllowanceError(Exception):
+    """The request needs more memory than it has reserved."""
+
+
+class ConflictError(Exception):
+    """Keys have changed since they were read, and nothing was written."""
+
+
+class View(NamedTuple):
+    """Stored keys at a time of the server. A prefix that can be watched has a `tag`."""
+
+    items: dict[bytes, vtp.Item]
+    now_ms: int
+    tag: vtp.Tag | None = None
+
+
+class Store:
+    """For one request. Methods raise `HttpError`; reads and commits belong inside of `attempt`."""
+
+    def __init__(self, client: Client, service: ConsulService, *, may_wait: bool) -> None:
+        self._client = client
+        self._service = service
+        self.context = service.context
+        self.turns = service.turns
+        # False once the client has sent more, or the connection is closing.
+        self.may_wait = may_wait
+        self._deadline = monotonic() + service.retry_seconds
+        self._level = self._left_bytes = self._reserved_bytes = 0
+
+    async def admit(self, command: vtp.Command) -> None:
+        """Raise unless the user may run this command now."""
+        while (refusal := self._client.refusal(command)) is not None:
+            await self._delay_retry(refusal)
+
+    def require(self, permission: str, prefix: bytes) -> None:
+        """Raise unless the user has a permission on all keys under a prefix."""
+        if not self.context.status.permits(self._client, permission, prefix):
+            raise HttpError(
+                403, f"Permission denied: this needs {permission} on {prefix.decode()}*"
+            )
+
+    async def attempt(self, work: Callable[..., Awaitable[_T]], *arguments: object) -> _T:
+        """Return `work(self, *arguments)`; repeat it after a conflict, or with more memory."""
+        while True:
+            self._left_bytes = _ALLOWANCES[self._level]
+            if self._level and not self._reserved_bytes:
+                await self.context.budget.acquire(_COPIES * self._left_bytes)
+                self._reserved_bytes = _COPIES * self._left_bytes
+                await self.turns.take(self._left_bytes // 16)
+            try:
+                return await work(self, *arguments)
+            except ConflictError:
+                if monotonic() >= self._deadline:
+                    raise HttpError.of(_CONTENDED) from None
+            except _AllowanceError:
+                self.release()
+                self._level += 1
+                if self._level == len(_ALLOWANCES):
+                    limit = _ALLOWANCES[-1] >> 20
+                    raise HttpError(
+                        413, f"a request may read {limit} MiB; ask for fewer keys"
+                    ) from None
+
+    def charge(self, size_bytes: int) -> None:
+        """Count memory against the allowance."""
+        self._left_bytes -= size_bytes
+        if self._left_bytes < 0:
+            raise _AllowanceError
+
+    def release(self) -> None:
+        """Return the reserved memory."""
+        if self._reserved_bytes:
+            self.context.budget.release(self._reserved_bytes)
+            self._reserved_bytes = 0
+
+    async def read(self, names: tuple[bytes, ...]) -> View:
+        """Read keys as of one moment."""
+        command = BoundedRead(names, len(names), self._left_bytes)
+        if len(command.keys) > self.context.settings.max_keys_per_batch:
+            raise HttpError(413, "the request needs too many keys; raise --max-keys-per-batch")
+        while isinstance(reply := await self._submit(command), ErrorReply):
+            if reply.code == ErrorCode.QUOTA_EXCEEDED.code:
+                raise _AllowanceError
+            await self._delay_retry(reply)
+        assert isinstance(reply, vtp.Items)
+        if self._level:
+            await self._account(reply.items)
+        return View({item.key: item for item in reply.items}, reply.now_ms)
+
+    async def page(self, prefix: bytes, after: bytes | None, count: int) -> vtp.ItemPage:
+        """Read a page that is as long as the server allows. The caller charges what it keeps."""
+        # No bound holds for the first item of a page.
+        if not self._level:
+            raise _AllowanceError
+        command = BoundedReadPrefix(prefix, after, count, bytes_max=_ALLOWANCES[self._level])
+        while isinstance(page := await self._submit(command), ErrorReply):
+            await self._delay_retry(page)
+        assert isinstance(page, vtp.ItemPage)
+        if page.has_more and len(page.items) < count and self._level + 1 < len(_ALLOWANCES):
+            raise _AllowanceError
+        return page
+
+    async def read_prefix(self, prefix: bytes, *, with_values: bool = True) -> View:
+        """Read a prefix in order; as of one moment, if it has a tag."""
+        items: dict[bytes, vtp.Item] = {}
+        page = await self.page(prefix, None, vtp.PREFIX_KEYS_MAX)
+        tag = page.tag
+        while True:
+            async for part in self.slices(page.items):
+                kept = part if with_values else [_without_value(item) for item in part]
+                await self._account(kept)
+                items.update({item.key: item for item in kept})
+            if not page.has_more:
+                return View(items, page.now_ms, tag)
+            page = await self.page(prefix, page.items[-1].key, vtp.PREFIX_KEYS_MAX)
+            if page.tag != tag:
+                raise ConflictError
+
+    async def slices(self, elements: Sequence[_T]) -> AsyncIterator[Sequence[_T]]:
+        """Yield a long sequence in parts, between which other clients are served."""
+        for start in range(0, len(elements), _SLICE_ITEMS):
+            part = elements[start : start + _SLICE_ITEMS]
+            await self.turns.take(TURN_BYTES * len(part) // _SLICE_ITEMS)
+            yield part
+
+    async def commit(self, atomic: vtp.Atomic) -> int:
+        """Write, and return the revision. A write whose outcome is unknown is never repeated."""
+        if len(atomic.guards) > vtp.GUARDS_MAX:
+            why = f"a write may depend on {vtp.GUARDS_MAX} keys, locks and sessions; split it"
+            raise HttpError(413, why)
+        # Enough for the results, and so a conflict copies no large value.
+        bytes_max = 1024 + 32 * len(atomic.commands)
+        command = BoundedAtomic(atomic.guards, atomic.commands, bytes_max=bytes_max)
+        result = await self._submit(command)
+        if isinstance(result, ErrorReply):
+            await self._delay_retry(result)
+            # A holder may have expired during the election, which no guard would show.
+            raise ConflictError
+        assert isinstance(result, vtp.AtomicResult)
+        if not result.succeeded:
+            raise ConflictError
+        return result.revision
+
+    async def wait(self, selectors: tuple[vtp.Selector, ...], timeout_ms: int) -> None:
+        """Wait, without reserved memory, until it is worth reading again."""
+        self.release()
+        reply = await self._submit(vtp.Wait(min(timeout_ms, vtp.WAIT_MS_MAX), selectors))
+        if isinstance(reply, ErrorReply):
+            if reply.code == ErrorCode.DEADLINE_EXCEEDED.code:
+                self.may_wait = False
+            elif reply.code in {_NOT_EXECUTED, ErrorCode.PERMISSION_DENIED.code}:
+                # An election, or other rights: the next read shows whether the query can go on.
+                await asyncio.sleep(_RETRY_SECONDS)
+            else:
+                raise HttpError.of(reply)
+        await self.turns.take(_ALLOWANCES[0])
+        self._deadline = monotonic() + self._service.retry_seconds
+
+    async def _account(self, items: Sequence[vtp.Item]) -> None:
+        size = sum([ITEM_BYTES + len(item.key) + len(item.value or b"") for item in items])
+        self.charge(size)
+        await self.turns.take(size)
+
+    def _submit(self, command: Submittable) -> asyncio.Future[vtp.Reply]:
+        future: asyncio.Future[vtp.Reply] = self._service.loop.create_future()
+        self._client.submit(
+            command, lambda reply: None if future.done() else future.set_result(reply)
+        )
+        return future
+
+    async def _delay_retry(self, refusal: ErrorReply) -> None:
+        """Raise, unless the command has certainly not run and an election may still end in time."""
+        is_late = monotonic() + 2 * _RETRY_SECONDS >= self._deadline
+        if refusal.code != _NOT_EXECUTED or is_late or not self._client.is_connected:
+            raise HttpError.of(refusal)
+        await asyncio.sleep(_RETRY_SECONDS)
+
+
+def _without_value(item: vtp.Item) -> vtp.Item:
+    if not is_visible(item.key):
+        return item
+    return vtp.Item(item.key, b"", item.revision, item.expires_at_ms)
