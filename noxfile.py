@@ -111,6 +111,9 @@ _HAS_NATIVE = (
 )
 # With this a compilation that fails ends the installation, and shows why.
 _MUST_COMPILE = {"HATCH_BUILD_HOOK_ENABLE_MYPYC": "1"}
+# With only loopback, no program can report to anybody.
+_ISOLATED = ("unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && "$@"', "-")
+CONSUL_PROGRAMS = ("consul=1.7.3", "opentofu=1.11.5", "traefik=3.7.1")
 SOURCES = ("conftest.py", "noxfile.py", "examples", "packages", "scripts", "tests")
 
 nox.needs_version = ">=2026.10"
@@ -526,10 +529,23 @@ def deployments(session: nox.Session) -> None:
 def cockroach(session: nox.Session) -> None:
     """Test the data engine on three nodes of CockroachDB; needs `cockroach`, `unshare` and `ip`."""
     _sync(session, "test")
-    # With only loopback, no node can report to anybody.
-    isolated = ("unshare", "--map-root-user", "--net", "sh", "-c", 'ip link set lo up && "$@"', "-")
-    command = session.posargs or ["pytest", "tests/cockroach"]
-    session.run(*isolated, *command, external=True)
+    session.run(*_ISOLATED, *(session.posargs or ["pytest", "tests/cockroach"]), external=True)
+
+
+@nox.session(default=False)
+def consul(session: nox.Session) -> None:
+    """Compare the HTTP port with Consul, and run Consul's clients on it; needs `micromamba`."""
+    _sync(session, "consul")
+    prefix = session.cache_dir / "-".join(CONSUL_PROGRAMS).replace("=", "-")
+    if not (prefix / "bin").exists():
+        session.run_install(
+            *("micromamba", "create", "--quiet", "--yes", f"--prefix={prefix.resolve()}"),
+            *("--override-channels", "--channel=conda-forge", *CONSUL_PROGRAMS),
+            external=True,
+        )
+    path = os.pathsep.join((session.bin, str(prefix.resolve() / "bin"), os.environ["PATH"]))
+    command = session.posargs or ["pytest", "tests/consul"]
+    session.run(*_ISOLATED, *command, env={"PATH": path}, external=True)
 
 
 if __name__ == "__main__":

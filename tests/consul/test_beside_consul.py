@@ -1,0 +1,202 @@
+"""The same random requests to Vaylix and to Consul 1.7.3 give the same replies and state.
+
+The texts of errors and the values of indexes may differ. Whether an index changes may not.
+"""
+
+import json
+import random
+import time
+from base64 import b64encode
+from urllib.parse import quote, urlencode
+
+import pytest
+
+from support.consul_programs import Http, Programs, until
+from vaylix_server.testing import ServerProcess, free_ports
+
+SEEDS = range(12)
+STEPS = 150
+KEYS = ("a", "a/", "a/b", "a/b/c", "ab", "b c+%?", "aü", "a日")
+PREFIXES = ("", "a", "a/", "a/b", "b", "none")
+VALUES = (b"", b"one", b"one", b"<two>", bytes(range(250, 256)))
+FLAGS = (0, 0, 0, 7, 2**64 - 1)
+VERBS = (
+    *("set", "set", "cas", "lock", "lock", "unlock", "get", "get-tree", "delete", "delete-cas"),
+    *("delete-tree", "check-index", "check-session", "check-not-exists"),
+)
+UNKNOWN_SESSION = "00000000-1111-2222-3333-444444444444"
+# The longest that Consul allows.
+LOCK_DELAY_SECONDS = 60
+# Only the presence of these is compared. Vaylix has no agents and no health checks.
+OPAQUE_FIELDS = {"CreateIndex", "ModifyIndex", "What", "Node", "NodeChecks"}
+# Consul adds these to the reply of a transaction that only reads; its manual names none of them.
+UNDOCUMENTED_FIELDS = {"Index", "LastContact", "KnownLeader", "ConsistencyLevel"}
+
+
+@pytest.fixture(scope="module")
+def consul(tmp_path_factory):
+    ports = dict(zip(("http", "server", "serf_lan"), free_ports(3), strict=True))
+    settings = {
+        "node_name": "reference",
+        "bind_addr": "127.0.0.1",
+        "ports": ports | {"dns": -1, "grpc": -1, "serf_wan": -1},
+        "disable_update_check": True,
+        "connect": {"enabled": False},
+        "log_level": "err",
+    }
+    with Programs(tmp_path_factory.mktemp("consul")) as programs:
+        assert "v1.7.3" in programs.run("consul", "version")
+        (programs.home / "consul.json").write_text(json.dumps(settings))
+        programs.start("consul", "consul", "agent", "-dev", "-config-file=consul.json")
+        api = Http(ports["http"])
+        # A session needs this check.
+        until(lambda: b"serfHealth" in api.ask("GET", "/v1/health/state/passing").body)
+        yield api
+
+
+@pytest.fixture(scope="module")
+def vaylix(tmp_path_factory):
+    with ServerProcess(tmp_path_factory.mktemp("vaylix"), "--listen=consul=127.0.0.1:0") as server:
+        yield Http(server.address_of("consul")[1], "vaylix:vaylix")
+
+
+class Client:
+    """Draws the requests of a seed, and fills in the indexes and session ids of its server."""
+
+    def __init__(self, api, seed):
+        self._api, self._root = api, f"seed{seed}/"
+        self._random = random.Random(seed)
+        self._pick = self._random.choice
+        # With fewer keys, more requests meet a lock.
+        self._keys = [self._root + key for key in self._random.sample(KEYS, self._pick((2, 4, 8)))]
+        self._sessions = [UNKNOWN_SESSION]
+        self._indexes = {}
+        self._stale_indexes = {}
+        self.requests = []
+
+    def step(self):
+        """Send a request, and return what is to be compared of its reply."""
+        kinds = {
+            self._get: 3,
+            self._put: 8,
+            self._delete: 1,
+            self._transaction: 5,
+            self._session: 3,
+        }
+        request = self._random.choices(list(kinds), list(kinds.values()))[0]()
+        self.requests.append(request)
+        method, target, *_ = request
+        reply = self._api.ask(*request)
+        has_index = method == "GET" and reply.has_index
+        if reply.status not in (200, 409):
+            return reply.status, has_index, bool(reply.body)
+        if target.endswith("?raw"):
+            return reply
+        if target == "/v1/session/create":
+            self._sessions.append(reply.json()["ID"])
+        return reply.status, has_index, self._comparable(reply.json())
+
+    def state(self):
+        """Return the entries, the keys whose index has changed, and the sessions."""
+        reply = self._api.ask("GET", f"/v1/kv/{self._root}?recurse")
+        entries = [] if reply.status == 404 else reply.json()
+        indexes = {entry["Key"]: entry["ModifyIndex"] for entry in entries}
+        changed = {key: old for key, old in self._indexes.items() if indexes.get(key) != old}
+        assert all(indexes[key] > old for key, old in changed.items() if key in indexes)
+        self._indexes = indexes
+        self._stale_indexes |= changed
+        listed = {each["ID"]: each for each in self._api.ask("GET", "/v1/session/list").json()}
+        return self._comparable([entries, list(changed), [*map(listed.get, self._sessions)]])
+
+    def destroy_sessions(self):
+        for session in self._sessions:
+            assert self._api.ask("PUT", f"/v1/session/destroy/{session}").status == 200
+
+    def _comparable(self, value):
+        if isinstance(value, list):
+            return [self._comparable(each) for each in value]
+        if isinstance(value, dict):
+            return {
+                name: ... if name in OPAQUE_FIELDS else self._comparable(each)
+                for name, each in value.items()
+                if name not in UNDOCUMENTED_FIELDS
+            }
+        return f"session {self._sessions.index(value)}" if value in self._sessions else value
+
+    def _pick_prefix(self):
+        return self._root + self._pick(PREFIXES)
+
+    def _pick_session(self):
+        return self._pick(self._sessions[-3:])
+
+    def _pick_index(self, key):
+        current = self._indexes.get(key, 0)
+        return self._pick((current, current, self._stale_indexes.get(key, 2), 0))
+
+    def _get(self):
+        key, prefix = quote(self._pick(self._keys)), self._pick_prefix()
+        targets = (
+            *(key, f"{key}?raw", f"{key}?consistent", f"{key}?stale", f"{key}?index=2&wait=1ms"),
+            *(f"{prefix}?recurse", f"{prefix}?keys", f"{prefix}?keys&recurse"),
+            *(f"{prefix}?keys&separator={separator}" for separator in ("/", "b", "/b")),
+        )
+        return "GET", f"/v1/kv/{self._pick(targets)}"
+
+    def _put(self):
+        key, session = self._pick(self._keys), self._pick_session()
+        cas, acquire = {"cas": self._pick_index(key)}, {"acquire": session}
+        valid = ({}, cas, acquire, acquire, {"release": session})
+        query = self._pick((*valid * 8, cas | acquire))
+        if flags := self._pick(FLAGS):
+            query = {"flags": flags} | query
+        return "PUT", f"/v1/kv/{quote(key)}?{urlencode(query)}", self._pick(VALUES)
+
+    def _delete(self):
+        key = self._pick(self._keys)
+        cas, tree = f"{quote(key)}?cas={self._pick_index(key)}", f"{self._pick_prefix()}?recurse"
+        return "DELETE", f"/v1/kv/{self._pick((quote(key), cas, cas, tree))}"
+
+    def _transaction(self):
+        count = self._pick((1, 2, 2, 3, 4))
+        return "PUT", "/v1/txn", [{"KV": self._operation()} for _ in range(count)]
+
+    def _operation(self):
+        verb = self._pick(VERBS)
+        key = self._pick_prefix() if verb.endswith("-tree") else self._pick(self._keys)
+        fields = {"Verb": verb, "Key": key}
+        if verb in ("set", "cas", "lock", "unlock"):
+            fields |= {"Value": b64encode(self._pick(VALUES)).decode(), "Flags": self._pick(FLAGS)}
+        if verb in ("cas", "delete-cas", "check-index"):
+            fields["Index"] = self._pick_index(key)
+        if verb in ("lock", "unlock", "check-session"):
+            fields["Session"] = self._pick_session()
+        return self._in_any_case(fields)
+
+    def _session(self):
+        verb = self._pick(("create", "create", "destroy", "renew", "info"))
+        if verb != "create":
+            return "GET" if verb == "info" else "PUT", f"/v1/session/{verb}/{self._pick_session()}"
+        fields = {
+            "Name": self._pick(("", "job")),
+            "Behavior": self._pick(("", "release", "delete")),
+            "TTL": self._pick(("", "600s", "1h30m")),
+            "LockDelay": self._pick(("0s", "0s", 0, f"{LOCK_DELAY_SECONDS}s", LOCK_DELAY_SECONDS)),
+        }
+        return "PUT", "/v1/session/create", self._in_any_case(fields)
+
+    def _in_any_case(self, fields):
+        spell = self._pick((str, str.lower))
+        return {spell(name): value for name, value in fields.items()}
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_random_requests_get_the_replies_of_consul_and_leave_its_state(consul, vaylix, seed):
+    ours, theirs = Client(vaylix, seed), Client(consul, seed)
+    # A lock delay ends at different moments on the two servers, so a very slow run stops early.
+    end = time.monotonic() + LOCK_DELAY_SECONDS / 2
+    while len(ours.requests) < STEPS and time.monotonic() < end:
+        assert ours.step() == theirs.step(), f"the reply to {ours.requests[-1]}"
+        assert ours.state() == theirs.state(), f"the state after {ours.requests[-1]}"
+    ours.destroy_sessions()
+    theirs.destroy_sessions()
+    assert ours.state() == theirs.state()
