@@ -65,8 +65,13 @@ class Evaluation:
         self._changed: dict[bytes, None] = {}
         self._acquirers: dict[str, None] = {}
         self.results: list[Entry] = []
-        self.failures: dict[int, Failure] = {}
-        for position, operation in enumerate(operations):
+        # Like Consul, report lock delays without any other failure.
+        self.failures = {
+            position: Failure(f"failed to lock key {_quoted(entry)} due to lock delay")
+            for position, each in enumerate(operations)
+            if each.verb is Verb.LOCK and (entry := self._entry(each.key)).is_delayed
+        }
+        for position, operation in enumerate(() if self.failures else operations):
             if operation.verb in ON_TREES:
                 self._on_tree(operation)
                 continue
@@ -121,8 +126,6 @@ class Evaluation:
 
     def _lock(self, operation: Operation, entry: Entry) -> Failure | None:
         session_id = operation.session
-        if entry.is_delayed:
-            return Failure(f"failed to lock key {_quoted(entry)} due to lock delay")
         if (session := self._sessions.get(session_id)) is None:
             # Patroni makes a new session after this status and these words.
             return Failure(f'invalid session "{session_id[:40]}"', 500)

@@ -25,7 +25,7 @@ from vaylix_server.wire_protocols import Answer, Pause, RequestRun
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from vaylix_server.wire_protocols import Client, Codec, CodecEvent
+    from vaylix_server.wire_protocols import Client, Codec, CodecEvent, Submittable
 
 
 _SEED: Final = 33
@@ -50,11 +50,14 @@ class CodecUnderTest:
     """A codec for a client that has logged in, and the bytes of a GET or of a plain SET.
 
     `ignored` has one message of each kind that the protocol skips, such as an empty line.
+    With `answers_in_pauses`, GET and SET become no requests: the codec asks `Client.refusal` for
+    them during a `Pause`, and answers them itself.
     """
 
     new_codec: Callable[[Client], Codec]
     encode: Callable[[vtp.Get | vtp.Set], bytes]
     ignored: tuple[bytes, ...] = ()
+    answers_in_pauses: bool = False
 
 
 CodecCheck = Callable[[CodecUnderTest], Awaitable[None]]
@@ -67,6 +70,10 @@ class _Client:
     username = "vaylix"
     is_authenticated = is_connected = accepts_runs = True
 
+    def __init__(self) -> None:
+        self.asked: list[object] = []
+        self.error = _REFUSAL
+
     def has_user(self, username: str) -> bool:
         return username == self.username
 
@@ -74,10 +81,10 @@ class _Client:
         pass
 
     def refusal(self, command: vtp.Command) -> vtp.ErrorReply:
-        del command
-        return _REFUSAL
+        self.asked.append(command)
+        return self.error
 
-    def submit(self, command: vtp.Read | vtp.Atomic, done: Callable[[vtp.Reply], None]) -> None:
+    def submit(self, command: Submittable, done: Callable[[vtp.Reply], None]) -> None:
         del command
         asyncio.get_running_loop().call_soon(done, _REFUSAL)
 
@@ -89,7 +96,10 @@ class _Session:
     """Takes the events of a codec as the server does. Before a `Pause` it refuses all requests."""
 
     def __init__(self, tested: CodecUnderTest) -> None:
-        self.codec = tested.new_codec(_Client())
+        self.client = _Client()
+        self.codec = tested.new_codec(self.client)
+        self._answers_in_pauses = tested.answers_in_pauses
+        self.answers: list[bytes] = []
         self.codec.one_at_a_time = False
         self.codec.limit_input(vtp.FRAME_BYTES_MAX)
         self.requests: list[Request] = []
@@ -98,6 +108,8 @@ class _Session:
 
     @property
     def commands(self) -> list[object]:
+        if self._answers_in_pauses:
+            return self.client.asked
         return [request.command for request in self.requests]
 
     async def feed(self, data: bytes) -> None:
@@ -129,6 +141,7 @@ class _Session:
                     self.requests += map(_checked, event.source.requests(index))
             elif isinstance(event, Answer):
                 assert type(event.data) is bytes, "an Answer does not hold bytes"
+                self.answers.append(event.data)
             elif isinstance(event, Pause):
                 pending.extendleft(reversed(await self._pause(event)))
             elif isinstance(event, ConnectionBroken | ConnectionClosed):
@@ -173,7 +186,7 @@ async def check_decodes_however_input_is_split(tested: CodecUnderTest) -> None:
         assert session.commands == list(_COMMANDS), "the requests depend on how input is split"
         assert not session.codec.buffered_bytes, "buffered_bytes counts input that is decoded"
         ids = {request.request_id for request in session.requests}
-        assert len(ids) == len(_COMMANDS), "two requests without a reply have the same id"
+        assert len(ids) == len(session.requests), "two requests without a reply have the same id"
 
 
 async def check_decodes_one_at_a_time(tested: CodecUnderTest) -> None:
@@ -181,7 +194,7 @@ async def check_decodes_one_at_a_time(tested: CodecUnderTest) -> None:
     session = _Session(tested)
     session.codec.one_at_a_time = True
     await session.take(session.codec.receive_data(_pipeline(tested)))
-    assert len(session.requests) <= 1, "one_at_a_time does not end a call after one message"
+    assert len(session.commands) <= 1, "one_at_a_time does not end a call after one message"
     assert session.codec.has_more, "has_more is not set while messages wait"
     assert session.codec.buffered_bytes, "buffered_bytes does not count messages that wait"
     session.codec.one_at_a_time = False
@@ -197,7 +210,7 @@ async def check_limits_its_input(tested: CodecUnderTest) -> None:
         session = _Session(tested)
         session.codec.limit_input(_INPUT_BYTES_MAX)
         await session.feed(sent)
-        assert not session.requests, "a message beyond limit_input is decoded"
+        assert not session.commands, "a message beyond limit_input is decoded"
         assert session.has_ended, "a message beyond limit_input does not end the connection"
 
 
@@ -224,6 +237,9 @@ async def check_replies_in_any_order(tested: CodecUnderTest) -> None:
     for step in (1, -1):
         session = _Session(tested)
         await session.feed(_pipeline(tested))
+        if tested.answers_in_pauses:
+            assert len(session.answers) == len(_COMMANDS), "a message does not get one answer"
+            return
         replies: tuple[vtp.Reply, ...] = (vtp.Ok(), vtp.Value(b"1"), _REFUSAL, vtp.NotFound())
         pairs = list(zip(session.requests, replies, strict=True))[::step]
         encoded = [session.codec.send_reply(each.request_id, reply) for each, reply in pairs]
@@ -236,9 +252,13 @@ async def check_encodes_every_error(tested: CodecUnderTest) -> None:
     """Any request can get any error, whose message may hold a key of the client."""
     session = _Session(tested)
     for code in ErrorCode:
+        session.client.error = error = vtp.ErrorReply(code.code, code.title, "key 'zwölf\r\n'")
+        session.answers.clear()
         await session.feed(tested.encode(_COMMANDS[0]))
-        error = vtp.ErrorReply(code.code, code.title, "key 'zwölf\r\n'")
-        reply = session.codec.send_reply(session.requests[-1].request_id, error)
+        if tested.answers_in_pauses:
+            reply = b"".join(session.answers)
+        else:
+            reply = session.codec.send_reply(session.requests[-1].request_id, error)
         assert type(reply) is bytes, f"the reply for {code.code} is not bytes"
         assert reply, f"{code.code} gets no reply"
 
