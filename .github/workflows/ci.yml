@@ -43,7 +43,7 @@ jobs:
             3.13
             3.12
             3.11
-      # .ci/run takes Valkey and CockroachDB from conda-forge.
+      # .ci/run takes Valkey, CockroachDB and other programs from conda-forge.
       - uses: mamba-org/setup-micromamba@v2
       - uses: actions/setup-go@v6
         if: matrix.arguments != ''

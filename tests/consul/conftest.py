@@ -9,6 +9,7 @@ import vaylix_protocol as vtp
 from support.consul_programs import ConsulCluster, Http, Programs, until
 from vaylix_server.testing import free_ports
 
+MANUAL = (Path(__file__).resolve().parents[2] / "docs" / "http.md").read_text(encoding="utf-8")
 PASSWORD = "a-long-password-123"
 
 
@@ -28,10 +29,10 @@ def cluster(tmp_path_factory):
 
 @pytest.fixture(scope="session")
 def haproxy(cluster, tmp_path_factory):
-    """The one address of the cluster, with the token of the administrator."""
+    """The HAProxy of the manual, with the token of the administrator."""
     api = Http(*free_ports(1), f"vaylix:{cluster.password}")
     ports = {"10": api.port, **{name[1:]: port for name, port in cluster.http_ports.items()}}
-    text = Path(__file__).with_name("haproxy.cfg").read_text()
+    (text,) = re.findall(r"```haproxy\n(.*?)```", MANUAL, re.DOTALL)
     text, count = re.subn(r"10\.0\.0\.(\d+):8500", lambda host: f"127.0.0.1:{ports[host[1]]}", text)
     assert count == len(re.findall(r"^ *(bind|server) ", text, re.MULTILINE))
     with Programs(tmp_path_factory.mktemp("haproxy")) as programs:

@@ -41,3 +41,4 @@ def test_jobs_under_consul_lock_never_overlap_and_run_to_their_end(
             cluster.kill_leader(during_election=finish)
         finish()
         expected.extend([f"begin {job}", f"end {job}"])
+    until(lambda: journal.read_text().splitlines()[: len(expected)] == expected)
