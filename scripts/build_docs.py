@@ -163,7 +163,7 @@ def build(work: Path, site: Path) -> list[str]:
     """Build the site in `work` and return its problems; if it has none, move it to `site`."""
     config = tomllib.loads((ROOT / "docs" / "site.toml").read_text(encoding="utf-8"))
     pages = Pages(ROOT, work / "docs")
-    for path in sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/*.md")]):
+    for path in sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/*/*.md")]):
         pages.add(path)
         if f'"{path.relative_to(ROOT)}"' not in json.dumps(config["nav"]):
             pages.problems.append(f"{path.relative_to(ROOT)}: not in the nav of docs/site.toml")

@@ -1,4 +1,4 @@
-"""Draw docs/packages.svg from the dependencies of the packages. It needs `dot` of Graphviz."""
+"""Draw docs/internals/packages.svg from the dependencies of the packages. It needs `dot` of Graphviz."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def main() -> None:
         for needed in sorted(direct_dependencies(ROOT / "packages" / package))
     ]
     graph = "\n".join(["digraph packages {", STYLE, *lines, "}"])
-    command = ["dot", "-Tsvg", "-o", str(ROOT / "docs" / "packages.svg")]
+    command = ["dot", "-Tsvg", "-o", str(ROOT / "docs/internals/packages.svg")]
     subprocess.run(command, input=graph, text=True, check=True)
 
 

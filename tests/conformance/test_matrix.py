@@ -1,6 +1,6 @@
 """Who may send which command, and when: the whole matrix, row by row.
 
-Where a row differs from the server 0.9, `docs/compatibility.md` says so.
+Where a row differs from the server 0.9, `docs/reference/compatibility.md` says so.
 """
 
 import enum

@@ -9,7 +9,7 @@ import vaylix_protocol as vtp
 from support.consul_programs import ConsulCluster, Http, Programs, until
 from vaylix_server.testing import free_ports
 
-MANUAL = (Path(__file__).resolve().parents[2] / "docs" / "http.md").read_text(encoding="utf-8")
+MANUAL = (Path(__file__).resolve().parents[2] / "docs/guide/http.md").read_text(encoding="utf-8")
 PASSWORD = "a-long-password-123"
 
 

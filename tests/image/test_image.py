@@ -258,7 +258,7 @@ def test_the_image_has_the_console_and_the_libraries_for_imports(engine):
 
 
 def test_the_systemd_recipe_installs_what_the_unit_starts(engine):
-    manual = (ROOT / "docs/running.md").read_text(encoding="utf-8")
+    manual = (ROOT / "docs/guide/running.md").read_text(encoding="utf-8")
     recipe = re.search(r"## Run as a systemd service.*?```sh\n(.*?)```", manual, re.DOTALL)[1]
     unit = (ROOT / "deploy/vaylix.service").read_text(encoding="utf-8")
     start = re.search(r"^ExecStart=(.*)", unit, re.MULTILINE)[1]

@@ -689,7 +689,7 @@ def test_the_commands_of_the_manual_work(server, client, valkey, tmp_path):
     for name in ("etcd.json", "consul.json"):
         shutil.copy(DUMPS / name, tmp_path)
     (tmp_path / ".env").write_text("name=shop\n")
-    page = (ROOT / "docs" / "import.md").read_text(encoding="utf-8").replace("6379", str(valkey))
+    page = (ROOT / "docs/guide/import.md").read_text(encoding="utf-8").replace("6379", str(valkey))
     commands = re.findall(r"^vaylix-client .*", page, re.MULTILINE)
     done = subprocess.run(
         ["bash", "-eo", "pipefail", "-c", "\n".join(commands)],

@@ -46,7 +46,7 @@ pytestmark = pytest.mark.long
 
 ROOT = Path(__file__).resolve().parents[2]
 TOPICS = ("running", "cluster", "backup", "security", "monitoring", "migration")
-PAGES = [ROOT / "docs" / f"{topic}.md" for topic in TOPICS]
+PAGES = [ROOT / "docs/guide" / f"{topic}.md" for topic in TOPICS]
 FORMAT_3 = ROOT / "packages/vaylix-storage/tests/data/format3"
 PROGRAMS = Path(sys.executable).parent
 # What a machine has before anybody follows a recipe.

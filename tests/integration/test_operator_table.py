@@ -1,4 +1,4 @@
-"""Every row of the table of flags and commands in docs/running.md does what it says."""
+"""Every row of the table of flags and commands in docs/guide/running.md does what it says."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from vaylix_server.testing import ServerProcess, SocketClient, free_ports
 pytestmark = pytest.mark.long
 
 ROOT = Path(__file__).resolve().parents[2]
-PAGE = (ROOT / "docs" / "running.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs/guide/running.md").read_text(encoding="utf-8")
 SECTION = PAGE.partition("## The flags and commands of an operator\n")[2].partition("\n## ")[0]
 ROWS = dict(re.findall(r"^\| (.*?) \| `(.*)` \|$", SECTION, re.MULTILINE))
 # Times that a test can wait for, ports that are free, sizes that are soon reached.

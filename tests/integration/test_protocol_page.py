@@ -1,4 +1,4 @@
-"""The client that docs/protocol.md shows works."""
+"""The client that docs/reference/protocol.md shows works."""
 
 import asyncio
 import io
@@ -8,7 +8,7 @@ from pathlib import Path
 from vaylix_server import Settings, compose
 from vaylix_server.telemetry.event_log import EventLog
 
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "protocol.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs/reference/protocol.md"
 
 
 async def test_the_example_client_adds_to_a_counter(capsys) -> None:

@@ -1,4 +1,4 @@
-"""The recipes of docs/recipes.md, run as they are written there against a real server."""
+"""The recipes of docs/guide/recipes.md, run as they are written there against a real server."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from vaylix_server.testing import ClusterProcesses, ServerProcess
 
 pytestmark = pytest.mark.long
 
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "recipes.md"
+PAGE = Path(__file__).resolve().parents[2] / "docs/guide/recipes.md"
 BLOCKS = re.findall(r"```(\w+)\n(.*?)```", PAGE.read_text(encoding="utf-8"), re.DOTALL)
 
 

@@ -1,4 +1,4 @@
-"""The HAProxy configuration of docs/redis.md, before a cluster that loses its nodes."""
+"""The HAProxy configuration of docs/guide/redis.md, before a cluster that loses its nodes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from vaylix_server.testing import ClusterProcesses, free_ports
 
 pytestmark = pytest.mark.long
 
-MANUAL = (Path(__file__).resolve().parents[2] / "docs" / "redis.md").read_text(encoding="utf-8")
+MANUAL = (Path(__file__).resolve().parents[2] / "docs/guide/redis.md").read_text(encoding="utf-8")
 TIMES = (
     "--replication-heartbeat-interval-ms=100",
     "--replication-election-timeout-min-ms=600",

@@ -81,7 +81,7 @@ def test_the_unit_lets_the_server_write_where_the_recipes_tell_it_to() -> None:
         *(path.removeprefix("-") for path in unit["ReadWritePaths"].split()),
     ]
     topics = ("running", "cluster", "backup", "security", "monitoring")
-    pages = [UNIT.parents[1] / "docs" / f"{topic}.md" for topic in topics]
+    pages = [UNIT.parents[1] / "docs/guide" / f"{topic}.md" for topic in topics]
     manual = "\n".join(page.read_text(encoding="utf-8") for page in pages)
     flags = "data-dir|backup-dir|wal-archive-dir|audit-log-path"
     # Lines that start a server, and rows of flags; tools run outside the unit.

@@ -20,11 +20,11 @@ from vaylix_server.cli.command import root_command
 from vaylix_server.settings import Settings, flag_of
 
 ROOT = Path(__file__).resolve().parents[2]
-DOCUMENTS = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/*.md"), *ROOT.glob("packages/*/*.md")])
+DOCUMENTS = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/*/*.md"), *ROOT.glob("packages/*/*.md")])
 
 
 def rows_of_errors() -> list[list[str]]:
-    tables = tables_of(ROOT / "docs" / "errors.md")
+    tables = tables_of(ROOT / "docs/reference/errors.md")
     return [row for table in tables if table[0][0] == "code" for row in table[2:]]
 
 
@@ -44,7 +44,7 @@ def test_every_error_has_a_remedy_that_names_only_flags_that_exist() -> None:
 
 
 def test_the_page_of_commands_has_the_command_table() -> None:
-    page = (ROOT / "docs" / "commands.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/reference/commands.md").read_text(encoding="utf-8")
     assert f"\n\n{commands_markdown()}\n" in page
 
 
@@ -61,7 +61,7 @@ def test_the_diagram_of_the_packages_shows_their_dependencies() -> None:
         needed = re.findall(r"vaylix-\w+", " ".join(project["dependencies"]))
         expected |= {project["name"], *(f"{project['name']}->{name}" for name in needed)}
     # Graphviz gives each box and each arrow a title.
-    picture = html.unescape((ROOT / "docs" / "packages.svg").read_text(encoding="utf-8"))
+    picture = html.unescape((ROOT / "docs/internals/packages.svg").read_text(encoding="utf-8"))
     drawn = set(re.findall(r"<title>(vaylix.*)</title>", picture))
     assert drawn == expected, "run scripts/draw_packages.py"
 
@@ -71,7 +71,7 @@ def test_the_diagram_of_the_packages_shows_their_dependencies() -> None:
     ["vaylix_server", "vaylix_node.internal", "vaylix_storage", "vaylix_client", "vaylix_tui"],
 )
 def test_the_page_of_the_architecture_lists_the_folders_that_exist(package: str) -> None:
-    page = (ROOT / "docs" / "architecture.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/internals/architecture.md").read_text(encoding="utf-8")
     section = page.partition(f"### `{package}`\n")[2].partition("\n#")[0]
     listed = re.findall(r"`(\w+)/`", " ".join(re.findall(r"^\|[^|]*", section, re.MULTILINE)))
     (source,) = ROOT.glob(f"packages/*/src/{package.replace('.', '/')}")
@@ -148,7 +148,7 @@ def test_every_module_has_a_docstring() -> None:
 
 
 def test_every_hook_is_in_the_manual_and_has_an_example() -> None:
-    manual = (ROOT / "docs" / "plugins.md").read_text(encoding="utf-8")
+    manual = (ROOT / "docs/reference/plugins.md").read_text(encoding="utf-8")
     hooks = [name for name in vars(hookspecs) if name.startswith("vaylix_")]
     assert hooks
     for name in hooks:

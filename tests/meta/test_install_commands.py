@@ -14,7 +14,7 @@ SPEC = importlib.util.spec_from_file_location("workspace", ROOT / "scripts" / "w
 workspace = importlib.util.module_from_spec(SPEC)
 SPEC.loader.exec_module(workspace)
 
-PATTERNS = ("*.md", "docs/*.md", "packages/*/*.md", "examples/**/README.md")
+PATTERNS = ("*.md", "docs/*/*.md", "packages/*/*.md", "examples/**/README.md")
 DOCUMENTS = [path for pattern in PATTERNS for path in ROOT.glob(pattern)]
 SOURCE = re.compile(
     r"(?:[\w-]+(?:\[(?P<named_extra>\w+)\])? @ )?git\+URL(?:#subdirectory=(?P<subdirectory>.+))?"

@@ -1,4 +1,4 @@
-"""The scenarios of the recipes in docs/cluster.md."""
+"""The scenarios of the recipes in docs/guide/cluster.md."""
 
 from __future__ import annotations
 

@@ -1,10 +1,10 @@
-"""The plugins that docs/plugins.md shows."""
+"""The plugins that docs/reference/plugins.md shows."""
 
 import re
 from pathlib import Path
 from types import ModuleType
 
-PAGE = (Path(__file__).resolve().parents[2] / "docs" / "plugins.md").read_text(encoding="utf-8")
+PAGE = (Path(__file__).resolve().parents[2] / "docs/reference/plugins.md").read_text(encoding="utf-8")
 
 
 def example_with(name: str) -> ModuleType:

@@ -18,7 +18,7 @@ from vaylix_server.testing import (
 ROOT = Path(__file__).resolve().parents[3]
 
 
-@pytest.mark.parametrize("page", ["README.md", "docs/http.md"])
+@pytest.mark.parametrize("page", ["README.md", "docs/guide/http.md"])
 def test_the_examples_with_curl_print_what_they_promise(tmp_path, page):
     program("curl")
     blocks = re.findall(r"```sh\n((?:curl|api).*?)```", (ROOT / page).read_text("utf-8"), re.DOTALL)

@@ -1,4 +1,4 @@
-"""The steps of docs/scaling.md from one server to an engine, and back, beside a writer."""
+"""The steps of docs/guide/scaling.md from one server to an engine, and back, beside a writer."""
 
 import re
 import subprocess
@@ -17,7 +17,7 @@ from vaylix_client.errors import ClientError
 from vaylix_server.testing import ServerProcess, free_ports
 
 CLIENT = Path(sys.executable).with_name("vaylix-client")
-PAGE = Path(__file__).resolve().parents[3] / "docs" / "scaling.md"
+PAGE = Path(__file__).resolve().parents[3] / "docs/guide/scaling.md"
 
 
 class Operator:

@@ -1,4 +1,4 @@
-"""docs/redis-commands.md says what the code does."""
+"""docs/reference/redis-commands.md says what the code does."""
 
 import re
 from pathlib import Path
@@ -7,7 +7,7 @@ from vaylix_resp._commands import COMMANDS
 from vaylix_resp._keyless._table import KEYLESS_COMMANDS
 from vaylix_resp._scripts import cache, messages
 
-PAGE = Path(__file__).resolve().parents[3] / "docs" / "redis-commands.md"
+PAGE = Path(__file__).resolve().parents[3] / "docs/reference/redis-commands.md"
 MANUAL = PAGE.read_text(encoding="utf-8")
 
 

@@ -37,7 +37,7 @@ class RaftNode:
     only randomness. `log` and `snapshots` are read, never written. Not thread-safe: all calls come
     from one thread. No call blocks, except that `log` and `snapshots` may read their disk.
 
-    The driver's duties are numbered in docs/replication.md.
+    The driver's duties are numbered in docs/internals/replication.md.
 
     Raises `SettingsError`, `UnknownSemanticsError` if the snapshot is of a version that this
     node does not support, and `CorruptionError` if the files on disk contradict each other.

@@ -1,7 +1,7 @@
 """Storage format 4: the bytes of a segment. Pure: no files, no clock, no randomness.
 
 A segment is a header of 256 bytes, then frames. Each append is one frame. All numbers are little
-endian. `docs/storage-format.md` has the same as pictures.
+endian. `docs/internals/storage-format.md` has the same as pictures.
 
 Header:
 

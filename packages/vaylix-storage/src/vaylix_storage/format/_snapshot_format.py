@@ -1,7 +1,7 @@
 """Storage format 4: the bytes of a snapshot. Pure: no files, no clock, no randomness.
 
 A snapshot is a header of 256 bytes, then chunks without gaps; the last is the end chunk. All
-numbers are little endian. `docs/storage-format.md` has the same as pictures.
+numbers are little endian. `docs/internals/storage-format.md` has the same as pictures.
 
 Header:
 
