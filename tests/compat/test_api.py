@@ -31,7 +31,12 @@ CONTRADICTIONS = {
     *(
         f"{release} [module vaylix_protocol] ConnectionSettings(): "
         f"the default of `client_version` was '{old}' and is '{version('vaylix-protocol')}'"
-        for release, old in (("3ed27ce", "0.10.0"), ("79324c4", "0.10.0"), ("71d06f0", "0.11.0"))
+        for release, old in (
+            ("3ed27ce", "0.10.0"),
+            ("79324c4", "0.10.0"),
+            ("71d06f0", "0.11.0"),
+            ("097d748", "0.12.0"),
+        )
     ),
     # The releases name the first argument differently. Both keywords are accepted.
     "79324c4 [module vaylix_audit] AuditLog(): `path` took the position of `site`",

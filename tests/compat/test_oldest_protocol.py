@@ -21,6 +21,7 @@ PROTOCOL, CLIENT = "packages/vaylix-protocol", "packages/vaylix-client"
 RELEASES = {
     "0.10.0": "79324c418507699d39e764601490e34818e3e889",
     "0.11.0": "71d06f0689028c3898748eed2ec7470296fab0ae",
+    "0.12.0": "097d748849b4c10b4cbd0ca2942f0d2df75de6f8",
 }
 PROGRAM = """
 import asyncio, importlib, pkgutil, sys
