@@ -37,7 +37,7 @@ __all__ = [
 
 NAMES: Final = ("node-1", "node-2", "node-3")
 _INFO: Final = {
-    "server.version": "0.11.0",
+    "server.version": "0.13.0",
     "storage.key_count": "1204311",
     "usage.disk_free_bytes": str(59 * 2**30),
     "usage.disk_total_bytes": str(100 * 2**30),
