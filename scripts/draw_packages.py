@@ -1,4 +1,4 @@
-"""Draw docs/internals/packages.svg from the dependencies of the packages. It needs `dot` of Graphviz."""
+"""Draw packages.svg from the dependencies of the packages. It needs `dot` of Graphviz."""
 
 from __future__ import annotations
 

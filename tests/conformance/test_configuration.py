@@ -10,7 +10,7 @@ from support.processes import vaylix
 pytestmark = pytest.mark.long
 
 # The flag, its default (`-` is unset), another value, and where INFO shows it (`.` is the name of
-# the flag under `runtime`). docs/reference/compatibility.md has the defaults that are not those of 0.9.
+# the flag under `runtime`). compatibility.md has the defaults that are not those of 0.9.
 TABLE = """
 bind                                127.0.0.1      [::1]
 port                                9173           65535

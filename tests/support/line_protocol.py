@@ -1,4 +1,4 @@
-"""The wire protocol of docs/reference/plugins.md, with commands that use the rest of the interface."""
+"""The wire protocol of plugins.md, with commands that use the rest of the interface."""
 
 from __future__ import annotations
 

@@ -4,7 +4,9 @@ import re
 from pathlib import Path
 from types import ModuleType
 
-PAGE = (Path(__file__).resolve().parents[2] / "docs/reference/plugins.md").read_text(encoding="utf-8")
+PAGE = (Path(__file__).resolve().parents[2] / "docs/reference/plugins.md").read_text(
+    encoding="utf-8"
+)
 
 
 def example_with(name: str) -> ModuleType:

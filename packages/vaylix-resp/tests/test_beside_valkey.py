@@ -1,6 +1,6 @@
 """Seeded random commands, transactions and pipelines get the replies that a real Valkey gives.
 
-The commands avoid the differences in docs/reference/redis-commands.md. Their expiries have passed, or lie far
+The commands avoid the differences in redis-commands.md. Their expiries have passed, or lie far
 in the future and far from each other, so that no reply depends on the speed of the machine.
 """
 

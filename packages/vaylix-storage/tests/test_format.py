@@ -81,7 +81,7 @@ def test_the_golden_files_are_read() -> None:
 
 
 class SecondReader:
-    """A reader made from docs/internals/storage-format.md alone; it shares no code with the first."""
+    """A reader made from storage-format.md alone; it shares no code with the first."""
 
     def __init__(self, path: Path) -> None:
         self.data = path.read_bytes()

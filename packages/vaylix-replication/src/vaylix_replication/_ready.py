@@ -56,7 +56,7 @@ class ReadState(msgspec.Struct, frozen=True):
 
 
 class Ready(msgspec.Struct, frozen=True, kw_only=True):
-    """New work for the driver. "The driver's duties" in docs/internals/replication.md gives the order."""
+    """New work for the driver. "The driver's duties" in replication.md gives the order."""
 
     write: Write | None
     # To be sent immediately.

@@ -1,4 +1,4 @@
-"""The names in a data directory of format 4 (docs/internals/storage-format.md); format 3 has its own."""
+"""The names in a data directory of format 4 (storage-format.md); format 3 has its own."""
 
 from __future__ import annotations
 

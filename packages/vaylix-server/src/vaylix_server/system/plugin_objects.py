@@ -19,7 +19,9 @@ if TYPE_CHECKING:
     from vaylix_server.telemetry.event_log import EventLog
 
 
-_REMEDY: Final = "add that to the plugin as docs/reference/plugins.md describes, or choose another plugin"
+_REMEDY: Final = (
+    "add that to the plugin as docs/reference/plugins.md describes, or choose another plugin"
+)
 
 
 def check_members(

@@ -1,6 +1,6 @@
 """Drives the replication core with a log, a network, a clock and a state machine.
 
-The duties of a driver are numbered in docs/internals/replication.md. This is the loop around `Ready`:
+The duties of a driver are numbered in replication.md. This is the loop around `Ready`:
 
     proposed batches, messages, ticks -> core -> log thread, peers, state machine
 

@@ -56,7 +56,7 @@ class TimeCheck:
     """The time that clients have observed, which must not decrease.
 
     A timestamp is on the disk of a majority. A time that came with messages only is lost by a
-    restart, which docs/internals/replication.md ("Time") allows. So after a crash only timestamps count, and
+    restart, which replication.md ("Time") allows. So after a crash only timestamps count, and
     times that were confirmed after it. The time of a read under the lease was confirmed up to one
     minimum election timeout before the request.
     """

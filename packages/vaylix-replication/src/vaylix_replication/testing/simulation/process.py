@@ -1,4 +1,4 @@
-"""One node: the core with a driver as in docs/internals/replication.md, on a faulty disk and clock."""
+"""One node: the core with a driver as in replication.md, on a faulty disk and clock."""
 
 from __future__ import annotations
 
