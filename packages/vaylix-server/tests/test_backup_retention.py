@@ -67,6 +67,14 @@ async def test_a_new_dump_stays_although_the_clock_went_back(tmp_path, days):
     assert await back_up(tmp_path, days, "a", "b", step=-1, backup_retain=1) == ["b"]
 
 
+@pytest.mark.parametrize("error_days", [3000, -3000])
+async def test_dumps_go_in_their_order_after_a_wrong_clock(tmp_path, days, error_days):
+    await back_up(tmp_path, days, "a", backup_retain=2)
+    await back_up(tmp_path, days, "b", step=error_days, backup_retain=2)
+    assert await back_up(tmp_path, days, "c", step=-error_days, backup_retain=2) == ["b", "c"]
+    assert await back_up(tmp_path, days, "d", backup_retain=2) == ["c", "d"]
+
+
 async def test_damaged_and_stale_dumps_do_not_displace_the_last_good_one(tmp_path, days):
     await back_up(tmp_path, days, "old", "good", "damaged", backup_retain=3)
     damaged = tmp_path / "data/backups/damaged"
@@ -171,6 +179,22 @@ async def test_the_archive_keeps_what_restores_its_window(tmp_path, days, second
     async with serve_in_memory(tmp_path / "new") as server:
         reply = await (await server.login()).ask(vtp.Get(b"n"))
     assert int(reply.data) == 2 * (6 - kept) + 1
+
+
+async def test_the_archive_keeps_its_window_after_a_wrong_clock(tmp_path, days):
+    async with archiving(tmp_path, 7 * DAY_SECONDS) as server:
+        client = await server.login()
+        await save_daily(client, days, 2)
+        needed = archived(tmp_path, "snapshot")
+        for jump in (-3000, 3000):
+            days[0] += jump
+            await save_daily(client, days, 1)
+        assert [path.exists() for path in needed] == [True]
+        # A snapshot that is dated in the future must not stop retention.
+        for jump in (3000, -3000, 10):
+            days[0] += jump
+            await save_daily(client, days, 1)
+        assert len(archived(tmp_path, "snapshot")) == 1
 
 
 async def test_a_damaged_snapshot_displaces_nothing_and_foreign_files_stay(tmp_path, days):

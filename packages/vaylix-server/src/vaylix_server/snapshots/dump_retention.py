@@ -2,12 +2,14 @@
 
 While retention is on, the sidecar of a new dump names this node and the path. Only such dumps are
 counted and removed, so one that was copied, renamed or written by another node stays. So does the
-newest good one: it has its digest, and no warning that its data may be old.
+newest good one: it has its digest, and no warning that its data may be old. The sidecar also
+numbers the dumps, so that their order does not depend on the clock.
 """
 
 from __future__ import annotations
 
 import hashlib
+import re
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
@@ -35,28 +37,32 @@ class DumpRetention:
         self._directory = directory
         self._node_id = node_id
         self._count = count
+        self._last_number = 0
 
     def mark(self, sidecar: Sidecar, path: Path) -> Sidecar:
-        """Return the sidecar to write for a new dump, whose path is resolved."""
+        """Return the sidecar for a new dump, whose path is resolved. Call `prune` first."""
         if self._count is None:
             return sidecar
         name = str(path.relative_to(self._directory.resolve()))
-        return msgspec.structs.replace(sidecar, retention_id=self._id_of(name))
+        self._last_number += 1
+        retention_id = f"{self._node_id}/{self._last_number}/{name}"
+        return msgspec.structs.replace(sidecar, retention_id=retention_id)
 
     def prune(self, now_ms: int, written: Path | None) -> list[Path]:
         """Remove old dumps and what crashes have left; return their paths. Raises OSError.
 
-        The dump that was just `written` counts as the newest, whatever the clock says.
+        The dump that was just `written` counts as the newest, also if the `prune` before it failed.
         """
         if self._count is None:
             return []
         base = self._directory.resolve()
-        own = {
-            base / each.name: each.sidecar
-            for each in list_backups(base, RealVfs())
-            if each.sidecar and each.fits and each.sidecar.retention_id == self._id_of(each.name)
-        }
-        newest_first = sorted(own, key=lambda path: (path != written, -own[path].created_at_ms))
+        own: dict[Path, Sidecar] = {}
+        numbers: dict[Path, int] = {}
+        for each in list_backups(base, RealVfs()):
+            if each.sidecar and each.fits and (number := self._number_of(each.name, each.sidecar)):
+                own[base / each.name], numbers[base / each.name] = each.sidecar, number
+                self._last_number = max(self._last_number, number)
+        newest_first = sorted(own, key=lambda path: (path != written, -numbers[path]))
         old = newest_first[self._count :]
         if old:
             good = next((path for path in newest_first if _is_good(path, own[path])), None)
@@ -72,8 +78,11 @@ class DumpRetention:
                     old.append(path)
         return old
 
-    def _id_of(self, name: str) -> str:
-        return f"{self._node_id}/{name}"
+    def _number_of(self, name: str, sidecar: Sidecar) -> int | None:
+        """Return the number of a dump, if this node has marked it under that name."""
+        pattern = f"{re.escape(self._node_id)}/([0-9]{{1,20}})/{re.escape(name)}"
+        found = re.fullmatch(pattern, sidecar.retention_id or "")
+        return int(found[1]) if found else None
 
 
 def _is_good(path: Path, sidecar: Sidecar) -> bool:

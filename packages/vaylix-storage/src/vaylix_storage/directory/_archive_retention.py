@@ -28,9 +28,9 @@ if TYPE_CHECKING:
 
 
 def prune_archive(
-    archive: Path, *, vfs: Vfs, keyring: Keyring, timeline: bytes, since_ms: int, index_max: int
+    archive: Path, *, vfs: Vfs, keyring: Keyring, timeline: bytes, window_ms: range, index_max: int
 ) -> None:
-    """Keep all that is needed from `since_ms` on, and all after the entry `index_max`.
+    """Keep all that is needed for a window that ends now, and all after the entry `index_max`.
 
     Raises FileSystemError.
     """
@@ -39,11 +39,15 @@ def prune_archive(
     newest_first = sorted(snapshots, key=lambda path: -snapshots[path].index)
     for position, base in enumerate(newest_first):
         meta = snapshots[base]
-        if meta.created_at_ms > since_ms or meta.index > index_max:
+        if meta.created_at_ms > window_ms.start or meta.index > index_max:
+            continue
+        earlier = newest_first[:position:-1]
+        if any(snapshots[path].created_at_ms in window_ms[1:] for path in earlier):
+            # It only looks old: the clock was behind when it was taken.
             continue
         # Snapshots go first, so that an interruption leaves none without its log.
         obsolete = [
-            *newest_first[:position:-1],
+            *earlier,
             *_segments_until(meta.index, directory, vfs, timeline),
         ]
         if not obsolete or _is_intact(base, vfs, keyring, timeline):

@@ -366,7 +366,7 @@ class Engine:
                 vfs=self._vfs,
                 keyring=self.keyring,
                 timeline=self.directory.timeline,
-                since_ms=now_ms - age_ms,
+                window_ms=range(now_ms - age_ms, now_ms + 1),
                 index_max=min((entry.meta.index for entry in self.manifest.snapshots), default=0),
             )
 
