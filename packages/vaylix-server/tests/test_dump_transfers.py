@@ -12,6 +12,7 @@ import pytest
 
 import vaylix_protocol as vtp
 from vaylix_protocol import CountReply, DumpDownload, DumpUpload, Ok
+from vaylix_server.settings import Settings
 from vaylix_server.snapshots import transfers
 from vaylix_server.testing import serve_in_memory
 
@@ -20,9 +21,9 @@ PASSWORD = "a long Password 1"
 
 
 @asynccontextmanager
-async def filled(directory):
+async def filled(directory, **settings):
     """Yield a server whose dump has three parts, and a client."""
-    async with serve_in_memory(directory) as server:
+    async with serve_in_memory(directory, Settings(**settings)) as server:
         client = await server.login()
         await client.ask_all([vtp.Set(b"%d" % number, bytes(70_000)) for number in range(KEYS)])
         yield server, client
@@ -77,6 +78,21 @@ async def test_an_upload_is_verified_checked_or_restored_once(tmp_path, is_refor
         assert await client.ask(restore) == CountReply(KEYS)
         assert json.loads(await download(client))["entries"] == json.loads(dump)["entries"]
         assert (await client.ask(restore)).code == "SRV-029"
+
+
+async def test_a_transfer_is_audited_once_as_the_command_that_it_stands_for(tmp_path):
+    async with filled(tmp_path, audit_commands=True) as (_, client):
+        await download(client)
+        await client.ask(vtp.MaintenanceOn())
+        await client.ask(DumpUpload(0, b"", for_restore=True))
+        await client.ask(vtp.MaintenanceOff())
+        await client.ask(DumpUpload(0, b"{}", for_restore=True))
+    events = map(json.loads, (tmp_path / "data/audit.log").read_text().splitlines())
+    assert [
+        (event["opcode"], event["error_code"])
+        for event in events
+        if event["event_type"] == "command" and event["opcode"] in {"BACKUP", "RESTORE"}
+    ] == [("BACKUP", None), ("RESTORE", "SRV-033")]
 
 
 async def test_a_bad_upload_changes_nothing(tmp_path):

@@ -242,6 +242,11 @@ class RequestAudit:
             return
         command = request.command
         opcode = "DECODE" if isinstance(command, InvalidPayload) else command.opcode.name
+        # A search for BACKUP or RESTORE finds each attempt once, also if it is made in parts.
+        if isinstance(command, vtp.DumpDownload) and command.offset == 0:
+            opcode = "BACKUP"
+        elif isinstance(command, vtp.DumpUpload) and command.for_restore and code is not None:
+            opcode = "RESTORE"
         if isinstance(request, NamedRequest):
             opcode = request.name
         if code == ErrorCode.RATE_LIMITED.code:
