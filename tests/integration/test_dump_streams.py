@@ -90,6 +90,27 @@ def test_a_file_that_cannot_take_the_dump_is_left_empty(url, tmp_path):
     assert b"standard output cannot be written" in ended.stderr
 
 
+def test_a_broken_download_does_not_spoil_the_dump_that_is_appended_next(url, client, tmp_path):
+    command = [SHELL, "--url", url, "backup"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE) as process:
+        broken = process.stdout.read(1)
+        client.close_client(max(map(int, client.show_clients())))
+        broken += process.stdout.read()
+    assert process.returncode != 0
+    (path := tmp_path / "dumps").write_bytes(broken)
+    with path.open("ab") as file:
+        assert shell(url, "backup", stdout=file).returncode == 0
+    assert len(entries(path.read_bytes().splitlines()[-1])) == KEYS
+
+
+def test_the_shell_sends_the_plain_commands_to_a_server_without_the_extensions():
+    with toy_server_thread() as toy:
+        toy.replies |= {vtp.Backup: vtp.Value(b"[1]"), vtp.Restore: vtp.CountReply(3)}
+        url = f"vaylix://127.0.0.1:{toy.port}"
+        assert shell(url, "restore", input=shell(url, "backup").stdout).stdout == b"3\n"
+        assert toy.received[-1] == vtp.Restore("[1]")
+
+
 def test_a_client_that_ends_during_an_upload_restores_nothing(url, client):
     dump = fetched(client)
     client.clear()

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from vaylix_client.shell._reports import format_report
-from vaylix_client.shell._streams import unwritable_output, whole_output
+from vaylix_client.shell._streams import StreamError, unwritable_output, whole_output
 from vaylix_protocol import Entries, ErrorReply, Value
 from vaylix_protocol.grammar import OutputMode, escape_controls, format_reply
 
@@ -99,9 +99,24 @@ class Screen:
     @contextmanager
     def long_value(self) -> Iterator[Callable[[bytes], None]]:
         """Yield the function that writes the parts of one result; see `whole_output`."""
+        is_line_open = False
+
+        def write(data: bytes) -> None:
+            nonlocal is_line_open
+            is_line_open = self._output is not OutputMode.RAW
+            self._write_bytes(data)
+
         with whole_output(self._out):
-            yield self._write_bytes
-            if self._output is not OutputMode.RAW:
+            try:
+                yield write
+            except Exception:
+                # What is appended later needs a line of its own. Not after a signal: the write
+                # could block.
+                if is_line_open:
+                    with suppress(StreamError):
+                        self.write("")
+                raise
+            if is_line_open:
                 self.write("")
 
     def show_keys(self, page: ScanPage) -> None:
