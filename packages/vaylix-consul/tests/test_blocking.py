@@ -12,6 +12,9 @@ from support.http_port import (
     serve_http,
     waiting,
 )
+from vaylix_consul._blocking import Reading, blocking_query
+from vaylix_consul._core.responses import Response
+from vaylix_consul._store import View
 from vaylix_server import Settings
 from vaylix_server.testing import (
     serve_in_memory,
@@ -53,14 +56,20 @@ async def test_a_query_ends_when_a_holder_expires(tmp_path, newest):
         assert ["Session" in each.json[0] for each in await asyncio.gather(*queries)] == [False] * 2
 
 
-async def test_a_later_write_has_an_index_above_that_of_any_listing(tmp_path):
-    async with serve_http(tmp_path) as server:
-        await server.fill("p/", 3000)
-        for number in range(5):
-            await server.client.put("kv/p/x", number)
-            index = (await server.client.ask("GET kv/p/?keys&separator=0")).index
-            written = await server.admin.ask(vtp.Atomic((), (vtp.Set(b"p/x", b""),)))
-            assert written.revision > index
+async def test_a_prefix_is_read_again_until_no_write_can_get_its_index():
+    # 3000 keys were written at 100 ms, and a millisecond has 1024 revisions.
+    tag, times = vtp.Tag(100 * 1024, 3000), iter((100, 102, 103))
+
+    class Store:
+        async def attempt(self, *_):
+            now_ms = next(times)
+            return Reading(
+                Response(200, b"%d" % now_ms, tag.revision + tag.count),
+                View({}, now_ms, tag),
+                b"p/",
+            )
+
+    assert (await blocking_query(Store(), None, b"p/", {})).body == b"103"
 
 
 async def test_a_query_without_a_change_ends_after_its_wait_and_is_not_idle(tmp_path):
@@ -92,3 +101,14 @@ async def test_a_server_that_stops_answers_its_queries(tmp_path):
     with closing(client.writer):
         reply = await client.receive()
         assert (reply.status, reply.headers["connection"]) == (404, "close")
+
+
+async def test_the_end_of_a_holder_shows_after_another_port_has_set_its_key(tmp_path):
+    async with serve_http(tmp_path) as server:
+        client = server.client
+        await client.put(f"kv/k?acquire={await client.session(TTL='100s', Behavior='delete')}")
+        await server.admin.ask(vtp.Set(b"k", b"v"))
+        await client.block("kv/k?")
+        await waiting(server, 1)
+        await server.age(200_000)
+        assert "Session" not in (await client.receive()).json[0]

@@ -78,7 +78,7 @@ async def test_a_lock_ends_with_its_session_when_acquire_and_renewal_overlap(
 
         async def overtaken(store, atomic):
             monkeypatch.undo()
-            assert await server.connect().put(inner)
+            assert await asyncio.create_task(server.connect().put(inner))
             return await store.commit(atomic)
 
         monkeypatch.setattr(Store, "commit", overtaken)

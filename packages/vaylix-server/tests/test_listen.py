@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import io
 import os
+import re
 import socket
 import ssl
 import sys
@@ -113,7 +114,7 @@ async def test_a_service_that_cannot_stop_does_not_prevent_the_stop() -> None:
 @pytest.mark.parametrize(
     ("settings", "message"),
     [
-        ({"listen": "line=127.0.0.1:0"}, "'line' for --listen: expected one of lines"),
+        ({"listen": "line=127.0.0.1:0"}, "'line' for --listen: expected one of .*lines"),
         ({"listen": "127.0.0.1:7"}, "expected NAME=HOST:PORT"),
         ({"listen": "lines=7"}, "host or port is missing"),
         ({"listen": "lines=127.0.0.1:70000"}, "the port is not a number"),
@@ -163,7 +164,7 @@ def test_a_declared_setting_is_a_flag_a_variable_and_a_line_of_the_file(vaylix, 
     assert "expected one of on, off" in vaylix("--lines-echo=x", "config", "show").output
     assert "--lines-echo [on|off]" in vaylix("--help").output
     listed = vaylix("plugins", "list").output
-    assert "--listen: lines" in listed
+    assert re.search(r"--listen: .*\blines", listed)
     assert "--lines-echo: on, off" in listed
 
 

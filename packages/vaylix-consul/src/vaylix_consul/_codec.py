@@ -21,6 +21,7 @@ from vaylix_consul._core.access import login_of, refuse_browser, token_of
 from vaylix_consul._core.parser import BODY_BYTES_MAX, Head, RequestParser
 from vaylix_consul._core.responses import CONTINUE, HttpError, Response
 from vaylix_consul._routes import LEADER_PATH, route_of
+from vaylix_consul._runner import Runner
 from vaylix_consul._store import Store
 from vaylix_protocol import ConnectionClosed, ErrorCode, ErrorReply
 from vaylix_server.wire_protocols import Answer, NamedRequest, Pause
@@ -157,7 +158,7 @@ class HttpCodec:
         return [ConnectionClosed()]
 
     def _begin(self, head: Head, body: bytes, resume: _Resume) -> None:
-        self._service.spawn(self._serve(head, body, resume))
+        Runner(self._serve(head, body, resume), self._client, self._service.running).step()
 
     async def _serve(self, head: Head, body: bytes, resume: _Resume) -> None:
         store = Store(self._client, self._service, may_wait=not self._parser.buffer)

@@ -1,4 +1,4 @@
-"""What all connections of the port share: its tasks, and their turns on the event loop."""
+"""What all connections share: the requests in progress, and their turns on the event loop."""
 
 from __future__ import annotations
 
@@ -7,8 +7,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from collections.abc import Coroutine
-
+    from vaylix_consul._runner import Runner
     from vaylix_server.wire_protocols import ServiceContext
 
 # Work is measured in bytes to copy and encode. This much takes a few milliseconds.
@@ -54,21 +53,13 @@ class ConsulService:
             raise ValueError("it does not work with a data engine; omit it, or --data-engine")
         self.context = context
         self.retry_seconds = retry_seconds
-        self.loop = asyncio.get_running_loop()
         self.turns = Turns()
-        self._tasks: set[asyncio.Task[None]] = set()
+        self.running: set[Runner] = set()
 
     async def start(self) -> None:
         """Do nothing: sessions expire without a background task."""
 
     async def stop(self) -> None:
         """Cancel the requests whose clients have left."""
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
-
-    def spawn(self, request: Coroutine[object, object, None]) -> None:
-        """Carry out a request."""
-        task = self.loop.create_task(request)
-        self._tasks.add(task)
-        task.add_done_callback(self._tasks.discard)
+        for runner in list(self.running):
+            runner.cancel()

@@ -11,7 +11,7 @@ from vaylix_consul._blocking import Reading, blocking_query
 from vaylix_consul._core.entries import EMPTY_INDEX, LOCK, META, decoded, entry_of
 from vaylix_consul._core.responses import HttpError, Response, json_response
 from vaylix_consul._core.sessions import SESSIONS, Holdings, Session, new_session, record_name
-from vaylix_consul._store import Store
+from vaylix_consul._store import KEY_WORK_BYTES, Store
 from vaylix_protocol import ErrorCode
 
 
@@ -70,6 +70,7 @@ async def holdings_of(store: Store, item: vtp.Item, session: Session) -> Holding
     if not keys:
         return Holdings(item, session, [], {})
     view = await store.read(tuple(key + end for key in keys for end in (META, LOCK)))
+    await store.turns.take(KEY_WORK_BYTES * len(keys))
     # A key that another port has deleted counts as held, since that port may set it again.
     items = view.items | {key: vtp.Item(key, b"", 1, 0) for key in keys}
     session_id = item.key.removeprefix(SESSIONS).decode()

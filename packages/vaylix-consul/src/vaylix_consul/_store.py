@@ -8,11 +8,14 @@ from __future__ import annotations
 
 import asyncio
 from time import monotonic
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
+
+import msgspec
 
 import vaylix_protocol as vtp
 from vaylix_consul._core.entries import is_visible
 from vaylix_consul._core.responses import HttpError
+from vaylix_consul._runner import reply_to
 from vaylix_consul._service import TURN_BYTES
 from vaylix_protocol import ErrorCode, ErrorReply
 from vaylix_server.wire_protocols import BoundedAtomic, BoundedRead, BoundedReadPrefix
@@ -21,7 +24,7 @@ if TYPE_CHECKING:
     from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 
     from vaylix_consul._service import ConsulService
-    from vaylix_server.wire_protocols import Client, Submittable
+    from vaylix_server.wire_protocols import Client
 
 _T = TypeVar("_T")
 # The first needs no reservation.
@@ -30,6 +33,8 @@ _ALLOWANCES: Final = (16 * 1024, 1024**2, 16 * 1024**2)
 _COPIES: Final = 4
 # What a listed key counts beside its name and value.
 ITEM_BYTES: Final = 128
+# Checking, evaluating and writing a key takes about as long as encoding this much.
+KEY_WORK_BYTES: Final = 4096
 _SLICE_ITEMS: Final = 512
 _RETRY_SECONDS: Final = 0.05
 _NOT_EXECUTED: Final = ErrorCode.NOT_LEADER.code
@@ -46,7 +51,7 @@ class ConflictError(Exception):
     """Keys have changed since they were read, and nothing was written."""
 
 
-class View(NamedTuple):
+class View(msgspec.Struct, frozen=True, gc=False):
     """Stored keys at a time of the server. A prefix that can be watched has a `tag`."""
 
     items: dict[bytes, vtp.Item]
@@ -118,7 +123,7 @@ class Store:
         command = BoundedRead(names, len(names), self._left_bytes)
         if len(command.keys) > self.context.settings.max_keys_per_batch:
             raise HttpError(413, "the request needs too many keys; raise --max-keys-per-batch")
-        while isinstance(reply := await self._submit(command), ErrorReply):
+        while isinstance(reply := await reply_to(command), ErrorReply):
             if reply.code == ErrorCode.QUOTA_EXCEEDED.code:
                 raise _AllowanceError
             await self._delay_retry(reply)
@@ -133,7 +138,7 @@ class Store:
         if not self._level:
             raise _AllowanceError
         command = BoundedReadPrefix(prefix, after, count, bytes_max=_ALLOWANCES[self._level])
-        while isinstance(page := await self._submit(command), ErrorReply):
+        while isinstance(page := await reply_to(command), ErrorReply):
             await self._delay_retry(page)
         assert isinstance(page, vtp.ItemPage)
         if page.has_more and len(page.items) < count and self._level + 1 < len(_ALLOWANCES):
@@ -171,7 +176,7 @@ class Store:
         # Enough for the results, and so a conflict copies no large value.
         bytes_max = 1024 + 32 * len(atomic.commands)
         command = BoundedAtomic(atomic.guards, atomic.commands, bytes_max=bytes_max)
-        result = await self._submit(command)
+        result = await reply_to(command)
         if isinstance(result, ErrorReply):
             await self._delay_retry(result)
             # A holder may have expired during the election, which no guard would show.
@@ -184,7 +189,7 @@ class Store:
     async def wait(self, selectors: tuple[vtp.Selector, ...], timeout_ms: int) -> None:
         """Wait, without reserved memory, until it is worth reading again."""
         self.release()
-        reply = await self._submit(vtp.Wait(min(timeout_ms, vtp.WAIT_MS_MAX), selectors))
+        reply = await reply_to(vtp.Wait(min(timeout_ms, vtp.WAIT_MS_MAX), selectors))
         if isinstance(reply, ErrorReply):
             if reply.code == ErrorCode.DEADLINE_EXCEEDED.code:
                 self.may_wait = False
@@ -200,13 +205,6 @@ class Store:
         size = sum([ITEM_BYTES + len(item.key) + len(item.value or b"") for item in items])
         self.charge(size)
         await self.turns.take(size)
-
-    def _submit(self, command: Submittable) -> asyncio.Future[vtp.Reply]:
-        future: asyncio.Future[vtp.Reply] = self._service.loop.create_future()
-        self._client.submit(
-            command, lambda reply: None if future.done() else future.set_result(reply)
-        )
-        return future
 
     async def _delay_retry(self, refusal: ErrorReply) -> None:
         """Raise, unless the command has certainly not run and an election may still end in time."""

@@ -19,15 +19,13 @@ from vaylix_consul._core.operations import (
 from vaylix_consul._core.responses import HttpError, Response, json_response
 from vaylix_consul._core.sessions import HELD_KEYS_MAX, Session, record_name
 from vaylix_consul._sessions import admit_change, holdings_of
-from vaylix_consul._store import ITEM_BYTES, ConflictError, Store, View
+from vaylix_consul._store import ITEM_BYTES, KEY_WORK_BYTES, ConflictError, Store, View
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
 # The stored keys under the prefixes of a transaction, and in one step of a recursive delete.
 TREE_KEYS_MAX: Final = 2000
-# Checking and evaluating an operation takes about as long as encoding this much.
-_OPERATION_WORK_BYTES: Final = 4096
 _STORING: Final = frozenset((Verb.SET, Verb.CAS, Verb.LOCK))
 # These are admitted at the memory limit, too.
 _FREEING: Final = frozenset((Verb.UNLOCK, Verb.DELETE, Verb.DELETE_CAS))
@@ -56,7 +54,7 @@ async def transaction(store: Store, _name: bytes, _query: dict[str, str], body: 
     """Carry out all operations, or none."""
     await store.turns.take(4 * len(body))
     operations = operations_of(body)
-    await store.turns.take(_OPERATION_WORK_BYTES * len(operations))
+    await store.turns.take(KEY_WORK_BYTES * len(operations))
     for operation in operations:
         # The index in the result of a `set` shows whether the key had that value.
         await _admit(store, operation, reveals_key=operation.verb is not Verb.DELETE)
@@ -150,7 +148,7 @@ async def _read(store: Store, operations: Sequence[Operation], session_ids: set[
         # The first read of a key wins: if it was for a delete, no later operation sees the value.
         view = View(tree.items | view.items, view.now_ms)
     if len(view.items) > 4:
-        await store.turns.take(_OPERATION_WORK_BYTES * len(view.items))
+        await store.turns.take(KEY_WORK_BYTES * len(view.items))
     return view
 
 
@@ -159,6 +157,7 @@ async def _delete_page(store: Store, prefix: bytes, after: bytes | None) -> byte
     settings = store.context.settings
     count = max(1, min(TREE_KEYS_MAX, settings.max_keys_per_batch // 2))
     page = await store.page(prefix, after, count)
+    await store.turns.take(KEY_WORK_BYTES * len(page.items))
     names = names_to_delete({item.key: item for item in page.items}, page.now_ms)
     # Other ports can store a key that is too long to have a companion.
     if names := [name for name in names if len(name) <= settings.max_key_bytes]:

@@ -116,7 +116,7 @@ def decoded(item: vtp.Item | None, kind: type[_T]) -> _T | None:
 
 def is_in_delay(item: vtp.Item | None, now_ms: int) -> bool:
     """Return whether a lock companion has outlived its holder."""
-    if item is None or (lock := decoded(item, Lock)) is None:
+    if item is None or item.value is None or (lock := decoded(item, Lock)) is None:
         return False
     return not lock.session or 0 < item.expires_at_ms <= now_ms + lock.delay_ms
 
@@ -133,7 +133,8 @@ def entry_of(key: bytes, items: Items, now_ms: int) -> Entry:
     if (meta := decoded(items.get(key + META), Meta)) is None:
         return entry
     entry.flags, entry.lock_index = meta.flags, meta.lock_index
-    entry.index = max(entry.index, items[key + META].revision)
+    meta_item = items[key + META]
+    entry.index = max(entry.index, meta_item.revision)
     if not meta.was_held:
         return entry
     if lock_item is None or entry.is_delayed or (lock := decoded(lock_item, Lock)) is None:
@@ -142,6 +143,9 @@ def entry_of(key: bytes, items: Items, now_ms: int) -> Entry:
     else:
         entry.session, entry.delay_ms = lock.session, lock.delay_ms
         entry.held_until_ms = lock_item.expires_at_ms and lock_item.expires_at_ms - lock.delay_ms
+        if meta_item.expires_at_ms and main.revision > meta_item.revision:
+            # After a SET on another port the key may outlive its `Meta`. That must show, too.
+            entry.index += 1
     return entry
 
 

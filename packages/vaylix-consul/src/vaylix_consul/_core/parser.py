@@ -197,5 +197,7 @@ def _query_of(query: bytes) -> dict[str, str]:
     found: dict[str, str] = {}
     for field in fields:
         name, _, value = field.partition("=")
-        found.setdefault(unquote_plus(name), value and unquote_plus(value))
+        if "%" in field or "+" in field:
+            name, value = unquote_plus(name), unquote_plus(value)
+        found.setdefault(name, value)
     return found
