@@ -192,3 +192,15 @@ async def test_a_copy_of_the_data_keeps_flags_locks_and_sessions_usable(tmp_path
             assert await client.put(f"session/renew/{session}")
             assert await client.put(f"kv/k?cas={entry['ModifyIndex']}")
             assert await client.put(f"kv/k?release={session}")
+
+
+@pytest.mark.parametrize("largest", [1, 512 * 1024])
+async def test_concurrent_reads_each_get_their_own_value(tmp_path, largest):
+    async with serve_http(tmp_path) as server:
+        values = [b"v" * size for size in (largest, *range(40))]
+        clients = dict(enumerate(server.connect() for _ in values))
+        await asyncio.gather(*(each.put(f"kv/{n}", values[n]) for n, each in clients.items()))
+        replies = await asyncio.gather(
+            *(each.ask(f"GET kv/{n}?raw") for n, each in clients.items())
+        )
+        assert [each.body for each in replies] == values

@@ -7,6 +7,7 @@ from urllib.parse import quote
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec.structs import replace
 
 import vaylix_protocol as vtp
 from support.http_port import (
@@ -138,3 +139,13 @@ def test_no_companion_makes_a_value_unreadable(values):
         for name, value in zip(names_of(b"k"), values, strict=True)
     }
     assert entry_of(b"k", items, 0).value == values[0]
+
+
+@given(
+    st.sampled_from(["GET", "PUT", "HEAD"]),
+    st.text(st.characters(min_codepoint=33, max_codepoint=126)),
+)
+def test_a_request_means_the_same_behind_one_with_equal_headers(method, target):
+    data = request(f"{method} {target}", b"v")
+    ((alone, _),), (_, (second, _)) = parsed(data, 999), parsed(request("PUT k", b"v") + data, 999)
+    assert replace(second, repeats_headers=False) == alone

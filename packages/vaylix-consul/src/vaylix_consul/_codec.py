@@ -49,6 +49,7 @@ class HttpCodec:
         self.one_at_a_time = False
         self._client = client
         self._service = service
+        self._submit = partial(service.reads.submit, client)
         self._needs_login = not service.context.settings.disable_auth
         self._parser = RequestParser()
         self._input_bytes_max = vtp.FRAME_BYTES_MAX
@@ -110,7 +111,8 @@ class HttpCodec:
                 return []
             self._head, self._owes_continue = head, head.expects_continue
             self._request_bytes = head.size_bytes
-            refuse_browser(head, needs_login=self._needs_login)
+            if not head.repeats_headers:
+                refuse_browser(head, needs_login=self._needs_login)
             if self._needs_login and (login := self._login(head)):
                 return login
         body = self._parser.next_body(head, min(BODY_BYTES_MAX, self._input_bytes_max))
@@ -158,7 +160,7 @@ class HttpCodec:
         return [ConnectionClosed()]
 
     def _begin(self, head: Head, body: bytes, resume: _Resume) -> None:
-        Runner(self._serve(head, body, resume), self._client, self._service.running).step()
+        Runner(self._serve(head, body, resume), self._submit, self._service.running).step()
 
     async def _serve(self, head: Head, body: bytes, resume: _Resume) -> None:
         store = Store(self._client, self._service, may_wait=not self._parser.buffer)

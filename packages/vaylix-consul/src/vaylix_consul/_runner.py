@@ -12,10 +12,10 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from collections.abc import Coroutine, Generator
+    from collections.abc import Callable, Coroutine, Generator
 
     from vaylix_protocol import Reply
-    from vaylix_server.wire_protocols import Client, Submittable
+    from vaylix_server.wire_protocols import Submittable
 
 
 @types.coroutine
@@ -27,16 +27,16 @@ def reply_to(command: Submittable) -> Generator[Submittable, Reply, Reply]:
 class Runner:
     """One request, which is in `running` until it has ended."""
 
-    __slots__ = ("_client", "_future", "_request", "_running")
+    __slots__ = ("_future", "_request", "_running", "_submit")
 
     def __init__(
         self,
         request: Coroutine[Submittable | asyncio.Future[object], Reply | None, None],
-        client: Client,
+        submit: Callable[[Submittable, Callable[[Reply], None]], None],
         running: set[Runner],
     ) -> None:
         self._request = request
-        self._client = client
+        self._submit = submit
         self._running = running
         self._future: asyncio.Future[object] | None = None
         running.add(self)
@@ -51,7 +51,7 @@ class Runner:
                 self._future = awaited
                 awaited.add_done_callback(lambda _: self.step())
             else:
-                self._client.submit(awaited, self.step)
+                self._submit(awaited, self.step)
         except StopIteration:
             self._running.remove(self)
         except BaseException:

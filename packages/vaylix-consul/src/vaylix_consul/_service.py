@@ -6,6 +6,8 @@ import asyncio
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
+from vaylix_consul._read_batches import ReadBatches
+
 if TYPE_CHECKING:
     from vaylix_consul._runner import Runner
     from vaylix_server.wire_protocols import ServiceContext
@@ -53,6 +55,7 @@ class ConsulService:
             raise ValueError("it does not work with a data engine; omit it, or --data-engine")
         self.context = context
         self.retry_seconds = retry_seconds
+        self.reads = ReadBatches()
         self.turns = Turns()
         self.running: set[Runner] = set()
 

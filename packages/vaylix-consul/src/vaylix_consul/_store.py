@@ -15,6 +15,7 @@ import msgspec
 import vaylix_protocol as vtp
 from vaylix_consul._core.entries import is_visible
 from vaylix_consul._core.responses import HttpError
+from vaylix_consul._read_batches import SMALL_BYTES_MAX
 from vaylix_consul._runner import reply_to
 from vaylix_consul._service import TURN_BYTES
 from vaylix_protocol import ErrorCode, ErrorReply
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
 
 _T = TypeVar("_T")
 # The first needs no reservation.
-_ALLOWANCES: Final = (16 * 1024, 1024**2, 16 * 1024**2)
+_ALLOWANCES: Final = (SMALL_BYTES_MAX, 1024**2, 16 * 1024**2)
 # A value is in memory as it was read, as JSON, and in the response.
 _COPIES: Final = 4
 # What a listed key counts beside its name and value.

@@ -27,6 +27,9 @@ _END: Final = b"\r\n\r\n"
 # Also finds a head with bare line feeds, so that it is refused at once.
 _EMPTY_LINE: Final = re.compile(rb"\n\r?\n")
 _CHUNKED_HEAD: Final = b"PUT / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n"
+# Most heads differ from the one before only in their target. These need no call of llhttp.
+_METHOD_AND_TARGET: Final = re.compile(rb"(GET|PUT|DELETE) (/[!-~]*)(?= )")
+_REMEMBERED_BYTES_MAX: Final = 1024
 
 
 class Head(msgspec.Struct, frozen=True, gc=False):
@@ -40,6 +43,8 @@ class Head(msgspec.Struct, frozen=True, gc=False):
     body_bytes: int | None
     keeps_alive: bool
     size_bytes: int
+    # Whether an earlier request of the connection had the same headers.
+    repeats_headers: bool = False
 
     @property
     def expects_continue(self) -> bool:
@@ -79,6 +84,8 @@ class RequestParser:
         # Whether the last call has returned None for lack of input, not to keep the call short.
         self.needs_input = True
         self._searched_bytes = 0
+        # An earlier head, and its bytes behind the target.
+        self._known: tuple[Head, bytes] | None = None
         self._chunked: tuple[httptools.HttpRequestParser, _Chunks] | None = None
 
     @property
@@ -103,7 +110,25 @@ class RequestParser:
             self._searched_bytes, self.needs_input = max(0, len(self.buffer) - 2), True
             return None
         self._searched_bytes = 0
-        return _head_of(self._take(found.end()))
+        data = self._take(found.end())
+        line = _METHOD_AND_TARGET.match(data)
+        if line is None or len(data) > _REMEMBERED_BYTES_MAX:
+            return _head_of(data)
+        rest = data[line.end() :]
+        if self._known is None or self._known[1] != rest:
+            self._known = _head_of(data), rest
+            return self._known[0]
+        known, (path, query) = self._known[0], _target_of(line[2])
+        return Head(
+            line[1],
+            path,
+            query,
+            known.headers,
+            known.body_bytes,
+            known.keeps_alive,
+            len(data),
+            repeats_headers=True,
+        )
 
     def next_body(self, head: Head, bytes_max: int) -> bytes | None:
         """Return the body that follows `head`, if it is complete."""
@@ -175,19 +200,22 @@ def _head_of(data: bytes) -> Head:
         raise HttpError(400, "send the body with Content-Length, or only chunked")
     if not length.isdigit() or len(length) > 20:
         raise HttpError(400, "Content-Length must be a number")
-    path, _, query = parts.target.partition(b"?")
     method, connection = parser.get_method(), headers.get(b"connection", b"").lower()
     keeps_alive = b"close" not in connection if version == "1.1" else b"keep-alive" in connection
     return Head(
         method,
-        unquote_to_bytes(path) if b"%" in path else path,
-        _query_of(query) if query else {},
+        *_target_of(parts.target),
         headers,
         None if encoding else int(length),
         # The error for HEAD has a body, which a client would take for the next response.
         keeps_alive and method != b"HEAD",
         len(data),
     )
+
+
+def _target_of(target: bytes) -> tuple[bytes, dict[str, str]]:
+    path, _, query = target.partition(b"?")
+    return unquote_to_bytes(path) if b"%" in path else path, _query_of(query) if query else {}
 
 
 def _query_of(query: bytes) -> dict[str, str]:
