@@ -186,3 +186,14 @@ async def test_the_rate_limit_counts_a_request_once(tmp_path):
         statuses = [(await server.client.ask("PUT kv/k?cas=0")).status for _ in range(20)]
         assert statuses[:2] == [200, 200]
         assert 429 in statuses
+
+
+async def test_a_refusal_names_the_missing_grant_and_no_foreign_key(tmp_path):
+    async with serve_http(tmp_path) as server:
+        ann = await server.user(read="@consul/*", write="@consul/*")
+        session = await server.client.session()
+        await server.client.put(f"kv/secret?acquire={session}")
+        assert b"needs read on" in (await ann.ask("GET kv/k")).body
+        reply = await ann.ask(f"PUT session/destroy/{session}")
+        assert b"needs write on KEY*" in reply.body
+        assert b"secret" not in reply.body

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+import vaylix_protocol as vtp
 from support.http_port import (
     operation,
     serve_http,
@@ -128,7 +129,8 @@ async def test_renewals_releases_and_deletes_work_at_the_memory_limit(tmp_path):
         for key in "abc":
             await client.put(f"kv/{key}?acquire={session}", b"v")
         server.services.memory.is_full = True
-        for path in ("kv/new", f"kv/a?release={session}"):
+        assert await client.put(f"kv/a?acquire={session}", b"v")
+        for path in ("kv/new", f"kv/new?acquire={session}", f"kv/a?release={session}"):
             assert b"memory limit" in (await client.ask(f"PUT {path}", b"other")).body
         assert await client.put(f"session/renew/{session}")
         assert await client.put(f"kv/a?release={session}")
@@ -137,3 +139,32 @@ async def test_renewals_releases_and_deletes_work_at_the_memory_limit(tmp_path):
         assert await client.put(f"session/destroy/{session}")
         assert "Session" not in await client.entry("c")
         assert (await client.ask("DELETE kv/?recurse")).json
+
+
+async def test_a_lock_that_is_acquired_between_the_steps_of_a_recursive_delete_stays(
+    tmp_path, monkeypatch
+):
+    async with serve_http(tmp_path) as server:
+        client, session = server.client, await server.client.session()
+        await server.fill("job/", 2001)
+        for key in ("job", "job/"):
+            await client.put(f"kv/{key}?acquire={session}")
+
+        async def followed(store, atomic):
+            monkeypatch.undo()
+            await store.commit(atomic)
+            assert await asyncio.create_task(server.connect().put(f"kv/job?acquire={session}"))
+
+        monkeypatch.setattr(Store, "commit", followed)
+        assert (await client.ask("DELETE kv/job?recurse")).json
+        assert (await client.entry("job"))["Session"] == session
+        assert list(await server.expiries())[1:] == ["job", "job␛lock", "job␛meta"]
+
+
+async def test_a_repeated_acquire_removes_the_expiry_that_another_port_has_set(tmp_path):
+    async with serve_http(tmp_path) as server:
+        acquire = f"kv/k?acquire={await server.client.session()}"
+        await server.client.put(acquire)
+        await server.admin.ask(vtp.Expire(b"k", 1000))
+        assert await server.client.put(acquire)
+        assert (await server.expiries())["k"] == 0

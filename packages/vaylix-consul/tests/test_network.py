@@ -48,12 +48,13 @@ async def test_any_node_serves_locks_and_watches(tmp_path):
 
             async def names_leader():
                 address = f"127.0.0.1:{(await cluster.roles())[0].settings.port}"
-                return (await clients[1].ask("GET status/leader")).json == address
+                return (await clients[1].ask("GET status/leader")).body.decode() == f'"{address}"'
 
             await until(names_leader)
 
 
-async def test_a_node_without_a_majority_serves_no_data(tmp_path, monkeypatch):
+@pytest.mark.long
+async def test_a_node_without_a_majority_serves_no_data_and_fails_its_check(tmp_path, monkeypatch):
     monkeypatch.setattr("vaylix_consul._REPLY_SECONDS", 0.5)
     async with LocalCluster(tmp_path, listen=LISTEN) as cluster:
         *_, node = await cluster.roles()
@@ -63,6 +64,11 @@ async def test_a_node_without_a_majority_serves_no_data(tmp_path, monkeypatch):
             for line in ("GET kv/k?stale", "GET kv/?keys", "PUT kv/k"):
                 reply = await client.ask(line)
                 assert (reply.status, reply.body[-9:]) == (500, b"[SRV-037]")
+
+            async def fails_check():
+                return (await client.ask("GET status/leader")).status == 500
+
+            await until(fails_check)
         monkeypatch.undo()
 
 

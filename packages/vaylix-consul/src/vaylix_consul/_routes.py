@@ -34,6 +34,10 @@ class Route(NamedTuple):
 
 async def _leader(store: Store, *_: object) -> Response:
     await store.admit(vtp.Ping())
+    if not store.context.status.is_available():
+        raise HttpError.of(
+            vtp.ErrorCode.NOT_LEADER.reply("this node is not ready; use another one")
+        )
     return json_response(store.context.status.leader_address() or "")
 
 

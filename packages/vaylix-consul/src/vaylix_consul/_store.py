@@ -39,6 +39,7 @@ KEY_WORK_BYTES: Final = 4096
 _SLICE_ITEMS: Final = 512
 _RETRY_SECONDS: Final = 0.05
 _NOT_EXECUTED: Final = ErrorCode.NOT_LEADER.code
+_DENIED: Final = ErrorCode.PERMISSION_DENIED.code
 _CONTENDED: Final = ErrorCode.DEADLINE_EXCEEDED.reply(
     "other clients kept changing the keys, and nothing was changed; try again"
 )
@@ -76,14 +77,14 @@ class Store:
     async def admit(self, command: vtp.Command) -> None:
         """Raise unless the user may run this command now."""
         while (refusal := self._client.refusal(command)) is not None:
+            if refusal.code == _DENIED and not isinstance(command, vtp.ReadPrefix):
+                raise _denied(f"{command.spec.permission} on each key that it names")
             await self._delay_retry(refusal)
 
     def require(self, permission: str, prefix: bytes) -> None:
         """Raise unless the user has a permission on all keys under a prefix."""
         if not self.context.status.permits(self._client, permission, prefix):
-            raise HttpError(
-                403, f"Permission denied: this needs {permission} on {prefix.decode()}*"
-            )
+            raise _denied(f"{permission} on {prefix.decode()}*")
 
     async def attempt(self, work: Callable[..., Awaitable[_T]], *arguments: object) -> _T:
         """Return `work(self, *arguments)`; repeat it after a conflict, or with more memory."""
@@ -179,6 +180,8 @@ class Store:
         command = BoundedAtomic(atomic.guards, atomic.commands, bytes_max=bytes_max)
         result = await reply_to(command)
         if isinstance(result, ErrorReply):
+            if result.code == _DENIED:
+                raise _denied("write on KEY* for each key with flags or a lock that it changes")
             await self._delay_retry(result)
             # A holder may have expired during the election, which no guard would show.
             raise ConflictError
@@ -194,7 +197,7 @@ class Store:
         if isinstance(reply, ErrorReply):
             if reply.code == ErrorCode.DEADLINE_EXCEEDED.code:
                 self.may_wait = False
-            elif reply.code in {_NOT_EXECUTED, ErrorCode.PERMISSION_DENIED.code}:
+            elif reply.code in {_NOT_EXECUTED, _DENIED}:
                 # An election, or other rights: the next read shows whether the query can go on.
                 await asyncio.sleep(_RETRY_SECONDS)
             else:
@@ -213,6 +216,10 @@ class Store:
         if refusal.code != _NOT_EXECUTED or is_late or not self._client.is_connected:
             raise HttpError.of(refusal)
         await asyncio.sleep(_RETRY_SECONDS)
+
+
+def _denied(grant: str) -> HttpError:
+    return HttpError.of(ErrorCode.PERMISSION_DENIED.reply(f"the request needs {grant}"))
 
 
 def _without_value(item: vtp.Item) -> vtp.Item:

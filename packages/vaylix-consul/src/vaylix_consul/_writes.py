@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 import vaylix_protocol as vtp
-from vaylix_consul._core.entries import check_key, decoded, names_of, names_to_delete
+from vaylix_consul._core.entries import check_key, decoded, deletions, names_of
 from vaylix_consul._core.evaluation import Evaluation
 from vaylix_consul._core.operations import (
     ON_TREES,
@@ -26,9 +26,9 @@ if TYPE_CHECKING:
 
 # The stored keys under the prefixes of a transaction, and in one step of a recursive delete.
 TREE_KEYS_MAX: Final = 2000
-_STORING: Final = frozenset((Verb.SET, Verb.CAS, Verb.LOCK))
-# These are admitted at the memory limit, too.
-_FREEING: Final = frozenset((Verb.UNLOCK, Verb.DELETE, Verb.DELETE_CAS))
+_STORING: Final = frozenset((Verb.SET, Verb.CAS))
+# These may store nothing, so only their commit can meet the memory limit.
+_OTHER_WRITES: Final = frozenset((Verb.LOCK, Verb.UNLOCK, Verb.DELETE, Verb.DELETE_CAS))
 _TRUE: Final = Response(200, b"true")
 _FALSE: Final = Response(200, b"false")
 
@@ -85,7 +85,7 @@ async def _admit(store: Store, operation: Operation, *, reveals_key: bool) -> No
         return
     if verb in _STORING:
         await store.admit(vtp.Set(key, operation.value))
-    elif verb in _FREEING:
+    elif verb in _OTHER_WRITES:
         await store.admit(vtp.Del((key,)))
     if reveals_key:
         await store.admit(vtp.Get(key))
@@ -158,8 +158,11 @@ async def _delete_page(store: Store, prefix: bytes, after: bytes | None) -> byte
     count = max(1, min(TREE_KEYS_MAX, settings.max_keys_per_batch // 2))
     page = await store.page(prefix, after, count)
     await store.turns.take(KEY_WORK_BYTES * len(page.items))
-    names = names_to_delete({item.key: item for item in page.items}, page.now_ms)
-    # Other ports can store a key that is too long to have a companion.
-    if names := [name for name in names if len(name) <= settings.max_key_bytes]:
-        await store.commit(vtp.Atomic((), (vtp.Del(tuple(names)),)))
+    items = {item.key: item for item in page.items}
+    for deletion in deletions(items, page.now_ms, settings.max_key_bytes):
+        try:
+            await store.commit(deletion)
+        except ConflictError:
+            if not deletion.guards:
+                raise
     return page.items[-1].key if page.has_more else None

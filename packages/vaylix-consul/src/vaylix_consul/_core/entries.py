@@ -159,16 +159,27 @@ def prefix_index(entries: list[Entry]) -> int:
     return highest + sum([3 if entry.session else 1 for entry in entries])
 
 
-def names_to_delete(items: Items, now_ms: int) -> list[bytes]:
-    """Return the stored keys that a recursive delete removes. A lock delay outlasts it."""
+def deletions(page: Items, now_ms: int, name_bytes_max: int) -> list[vtp.Atomic]:
+    """Return the writes that delete a page of a prefix. A lock delay outlasts them.
+
+    A companion may be pages behind its key, which may have been acquired anew since it was deleted.
+    So it gets a guarded write of its own, whose conflict means that it must stay.
+    """
     names: dict[bytes, None] = {}
-    for name, item in items.items():
+    guarded = []
+    for name, item in page.items():
         if is_visible(name):
-            # The key may get flags or a holder meanwhile. A lock counts only with its `Meta`.
-            names[name] = names[name + META] = None
-        elif name.endswith(META) or (name.endswith(LOCK) and not is_in_delay(item, now_ms)):
             names[name] = None
-    return list(names)
+            # The key may get flags or a holder meanwhile. A lock counts only with its `Meta`.
+            if len(name + META) <= name_bytes_max:
+                names[name + META] = None
+        elif name.endswith(META) or (name.endswith(LOCK) and not is_in_delay(item, now_ms)):
+            if (key := name.rpartition(_MARK)[0]) in page:
+                names[name] = None
+            else:
+                guards = vtp.RevisionGuard(key, 0), vtp.RevisionGuard(name, item.revision)
+                guarded.append(vtp.Atomic(guards, (vtp.Del((name,)),)))
+    return [vtp.Atomic((), (vtp.Del(tuple(names)),)), *guarded] if names else guarded
 
 
 def stored(name: bytes, value: bytes, expires_at_ms: int) -> list[vtp.AtomicPart]:

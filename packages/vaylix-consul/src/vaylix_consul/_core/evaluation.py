@@ -131,22 +131,21 @@ class Evaluation:
             return Failure(f'invalid session "{session_id[:40]}"', 500)
         if entry.session not in {"", session_id}:
             return Failure(f"failed to lock key {_quoted(entry)}, lock is already held")
+        end_ms = self._items[record_name(session_id)].expires_at_ms
         if not entry.session:
             keys = tuple(dict.fromkeys((*session.keys, entry.key.decode())))
             if len(keys) > HELD_KEYS_MAX:
                 return Failure(f"a session may hold {HELD_KEYS_MAX} keys; use another one", 413)
             self._sessions[session_id] = replace(session, keys=keys)
             self._acquirers[session_id] = None
-            end_ms = self._items[record_name(session_id)].expires_at_ms
             entry = replace(
                 entry,
                 lock_index=entry.lock_index + 1,
                 session=session_id,
                 delay_ms=session.delay_ms,
                 held_until_ms=end_ms,
-                expires_at_ms=end_ms if session.deletes_keys else 0,
             )
-        self._store(operation, entry)
+        self._store(operation, replace(entry, expires_at_ms=end_ms if session.deletes_keys else 0))
         return None
 
     def _unlock(self, operation: Operation, entry: Entry) -> Failure | None:
