@@ -1,4 +1,4 @@
-"""Dashboard, alert rules and docs/guide/monitoring.md agree with a running server."""
+"""Dashboard, alert rules and docs/reference/metrics.md agree with a running server."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from vaylix_server.testing import ClusterProcesses
 
 ROOT = Path(__file__).resolve().parents[2]
 MONITORING = ROOT / "deploy" / "monitoring"
-PAGE = (ROOT / "docs/guide/monitoring.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs/reference/metrics.md").read_text(encoding="utf-8")
 RULES = (MONITORING / "alerts.yaml").read_text(encoding="utf-8")
 DASHBOARD = json.loads((MONITORING / "grafana.json").read_text(encoding="utf-8"))
 STATS = {panel["title"]: panel for panel in DASHBOARD["panels"] if panel["type"] == "stat"}

@@ -45,8 +45,11 @@ from vaylix_storage.logical_backup import (
 pytestmark = pytest.mark.long
 
 ROOT = Path(__file__).resolve().parents[2]
-TOPICS = ("running", "cluster", "backup", "security", "monitoring", "migration")
-PAGES = [ROOT / "docs/guide" / f"{topic}.md" for topic in TOPICS]
+TOPICS = {
+    "guide": ("running", "production", "cluster", "backup", "security", "monitoring"),
+    "reference": ("settings", "limits", "migration"),
+}
+PAGES = [ROOT / "docs" / shelf / f"{topic}.md" for shelf in TOPICS for topic in TOPICS[shelf]]
 FORMAT_3 = ROOT / "packages/vaylix-storage/tests/data/format3"
 PROGRAMS = Path(sys.executable).parent
 # What a machine has before anybody follows a recipe.
@@ -108,7 +111,7 @@ class Recipe:
         # The one that clients talk to.
         self.server: ServerProcess | None = None
         self._last = Step("sh", "false")
-        self.ports = dict(zip((9173, 6379, 9180), free_ports(3), strict=True))
+        self.ports = dict(zip((9173, 6379, 8500, 9180), free_ports(4), strict=True))
         for directory in DIRECTORIES:
             self.path(directory).mkdir(parents=True)
 
@@ -353,9 +356,28 @@ def configure(recipe: Recipe) -> None:
     with recipe.serve() as server:
         assert recipe.commands("BACKUP TO a.json") == ["OK"]
         assert server.address[0] == server.address_of("resp")[0] == "127.0.0.11"
+        assert server.address_of("consul") == ("127.0.0.11", recipe.ports[8500])
         assert "vaylix_server_ready 1.0" in scrape(recipe.local("10.0.0.1:9180"))
     assert not [line for line in server.lines if "[INFO]" not in line]
     assert recipe.path("/var/backups/vaylix/a.json").exists()
+
+
+def show_settings(recipe: Recipe) -> None:
+    assert "max-value-bytes = 1048576" in recipe.sh().stdout
+
+
+def grant(recipe: Recipe) -> None:
+    with recipe.run(ServerProcess(recipe.path(DATA))) as server, server.client() as client:
+        assert set(recipe.ask()) == {"OK"}
+        client.login("web", "change me 12345")
+        assert client.ask(vtp.Set(b"shop/a", b"1")) == vtp.Ok()
+        assert (get(client, b"shop/a"), get(client, b"config/a")) == (b"1", None)
+        for command in (vtp.Set(b"config/a", b"1"), vtp.Get(b"other"), vtp.Info(), vtp.Save()):
+            assert client.ask(command).code == "SRV-017"
+        assert "read on config/*" in recipe.commands("show grants for user web")[0]
+        assert recipe.commands("revoke permission read on shop/* from shop") == ["OK"]
+        assert client.ask(vtp.Get(b"shop/a")).code == "SRV-017"
+        assert client.ask(vtp.Set(b"shop/a", b"2")) == vtp.Ok()
 
 
 def monitor(recipe: Recipe) -> None:
@@ -643,6 +665,8 @@ BACKUP_SCENARIOS: dict[str, Callable[[Recipe], None]] = {
 SCENARIOS: dict[str, Callable[[Recipe], None]] = {
     "Install and run": run,
     "A configuration file": configure,
+    "Settings": show_settings,
+    "Permissions": grant,
     "Monitoring": monitor,
     "The password of the administrator": set_password,
     "Encryption on the wire": encrypt,
@@ -668,4 +692,6 @@ def test_a_recipe_does_what_the_page_says(
 
 def test_every_block_of_the_pages_belongs_to_a_scenario() -> None:
     # That recipe changes the whole machine, so tests/image runs it in a container.
-    assert steps_by_section().keys() == {*SCENARIOS, "Run as a systemd service"}
+    elsewhere = "Run as a systemd service"
+    sample_of_output = "Import and export"
+    assert steps_by_section().keys() == {*SCENARIOS, elsewhere, sample_of_output}

@@ -6,6 +6,7 @@ import ast
 import dataclasses
 import html
 import re
+import runpy
 import shlex
 import tomllib
 from pathlib import Path
@@ -21,6 +22,7 @@ from vaylix_server.settings import Settings, flag_of
 
 ROOT = Path(__file__).resolve().parents[2]
 DOCUMENTS = sorted([*ROOT.glob("*.md"), *ROOT.glob("docs/*/*.md"), *ROOT.glob("packages/*/*.md")])
+GUIDE = sorted(ROOT.glob("docs/guide/*.md"))
 
 
 def rows_of_errors() -> list[list[str]]:
@@ -93,15 +95,21 @@ def anchors_of(path: Path) -> list[str]:
     return [re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings]
 
 
-@pytest.mark.parametrize("setting", dataclasses.fields(Settings), ids=lambda field: field.name)
-def test_every_flag_has_its_row_in_the_readme_of_the_server(
-    setting: dataclasses.Field[object],
-) -> None:
-    tables = tables_of(ROOT / "packages" / "vaylix-server" / "README.md")
-    flag = f"`{flag_of(setting.name)}`"
-    rows = [row for table in tables for row in table if row[0] == flag]
-    assert len(rows) == 1
-    assert rows[0][2].startswith(setting.metadata["help"].removesuffix("."))
+def test_the_generated_tables_are_current() -> None:
+    pages = runpy.run_path(str(ROOT / "scripts/write_reference.py"))["current_pages"]()
+    assert pages
+    for path, text in pages.items():
+        assert path.read_text(encoding="utf-8") == text, "run scripts/write_reference.py"
+
+
+def test_the_readme_and_the_guide_have_at_most_16_000_words() -> None:
+    pages = [ROOT / "README.md", *GUIDE]
+    assert sum(len(path.read_text(encoding="utf-8").split()) for path in pages) <= 16_000
+
+
+def test_no_page_of_the_guide_links_into_the_internals() -> None:
+    assert GUIDE
+    assert [path.name for path in GUIDE if "internals/" in path.read_text(encoding="utf-8")] == []
 
 
 def tables_of(path: Path) -> list[list[list[str]]]:

@@ -1,0 +1,55 @@
+"""Rewrite the tables of settings and permissions in docs/reference from the code."""
+
+from __future__ import annotations
+
+import dataclasses
+import re
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from vaylix_protocol import COMMAND_TYPES
+from vaylix_server.settings import Choice, Settings, flag_of
+
+if TYPE_CHECKING:
+    from collections.abc import Iterator
+
+REFERENCE = Path(__file__).resolve().parents[1] / "docs/reference"
+
+
+def settings() -> Iterator[tuple[str, ...]]:
+    """Yield the head and the rows of the table of flags."""
+    yield "flag", "default", "description"
+    for setting in dataclasses.fields(Settings):
+        kind, text = setting.metadata["kind"], setting.metadata["help"]
+        if isinstance(kind, Choice) and not all(f"`{word}`" in text for word in kind.words):
+            text += f" The choices are {', '.join(f'`{word}`' for word in kind.words)}."
+        default = "" if setting.default in (None, "") else f"`{setting.default}`"
+        yield f"`{flag_of(setting.name)}`", "off" if setting.default is False else default, text
+
+
+def permissions() -> Iterator[tuple[str, ...]]:
+    """Yield the head and the rows of the table of permissions."""
+    yield "permission", "commands"
+    names: dict[str, list[str]] = {}
+    for spec in (command.spec for command in COMMAND_TYPES.values()):
+        if spec.permission and spec.syntax:
+            names.setdefault(spec.permission, []).append(f"`{spec.syntax.name}`")
+    for permission, commands in names.items():
+        yield f"`{permission}`", ", ".join(commands)
+
+
+def current_pages() -> dict[Path, str]:
+    """Return the text that each page should have. A table is found by its head."""
+    pages = {}
+    for name, table in (("settings.md", settings), ("commands.md", permissions)):
+        head, *rows = table()
+        lines = [f"| {' | '.join(row)} |\n" for row in (head, ["---"] * len(head), *rows)]
+        text = (REFERENCE / name).read_text(encoding="utf-8")
+        before, after = re.split(rf"{re.escape(lines[0])}(?:\|.*\n)*", text)
+        pages[REFERENCE / name] = "".join([before, *lines, after])
+    return pages
+
+
+if __name__ == "__main__":
+    for path, page in current_pages().items():
+        path.write_text(page, encoding="utf-8")
