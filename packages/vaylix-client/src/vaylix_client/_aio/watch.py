@@ -112,7 +112,7 @@ class Watch(AsyncGenerator[T, None]):
 
     def _begin_step(self, steps: Steps[tuple[T, Tag]]) -> asyncio.Task[tuple[T, Tag]]:
         step = asyncio.create_task(run_steps(steps, self._subscription.perform))
-        # Nobody may ask for its error.
+        # Its error may never be retrieved.
         step.add_done_callback(lambda task: task.cancelled() or task.exception())
         return step
 

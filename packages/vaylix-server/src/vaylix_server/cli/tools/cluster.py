@@ -51,7 +51,10 @@ def recover_command(
         click.echo(str(error), err=True)
         sys.exit(1)
     if state is None:
-        raise click.UsageError(f"{data_dir} does not belong to a node of a cluster")
+        raise click.UsageError(
+            f"{data_dir} does not belong to a node of a cluster; "
+            "to start a cluster from a copy, use `vaylix pitr restore`"
+        )
     with errors_reported():
         found = verify_directory(data_dir, vfs=vfs, provider=provider, progress=progress())
     if found.state is State.CORRUPT:
