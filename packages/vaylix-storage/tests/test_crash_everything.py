@@ -562,5 +562,5 @@ def test_the_workload_has_every_kind_of_call_and_every_feature() -> None:
     assert {f"_MemoryFile.{name}" for name in of_file} <= seen
     assert {f"SegmentChain.{name}" for name in of_log} <= seen
     assert {"Engine.commit_snapshot", "archive_segment", "archive_snapshot"} <= seen
-    assert key_counts == [0, 1, 2, 2, 2, 1, 1, 1]
+    assert key_counts == [0, 1, 2, 2, 2, 1, 2, 2]
     assert machine.vfs.call_count > 500
