@@ -268,7 +268,14 @@ def tests(session: nox.Session) -> None:
 def long(session: nox.Session) -> None:
     """Run the long tests, on the compiled build where there is a compiler."""
     _sync_compiled(session)
-    _test(session, "-m", "long")
+    _test(session, "-m", "long and not exhaustive")
+
+
+@nox.session(default=False)
+def exhaustive(session: nox.Session) -> None:
+    """Damage each byte of storage and audit log, and crash at each call, on the compiled build."""
+    _sync_compiled(session)
+    _test(session, "-m", "exhaustive", waiting=0)
 
 
 @nox.session(default=False)
@@ -283,18 +290,18 @@ def compiled(session: nox.Session) -> None:
 def pure(session: nox.Session) -> None:
     """Run the long tests without native code, as on a machine without a compiler."""
     _sync(session, "test")
-    _test(session, "-m", "long", "-k", "not vaylix-audit", pure=True)
+    _test(session, "-m", "long and not exhaustive", pure=True)
 
 
 @nox.session(default=False)
 def newest(session: nox.Session) -> None:
-    """Test client, store and server with the newest Python here, without native code."""
+    """Test client and store with the newest Python here, without native code."""
     python = next(filter(None, map(_find_python, NEWER_PYTHONS)), None)
     if python is None:
         session.error(f"install one of these versions of Python: {', '.join(NEWER_PYTHONS)}")
     _sync(session, "test", python=python, variables={"VAYLIX_BUILD": "python"})
     session.run("python", "--version")
-    _test(session, "-m", "not long", *LIBRARY_TESTS, "packages/vaylix-server/tests", pure=True)
+    _test(session, "-m", "not long", *LIBRARY_TESTS, pure=True)
 
 
 @nox.session(default=False)

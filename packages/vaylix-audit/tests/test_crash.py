@@ -29,7 +29,7 @@ from vaylix_audit._files import File
 from vaylix_audit.errors import AuditError
 from vaylix_audit.testing import MemoryFileSystem, SimulatedCrash, Survival
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.exhaustive]
 
 PATH = Path("/data/audit/audit.log")
 CHECKPOINTS = PATH.with_name("audit.checkpoints")

@@ -22,7 +22,7 @@ from vaylix_audit import (
 from vaylix_audit.errors import AuditError, CheckpointError, Loss, LostRecordsError
 from vaylix_audit.testing import MemoryFileSystem
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.exhaustive]
 
 PATH = Path("/data/audit.log")
 CHECKPOINTS = Path("/data/audit.checkpoints")

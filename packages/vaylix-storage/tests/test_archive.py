@@ -253,6 +253,7 @@ class Mover:
 
 
 @pytest.mark.long
+@pytest.mark.exhaustive
 def test_nothing_is_lost_by_a_crash_at_any_call() -> None:
     for data, names in itertools.product(Survival, Survival):
         finished = False

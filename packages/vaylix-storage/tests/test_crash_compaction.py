@@ -196,6 +196,7 @@ def test_the_workload_makes_enough_calls_to_prove_something() -> None:
 
 
 @pytest.mark.long
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(("data", "names"), SURVIVALS)
 def test_power_cut_at_every_call(data: Survival, names: Survival) -> None:
     stop_at_every_call(MemoryVfs, lambda vfs: vfs.power_cut(data, names))

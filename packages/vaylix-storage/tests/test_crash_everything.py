@@ -486,6 +486,7 @@ def stop_at_every_call(before: Machine, step: Step, arm: Arm) -> tuple[int, Coun
 
 
 @pytest.mark.long
+@pytest.mark.exhaustive
 @pytest.mark.parametrize("step", STEPS)
 @pytest.mark.parametrize("arm", [MemoryVfs.crash_at, MemoryVfs.fail_at])
 def test_a_stop_at_any_call_loses_nothing_that_was_promised(step: Step, arm: Arm) -> None:

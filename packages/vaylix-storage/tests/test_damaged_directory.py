@@ -28,7 +28,7 @@ from vaylix_storage.errors import StorageError
 from vaylix_storage.offline import State, verify_directory
 from vaylix_storage.testing import MemoryVfs, counting_random_bytes
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.exhaustive]
 
 PATH = Path("/node/data")
 

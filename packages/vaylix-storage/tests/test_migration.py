@@ -490,6 +490,7 @@ def stop_at_every_call(
 
 @pytest.mark.parametrize(("data", "names"), SURVIVALS)
 @pytest.mark.long
+@pytest.mark.exhaustive
 def test_a_power_cut_at_every_call_loses_nothing(data: Survival, names: Survival) -> None:
     assert stop_at_every_call(MemoryVfs.crash_at, lambda vfs: vfs.power_cut(data, names)) > 60
 

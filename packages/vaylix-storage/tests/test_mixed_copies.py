@@ -34,7 +34,7 @@ from vaylix_storage.offline.past_testing import (
 from vaylix_storage.offline.pitr.history import History
 from vaylix_storage.testing import MemoryVfs, counting_random_bytes
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.exhaustive]
 
 Files = dict[Path, bytes]
 STEPS = "aasarakasaaasakrasaar"

@@ -20,7 +20,7 @@ from vaylix_storage.offline import State, Verification, verify_directory
 from vaylix_storage.offline.testing import Sample
 from vaylix_storage.testing import MemoryVfs
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.exhaustive]
 
 Files = dict[Path, bytes]
 Pairs = dict[bytes, bytes]

@@ -127,6 +127,7 @@ def opens(vfs: MemoryVfs, providers: list[KeyProvider]) -> bool:
 
 
 @pytest.mark.long
+@pytest.mark.exhaustive
 @pytest.mark.parametrize(
     "change", [rotate_and_drop, rewrap_in_place, rewrap_elsewhere, rewrap_by_environment]
 )

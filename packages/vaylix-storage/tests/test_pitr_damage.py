@@ -31,7 +31,7 @@ from vaylix_storage.offline.past_testing import (
 from vaylix_storage.offline.pitr.history import History
 from vaylix_storage.testing import MemoryVfs
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.exhaustive]
 
 # Where a bit of a file is flipped, as a share of its size; None takes the file away.
 POSITIONS = (None, 0.01, 0.5, 0.9)

@@ -203,6 +203,7 @@ def prepare(*, has_target: bool) -> tuple[MemoryVfs, PastWriter]:
 
 @pytest.mark.parametrize("has_target", [False, True], ids=["new", "forced"])
 @pytest.mark.long
+@pytest.mark.exhaustive
 def test_a_crash_at_any_call_leaves_the_old_target_or_none_or_a_whole_one(
     *, has_target: bool
 ) -> None:
