@@ -201,3 +201,9 @@ def test_every_mistake_of_0_9_has_tests_that_keep_it_out():
             sources = [path.read_text(encoding="utf-8") for path in paths]
             found = [re.search(rf"^(async )?def {name}\(", text, re.MULTILINE) for text in sources]
             assert any(found), f"{numbers}: {file}::{name}"
+
+
+def test_the_chart_shows_the_figures_of_its_page():
+    script = runpy.run_path(str(ROOT / "scripts/draw_ratios.py"))
+    chart = (ROOT / "docs/reference/ratios.svg").read_text(encoding="utf-8")
+    assert chart == script["draw"](script["PAGE"].read_text(encoding="utf-8"))
