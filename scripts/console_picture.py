@@ -67,6 +67,8 @@ async def draw() -> str:
             driver.console.tabs["1"].refresh_all()
             await driver.see("max 242 entries")
             picture = driver.console.export_screenshot(title="vaylix-tui prod-eu")
+            # Some viewers would drop the spaces that align the columns.
+            picture = picture.replace("<svg ", '<svg xml:space="preserve" ', 1)
             return _FONTS.sub("", picture).replace("Fira Code", "DejaVu Sans Mono")
 
 
