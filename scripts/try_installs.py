@@ -25,6 +25,7 @@ from workspace import PACKAGES, ROOT, dependencies, install_command
 # Behind a name, an older pip takes no URL without a host.
 URL = ROOT.as_uri().replace("file://", "git+file://localhost")
 COMMANDS = ["vaylix", "vaylix-bench", "vaylix-client", "vaylix-tui"]
+PORTS = ("vaylix-consul", "vaylix-resp")
 # The last pip of Debian 12 and the first that a new environment of Python 3.11 had.
 OLD_PIP = "pip==22.3.1"
 SOURCE_SUFFIXES = (".py", ".pyi", ".pyx", ".pxi", ".pxd", ".h", ".lua", ".tcss")
@@ -90,9 +91,9 @@ def use_alone(home: Path, package: str, server: Path) -> None:
     """Import a package, and run its example or else its command."""
     readme = ROOT / "packages" / package / "README.md"
     run(home / "bin" / "python", "-c", f"import {package.replace('-', '_')}")
-    if package == "vaylix-resp":
-        # Its example needs a Redis client.
-        check_whole(home)
+    if package in PORTS:
+        # Its example needs a Redis client or curl.
+        check_whole(home, (package,))
     elif "```python" in readme.read_text(encoding="utf-8"):
         do_main_job(home, readme, server)
     elif package in COMMANDS:
@@ -107,15 +108,16 @@ def check_compiled(home: Path) -> None:
     run(home / "bin" / "python", "-c", code)
 
 
-def check_whole(home: Path) -> None:
-    """Fail unless an installation of everything is compiled, and has the Redis and HTTP ports."""
+def check_whole(home: Path, ports: tuple[str, ...] = PORTS) -> None:
+    """Fail unless an installation of the server is compiled, and has the plugins of these ports."""
     check_compiled(home)
     for source in ROOT.glob("packages/*/src/**/*.pyx"):
-        name = ".".join(source.relative_to(ROOT).with_suffix("").parts[3:])
-        run(home / "bin" / "python", "-c", f"import {name}")
+        _, package, _, *module = source.relative_to(ROOT).with_suffix("").parts
+        if package in ports or package not in PORTS:
+            run(home / "bin" / "python", "-c", f"import {'.'.join(module)}")
     listed = run(home / "bin" / "vaylix", "plugins", "list")
-    assert "vaylix-resp" in listed, listed
-    assert "vaylix-consul" in listed, listed
+    for port in ports:
+        assert f"({port}): in use" in listed, listed
 
 
 def check_archives(dist: Path) -> None:
