@@ -31,7 +31,15 @@ WAIT_SECONDS_MAX = 60
 SHORT_LOG = ("--wal-retain-segments=0", "--snapshot-retain=1")
 # Makes a process leave a list of the files that its modules of Vaylix came from.
 SITECUSTOMIZE = """
-import atexit, os, pathlib, sys
+import atexit, importlib.metadata as metadata, os, pathlib, sys
+
+# The entry points of today's packages would load plugins that the release does not have.
+installed = metadata.Distribution.entry_points.fget
+known = {path.name for path in pathlib.Path(__file__).parent.glob("packages/*/src/*")}
+metadata.Distribution.entry_points = property(lambda self: metadata.EntryPoints(
+    point for point in installed(self)
+    if not point.group.startswith("vaylix.") or point.module.partition(".")[0] in known
+))
 
 @atexit.register
 def list_sources():
