@@ -231,12 +231,14 @@ async def test_the_port_answers_before_the_default_ack_timeout(tmp_path, monkeyp
         "replication_election_timeout_min_ms": 2000,
         "replication_election_timeout_max_ms": 3000,
     }
-    (port,) = free_ports(1)
     cluster = LocalCluster(tmp_path, follower_mode="serve", **settings)
-    node = cluster.nodes[0]
-    node.settings = replace(node.settings, listen=f"resp=127.0.0.1:{port}")
+    ports = free_ports(len(cluster.nodes))
+    for node, port in zip(cluster.nodes, ports, strict=True):
+        node.settings = replace(node.settings, listen=f"resp=127.0.0.1:{port}")
     async with cluster:
-        await cluster.roles()
+        # The leader: a follower would still get the reply to its forwarded write.
+        node, _, _ = await cluster.roles()
+        port = ports[cluster.nodes.index(node)]
         client = RespClient(*await asyncio.open_connection("127.0.0.1", port))
         with closing(client.writer), monkeypatch.context() as patch:
             lose_messages(patch, node, lambda _message: True)
