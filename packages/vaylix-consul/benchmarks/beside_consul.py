@@ -5,7 +5,7 @@ and neither asks for a token. All six nodes share machine and disk. wrk sends th
 leader, or to a follower in the rows that say so. The delay of a blocking query counts from the
 moment when the write is sent, so it includes the commit.
 
-The program moves into a network namespace with only loopback, where Consul can reach nobody.
+The program moves into a network namespace with only loopback, so Consul reaches no other host.
 """
 
 from __future__ import annotations

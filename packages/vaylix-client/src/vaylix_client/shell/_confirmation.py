@@ -36,7 +36,7 @@ def maintenance_question(leader: str) -> str:
 
 
 def maintenance_hint(leader: str) -> str:
-    """Return what is said afterwards, where nobody was asked."""
+    """Return the warning for a command that has run without a confirmation."""
     return (
         f"{leader} leads, so the whole cluster refuses writes now; "
         'to hand over, run "promote follower" at another voter'

@@ -61,7 +61,7 @@ class Entry(msgspec.Struct, gc=False):
     # Unix times; 0 means never.
     held_until_ms: int = 0
     expires_at_ms: int = 0
-    # Its last holder has ended, and nobody may acquire it yet.
+    # Its last holder has ended, and the lock delay has not passed yet.
     is_delayed: bool = False
 
     def shown(self) -> dict[str, object]:

@@ -165,7 +165,7 @@ class Backups:
             return await download.next_part()
 
     async def _begin_download(self) -> Download:
-        """Sort the keys. Only that needs the lock, so the pace of the client delays nobody."""
+        """Sort the keys. Only that needs the lock, so a slow client does not hold it."""
         async with self._iteration_lock.exclusive():
             key_count = self._machine.keyspace.table.entry_count
             writer, walk = self._begin_walk()
