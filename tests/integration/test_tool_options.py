@@ -483,6 +483,18 @@ def test_an_inherited_file_does_not_change_a_complete_command(
     assert "did you mean key-file" in refused.err
 
 
+@pytest.mark.parametrize("is_asked", [False, True], ids=["variable", "flag"])
+def test_only_the_flag_chooses_the_key_of_a_named_migration(is_asked, data, run, monkeypatch):
+    old = source_of("storage migrate", data)
+    key, config = data.with_name("key"), data.with_name("vaylix.toml")
+    config.write_text(f'data-dir = "{old}"\nkey-file = "{key}"\n')
+    monkeypatch.setenv("VAYLIX_CONFIG", str(config))
+    result = run(*call("storage migrate", old, *[f"--config={config}"] * is_asked))
+    assert result.code == 0
+    assert (key.exists(), (old / "storage.key").exists()) == (is_asked, not is_asked)
+    assert ("pass --config" in result.err) != is_asked
+
+
 def test_a_rewrap_of_a_copy_does_not_replace_the_key_of_the_server(data, config, tmp_path, run):
     copy = shutil.copytree(data, tmp_path / "copy")
     assert run(*call("keys rewrap", copy, f"--config={config}")).code == 2

@@ -142,10 +142,13 @@ def _from_file(ctx: click.Context) -> dict[str, object]:
 def _unfit(names: set[str], directory: Path, key_file: Path | None, *, is_other: bool) -> set[str]:
     """Return the settings of an inherited file that are not about this directory."""
     unfit = names - _KEY_SETTINGS if is_other else set()
+    # A directory without an identity is yet to be migrated, which works without the file's key.
+    if not os.path.lexists(directory / "node.json"):
+        unfit |= names & _KEY_SETTINGS
     for name in sorted(unfit):
         click.echo(
-            f"note: {CONFIG_VARIABLE} describes another directory; pass --config to use its "
-            f"{flag_of(name)[2:]}",
+            f"note: {flag_of(name)[2:]} of {CONFIG_VARIABLE} is not applied to {directory}; "
+            "pass --config to apply it",
             err=True,
         )
     own_key = FileKeyProvider(key_file or directory / KEY_FILE_NAME, vfs=RealVfs())
