@@ -1,10 +1,12 @@
 """A cluster of a release is upgraded node by node while a client writes.
 
-In the middle, snapshots travel from an old node to a new one and the other way.
+In the middle, snapshots travel from an old node to a new one and the other way. The rollbacks
+follow the steps of docs/guide/running.md.
 """
 
 import itertools
 import os
+import shutil
 import subprocess
 import threading
 import time
@@ -16,7 +18,8 @@ import pytest
 
 import vaylix_protocol as vtp
 from compat.record import export, git
-from vaylix_server.testing import ClusterProcesses, SocketClient, free_ports
+from vaylix_client.blocking import connect
+from vaylix_server.testing import ClusterProcesses, ServerProcess, SocketClient, free_ports
 
 WITHOUT_REVISIONS = "79324c418507699d39e764601490e34818e3e889"
 RELEASES = (
@@ -60,6 +63,12 @@ def release(commit: str, tmp_path: Path) -> Path:
     export(commit, tmp_path / "release", "packages/*/src/*")
     (tmp_path / "release" / "sitecustomize.py").write_text(SITECUSTOMIZE)
     return tmp_path / "release"
+
+
+def wrapper_of(release: Path) -> tuple[str, str]:
+    """Return a command that runs a program with the sources of the release."""
+    path = os.pathsep.join(map(str, [release, *release.glob("packages/*/src")]))
+    return "env", f"PYTHONPATH={path}"
 
 
 class Writer(threading.Thread):
@@ -129,8 +138,7 @@ def shorten_log(client: SocketClient) -> None:
 @pytest.mark.parametrize("commit", RELEASES, ids=lambda commit: commit[:7])
 def test_no_acknowledged_write_is_lost(commit: str, release: Path, tmp_path: Path) -> None:
     ports = dict(zip(NAMES, free_ports(len(NAMES)), strict=True))
-    path = os.pathsep.join(map(str, [release, *release.glob("packages/*/src")]))
-    old = ClusterProcesses(tmp_path, *SHORT_LOG, ports=ports, wrapper=("env", f"PYTHONPATH={path}"))
+    old = ClusterProcesses(tmp_path, *SHORT_LOG, ports=ports, wrapper=wrapper_of(release))
     new = ClusterProcesses(tmp_path, *SHORT_LOG, ports=ports)
     writer = Writer(old)
 
@@ -215,3 +223,71 @@ def test_no_acknowledged_write_is_lost(commit: str, release: Path, tmp_path: Pat
                 assert read_items(client, read) == items
                 values = dict(client.ask(vtp.List()).pairs)
             assert [key for key in writer.acknowledged if values.get(key) != key] == []
+
+
+def move(name: str, source: ClusterProcesses, target: ClusterProcesses) -> None:
+    """Restart a node with the other release."""
+    assert source.nodes.pop(name).stop() == 0
+    target.start(name, "--follower-mode=serve").wait_until_listening()
+
+    def is_ready() -> bool:
+        with suppress(OSError):
+            return target.health(name)["ready"] == "true"
+        return False
+
+    wait_until(is_ready)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("commit", RELEASES[-1:], ids=lambda commit: commit[:7])
+def test_a_rollback_before_the_activation_loses_nothing(release: Path, tmp_path: Path) -> None:
+    ports = dict(zip(NAMES, free_ports(len(NAMES)), strict=True))
+    old = ClusterProcesses(tmp_path, ports=ports, wrapper=wrapper_of(release))
+    new = ClusterProcesses(tmp_path, ports=ports)
+    with old, ExitStack() as stack:
+        stack.push(new)
+        leader = old.wait_for_leader()
+        upgraded = [name for name in NAMES if name != leader]
+        for name in upgraded:
+            move(name, old, new)
+        with new.admin(upgraded[0]) as client:
+            wait_until(
+                lambda: (
+                    client.ask(vtp.PromoteFollower()) == vtp.Ok()
+                    or new.health(upgraded[0])["role"] == "leader"
+                )
+            )
+        # The new release writes snapshots and entries, both direct and forwarded ones.
+        for name in upgraded:
+            with connect(f"vaylix://vaylix:{new.password}@127.0.0.1:{ports[name]}") as client:
+                client.incr("count")
+                client.save()
+                client.incr("count")
+        for name in upgraded:
+            move(name, new, old)
+        for name in upgraded:
+            with old.admin(name) as client:
+                assert read_items(client, vtp.Read((b"count",)))[0].value == b"4"
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("commit", RELEASES[-1:], ids=lambda commit: commit[:7])
+def test_a_copy_and_a_dump_roll_back_after_the_activation(release: Path, tmp_path: Path) -> None:
+    data, copy, wrapper = tmp_path / "data", tmp_path / "copy", wrapper_of(release)
+    with ServerProcess(data, wrapper=wrapper) as server, server.admin() as client:
+        assert client.ask(vtp.CreateUser("ann", "password-1234")) == vtp.Ok()
+        assert client.ask(vtp.Set(b"mode", b"before")) == vtp.Ok()
+    shutil.copytree(data, copy)
+
+    with ServerProcess(data) as server, server.admin() as client:
+        assert client.ask(vtp.Set(b"mode", b"after")) == vtp.Ok()
+        (written,) = read_items(client, vtp.Read((b"mode",)))
+        assert not isinstance(client.ask(vtp.BackupTo("rollback.json")), vtp.ErrorReply)
+
+    shutil.copytree(data / "backups", copy / "backups", dirs_exist_ok=True)
+    with ServerProcess(copy, wrapper=wrapper) as server, server.admin() as client:
+        assert client.ask(vtp.RestoreFrom("rollback.json")) == vtp.CountReply(1)
+        (restored,) = read_items(client, vtp.Read((b"mode",)))
+        assert restored.value == b"after"
+        assert restored.revision >= written.revision, "fencing tokens do not go back"
+        assert client.ask(vtp.Auth("ann", "password-1234")) == vtp.Ok()
