@@ -17,7 +17,7 @@ from vaylix_node.internal.network.links import LINK_BYTES_MAX
 from vaylix_node.internal.network.peers import UNAUTHENTICATED_MAX, Peers
 from vaylix_node.internal.network.resolver import Resolver
 from vaylix_node.internal.network.stream import PeerStream, encode_frame
-from vaylix_node.internal.network.wire import NONCE_BYTES, Hello
+from vaylix_node.internal.network.wire import NONCE_BYTES, Hello, Refusal
 from vaylix_node.internal.options import Terms
 from vaylix_replication.messages import Heartbeat
 from vaylix_replication.testing.solo import SoloNode, make_batches
@@ -177,6 +177,15 @@ async def test_a_wrong_key_is_answered_late(monkeypatch) -> None:
     while not wire.is_closed:
         await asyncio.sleep(0.01)
     assert wire.written
+
+
+async def test_the_log_says_which_node_has_refused() -> None:
+    warnings = []
+    peers = Peers(PeerHandler(), None, warnings.append)
+    wire = Wire(peers.accept())
+    wire.protocol.data_received(encode_frame(hello("b")) + encode_frame(Refusal("a is unknown")))
+    assert warnings == ["a node that calls itself b has refused this node: a is unknown"]
+    await peers.close()
 
 
 async def test_a_new_node_cannot_keep_a_stream_to_a_member_for_later(monkeypatch) -> None:

@@ -26,6 +26,7 @@ from vaylix_node.internal.network.wire import (
     Control,
     InitialState,
     NoticeError,
+    RefusedError,
     StreamError,
 )
 from vaylix_replication import Message, encode_message
@@ -423,7 +424,10 @@ class _Receiver:
             transport.close()
             return
         name = "a connection" if peer is None else f"a node that calls itself {peer.node_id}"
-        self._peers.log_refusal(f"refused {name}: {error}")
+        if isinstance(error, RefusedError):
+            self._peers.log_refusal(f"{name} has refused this node: {error.reason}")
+        else:
+            self._peers.log_refusal(f"refused {name}: {error}")
 
         def close() -> None:
             with suppress(RuntimeError):

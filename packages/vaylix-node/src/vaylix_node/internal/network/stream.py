@@ -39,6 +39,7 @@ from vaylix_node.internal.network.wire import (
     NoticeError,
     Proof,
     Refusal,
+    RefusedError,
     StreamError,
 )
 from vaylix_replication import Message, decode_message
@@ -151,10 +152,9 @@ class PeerStream:
         except (msgspec.MsgspecError, UnicodeDecodeError) as error:
             raise _refuse(f"the handshake cannot be read: {error}") from None
         if isinstance(control, Refusal):
-            reason = f"refused by the other node: {control.reason}"
             if control.notice is not None:
-                raise NoticeError(reason, control.notice, self._own_hello)
-            raise StreamError(reason)
+                raise NoticeError(control.reason, control.notice, self._own_hello)
+            raise RefusedError(control.reason)
         if self.is_authenticated and not self._dials and not isinstance(control, (Hello, Proof)):
             received.append(control)
         elif self.is_authenticated or type(control) is not self._expected:

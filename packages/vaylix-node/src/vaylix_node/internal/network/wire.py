@@ -40,7 +40,15 @@ class StreamError(Exception):
         self.notice = notice
 
 
-class NoticeError(StreamError):
+class RefusedError(StreamError):
+    """The other node has refused this one."""
+
+    def __init__(self, reason: str) -> None:
+        super().__init__(f"refused by the other node: {reason}")
+        self.reason = reason
+
+
+class NoticeError(RefusedError):
     """The other node has refused `own_hello` with a notice, which is not verified yet."""
 
     def __init__(self, reason: str, received: Notice, own_hello: Hello) -> None:
