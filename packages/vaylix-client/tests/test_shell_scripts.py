@@ -27,6 +27,7 @@ from vaylix_protocol import (
     MaintenanceOff,
     MaintenanceOn,
     Ok,
+    PromoteFollower,
     Restore,
     RestoreFrom,
     Save,
@@ -476,3 +477,9 @@ def test_the_maintenance_of_a_leader_gets_a_hint_beside_the_result(server, role)
     result = on(server, "maintenance", "on")
     assert result.stdout == "OK\n"
     assert ("promote follower" in result.stderr) == (role == b"leader")
+
+
+def test_a_promotion_at_the_leader_says_where_to_send_it(server):
+    refusal = error_reply(ErrorCode.PROMOTION_DENIED, detail="only followers may be promoted")
+    server.replies = {PromoteFollower: refusal}
+    assert "promoted; connect to the follower alone" in on(server, "promote", "follower").stderr

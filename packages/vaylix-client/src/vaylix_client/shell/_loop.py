@@ -73,6 +73,7 @@ if TYPE_CHECKING:
 
 # As in `watch --prefix`.
 _READ_PREFIX: Final = re.compile(r"^read\s+--prefix\s", re.IGNORECASE)
+_NO_FOLLOWER = ErrorCode.PROMOTION_DENIED.message(detail="only followers may be promoted")
 _ALL_PAGES: Final = """
   The shell fetches all pages, and shows each key on a line. * stands for any characters, ? for one.
   Example: keys app:*"""
@@ -348,7 +349,9 @@ class _Shell:
             isinstance(reply, ErrorReply) and reply.message == ErrorCode.QUOTA_EXCEEDED.message()
         )
         text = format_reply(reply) + _remedy(command, is_large=is_large)
-        self._refuse(self._located(line, text), exit_code, reply)
+        is_no_follower = isinstance(reply, ErrorReply) and reply.message == _NO_FOLLOWER
+        hint = "connect to the follower alone, by its own address" if is_no_follower else ""
+        self._refuse(self._located(line, text), exit_code, reply, hint)
 
     def _report_stopped_writes(self, command: Command) -> None:
         with suppress(ClientError):
