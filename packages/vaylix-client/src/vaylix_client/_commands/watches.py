@@ -83,7 +83,7 @@ class Follower(Generic[T]):
     A *step* finds the next state. It runs in the background, so it outlasts a caller who stops
     waiting, and the next caller gets its outcome. Only `deliver` moves the watch on.
 
-    A state that has arrived while nobody waited may have been replaced since. So the next caller
+    A state that has arrived between two calls may have been replaced since. So the next caller
     begins a *refresh*, a step that reads once more. If that fails or is slow, the caller gets the
     `fallback`, the state that had arrived.
     """

@@ -128,7 +128,7 @@ def check_login(outcome: Outcome) -> None:
 
 
 def add_login_hint(error: ClientError, settings: Settings, login: tuple[str, str] | None) -> None:
-    """Say so if the login that was refused had a password that nobody gave."""
+    """Add a hint if the refused login used the default password."""
     is_default = settings.is_default_password and login == (settings.user, settings.password)
     error.hint = error.hint or login_hint(error.code, is_default=is_default)
 

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 
 NAME_VARIABLE: Final = "VAYLIX_LOCK_NAME"
 TOKEN_VARIABLE: Final = "VAYLIX_LOCK_TOKEN"  # noqa: S105 - the name of a variable
-# Not 0, which as a guard would mean that nobody holds the lock.
+# Not 0, which as a guard would mean that the lock is free.
 _TOKEN: Final = re.compile(r"[1-9][0-9]{0,18}")
 
 

@@ -45,7 +45,7 @@ _NO_SUCH_COMMAND: Final = 127
 _OF_KEYBOARD: Final = (signal.SIGINT, signal.SIGQUIT)
 _SAME_SIGNAL_SECONDS: Final = 0.5
 _DELIVERY_SECONDS: Final = 0.05
-# Once the shell is gone nobody renews the lock.
+# Once the shell is gone the lock is not renewed.
 _ORPHAN_GRACE_SECONDS: Final = 1.0
 # Timeouts do not count a suspend, so the clock is read this often.
 _POLL_SECONDS: Final = 0.1

@@ -114,7 +114,7 @@ class Authenticator:
         """
         interim = self._access.interim_admin
         if interim is not None and self._access.is_empty and username != interim[0]:
-            # No failed login: clients turn to another node, and nobody is locked out here.
+            # No failed login: clients turn to another node, and no user is locked out here.
             code = ErrorCode.CONNECTION_SLOTS_CLOSED
             reason = "this node has not received the users of its cluster yet"
             self._loop.call_soon(done, code.reply(reason))

@@ -130,7 +130,7 @@ class Snapshotter:
         self._begin()
 
     def request(self) -> None:
-        """Begin a snapshot for which nobody waits."""
+        """Begin a snapshot that no request waits for."""
         done: asyncio.Future[None] = self._loop.create_future()
         done.add_done_callback(self._report_unexpected)
         self._waiting.append(done)

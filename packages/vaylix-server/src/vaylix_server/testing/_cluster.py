@@ -201,7 +201,7 @@ class ClusterProcesses:
 
 
 def free_ports(count: int) -> list[int]:
-    """Return ports that nobody listens on, so that nodes can be told where the others will be.
+    """Return free ports, so that nodes can be told where the others will be.
 
     A server needs seconds to start on a busy machine. Meanwhile the system could give its port to
     an outgoing connection, or to another test; so these are none of those that it gives.
