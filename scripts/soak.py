@@ -11,6 +11,7 @@ also after a restart; memory and descriptors have not grown; and no request has 
 from __future__ import annotations
 
 import argparse
+import itertools
 import random
 import re
 import statistics
@@ -28,6 +29,8 @@ from vaylix_server.testing import ServerProcess, SocketClient
 
 KEYS = [b"exact:%d" % number for number in range(2000)]
 WAIT_SECONDS_MAX = 0.1
+# After so many quick syncs the server syncs on its event loop, until one is slow; see `SyncGate`.
+QUICK_SYNCS_MIN = 128
 # Memory of an allocator goes up and down by so much.
 MEMORY_SHARE_MAX, MEMORY_BYTES_MAX = 0.1, 16 * 1024 * 1024
 LOAD = ("--workload=mixed", "--connections=8", "--rate=1000", "--duration-seconds=5")
@@ -61,11 +64,16 @@ class Watch:
 
     def slow_syncs(self) -> int:
         """Return how often the disk has taken more than 50 ms; a write waits for two at most."""
+        return self.syncs()[1]
+
+    def syncs(self) -> tuple[int, int]:
+        """Return how many syncs have taken up to 50 ms, and how many longer."""
         with urllib.request.urlopen(self._url, timeout=30) as answer:  # noqa: S310  # Our server.
             text = answer.read().decode()
         name = "vaylix_persistence_sync_duration_seconds_bucket"
         counts = dict(re.findall(rf'^{name}{{le="(.*?)"}} (\S+)', text, re.MULTILINE))
-        return int(float(counts["+Inf"]) - float(counts["0.05"]))
+        quick = int(float(counts["0.05"]))
+        return quick, int(float(counts["+Inf"])) - quick
 
     def memory(self) -> int:
         """Return the resident bytes."""
@@ -86,7 +94,7 @@ class Watch:
 
 
 class Reader(threading.Thread):
-    """A client that only reads, so that it never waits for the disk."""
+    """A client that only reads, so it waits for no slow sync but the first after quick ones."""
 
     def __init__(self, server: ServerProcess, watch: Watch) -> None:
         super().__init__()
@@ -96,11 +104,19 @@ class Reader(threading.Thread):
 
     def run(self) -> None:
         """Read again and again until `stop`."""
+        quick_at_last_wait = 0
         with self._client:
-            while not self._end.wait(0.01):
+            for number in itertools.count():
+                if self._end.wait(0.01):
+                    return
+                if number % 100 == 0:
+                    slow_before = self._watch.slow_syncs()
                 _, waited = self._watch.ask(self._client, vtp.Get(KEYS[0]))
                 if waited > WAIT_SECONDS_MAX:
-                    self.problems.append(f"a read took {waited:.3f} s")
+                    quick, slow = self._watch.syncs()
+                    if slow == slow_before or quick - quick_at_last_wait < QUICK_SYNCS_MIN:
+                        self.problems.append(f"a read took {waited:.3f} s")
+                    quick_at_last_wait, slow_before = quick, slow
 
     def stop(self) -> list[str]:
         """End, and return what was wrong."""
