@@ -104,7 +104,7 @@ class Reader(threading.Thread):
 
     def run(self) -> None:
         """Read again and again until `stop`."""
-        quick_at_last_wait = 0
+        quick_at_last_wait = slow_before = 0
         with self._client:
             for number in itertools.count():
                 if self._end.wait(0.01):
