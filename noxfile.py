@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import argparse
 import fcntl
+import hashlib
 import os
 import re
 import shutil
@@ -34,7 +35,9 @@ def _has_tools() -> bool:
 
 
 if __name__ == "__main__" and not _has_tools():
-    home = ROOT / ".nox-bootstrap"
+    # Sessions use the Python that runs nox, so each Python has a nox of its own.
+    origin = f"{sys.base_prefix} {sys.version}".encode()
+    home = ROOT / ".nox-bootstrap" / hashlib.sha256(origin).hexdigest()[:8]
     python = home / "bin" / "python"
     # A marker rather than the interpreter: an installation that was interrupted is done anew.
     marker = home / "ready"
