@@ -8,6 +8,7 @@ import itertools
 import os
 import shutil
 import subprocess
+import sys
 import threading
 import time
 from collections.abc import Callable
@@ -18,15 +19,14 @@ import pytest
 
 import vaylix_protocol as vtp
 from compat.record import export, git
+from support.processes import logged
 from vaylix_client.blocking import connect
 from vaylix_server.testing import ClusterProcesses, ServerProcess, SocketClient, free_ports
 
 WITHOUT_REVISIONS = "79324c418507699d39e764601490e34818e3e889"
-RELEASES = (
-    WITHOUT_REVISIONS,
-    "71d06f0689028c3898748eed2ec7470296fab0ae",
-    "097d748849b4c10b4cbd0ca2942f0d2df75de6f8",
-)
+# The newest release with an earlier state machine version.
+PREVIOUS_VERSION = "097d748849b4c10b4cbd0ca2942f0d2df75de6f8"
+RELEASES = (WITHOUT_REVISIONS, "71d06f0689028c3898748eed2ec7470296fab0ae", PREVIOUS_VERSION)
 NAMES = ("n1", "n2", "n3")
 WRITES_PER_STEP = 25
 SAMPLED_KEYS = 200
@@ -291,3 +291,65 @@ def test_a_copy_and_a_dump_roll_back_after_the_activation(release: Path, tmp_pat
         assert restored.value == b"after"
         assert restored.revision >= written.revision, "fencing tokens do not go back"
         assert client.ask(vtp.Auth("ann", "password-1234")) == vtp.Ok()
+
+
+def run_tool(release: Path, *words: object) -> dict[str, str]:
+    """Run an offline tool of the release; return the fields of its report."""
+    command = [*wrapper_of(release), sys.executable, "-m", "vaylix_server", *map(str, words)]
+    report = subprocess.check_output(command, text=True, timeout=WAIT_SECONDS_MAX)
+    return dict(word.split("=", 1) for word in report.split() if "=" in word)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("commit", [PREVIOUS_VERSION], ids=lambda commit: commit[:7])
+def test_a_cluster_rolls_back_after_the_activation(release: Path, tmp_path: Path) -> None:
+    ports = dict(zip(NAMES, free_ports(len(NAMES)), strict=True))
+    home, aside, copy = tmp_path / "nodes", tmp_path / "aside", tmp_path / "copy"
+    home.mkdir()
+    old = ClusterProcesses(home, ports=ports, wrapper=wrapper_of(release))
+    new = ClusterProcesses(home, ports=ports)
+    with old, ExitStack() as stack:
+        stack.push(new)
+        first = old.wait_for_leader()
+        others = [name for name in NAMES if name != first]
+        with old.admin(first) as client:
+            assert client.ask(vtp.CreateUser("ann", "password-1234")) == vtp.Ok()
+            assert client.ask(vtp.Set(b"mode", b"before")) == vtp.Ok()
+        run_tool(release, "storage", "copy", f"--data-dir={home / first}", f"--target-dir={copy}")
+        for name in (*others, first):
+            move(name, old, new)
+        logged(new.nodes[others[0]], "is active now")
+        leader = new.wait_for_leader()
+        with new.admin(leader) as client:
+            assert client.ask(vtp.Set(b"mode", b"after")) == vtp.Ok()
+            (written,) = read_items(client, vtp.Read((b"mode",)))
+            assert not isinstance(client.ask(vtp.BackupTo("rollback.json")), vtp.ErrorReply)
+
+    home.rename(aside)
+    home.mkdir()
+    last = run_tool(release, "pitr", "inspect", f"--data-dir={copy}")["latest_sequence"]
+    places = (f"--source-dir={copy}", f"--target-dir={home / first}")
+    run_tool(release, "pitr", "restore", *places, f"--to-sequence={last}")
+    shutil.copytree(aside / leader / "backups", home / first / "backups", dirs_exist_ok=True)
+    old = ClusterProcesses(home, ports=ports, wrapper=wrapper_of(release))
+    with ExitStack() as stack:
+        stack.push(old)
+        flags = (f"--port={ports[first]}", f"--node-id={first}", f"--password={old.password}")
+        old.nodes[first] = ServerProcess(
+            home / first, *flags, "--replication-role=leader", wrapper=wrapper_of(release)
+        )
+        with old.admin(old.wait_for_leader()) as client:
+            assert client.ask(vtp.RestoreFrom("rollback.json")) == vtp.CountReply(1)
+            # The other nodes keep their configuration, and must not form a cluster of their own.
+            for name in others:
+                old.start(name)
+            for name in others:
+                old.nodes[name].wait_until_listening()
+                assert client.ask(vtp.ClusterJoin(name, f"127.0.0.1:{ports[name]}")) == vtp.Ok()
+                wait_for_view(client, {f"member.{name}.voter": "true"})
+        assert old.nodes.pop(first).stop() == 0
+        with old.admin(old.wait_for_leader()) as client:
+            (restored,) = read_items(client, vtp.Read((b"mode",)))
+            assert restored.value == b"after"
+            assert restored.revision >= written.revision, "fencing tokens do not go back"
+            assert client.ask(vtp.Auth("ann", "password-1234")) == vtp.Ok()
