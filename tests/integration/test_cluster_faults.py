@@ -305,13 +305,15 @@ def test_a_leader_whose_disk_is_full_is_replaced(tmp_path: Path) -> None:
         @contextmanager
         def fill(leader: str) -> Iterator[None]:
             filler = inside / leader / "filler"
-            with suppress(OSError), filler.open("wb", buffering=0) as file:
-                while True:
-                    file.write(bytes(4096))
-            # The log has preallocated space.
-            with cluster.admin(leader) as client:
-                while client.ask(vtp.Set(b"more", bytes(50_000))) == Ok():
-                    pass
+            # The log has preallocated space, and the leader frees more by removing old segments.
+            # The filler takes that, or the leader could go on until the other disks are full.
+            with filler.open("wb", buffering=0) as file, cluster.admin(leader) as client:
+                reply = Ok()
+                while reply == Ok():
+                    with suppress(OSError):
+                        while True:
+                            file.write(bytes(4096))
+                    reply = client.ask(vtp.Set(b"more", bytes(50_000)))
             yield
             assert cluster.health(leader)["ready"] == "false"
             filler.unlink()
@@ -319,6 +321,7 @@ def test_a_leader_whose_disk_is_full_is_replaced(tmp_path: Path) -> None:
             cluster.start(leader).wait_until_listening()
 
         small = ("--wal-segment-size-bytes=1048576", "--snapshot-wal-bytes=4194304")
+        small += ("--wal-retain-segments=4",)
         with ClusterProcesses(tmp_path, *TIMES, *small, wrapper=wrapper) as cluster:
             work_through(cluster, ["fill", "fill"], {"fill": fill})
 
