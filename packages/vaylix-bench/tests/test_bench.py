@@ -151,7 +151,8 @@ def test_a_profile_takes_other_sizes_than_its_own(server):
 )
 def test_what_cannot_be_run_says_why(monkeypatch, tmp_path, words, code, message):
     monkeypatch.setattr("vaylix_bench.load._CONNECT_SECONDS", 0.0)
-    result = CliRunner().invoke(main, words, env={"TMPDIR": str(tmp_path)})
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    result = CliRunner().invoke(main, words)
     assert result.exit_code == code
     assert message in result.output
 
