@@ -20,7 +20,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from support.processes import WAIT_SECONDS, eventually, logged, refusal
 from vaylix_client import blocking
 from vaylix_protocol import Get, Info, Ok, Set, Value
-from vaylix_server.testing import ServerProcess, SocketClient
+from vaylix_server.testing import ServerProcess, SocketClient, free_ports
 
 pytestmark = pytest.mark.long
 
@@ -316,9 +316,7 @@ def test_sighup_reloads_the_certificate_and_keeps_connections_open(tmp_path):
 
 
 def test_nodes_of_a_cluster_speak_tls_with_each_other(authority, tmp_path):
-    with ExitStack() as stack:
-        holders = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in "abc"]
-        ports = [holder.getsockname()[1] for holder in holders]
+    ports = free_ports(3)
     peers = ",".join(f"{name}@127.0.0.1:{port}" for name, port in zip("abc", ports, strict=True))
     shared = [*authority.flags, f"--cluster-peers={peers}", "--password=a long secret 42"]
     with ExitStack() as stack:

@@ -8,7 +8,6 @@ import json
 import os
 import re
 import shutil
-import socket
 import subprocess
 import time
 import uuid
@@ -20,7 +19,7 @@ import trustme
 import yaml
 
 import vaylix_protocol as vtp
-from vaylix_server.testing import SocketClient
+from vaylix_server.testing import SocketClient, free_ports
 
 ROOT = Path(__file__).resolve().parents[2]
 TOOLS = ("debootstrap", "buildah", "podman", "runc")
@@ -202,14 +201,6 @@ def test_a_volume_of_0_9_is_refused_with_the_command_that_migrates_it(engine, tm
     with Container(engine, tmp_path) as container, SocketClient(container.address) as client:
         client.login()
         assert client.ask(vtp.DbSize()) != vtp.CountReply(0)
-
-
-def free_ports(count):
-    with contextlib.ExitStack() as stack:
-        sockets = [
-            stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)
-        ]
-        return [found.getsockname()[1] for found in sockets]
 
 
 def test_the_nodes_of_the_compose_file_form_a_cluster(engine, tmp_path):

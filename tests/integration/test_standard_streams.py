@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import signal
-import socket
 import subprocess
 import sys
 import threading
@@ -15,7 +14,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 import vaylix_protocol as vtp
-from vaylix_server.testing import ServerProcess, SocketClient
+from vaylix_server.testing import ServerProcess, SocketClient, free_ports
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -110,8 +109,7 @@ def dial(port: int, server: subprocess.Popen[bytes]) -> SocketClient:
 
 @pytest.mark.parametrize("closed", ["<&-", ">&-", "<&- >&- 2>&-"])
 def test_a_server_needs_no_standard_streams(closed: str, tmp_path: Path) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = free.getsockname()[1]
+    (port,) = free_ports(1)
     words = ["--data-dir", str(tmp_path / "data"), "--port", str(port)]
     with subprocess.Popen(["bash", "-c", f'exec "$@" {closed}', "bash", *VAYLIX, *words]) as server:
         try:

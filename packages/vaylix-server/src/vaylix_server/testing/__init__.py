@@ -1,10 +1,11 @@
 """Servers inside of tests: in the same process, or as a real process that can be killed."""
 
-from vaylix_server.testing._cluster import ClusterProcesses, free_ports
+from vaylix_server.testing._cluster import ClusterProcesses
 from vaylix_server.testing._codec_kit import CODEC_CHECKS, CodecUnderTest
 from vaylix_server.testing._engine_kit import ENGINE_CHECKS, EngineUnderTest
 from vaylix_server.testing._memory import MemoryServer, WireClient, serve_in_memory
 from vaylix_server.testing._memory_engine import MemoryEngine
+from vaylix_server.testing._ports import free_ports
 from vaylix_server.testing._process import ServerProcess, SocketClient
 from vaylix_server.testing._witness import Witness
 

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import secrets
-import socket
 import time
 from contextlib import ExitStack, suppress
 from math import inf
 from typing import TYPE_CHECKING, Self
 
 from vaylix_protocol import Entries, ErrorCode, ErrorReply, Health, ShowReplication
+from vaylix_server.testing._ports import free_ports
 from vaylix_server.testing._process import ServerProcess, SocketClient
 
 if TYPE_CHECKING:
@@ -24,9 +23,6 @@ _TIMEOUT_SECONDS = 60.0
 _ANSWER_SECONDS = 5.0
 # Under steady writes, a ready follower of version 0.11 reports the second.
 _FOLLOWING = ("streaming", "catching_up")
-_LOWEST_PORT = 10_000
-# From here on Linux chooses ports itself, by default.
-_SYSTEM_PORTS = 32_768
 
 
 class ClusterProcesses:
@@ -198,18 +194,3 @@ class ClusterProcesses:
                         return
             time.sleep(0.02)
         raise TimeoutError(f"{name} does not catch up: {self.nodes[name].lines[-5:]}")
-
-
-def free_ports(count: int) -> list[int]:
-    """Return free ports, so that nodes can be told where the others will be.
-
-    A server needs seconds to start on a busy machine. Meanwhile the system could give its port to
-    an outgoing connection, or to another test; so these are none of those that it gives.
-    """
-    ports: set[int] = set()
-    while len(ports) < count:
-        port = _LOWEST_PORT + secrets.randbelow(_SYSTEM_PORTS - _LOWEST_PORT)
-        with socket.socket() as probe, suppress(OSError):
-            probe.bind(("127.0.0.1", port))
-            ports.add(port)
-    return list(ports)

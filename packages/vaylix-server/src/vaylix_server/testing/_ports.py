@@ -1,0 +1,49 @@
+"""Ports for servers that have to know each other's addresses before they start."""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import itertools
+import os
+import secrets
+import socket
+import tempfile
+from pathlib import Path
+
+# By default, Linux takes the ports of outgoing connections from 32768 on.
+_PORTS = range(10_000, 32_768)
+
+
+def free_ports(count: int) -> list[int]:
+    """Return free ports of the loopback address; raises OSError if there are too few.
+
+    A port is unbound while its server starts, which takes seconds on a busy machine. So all
+    processes of a user take ports in sequence, and share the last one in a temporary file.
+    """
+    path = Path(tempfile.gettempdir()) / f"vaylix-test-ports-{os.getuid()}"
+    descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX)
+        last = int.from_bytes(os.pread(descriptor, 2, 0))
+        if last not in _PORTS:
+            # The sequences of two users should not run side by side.
+            last = secrets.choice(_PORTS)
+        candidates = itertools.chain(range(last + 1, _PORTS.stop), range(_PORTS.start, last + 1))
+        ports = list(itertools.islice(filter(_is_free, candidates), count))
+        if len(ports) < count:
+            raise OSError(errno.EADDRINUSE, f"only {len(ports)} of {count} ports are free")
+        if ports:
+            os.pwrite(descriptor, ports[-1].to_bytes(2), 0)
+        return ports
+    finally:
+        os.close(descriptor)
+
+
+def _is_free(port: int) -> bool:
+    with socket.socket() as probe:
+        try:
+            probe.bind(("127.0.0.1", port))
+        except OSError:
+            return False
+        return True
