@@ -71,6 +71,13 @@ def wrapper_of(release: Path) -> tuple[str, str]:
     return "env", f"PYTHONPATH={path}"
 
 
+def old_and_new(release: Path, directory: Path, *flags: str):
+    """Return one cluster as the release runs it, as the present code runs it, and its ports."""
+    ports = dict(zip(NAMES, free_ports(len(NAMES)), strict=True))
+    old = ClusterProcesses(directory, *flags, ports=ports, wrapper=wrapper_of(release))
+    return old, ClusterProcesses(directory, *flags, ports=ports), ports
+
+
 class Writer(threading.Thread):
     """Sets one new key after the other, at whichever node accepts it."""
 
@@ -137,9 +144,7 @@ def shorten_log(client: SocketClient) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("commit", RELEASES, ids=lambda commit: commit[:7])
 def test_no_acknowledged_write_is_lost(commit: str, release: Path, tmp_path: Path) -> None:
-    ports = dict(zip(NAMES, free_ports(len(NAMES)), strict=True))
-    old = ClusterProcesses(tmp_path, *SHORT_LOG, ports=ports, wrapper=wrapper_of(release))
-    new = ClusterProcesses(tmp_path, *SHORT_LOG, ports=ports)
+    old, new, _ = old_and_new(release, tmp_path, *SHORT_LOG)
     writer = Writer(old)
 
     def add_replica(cluster: ClusterProcesses, name: str, upstream: str) -> None:
@@ -241,9 +246,7 @@ def move(name: str, source: ClusterProcesses, target: ClusterProcesses) -> None:
 @pytest.mark.long
 @pytest.mark.parametrize("commit", RELEASES[-1:], ids=lambda commit: commit[:7])
 def test_a_rollback_before_the_activation_loses_nothing(release: Path, tmp_path: Path) -> None:
-    ports = dict(zip(NAMES, free_ports(len(NAMES)), strict=True))
-    old = ClusterProcesses(tmp_path, ports=ports, wrapper=wrapper_of(release))
-    new = ClusterProcesses(tmp_path, ports=ports)
+    old, new, ports = old_and_new(release, tmp_path)
     with old, ExitStack() as stack:
         stack.push(new)
         leader = old.wait_for_leader()
@@ -303,11 +306,9 @@ def run_tool(release: Path, *words: object) -> dict[str, str]:
 @pytest.mark.long
 @pytest.mark.parametrize("commit", [PREVIOUS_VERSION], ids=lambda commit: commit[:7])
 def test_a_cluster_rolls_back_after_the_activation(release: Path, tmp_path: Path) -> None:
-    ports = dict(zip(NAMES, free_ports(len(NAMES)), strict=True))
     home, aside, copy = tmp_path / "nodes", tmp_path / "aside", tmp_path / "copy"
     home.mkdir()
-    old = ClusterProcesses(home, ports=ports, wrapper=wrapper_of(release))
-    new = ClusterProcesses(home, ports=ports)
+    old, new, ports = old_and_new(release, home)
     with old, ExitStack() as stack:
         stack.push(new)
         first = old.wait_for_leader()
