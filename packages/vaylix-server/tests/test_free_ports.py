@@ -35,3 +35,8 @@ def test_the_sequence_starts_again_and_skips_a_port_in_use(monkeypatch, tmp_path
     assert free_ports(1) == free_ports(1) == [port]
     with socket.create_server(("127.0.0.1", port)), pytest.raises(OSError, match="only 0 of 1"):
         free_ports(1)
+
+
+def test_no_temporary_directory_is_needed(monkeypatch, tmp_path):
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path / "missing"))
+    assert len(set(free_ports(3))) == 3
