@@ -7,7 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from vaylix_tui.facts.cluster import ClusterFacts, Handover
@@ -286,6 +286,9 @@ CLUSTERS = st.builds(
 
 
 @given(facts=CLUSTERS)
+@example(
+    facts=ClusterFacts(nodes=(NodeFacts(address="a:1", health={"status": ""}, age_seconds=0.0),))
+)
 def test_any_replies_have_a_verdict_and_writes_continue_only_with_a_leader(facts):
     verdict = assess(facts)
     assert verdict.headline

@@ -160,7 +160,7 @@ class NodeFacts:
         if self.is_in_maintenance:
             return Grade.WARNING if self.role == "leader" else Grade.NOTE, "maintenance"
         if self.role != "follower":
-            return Grade.GOOD, self.health.get("status", "ready")
+            return Grade.GOOD, self.health.get("status") or "ready"
         if lag is not None and lag >= BEHIND_ENTRIES:
             return Grade.WARNING, "catching up"
         if self.phase in {"streaming", "catching_up", "none"}:
