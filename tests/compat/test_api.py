@@ -36,7 +36,9 @@ CONTRADICTIONS = {
             ("79324c4", "0.10.0"),
             ("71d06f0", "0.11.0"),
             ("097d748", "0.12.0"),
+            ("03b0c9e", "0.13.0"),
         )
+        if old != version("vaylix-protocol")
     ),
     # The releases name the first argument differently. Both keywords are accepted.
     "79324c4 [module vaylix_audit] AuditLog(): `path` took the position of `site`",

@@ -4,14 +4,16 @@ import asyncio
 import json
 import subprocess
 import sys
-from contextlib import AsyncExitStack, closing
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager, closing
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 import vaylix_protocol as vtp
 from compat.released_data import Contents, archives, unpack
-from compat.write_data import Journal, run_client
+from compat.write_data import ADMIN_PASSWORD, Journal, ask_http, run_client, run_tool
 from vaylix_node import Node, NodeStoppedError
 from vaylix_server import Settings, compose
 from vaylix_server.testing import ServerProcess, WireClient, free_ports, serve_in_memory
@@ -128,31 +130,41 @@ async def wait_for_leader(clients: list[WireClient]) -> WireClient:
         await asyncio.sleep(0.02)
 
 
-@each_archive("cluster")
-async def test_a_cluster_elects_a_leader_has_everything_and_accepts_writes(
-    archive: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    unpack(archive, tmp_path)
-    contents = Contents(archive)
+@asynccontextmanager
+async def run_cluster(
+    root: Path, monkeypatch: pytest.MonkeyPatch, follower_mode: str = "redirect", **listen: str
+) -> AsyncIterator[tuple[WireClient, list[WireClient]]]:
+    """Yield a client of the leader, and one of each node. `listen` has further ports by node."""
     # The log holds the addresses of the nodes, and these ports may be in use now.
-    recorded = json.loads((tmp_path / "ports.json").read_bytes())
+    recorded = json.loads((root / "ports.json").read_bytes())
     forwards = dict(zip(recorded.values(), free_ports(len(recorded)), strict=True))
     forward_ports(monkeypatch, forwards)
     async with AsyncExitStack() as stack:
         clients = []
         for name, port in recorded.items():
             settings = Settings(
-                data_dir=tmp_path / name,
+                data_dir=root / name,
                 port=forwards[port],
                 node_id=name,
                 cluster_peers=",".join(f"{peer}@127.0.0.1:{at}" for peer, at in recorded.items()),
-                password=contents.admin_password,
+                password=ADMIN_PASSWORD,
+                listen=listen.get(name),
+                follower_mode=follower_mode,
             )
             await stack.enter_async_context(compose(settings))
         for port in recorded.values():
-            clients.append(await log_in(port, contents.admin_password))
+            clients.append(await log_in(port, ADMIN_PASSWORD))
             stack.callback(clients[-1].close)
-        leader = await wait_for_leader(clients)
+        yield await wait_for_leader(clients), clients
+
+
+@each_archive("cluster")
+async def test_a_cluster_elects_a_leader_has_everything_and_accepts_writes(
+    archive: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    unpack(archive, tmp_path)
+    contents = Contents(archive)
+    async with run_cluster(tmp_path, monkeypatch) as (leader, clients):
         await contents.check_no_other_keys(leader)
         # An older cluster first activates revisions, and changes its secret.
         while isinstance(await leader.ask(vtp.Read((b"last",))), vtp.ErrorReply):
@@ -166,6 +178,64 @@ async def test_a_cluster_elects_a_leader_has_everything_and_accepts_writes(
                 await asyncio.sleep(0.02)
             await contents.check_keys(client)
             await contents.check_access(client)
+
+
+@each_archive("ports")
+async def test_a_cluster_replays_the_writes_of_all_ports_and_keeps_its_locks(
+    archive: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    unpack(archive, tmp_path)
+    noted = json.loads((tmp_path / "noted.json").read_bytes())
+    (port,) = free_ports(1)
+    http = partial(asyncio.to_thread, ask_http, ("127.0.0.1", port))
+    async with run_cluster(tmp_path, monkeypatch, "serve", n1=f"consul=127.0.0.1:{port}") as (
+        _,
+        clients,
+    ):
+        for client in clients:
+            while isinstance(reply := await client.ask(vtp.ReadPrefix(b"")), vtp.ErrorReply):
+                await asyncio.sleep(0.02)
+            keys = {item.key.decode(): [item.value.hex(), item.revision] for item in reply.items}
+            assert keys == noted["keys"]
+        for query, answer in noted["answers"].items():
+            assert await http("GET", query) == answer, query
+        holder, deleter = (noted["sessions"][name] for name in ("holder", "deleter"))
+        assert await http("PUT", f"kv/http/held?acquire={deleter}") is False
+        assert await http("PUT", f"session/destroy/{holder}") is True
+        assert await http("PUT", f"kv/http/held?acquire={deleter}") is True
+        assert await http("PUT", f"session/destroy/{deleter}") is True
+        left = ["http/abandoned", "http/flags", "http/plain", "http/released"]
+        assert await http("GET", "kv/http/?keys") == left
+
+
+@each_archive("backups")
+async def test_a_copy_recovers_the_writes_in_its_archive(archive: Path, tmp_path: Path) -> None:
+    unpack(archive, tmp_path)
+    contents = Contents(archive)
+    copy, target = tmp_path / "copy", tmp_path / "new" / "data"
+    flags = (f"--key-file={tmp_path / 'storage.key'}", f"--wal-archive-dir={tmp_path / 'archive'}")
+    last = run_tool("pitr", "inspect", f"--data-dir={copy}", *flags)["latest_sequence"]
+    places = (f"--source-dir={copy}", f"--target-dir={target}")
+    run_tool("pitr", "restore", *places, *flags, f"--to-sequence={last}")
+    async with serve_in_memory(target.parent, Settings()) as server:
+        client = await server.login()
+        await contents.check_keys(client)
+        await contents.check_no_other_keys(client)
+        await contents.check_access(client)
+        await contents.check_revisions(client)
+
+
+@each_archive("backups")
+async def test_a_fetched_dump_verifies_and_restores(archive: Path, tmp_path: Path) -> None:
+    unpack(archive, tmp_path)
+    contents = Contents(archive)
+    with ServerProcess(tmp_path / "data") as server:
+        for words in (("backup", "verify"), ("restore",)):
+            with (tmp_path / "dump.json").open("rb") as dump:
+                run_client(server, *words, stdin=dump)
+        with closing(await log_in(server.address[1], "vaylix")) as client:
+            await contents.check_no_other_keys(client)
+            await contents.check_exact_expiry(client)
 
 
 @each_archive("nodes")

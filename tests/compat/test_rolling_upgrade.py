@@ -26,7 +26,16 @@ from vaylix_server.testing import ClusterProcesses, ServerProcess, SocketClient,
 WITHOUT_REVISIONS = "79324c418507699d39e764601490e34818e3e889"
 # The newest release with an earlier state machine version.
 PREVIOUS_VERSION = "097d748849b4c10b4cbd0ca2942f0d2df75de6f8"
-RELEASES = (WITHOUT_REVISIONS, "71d06f0689028c3898748eed2ec7470296fab0ae", PREVIOUS_VERSION)
+# Their leaders do not share what they know of the members.
+WITHOUT_LEADER_VIEW = (
+    WITHOUT_REVISIONS,
+    "71d06f0689028c3898748eed2ec7470296fab0ae",
+    "097d748849b4c10b4cbd0ca2942f0d2df75de6f8",
+)
+RELEASES = (
+    *WITHOUT_LEADER_VIEW,
+    "03b0c9e4c795506b5e3b3d542e0a14bb4b769f6d",
+)
 NAMES = ("n1", "n2", "n3")
 WRITES_PER_STEP = 25
 SAMPLED_KEYS = 200
@@ -187,8 +196,10 @@ def test_no_acknowledged_write_is_lost(commit: str, release: Path, tmp_path: Pat
                 assert forwarded == vtp.Ok()
             newest = writer.acknowledged[-1]
             assert client.ask(vtp.Get(newest)) == vtp.Value(newest)
-            own = {"seen_by": first, "failure_tolerance": "unknown", "warning": "none"}
-            wait_for_view(client, own | {f"member.{leader}.reachable": "true"})
+            view = {"seen_by": leader, "failure_tolerance": "1", "warning": "none"}
+            if commit in WITHOUT_LEADER_VIEW:
+                view |= {"seen_by": first, "failure_tolerance": "unknown"}
+            wait_for_view(client, view | {f"member.{leader}.reachable": "true"})
             assert client.ask(vtp.PromoteFollower()) == vtp.Ok()
             wait_for_view(client, {"failure_tolerance": "1", f"member.{second}.state": "ok"})
             if commit == WITHOUT_REVISIONS:
@@ -244,7 +255,7 @@ def move(name: str, source: ClusterProcesses, target: ClusterProcesses) -> None:
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("commit", RELEASES[-1:], ids=lambda commit: commit[:7])
+@pytest.mark.parametrize("commit", RELEASES[-2:], ids=lambda commit: commit[:7])
 def test_a_rollback_before_the_activation_loses_nothing(release: Path, tmp_path: Path) -> None:
     old, new, ports = old_and_new(release, tmp_path)
     with old, ExitStack() as stack:

@@ -6,16 +6,20 @@ python write_data.py TARGET PART...
 import asyncio
 import json
 import runpy
+import shutil
+import socket
 import subprocess
 import sys
 import tarfile
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack, closing, suppress
+from http.client import HTTPConnection
 from pathlib import Path
 
 import vaylix_protocol as vtp
+from vaylix_client.blocking import connect
 from vaylix_node import Node, NodeStoppedError
 from vaylix_server.testing import ClusterProcesses, ServerProcess, SocketClient, free_ports
 from vaylix_storage import Store
@@ -96,6 +100,8 @@ LATE_WRITES = [
     vtp.DropRole("dropped"),
     vtp.Set(b"last", b"write"),
 ]
+# The answers of the HTTP port to these are recorded. No key that they show changes with time.
+HTTP_QUERIES = ("kv/http/?recurse", "session/list")
 # A little less than the log after which a node takes a snapshot.
 NODE_PADDING_BYTES = (4096 - 4) * 1024
 
@@ -122,11 +128,28 @@ class Journal:
         self.commands = json.loads(snapshot) if is_whole else [each.hex() for each in snapshot]
 
 
-def run_client(server: ServerProcess, *arguments: str | Path) -> None:
+def run_client(server: ServerProcess, *arguments: str | Path, **streams: object) -> None:
     """Run `vaylix-client` at a server that has the default password."""
     url = "vaylix://vaylix:vaylix@{}:{}".format(*server.address)
     program = Path(sys.executable).with_name("vaylix-client")
-    subprocess.run([program, f"--url={url}", *arguments], check=True)
+    subprocess.run([program, f"--url={url}", *arguments], check=True, **streams)
+
+
+def run_tool(*words: object) -> dict[str, str]:
+    """Run an offline tool; return the fields of its report."""
+    command = [sys.executable, "-m", "vaylix_server", *map(str, words)]
+    report = subprocess.check_output(command, text=True)
+    return dict(word.split("=", 1) for word in report.split() if "=" in word)
+
+
+def ask_http(address: tuple[str, int], method: str, path: str, body: bytes = b"") -> object:
+    with closing(HTTPConnection(*address, timeout=60)) as connection:
+        token = {"X-Consul-Token": f"vaylix:{ADMIN_PASSWORD}"}
+        connection.request(method, f"/v1/{path}", body, token)
+        response = connection.getresponse()
+        content = response.read()
+    assert response.status == 200, (path, content)
+    return json.loads(content)
 
 
 def dump_ahead() -> str:
@@ -220,6 +243,113 @@ def cluster(root: Path) -> None:
         nodes.nodes[leader].kill()
         nodes.nodes[followers[1]].kill()
     (root / "ports.json").write_text(json.dumps(ports))
+
+
+def write_over_resp(address: tuple[str, int]) -> None:
+    """Log the CLEAR of FLUSHDB twice: once it clears, and once it spares database 1."""
+    commands = (
+        f"AUTH vaylix {ADMIN_PASSWORD}",
+        *("SET cleared x", "FLUSHDB"),
+        *("SELECT 1", "SET spared one", "SELECT 0", "SET flushed x", "FLUSHDB", "SET redis zero"),
+    )
+    with socket.create_connection(address, timeout=60) as connection:
+        replies = connection.makefile("rb")
+        for command in commands:
+            connection.sendall(f"{command}\r\n".encode())
+            assert replies.readline() == b"+OK\r\n", command
+
+
+def write_over_http(address: tuple[str, int]) -> dict[str, str]:
+    """Return the ids of the sessions by their names."""
+    sessions = {}
+    for name, fields in {
+        "holder": {"LockDelay": "0s"},
+        "deleter": {"Behavior": "delete", "LockDelay": "7s"},
+        "destroyed": {"LockDelay": "0s"},
+    }.items():
+        body = json.dumps({"Name": name} | fields).encode()
+        sessions[name] = ask_http(address, "PUT", "session/create", body)["ID"]
+    for path in (
+        "kv/http/plain",
+        f"kv/http/flags?flags={2**64 - 1}",
+        "kv/http/held?flags=7&acquire={holder}",
+        "kv/http/released?acquire={holder}",
+        "kv/http/released?release={holder}",
+        "kv/http/ephemeral?acquire={deleter}",
+        "kv/http/abandoned?acquire={destroyed}",
+        "session/destroy/{destroyed}",
+    ):
+        assert ask_http(address, "PUT", path.format(**sessions), b"\xffvalue") is True, path
+    return sessions
+
+
+def new_origin(address: tuple[str, int]) -> bytes:
+    settings = vtp.ConnectionSettings(capabilities=vtp.Capabilities.RECOVERY)
+    protocol = vtp.Connection(vtp.Role.CLIENT, settings)
+    with socket.create_connection(address, timeout=60) as connection:
+        connection.sendall(protocol.hello())
+        (hello,) = protocol.receive_data(connection.recv(4096))
+    return hello.server_id
+
+
+def write_with_sources(address: tuple[str, int]) -> None:
+    """Write as a client that recovers outcomes, and as one that does not. Then close an origin."""
+    with connect("vaylix://vaylix:{}@{}:{}".format(ADMIN_PASSWORD, *address)) as recovering:
+        recovering.incr("count")
+        with recovering.pipeline() as pipeline:
+            pipeline.incr("count")
+            pipeline.get("count")
+            pipeline.incr("count")
+    with SocketClient(address) as client:
+        client.login(password=ADMIN_PASSWORD)
+        client.ask_all([vtp.Incr(b"count"), vtp.Get(b"count"), vtp.Ping(), vtp.Incr(b"count")])
+        ask(client, vtp.Recover(new_origin(address), bytes(16), 0))
+
+
+def ports(root: Path) -> None:
+    """Write through every port of a cluster, and kill it, so that only the log has the writes."""
+    numbers = dict(zip(("n1", "n2", "n3"), free_ports(3), strict=True))
+    flags = ("--write-ack-mode=all", "--follower-mode=serve")
+    listen = "--listen=resp=127.0.0.1:0,consul=127.0.0.1:0"
+    with ClusterProcesses(root, *flags, listen, ports=numbers) as nodes:
+        leader = nodes.wait_for_leader()
+        followers = sorted(set(numbers) - {leader})
+        for name in followers:
+            nodes.wait_until_current(name)
+        follower = nodes.nodes[followers[0]]
+        write_over_resp(follower.address_of("resp"))
+        http = follower.address_of("consul")
+        sessions = write_over_http(http)
+        for node in (follower, nodes.nodes[leader]):
+            write_with_sources(node.address)
+        answers = {query: ask_http(http, "GET", query) for query in HTTP_QUERIES}
+        with nodes.admin(leader) as client:
+            items = ask(client, vtp.ReadPrefix(b"")).items
+        for node in nodes.nodes.values():
+            node.kill()
+    keys = {item.key.decode(): [item.value.hex(), item.revision] for item in items}
+    noted = {"keys": keys, "sessions": sessions, "answers": answers}
+    (root / "noted.json").write_text(json.dumps(noted))
+    (root / "ports.json").write_text(json.dumps(numbers))
+
+
+def backups(root: Path) -> None:
+    """Leave a fetched dump, and an early copy with the archive of all writes and a moved key."""
+    data, key = root / "data", root / "storage.key"
+    with ServerProcess(data):
+        pass
+    run_tool("keys", "rewrap", f"--data-dir={data}", f"--new-key-file={key}")
+    flags = (f"--key-file={key}", f"--wal-archive-dir={root / 'archive'}")
+    with (
+        ServerProcess(data, *flags, "--wal-retain-segments=0", "--snapshot-retain=1") as server,
+        server.admin() as client,
+    ):
+        run_tool("storage", "copy", f"--data-dir={data}", flags[0], f"--target-dir={root}/copy")
+        write(client, root, has_snapshot=True)
+        with (root / "dump.json").open("wb") as dump:
+            run_client(server, "backup", stdout=dump)
+        ask(client, vtp.Save())
+    shutil.rmtree(data)
 
 
 def postgres(root: Path) -> None:
@@ -362,6 +492,7 @@ PARTS = {
     for part in (
         *(snapshot_and_log, log_only, stopped, cluster),
         *(postgres, cockroach, export, store, nodes),
+        *(ports, backups),
     )
 }
 
