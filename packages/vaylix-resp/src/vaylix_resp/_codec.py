@@ -215,7 +215,10 @@ class RespCodec(Receiver):
         self._is_paused = isinstance(last, Pause)
         if not isinstance(last, Pause):
             return events
-        return [*events[:-1], Pause(lambda resume: last.begin(partial(self._resume, resume)))]
+        return [
+            *events[:-1],
+            Pause(lambda resume: last.begin(partial(self._resume, resume)), last.needs_data),
+        ]
 
     def _resume(self, resume: Resume, events: Sequence[CodecEvent]) -> None:
         events = self._noted(events)

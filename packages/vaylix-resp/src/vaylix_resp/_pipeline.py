@@ -63,7 +63,7 @@ class Pipeline:
         """Return the event that carries out a step, and all that are added before it begins."""
         self._job = job = Job((step,))
         self._script_count = int(job.has_script)
-        return Pause(partial(self._submit, job, job.steps))
+        return Pause(partial(self._submit, job, job.steps), needs_data=True)
 
     def add(self, step: Step) -> bool:
         """Append a step, unless its keys are too many; return whether it was appended."""
@@ -95,7 +95,8 @@ class Pipeline:
             encoded.append(encode(reply, version))
         events: list[CodecEvent] = [Answer(b"".join(encoded))]
         if rest := steps[len(replies) :]:
-            events.append(Pause(partial(self._submit, Job(rest[: 2 * len(replies)]), rest)))
+            begin = partial(self._submit, Job(rest[: 2 * len(replies)]), rest)
+            events.append(Pause(begin, needs_data=True))
         else:
             self._job = None
         resume(events)

@@ -134,7 +134,8 @@ class Router:
             self.transaction.reset()
         if command.exchange is not None:
             exchange = command.exchange(self._connection, arguments)
-            return [Pause(partial(self._advance, command.name, exchange, is_first=True))]
+            begin = partial(self._advance, command.name, exchange, is_first=True)
+            return [Pause(begin, command.needs_data)]
         if command.answer is None:
             assert command.name == "QUIT"
             self._client.record(command.name)
@@ -163,7 +164,9 @@ class Router:
         resume([self._answer(value)])
 
     def _later(self, deferred: Deferred) -> Pause:
-        return Pause(lambda resume: deferred(lambda value: resume([self._answer(value)])))
+        return Pause(
+            lambda resume: deferred(lambda value: resume([self._answer(value)])), needs_data=True
+        )
 
     def _answer(self, value: Value) -> Answer:
         return Answer(encode(value, self._connection.version))

@@ -108,9 +108,13 @@ class Pause(msgspec.Struct, frozen=True):
     It reads and processes nothing until the codec calls the function that `begin` got, at once or
     later, with the events that come next. A codec that stops decoding at a `Pause` sets `has_more`
     before that call.
+
+    A login during a failover gets no data until the next leader is known. With `needs_data`,
+    `begin` waits for that, as a request does. Otherwise `refusal` and `submit` give SRV-037.
     """
 
     begin: Callable[[Callable[[Sequence[CodecEvent]], None]], None]
+    needs_data: bool = False
 
 
 CodecEvent: TypeAlias = Request | RequestRun | Answer | Pause | ConnectionBroken | ConnectionClosed

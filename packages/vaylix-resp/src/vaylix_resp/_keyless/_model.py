@@ -58,6 +58,11 @@ class KeylessCommand:
         """Whether a client that has not logged in gets NOAUTH."""
         return "no_auth" not in self.flags
 
+    @property
+    def needs_data(self) -> bool:
+        """Whether it reads or writes keys, and so waits for a failover to end."""
+        return "readonly" in self.flags or "write" in self.flags
+
 
 def pre_encoded(value: Value) -> Encoded:
     """Return a long reply as bytes, so that an EXEC with thousands of them only joins them."""

@@ -212,7 +212,9 @@ class CheckedCodec:
         return request
 
     def _prepare(self, pause: Pause, resume: Callable[[Sequence[object]], None]) -> None:
-        self._client.when_current(partial(self._begin, pause, [resume]))
+        self._client.when_current(
+            partial(self._begin, pause, [resume]), needs_data=bool(pause.needs_data)
+        )
 
     def _begin(self, pause: Pause, unused: list[Callable[[Sequence[object]], None]]) -> None:
         try:

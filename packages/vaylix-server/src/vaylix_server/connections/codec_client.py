@@ -2,7 +2,8 @@
 
 A follower may not know the latest users or maintenance yet, and `refusal` cannot wait for them. So
 where they could make a difference, a `Pause` begins only after a read index; without one, a refusal
-that may be obsolete becomes SRV-037. See `commands.freshness` for the same rule on requests.
+that may be obsolete becomes SRV-037. The wait is brief, but outlasts a failover if the `Pause`
+needs data and the login is unconfirmed. See `commands.freshness` for the same rule on requests.
 """
 
 from __future__ import annotations
@@ -62,6 +63,8 @@ class CodecClient:
         # Not 0 while the last ATOMIC of the current `Pause` has conflicted.
         self._reservation_id = 0
         self._is_confirming = False
+        # The `received_count` of the input that has waited in vain for its login to be confirmed.
+        self._refused_count = -1
         self._has_failed = False
         self.wait = CodecWait(caller)
 
@@ -175,21 +178,27 @@ class CodecClient:
 
         if not self._is_confirming:
             self._is_confirming = True
-            self._confirm(confirmed)
+            self._confirm(confirmed, is_brief=True)
 
-    def _confirm(self, done: Callable[[ErrorReply | None], None]) -> None:
-        """Wait briefly until this node is current; `done` gets None, or why it may not be."""
+    def _confirm(self, done: Callable[[ErrorReply | None], None], *, is_brief: bool) -> None:
+        """Wait until this node is current; `done` gets None, or why it may not be."""
+        received_count = self._caller.received_count
 
         def confirmed(confirmation: Confirmation) -> None:
             if isinstance(confirmation, int):
                 self._caller.confirm_login()
+            elif not is_brief:
+                self._refused_count = received_count
             done(None if isinstance(confirmation, int) else confirmation)
 
-        self._caller.path.read_barrier(confirmed, is_brief=True)
+        if is_brief:
+            self._caller.path.read_barrier(confirmed, is_brief=True)
+        else:
+            self._caller.read_barrier(confirmed, is_brief=False)
 
     # For the adapter.
 
-    def when_current(self, begin: Callable[[], None]) -> None:
+    def when_current(self, begin: Callable[[], None], *, needs_data: bool) -> None:
         """Call `begin`, at once or later, when `refusal` can be believed."""
         caller, rights = self._caller, self._caller.rights
         self._paused_at = monotonic()
@@ -201,10 +210,12 @@ class CodecClient:
         may_refuse = rights is not None and (
             not rights.is_admin or self._services.maintenance.is_on
         )
-        if (may_refuse and caller.path.has_stale_refusals) or (
-            rights is not None and caller.has_unconfirmed_login
-        ):
-            self._confirm(confirmed)
+        is_unconfirmed = rights is not None and caller.has_unconfirmed_login
+        if is_unconfirmed and self._refused_count == caller.received_count:
+            # Otherwise each command of a pipeline would wait for the whole timeout.
+            confirmed(_UNCONFIRMED)
+        elif is_unconfirmed or (may_refuse and caller.path.has_stale_refusals):
+            self._confirm(confirmed, is_brief=not (is_unconfirmed and needs_data))
         else:
             begin()
 
