@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import AsyncIterator, Awaitable, Callable
+import random
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, closing, suppress
+from enum import Enum, auto
 from typing import TYPE_CHECKING, NamedTuple, TypeAlias
 
 from _etcd import EtcdProcesses, GrpcClient, field, find_leader, find_number
@@ -18,7 +20,11 @@ if TYPE_CHECKING:
     from pathlib import Path
 
 NODES = range(3)
+ALL_NODES = "Python client, all nodes"
+BALANCED = "Python client, behind a balancer"
+AT_FOLLOWER = "VTP2 at a follower"
 _HOST = "127.0.0.1"
+_READ_KEYS = 100
 
 # Adds one to the counter of a key, and returns its new value.
 Increment: TypeAlias = Callable[[bytes], Awaitable[int]]
@@ -28,28 +34,35 @@ class ReplyError(Exception):
     """An error reply; the connection can still be used."""
 
 
+class Placement(Enum):
+    """Where a client is connected when a fault begins."""
+
+    OWN_CHOICE = auto()
+    SURVIVING_FOLLOWER = auto()
+    FAILING_NODE = auto()
+
+
 class ClientKind(NamedTuple):
-    """`connect` gets a node: the first one to try if the client knows all, else its only one."""
+    """`connect` gets the node that the client reaches first."""
 
     name: str
     connect: Callable[[int], AbstractAsyncContextManager[Increment]]
-    knows_all_nodes: bool = False
+    placement: Placement = Placement.SURVIVING_FOLLOWER
 
 
 class Vaylix:
-    """Followers serve clients; all times are the defaults."""
+    """Followers serve clients; flags are those of each node."""
 
-    name = "Vaylix"
-
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, *flags: str) -> None:
         ports = free_ports(2 * len(NODES))
         self._ports, self._resp_ports = ports[: len(NODES)], ports[len(NODES) :]
         self._names = [f"n{node + 1}" for node in NODES]
         by_name = dict(zip(self._names, self._ports, strict=True))
-        self._cluster = ClusterProcesses(directory, "--follower-mode=serve", ports=by_name)
+        self._cluster = ClusterProcesses(directory, "--follower-mode=serve", *flags, ports=by_name)
         self.kinds = (
-            ClientKind("Python client, all nodes", self._connect_python, knows_all_nodes=True),
-            ClientKind("VTP2 at a follower", self._connect_vtp2),
+            ClientKind(ALL_NODES, self._connect_to_all, Placement.OWN_CHOICE),
+            ClientKind(BALANCED, self._connect_to_balancer, Placement.FAILING_NODE),
+            ClientKind(AT_FOLLOWER, self._connect_vtp2),
             ClientKind("Redis port at a follower", self._connect_resp),
         )
 
@@ -65,12 +78,15 @@ class Vaylix:
     def find_leader(self) -> int:
         return self._names.index(self._cluster.wait_for_leader())
 
-    async def read(self, node: int, key: bytes) -> int:
-        """Return a counter, linearizably; raises OSError or `ReplyError`."""
+    async def read(self, node: int, keys: Sequence[bytes]) -> list[int]:
+        """Return counters, linearizably; raises OSError or `ReplyError`."""
+        values: list[int] = []
         async with self._open(node) as wire:
-            reply = await _ask(wire, vtp.Read((key,)))
-        assert isinstance(reply, vtp.Items), reply
-        return int(reply.items[0].value or 0)
+            for first in range(0, len(keys), _READ_KEYS):
+                reply = await _ask(wire, vtp.Read(tuple(keys[first : first + _READ_KEYS])))
+                assert isinstance(reply, vtp.Items), reply
+                values += (int(item.value or 0) for item in reply.items)
+        return values
 
     def close(self) -> None:
         # With an exception, the nodes are killed: one of them may be frozen.
@@ -85,9 +101,22 @@ class Vaylix:
             await _ask(wire, vtp.Auth("vaylix", self._cluster.password))
             yield wire
 
+    def _connect_to_all(self, node: int) -> AbstractAsyncContextManager[Increment]:
+        return self._connect_python(self._ports[node:] + self._ports[:node])
+
     @asynccontextmanager
-    async def _connect_python(self, node: int) -> AsyncIterator[Increment]:
-        hosts = ",".join(f"{_HOST}:{port}" for port in self._ports[node:] + self._ports[:node])
+    async def _connect_to_balancer(self, node: int) -> AsyncIterator[Increment]:
+        # Other clients of a balancer leave its turn at any node, also at the one that has failed.
+        turns = itertools.islice(itertools.cycle(self._ports), random.choice(NODES), None)
+        async with (
+            _balance(itertools.chain([self._ports[node]], turns)) as port,
+            self._connect_python([port]) as increment,
+        ):
+            yield increment
+
+    @asynccontextmanager
+    async def _connect_python(self, ports: list[int]) -> AsyncIterator[Increment]:
+        hosts = ",".join(f"{_HOST}:{port}" for port in ports)
         async with await connect(f"vaylix://vaylix:{self._cluster.password}@{hosts}") as client:
             yield lambda key: client.incr(key.decode())
 
@@ -123,6 +152,25 @@ class Vaylix:
             yield increment
 
 
+@asynccontextmanager
+async def _balance(turns: Iterator[int]) -> AsyncIterator[int]:
+    """Yield the port of a balancer that checks no health, and tries no second node."""
+
+    async def copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with closing(writer), suppress(OSError):
+            while data := await reader.read(65_536):
+                writer.write(data)
+                await writer.drain()
+
+    async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with closing(writer), suppress(OSError, asyncio.CancelledError):
+            far_reader, far_writer = await asyncio.open_connection(_HOST, next(turns))
+            await asyncio.gather(copy(reader, far_writer), copy(far_reader, writer))
+
+    with closing(await asyncio.start_server(serve, _HOST, 0)) as server:
+        yield server.sockets[0].getsockname()[1]
+
+
 async def _ask(wire: WireClient, command: vtp.Command) -> vtp.Reply:
     reply = await wire.ask(command)
     if isinstance(reply, vtp.ErrorReply):
@@ -133,14 +181,12 @@ async def _ask(wire: WireClient, command: vtp.Command) -> vtp.Reply:
 class Etcd:
     """It has no INCR, but the version of a key counts its puts. Fields are those of rpc.proto."""
 
-    name = "etcd"
-
     def __init__(self, directory: Path, timeout_seconds: float) -> None:
         self._cluster = EtcdProcesses(directory, len(NODES))
         self._timeout_seconds = timeout_seconds
         self.start, self.close = self._cluster.start, self._cluster.close
         self.kinds = (
-            ClientKind("gRPC, all nodes", self._connect_all, knows_all_nodes=True),
+            ClientKind("gRPC, all nodes", self._connect_all, Placement.OWN_CHOICE),
             ClientKind("gRPC at a follower", self._connect),
         )
 
@@ -153,11 +199,11 @@ class Etcd:
     def find_leader(self) -> int:
         return self._cluster.ports.index(find_leader(self._cluster.ports))
 
-    async def read(self, node: int, key: bytes) -> int:
-        """Return a counter, linearizably; raises OSError."""
+    async def read(self, node: int, keys: Sequence[bytes]) -> list[int]:
+        """Return counters, linearizably; raises OSError."""
         wire = await self._open(node)
         with closing(wire.transport):
-            return await self._ask_version(wire, "KV/Range", field(1, key))
+            return [await self._ask_version(wire, "KV/Range", field(1, key)) for key in keys]
 
     async def _open(self, node: int) -> GrpcClient:
         loop = asyncio.get_running_loop()

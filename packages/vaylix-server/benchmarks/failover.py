@@ -1,9 +1,14 @@
 """What clients notice when the leader of three nodes is killed or frozen, or all nodes restart.
 
-Each writer increments a counter of its own, without once keys, and repeats no failed write. Writers
-"at a follower" move to a surviving follower before each fault. They all write without a pause from
-before a fault until all have recovered, and slowly while the node returns. A stall is the longest
-time between two acknowledgements of one writer during one fault.
+Each writer increments a counter of its own, without once keys, and repeats no failed write. Before
+each fault, writers "at a follower" move to a surviving follower, and writers "behind a balancer" to
+the node that will fail. They all write without a pause from before a fault until all have
+recovered, and slowly while the node returns. A stall is the longest time that one writer goes
+without an acknowledgement during one fault.
+
+The run `short-timeouts` has a heartbeat of 50 ms and election timeouts of 300 to 600 ms. The run
+`many-connections` has 2 000 Python clients; each stops writing once it has recovered, since the
+nodes share the machine with them.
 
 A rolling restart stops each node in turn with SIGTERM, the leader last. The exit code is 1 if a
 client of Vaylix gets an error or a wrong count. Ctrl-C ends the measurement early.
@@ -14,6 +19,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import random
+import resource
 import signal
 import statistics
 import sys
@@ -24,18 +30,74 @@ from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from _failover_systems import NODES, ClientKind, Etcd, Increment, ReplyError, System, Vaylix
+import uvloop
+from _failover_systems import (
+    ALL_NODES,
+    AT_FOLLOWER,
+    BALANCED,
+    NODES,
+    ClientKind,
+    Etcd,
+    Increment,
+    Placement,
+    ReplyError,
+    System,
+    Vaylix,
+)
 
 from vaylix_client.errors import ClientError
 
-# The same for both systems, and shared equally by their kinds of clients.
-WRITERS = 6
+# Of each kind of client.
+WRITERS = 2
+ETCD_WRITERS = 3
 # Of full load before each fault, so that its moment varies.
 LOAD_SECONDS = (0.05, 0.15)
 # Between two writes while a node returns: a shorter log and a free core make its start quicker.
 SLOW_SECONDS = 0.05
 RETRY_SECONDS = 0.02
 TIMEOUT_SECONDS = 120
+# Of writers that start together, so that the start is no overload.
+START_BATCH = 100
+# By the flag that counts their rounds.
+FAULTS = {"kills": "kill", "freezes": "freeze", "restarts": "rolling restart"}
+
+
+@dataclass(frozen=True)
+class Run:
+    """The default rounds of each fault, flags of the nodes, and unusual numbers of writers."""
+
+    rounds: tuple[int, int, int]
+    flags: tuple[str, ...] = ()
+    writers: dict[str, int] = field(default_factory=dict)
+
+
+RUNS = {
+    "default": Run((100, 20, 20)),
+    "short-timeouts": Run(
+        (10, 30, 0),
+        flags=(
+            "--replication-heartbeat-interval-ms=50",
+            "--replication-election-timeout-min-ms=300",
+            "--replication-election-timeout-max-ms=600",
+        ),
+    ),
+    "many-connections": Run((3, 12, 0), writers={ALL_NODES: 2000, BALANCED: 0}),
+}
+# Two median stalls, each by run and kind of client.
+RATIOS = {
+    "short timeouts: all nodes, to a follower": (
+        ("short-timeouts", ALL_NODES),
+        ("short-timeouts", AT_FOLLOWER),
+    ),
+    "short timeouts: behind a balancer, to a follower": (
+        ("short-timeouts", BALANCED),
+        ("short-timeouts", AT_FOLLOWER),
+    ),
+    "2 000 connections, to the default run": (
+        ("many-connections", ALL_NODES),
+        ("default", ALL_NODES),
+    ),
+}
 
 
 @dataclass
@@ -49,28 +111,50 @@ class Tally:
 
 
 class Writer:
-    """Increments one counter, and checks each reply."""
+    """Increments one counter, and checks each reply. One of many writes only until it recovers."""
 
-    def __init__(self, kind: ClientKind, number: int) -> None:
+    def __init__(self, kind: ClientKind, number: int, *, is_one_of_many: bool) -> None:
         self.kind = kind
         self.key = b"counter:%d" % number
-        self.node = number % len(NODES)
         self.tally = Tally()
         self.pause_seconds = self.stall_seconds = 0.0
         self.acknowledged = self.failed = self.value = 0
-        self.is_over = False
+        self._node = number % len(NODES)
+        self._is_one_of_many = is_one_of_many
+        self._is_over = self._must_move = False
         self._acknowledged_at = 0.0
         self._has_written = asyncio.Event()
+        self._may_write = asyncio.Event()
 
     async def run(self) -> None:
-        while not self.is_over:
-            node = self.node
+        while not self._is_over:
+            self._must_move = False
             try:
-                async with self.kind.connect(node) as increment:
-                    while node == self.node and not self.is_over:
+                async with self.kind.connect(self._node) as increment:
+                    while await self._wait_for_turn():
                         await self._write(increment)
             except (OSError, ReplyError, ClientError) as error:
                 await self._count(error)
+
+    def move(self, node: int) -> None:
+        """Connect again, even if that node was the first of the present connection, too."""
+        self._node, self._must_move = node, True
+
+    def resume(self) -> None:
+        self.pause_seconds = 0
+        self._may_write.set()
+
+    def stop(self) -> None:
+        self._is_over = True
+        self._may_write.set()
+
+    def begin_stall(self) -> None:
+        self.stall_seconds, self._acknowledged_at = 0, time.monotonic()
+
+    async def recover(self) -> None:
+        await self.wait_for_write()
+        if self._is_one_of_many:
+            self._may_write.clear()
 
     async def wait_for_write(self) -> None:
         """Return when a write that began after this call is acknowledged."""
@@ -81,6 +165,11 @@ class Writer:
     def is_possible(self, value: int) -> bool:
         """Return whether the counter can have this value: a failed write may have been applied."""
         return max(self.acknowledged, self.value) <= value <= self.acknowledged + self.failed
+
+    async def _wait_for_turn(self) -> bool:
+        """Return whether to write on the present connection."""
+        await self._may_write.wait()
+        return not (self._must_move or self._is_over)
 
     async def _write(self, increment: Increment) -> None:
         try:
@@ -108,10 +197,14 @@ class Writer:
 class Measurement:
     """Injects faults into one cluster under load."""
 
-    def __init__(self, system: System) -> None:
+    def __init__(self, name: str, system: System, writers: dict[ClientKind, int]) -> None:
+        self._name = name
         self._system = system
-        kinds = system.kinds
-        self._writers = [Writer(kinds[n * len(kinds) // WRITERS], n) for n in range(WRITERS)]
+        self.close = system.close
+        self._writers = [
+            Writer(kind, number, is_one_of_many=writers[kind] > START_BATCH)
+            for number, kind in enumerate(Counter(writers).elements())
+        ]
         # By fault and kind of client.
         self._tallies: defaultdict[tuple[str, str], Tally] = defaultdict(Tally)
         self._counters: dict[Writer, int] = {}
@@ -122,20 +215,26 @@ class Measurement:
         for node in NODES:
             await self._read(node)
         async with asyncio.TaskGroup() as tasks:
-            for writer in self._writers:
-                tasks.create_task(writer.run())
+            for first in range(0, len(self._writers), START_BATCH):
+                batch = self._writers[first : first + START_BATCH]
+                for writer in batch:
+                    writer.tally = self._tallies["start", writer.kind.name]
+                    writer.resume()
+                    tasks.create_task(writer.run())
+                async with asyncio.timeout(TIMEOUT_SECONDS):
+                    await asyncio.gather(*(writer.recover() for writer in batch))
             for fault, count in counts.items():
                 for number in range(1, count + 1):
-                    progress = f"{self._system.name}: {fault} {number} of {count}"
-                    print(f"{progress:40}", end="\r", file=sys.stderr, flush=True)
+                    progress = f"{self._name}: {fault} {number} of {count}"
+                    print(f"{progress:60}", end="\r", file=sys.stderr, flush=True)
                     async with asyncio.timeout(TIMEOUT_SECONDS):
                         await self._measure(fault)
             for writer in self._writers:
-                writer.is_over = True
-        for writer in self._writers:
-            values = {await self._read(node, writer.key) for node in NODES}
-            assert len(values) == 1, f"the nodes differ in {writer.key!r}: {values}"
-            self._counters[writer] = values.pop()
+                writer.stop()
+        keys = [writer.key for writer in self._writers]
+        values, *others = [await self._read(node, *keys) for node in NODES]
+        assert all(other == values for other in others), "the nodes differ in their counters"
+        self._counters = dict(zip(self._writers, values, strict=True))
 
     async def _measure(self, fault: str) -> None:
         for writer in self._writers:
@@ -154,20 +253,22 @@ class Measurement:
         system = self._system
         followers = [other for other in NODES if other not in (node, leader)]
         for position, writer in enumerate(self._writers):
-            writer.pause_seconds = 0
-            if not writer.kind.knows_all_nodes:
-                writer.node = followers[position % len(followers)]
-        await self._wait_for_writers()
+            writer.resume()
+            if writer.kind.placement is Placement.SURVIVING_FOLLOWER:
+                writer.move(followers[position % len(followers)])
+            elif writer.kind.placement is Placement.FAILING_NODE:
+                writer.move(node)
+        await asyncio.gather(*(writer.wait_for_write() for writer in self._writers))
         await asyncio.sleep(random.uniform(*LOAD_SECONDS))
         for writer in self._writers:
-            writer.stall_seconds = 0
+            writer.begin_stall()
         system.signal(node, number)
         if number == signal.SIGSTOP:
             # The signal takes a moment to stop all threads.
             await asyncio.sleep(0.1)
         else:
             await asyncio.to_thread(system.wait_for_exit, node)
-        await self._wait_for_writers()
+        await asyncio.gather(*(writer.recover() for writer in self._writers))
         stalls = {writer: writer.stall_seconds for writer in self._writers}
         for writer in self._writers:
             writer.pause_seconds = SLOW_SECONDS
@@ -178,15 +279,12 @@ class Measurement:
         await self._read(node)
         return stalls
 
-    async def _wait_for_writers(self) -> None:
-        await asyncio.gather(*(writer.wait_for_write() for writer in self._writers))
-
-    async def _read(self, node: int, key: bytes = b"absent") -> int:
-        """Return a counter once the node has caught up."""
+    async def _read(self, node: int, *keys: bytes) -> list[int]:
+        """Return counters once the node has caught up."""
         async with asyncio.timeout(TIMEOUT_SECONDS):
             while True:
                 with suppress(OSError, ReplyError):
-                    return await self._system.read(node, key)
+                    return await self._system.read(node, keys or [b"absent"])
                 await asyncio.sleep(RETRY_SECONDS)
 
     @property
@@ -196,9 +294,17 @@ class Measurement:
             tally.errors or tally.wrong_replies for tally in self._tallies.values()
         ) and all(value == writer.acknowledged for writer, value in self._counters.items())
 
+    def median_stalls(self, fault: str) -> dict[str, float]:
+        """Return seconds by kind of client."""
+        return {
+            kind: statistics.median(tally.stalls)
+            for (its_fault, kind), tally in self._tallies.items()
+            if its_fault == fault and tally.stalls
+        }
+
     def report(self) -> None:
         print(
-            f"\n| {self._system.name} | client | writes | errors | wrong replies "
+            f"\n| {self._name} | client | writes | errors | wrong replies "
             "| median stall s | longest s |"
         )
         print("| --- | --- | --- | --- | --- | --- | --- |")
@@ -222,12 +328,32 @@ class Measurement:
             )
 
 
-def main() -> None:
+def report_ratios(measurements: dict[str, Measurement]) -> None:
+    """Print the ratios whose runs have frozen a leader."""
+    stalls = {
+        (run, kind): stall
+        for run, measurement in measurements.items()
+        for kind, stall in measurement.median_stalls("freeze").items()
+    }
+    rows = [
+        f"| {name} | {stalls[own]:.2f} | {stalls[base]:.2f} | {stalls[own] / stalls[base]:.2f} |"
+        for name, (own, base) in RATIOS.items()
+        if own in stalls and base in stalls
+    ]
+    if rows:
+        print("\n| frozen leader | median stall s | compared with s | ratio |")
+        print("| --- | --- | --- | --- |", *rows, sep="\n")
+
+
+def parse_flags() -> argparse.Namespace:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--system", choices=("vaylix", "etcd"), default="vaylix")
-    parser.add_argument("--kills", type=int, default=100)
-    parser.add_argument("--freezes", type=int, default=20)
-    parser.add_argument("--restarts", type=int, default=20, help="rolling ones, of all three nodes")
+    parser.add_argument(
+        "--run", choices=RUNS, action="append", help="may be repeated; by default all of a system"
+    )
+    for position, (flag, fault) in enumerate(FAULTS.items()):
+        defaults = ", ".join(f"{run.rounds[position]} in {name}" for name, run in RUNS.items())
+        parser.add_argument(f"--{flag}", type=int, help=f"rounds of {fault}; by default {defaults}")
     parser.add_argument(
         "--etcd-timeout-seconds",
         type=float,
@@ -236,18 +362,44 @@ def main() -> None:
         "write after 7 s, so this sets the stall of its clients",
     )
     flags = parser.parse_args()
-    counts = {"kill": flags.kills, "freeze": flags.freezes, "rolling restart": flags.restarts}
-    is_etcd = flags.system == "etcd"
-    # Not below /tmp, which may be memory: syncs must meet a real disk.
-    with tempfile.TemporaryDirectory(dir=Path.cwd(), prefix=".bench-") as name:
-        system = Etcd(Path(name), flags.etcd_timeout_seconds) if is_etcd else Vaylix(Path(name))
-        measurement = Measurement(system)
-        try:
-            with closing(system), suppress(KeyboardInterrupt):
-                asyncio.run(measurement.run(counts))
-        finally:
-            measurement.report()
-    if not is_etcd and not measurement.is_exact:
+    flags.run = flags.run or (["default"] if flags.system == "etcd" else list(RUNS))
+    if flags.system == "etcd" and flags.run != ["default"]:
+        parser.error("etcd has only the run `default`")
+    return flags
+
+
+def prepare(name: str, directory: Path, flags: argparse.Namespace) -> Measurement:
+    if flags.system == "etcd":
+        etcd = Etcd(directory, flags.etcd_timeout_seconds)
+        return Measurement("etcd", etcd, dict.fromkeys(etcd.kinds, ETCD_WRITERS))
+    run = RUNS[name]
+    system = Vaylix(directory, *run.flags)
+    writers = {kind: run.writers.get(kind.name, WRITERS) for kind in system.kinds}
+    return Measurement(f"Vaylix, {name}", system, writers)
+
+
+def main() -> None:
+    flags = parse_flags()
+    # For many connections; the nodes inherit the limit.
+    _, descriptors_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (descriptors_max, descriptors_max))
+    measurements: dict[str, Measurement] = {}
+    with suppress(KeyboardInterrupt):
+        for name in flags.run:
+            counts = {
+                fault: default if getattr(flags, flag) is None else getattr(flags, flag)
+                for (flag, fault), default in zip(FAULTS.items(), RUNS[name].rounds, strict=True)
+            }
+            # Not below /tmp, which may be memory: syncs must meet a real disk.
+            with tempfile.TemporaryDirectory(dir=Path.cwd(), prefix=".bench-") as directory:
+                measurements[name] = measurement = prepare(name, Path(directory), flags)
+                try:
+                    with closing(measurement):
+                        uvloop.run(measurement.run(counts))
+                finally:
+                    measurement.report()
+    report_ratios(measurements)
+    if flags.system != "etcd" and not all(each.is_exact for each in measurements.values()):
         sys.exit("clients got errors or wrong counts")
 
 
